@@ -90,17 +90,19 @@ def fetch_cluster_status(connection: KafkaConnection) -> ClusterReport:
 
 def _fetch_status_once(connection: KafkaConnection) -> ClusterReport:
     from edgewater_server.status.cluster import WORKER_GROUP_PREFIX, build_cluster_report
-    from stream_jobs.bridge.shard_assignment import GROUP
+    from stream_jobs.kafka_client import BRIDGE_GROUP
     from stream_jobs.kafka_client.cluster_health import ClusterClient
 
     with contextlib.closing(ClusterClient(connection, timeout_s=_TIMEOUT_S)) as client:
         partitions = client.describe_partitions(_TOPICS)
-        names = [name for name in client.list_group_names() if name.startswith(WORKER_GROUP_PREFIX) and name != GROUP]
+        names = [
+            name for name in client.list_group_names() if name.startswith(WORKER_GROUP_PREFIX) and name != BRIDGE_GROUP
+        ]
         return build_cluster_report(
             nodes=client.list_nodes(),
             quorum=client.describe_quorum(),
             partitions=partitions,
-            groups=client.describe_groups([GROUP, *names]),
+            groups=client.describe_groups([BRIDGE_GROUP, *names]),
             table=_read_shard_table(connection)
             if any(_is_readable_shard_topic(state) for state in partitions)
             else None,

@@ -23,10 +23,11 @@ from edgewater.settings.loading import load_settings
 from edgewater.settings.sections import import_settings_class
 from edgewater.text.doctor_findings import Finding
 from edgewater_server.stack.configuration import StackConfig
-from stream_jobs.bridge.settings import GROUPED, BridgeSettings, parse_shards
+from stream_jobs.bridge.settings import BridgeSettings
 from stream_jobs.mappings.settings import MappingSettings
 from stream_jobs.mqtt_client.probe import MqttProbe
 from stream_jobs.mqtt_client.topic_filters import FILTER_LIMIT_ADVICE, list_topic_filters, split_shards
+from stream_jobs.shard_sets import GROUPED, parse_shards
 
 __all__ = ["check_mqtt"]
 

@@ -9,8 +9,9 @@ from edgewater import limits
 from edgewater.protocol.shard_tables import ShardTable
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.text.plurals import count_of
-from stream_jobs.bridge.shard_assignment import GROUP, decode_assignment, format_shard_ranges
+from stream_jobs.kafka_client import BRIDGE_GROUP
 from stream_jobs.kafka_client.cluster_health import BrokerNode, ConsumerGroupState, PartitionState, Quorum
+from stream_jobs.shard_sets import decode_assignment, format_shard_ranges
 
 from .cluster_types import (
     BridgeGroup,
@@ -45,8 +46,8 @@ def build_cluster_report(
     `table` is the shard table, which assigns each shard (a group of devices) to a partition of the batches topic.
     """
     topics = _describe_topics(partitions)
-    bridges = next((group for group in groups if group.name == GROUP), None)
-    workers = [group for group in groups if group.name != GROUP and not _is_mapping_group(group)]
+    bridges = next((group for group in groups if group.name == BRIDGE_GROUP), None)
+    workers = [group for group in groups if group.name != BRIDGE_GROUP and not _is_mapping_group(group)]
     batch_partitions = [state.partition for state in partitions if state.topic == LOG_BATCHES]
     report: ClusterReport = {
         "nodes": [{"id": node.id, "address": node.address, "fenced": node.fenced} for node in nodes],

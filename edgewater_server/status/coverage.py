@@ -8,7 +8,7 @@ from collections.abc import Collection
 from edgewater.errors import SettingsError
 from edgewater.limits import SHARDS
 from edgewater.protocol.topics import LOG_STATUS
-from stream_jobs.bridge.settings import parse_shards
+from stream_jobs.shard_sets import parse_shards
 
 from .problems import StackProblem
 from .raw_values import StackObservation, StatusFields, as_mappings, as_string

@@ -22,10 +22,10 @@ from stream_jobs.checkpoints.parts import split_checkpoint
 from stream_jobs.checkpoints.records import CHECKPOINTS_KEPT, encode_checkpoint
 from stream_jobs.checkpoints.restore import RestoredPartition
 from stream_jobs.kafka_client import LogChangedError, Producer
+from stream_jobs.log_clients import ServiceLogClient
 
 from .counters import BridgeCounters
 from .in_flight import AppendResult
-from .log_connections import BridgeLogClient
 from .partition_reader import PartitionReader
 from .settings import BridgeSettings
 
@@ -71,7 +71,7 @@ class CheckpointScheduler:
         overdue = now_s - self._written_at_s >= self._settings.checkpoint_interval_s
         return bool(records and (all_changed or overdue or records >= self._records_due))
 
-    def write(self, client: BridgeLogClient, now_s: float, append: Callable[[bytes], None]) -> None:
+    def write(self, client: ServiceLogClient, now_s: float, append: Callable[[bytes], None]) -> None:
         """Start writing a checkpoint by calling `append` for each record. Pass the results to `on_append_result()`.
 
         Raise LogChangedError if the log no longer matches the deduplication state.
@@ -94,7 +94,7 @@ class CheckpointScheduler:
             for record in records:
                 append(record)
 
-    def replace_all(self, client: BridgeLogClient, producer: Producer, restored: RestoredPartition) -> None:
+    def replace_all(self, client: ServiceLogClient, producer: Producer, restored: RestoredPartition) -> None:
         """Write a checkpoint and delete all earlier ones, which date from before the log was truncated or recreated."""
         partition = self._reader.number
         value = self._encode_checkpoint(restored.topic_id, restored.dedup, restored.last_crc)
@@ -116,7 +116,7 @@ class CheckpointScheduler:
             self._counters.alert(f"partition {self._reader.number} cannot be checkpointed: {error}")
             return None
 
-    def on_append_result(self, client: BridgeLogClient | None, result: AppendResult) -> None:
+    def on_append_result(self, client: ServiceLogClient | None, result: AppendResult) -> None:
         """Handle the result of an append. Once the checkpoint is complete, delete all but the last CHECKPOINTS_KEPT.
 
         `client` is None while the log is disconnected.

@@ -1,94 +1,21 @@
-"""Create the Kafka client and producer that the bridge and the mapping service use."""
+"""Hold a bridge's Kafka client and producer, and notice when either has reconnected."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from typing import Protocol
+from collections.abc import Callable
 
-from edgewater.protocol.shard_tables import ShardTable
-from stream_jobs.kafka_client import LogClient, LogProducer, LogRecord, Producer
-from stream_jobs.kafka_connection import KafkaConnection
+from stream_jobs.kafka_client import Producer
+from stream_jobs.log_clients import ServiceLogClient
 
 from .settings import BridgeSettings
 
 __all__ = [
-    "BridgeLogClient",
     "ConnectionId",
-    "LogConnectionSettings",
     "LogConnections",
-    "connect_client",
-    "connect_producer",
 ]
 
 ConnectionId = tuple[int, int]
 """Identifies a connection as (sequence number of the producer, number of connections that it has opened)."""
-
-
-class BridgeLogClient(Protocol):
-    """The methods of `kafka_client.LogClient` that the bridge uses."""
-
-    @property
-    def connections(self) -> int: ...
-
-    def ensure_topics(self, partitions: int) -> list[str]: ...
-
-    def ensure_tables(self, partitions: int, producer: Producer) -> tuple[ShardTable, ShardTable]: ...
-
-    def all_tables(self) -> list[ShardTable]: ...
-
-    def write_table(self, table: ShardTable, producer: Producer) -> bool: ...
-
-    def partition_count(self, topic: str) -> int: ...
-
-    def topic_id(self, topic: str) -> str: ...
-
-    def offsets(self, topic: str, partition: int) -> tuple[int, int]: ...
-
-    def end(self, topic: str, partition: int) -> int: ...
-
-    def read(self, topic: str, partition: int, start: int, end: int) -> Iterator[LogRecord]: ...
-
-    def delete_records(self, topic: str, partition: int, before: int) -> None: ...
-
-    def close(self) -> None: ...
-
-
-class LogConnectionSettings(Protocol):
-    """The address and timeouts of the message log. Both the bridge's and the mapping's settings provide them."""
-
-    @property
-    def log_connection(self) -> KafkaConnection: ...
-
-    @property
-    def name(self) -> str: ...
-
-    @property
-    def log_timeout_s(self) -> float: ...
-
-    @property
-    def linger_s(self) -> float: ...
-
-    @property
-    def delivery_timeout_s(self) -> float: ...
-
-
-def connect_client(settings: LogConnectionSettings) -> BridgeLogClient:
-    """Connect a client for metadata and reads. Raise RetryError if the log is unreachable."""
-    return LogClient(
-        settings.log_connection,
-        client_id=f"edgewater-{settings.name}",
-        timeout_s=settings.log_timeout_s,
-    )
-
-
-def connect_producer(settings: LogConnectionSettings) -> Producer:
-    """Connect a producer. Raise RetryError if the log is unreachable."""
-    return LogProducer(
-        settings.log_connection,
-        client_id=f"edgewater-{settings.name}",
-        linger_s=settings.linger_s,
-        delivery_timeout_s=settings.delivery_timeout_s,
-    )
 
 
 def _get_no_connection() -> ConnectionId:
@@ -104,13 +31,13 @@ class LogConnections:
     def __init__(
         self,
         settings: BridgeSettings,
-        connect: Callable[[BridgeSettings], BridgeLogClient],
+        connect: Callable[[BridgeSettings], ServiceLogClient],
         connect_producer: Callable[[BridgeSettings], Producer],
     ) -> None:
         self._settings = settings
         self._connect = connect
         self._connect_producer = connect_producer
-        self.client: BridgeLogClient | None = None
+        self.client: ServiceLogClient | None = None
         self.producer: Producer | None = None
         self.get_producer_connection: Callable[[], ConnectionId] = _get_no_connection
         """Returns the connection that the current producer uses at the time of the call, even once it is replaced."""
@@ -119,7 +46,7 @@ class LogConnections:
         self._producer_number = 0
         self._last_connection_counts = (0, 0)
 
-    def open(self) -> tuple[BridgeLogClient, Producer]:
+    def open(self) -> tuple[ServiceLogClient, Producer]:
         """Return the client and producer, connecting them if necessary. Raise RetryError if the log is unreachable."""
         if self.client is None:
             self.client = self._connect(self._settings)

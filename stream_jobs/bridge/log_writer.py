@@ -21,14 +21,16 @@ from edgewater.system.crash_points import crash_point
 from stream_jobs.checkpoints.records import END
 from stream_jobs.checkpoints.restore import restore_partition
 from stream_jobs.kafka_client import LogChangedError, MessageTooLargeError, Producer
+from stream_jobs.log_clients import ServiceLogClient, connect_client, connect_producer
+from stream_jobs.shard_sets import GROUPED, parse_shards
 
 from .checkpoint_schedule import CheckpointScheduler
 from .counters import BridgeCounters
 from .in_flight import AppendResult, InFlightWindow
-from .log_connections import BridgeLogClient, LogConnections, connect_client, connect_producer
+from .log_connections import LogConnections
 from .partition_reader import PartitionReader
 from .partition_state import AppendTicket, BridgePartitionState
-from .settings import GROUPED, BridgeSettings, parse_shards
+from .settings import BridgeSettings
 from .shard_mover import TABLE_POLL_INTERVAL_S, ShardMover
 
 __all__ = ["BridgeLogWriter"]
@@ -50,7 +52,7 @@ class BridgeLogWriter:
         counters: BridgeCounters,
         clock: Clock,
         *,
-        connect: Callable[[BridgeSettings], BridgeLogClient] = connect_client,
+        connect: Callable[[BridgeSettings], ServiceLogClient] = connect_client,
         connect_producer: Callable[[BridgeSettings], Producer] = connect_producer,
     ) -> None:
         self._settings = settings
@@ -192,7 +194,7 @@ class BridgeLogWriter:
         self.error = str(error)
         self._retry_at_s = self._clock.monotonic_s() + self._backoff.next_s()
 
-    def _connect(self) -> tuple[BridgeLogClient, Producer]:
+    def _connect(self) -> tuple[ServiceLogClient, Producer]:
         client, producer = self._connections.open()
         if self._mover.first_table is None:
             client.ensure_tables(client.partition_count(LOG_BATCHES), producer)
@@ -228,7 +230,7 @@ class BridgeLogWriter:
         self._suspect_truncation()
         self._connections.close()
 
-    def _restore_partition(self, reader: PartitionReader, client: BridgeLogClient, producer: Producer) -> None:
+    def _restore_partition(self, reader: PartitionReader, client: ServiceLogClient, producer: Producer) -> None:
         assert self._mover.first_table is not None
         checkpoints = self._checkpoints[reader.number]
         started_s = self._clock.monotonic_s()

@@ -9,16 +9,15 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from edgewater import limits
-from edgewater.errors import SettingsError, quote_value
 from edgewater.limits import KIB, MIB, RING_WEIGHT_MAX
 from edgewater.protocol.mqtt_url import MQTT_URL_DEFAULT
 from edgewater.settings.loading import setting, shared_section
 from stream_jobs.kafka_connection import KafkaConnection
+from stream_jobs.shard_sets import GROUPED
 
-__all__ = ["GROUPED", "BridgeSettings", "parse_shards"]
-
-GROUPED = "group"
-"""The value of `shards` that lets the bridges' consumer group assign the shards."""
+__all__ = [
+    "BridgeSettings",
+]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -116,19 +115,3 @@ class BridgeSettings:
 
 
 assert BridgeSettings().in_flight_bytes_max >= 16 * limits.BATCH_BYTES_MAX > 16 * KIB
-
-
-def parse_shards(text: str) -> frozenset[int]:
-    """Parse shard numbers and ranges such as `0-127,200`. Raise SettingsError if the text is invalid."""
-    shards: set[int] = set()
-    for part in text.split(","):
-        first, dash, last = part.strip().partition("-")
-        last = last if dash else first
-        if not first.isdecimal() or not last.isdecimal():
-            raise SettingsError(
-                f"shards is {quote_value(text)}; write {GROUPED}, or numbers and ranges such as 0-127,200"
-            )
-        shards.update(range(int(first), min(int(last), limits.SHARDS) + 1))
-    if not shards or max(shards) >= limits.SHARDS:
-        raise SettingsError(f"shards is {quote_value(text)}; shards are 0 to {limits.SHARDS - 1}")
-    return frozenset(shards)

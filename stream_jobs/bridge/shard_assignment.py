@@ -18,29 +18,18 @@ from edgewater.errors import SettingsError, quote_value
 from edgewater.protocol.sharding import shard_table
 from edgewater.protocol.topics import LOG_SHARDS
 from stream_jobs.kafka_client import BRIDGE_GROUP, GroupMembership, MemberSettings
+from stream_jobs.shard_sets import GROUPED, decode_assignment, encode_assignment, format_shard_ranges, parse_shards
 
-from .settings import GROUPED, BridgeSettings, parse_shards
+from .settings import BridgeSettings
 
-__all__ = ["GROUP", "ShardAssignment", "assign_shards", "decode_assignment", "encode_assignment", "format_shard_ranges"]
+__all__ = [
+    "ShardAssignment",
+    "assign_shards",
+]
 
-GROUP = BRIDGE_GROUP
 _NAME_CHARACTERS_MAX = 249
 _WEIGHT_MIN = 0.01
 """Smaller positive weights are raised to this, so that the member gets at least one point on the ring."""
-
-
-def encode_assignment(shards: frozenset[int]) -> bytes:
-    """Encode shards as a hexadecimal bitmap, because tools treat the user data of an assignment as text."""
-    return format(sum(1 << shard for shard in shards), f"0{limits.SHARDS // 4}x").encode()
-
-
-def decode_assignment(data: bytes) -> frozenset[int]:
-    """Decode the result of `encode_assignment()`. Invalid data yields no shards."""
-    try:
-        bits = int(data[: limits.SHARDS // 4], 16)
-    except ValueError:
-        return frozenset()
-    return frozenset(shard for shard in range(limits.SHARDS) if bits >> shard & 1)
 
 
 def assign_shards(member_metadata: Mapping[str, bytes]) -> dict[str, bytes]:
@@ -66,17 +55,6 @@ def _parse_weight(data: bytes) -> float:
     return max(weight, _WEIGHT_MIN) if weight else 0.0
 
 
-def format_shard_ranges(shards: frozenset[int]) -> str:
-    """Format shards like `0-127,200`. This is the inverse of `settings.parse_shards()`."""
-    parts: list[str] = []
-    for shard in sorted(shards):
-        if shard - 1 in shards:
-            parts[-1] = f"{parts[-1].partition('-')[0]}-{shard}"
-        else:
-            parts.append(str(shard))
-    return ",".join(parts)
-
-
 def _create_group_member(settings: BridgeSettings, changed: Callable[[], None]) -> GroupMembership:
     """Create the bridge's group member without starting it. Raise SettingsError if Kafka would reject its name."""
     name = settings.name
@@ -90,7 +68,7 @@ def _create_group_member(settings: BridgeSettings, changed: Callable[[], None]) 
         MemberSettings(
             connection=settings.log_connection,
             client_id=f"edgewater-{name}",
-            group=GROUP,
+            group=BRIDGE_GROUP,
             topic=LOG_SHARDS,
             name=name,
             said=f"{settings.weight:g}".encode(),

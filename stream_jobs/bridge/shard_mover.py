@@ -20,8 +20,8 @@ from edgewater.protocol.topics import LOG_BATCHES, LOG_TABLES
 from edgewater.protocol.wire import Kind, parse_message_header
 from edgewater.system.crash_points import crash_point
 from stream_jobs.kafka_client import LogChangedError, Producer
+from stream_jobs.log_clients import ServiceLogClient
 
-from .log_connections import BridgeLogClient
 from .partition_state import AppendTicket
 from .shard_moves import MARKER_BYTES_MAX, DedupStates, DueMarker, ShardMoveTracker, reconstruct_lost_tables
 
@@ -44,7 +44,7 @@ class ShardMover:
         """The end offset of the shard-table topic and the checksum of its last record, as of the last reload."""
         self._reported_too_large: set[tuple[int, int]] = set()
 
-    def reload_tables(self, client: BridgeLogClient, producer: Producer) -> None:
+    def reload_tables(self, client: ServiceLogClient, producer: Producer) -> None:
         """Reload the shard tables and the partition count if the tables have changed. Raise the log client's errors."""
         end = _read_tables_end(client)
         if end == self._loaded_at:
@@ -67,7 +67,7 @@ class ShardMover:
         self.moves.set_tables(tables)
         _log.info("shard table %d, %d partitions", len(tables), count)
 
-    def repair_tables(self, dedups: DedupStates, client: BridgeLogClient, producer: Producer) -> None:
+    def repair_tables(self, dedups: DedupStates, client: ServiceLogClient, producer: Producer) -> None:
         """Rewrite shard tables that the deduplication states refer to but that the topic has lost.
 
         Raise RetryError if the states do not contain enough information to reconstruct them.
@@ -88,7 +88,7 @@ class ShardMover:
             self.reload_tables(client, producer)
 
     def _rewrite_tables(
-        self, tables: list[ShardTable], source: str, client: BridgeLogClient, producer: Producer
+        self, tables: list[ShardTable], source: str, client: ServiceLogClient, producer: Producer
     ) -> None:
         self._alarm(
             f"log topic {LOG_TABLES} was truncated and lacks tables {tables[0].number} to {tables[-1].number}: "
@@ -134,7 +134,7 @@ def describe_oversized_marker(marker: DueMarker) -> str:
     )
 
 
-def _read_tables_end(client: BridgeLogClient) -> tuple[int, int]:
+def _read_tables_end(client: ServiceLogClient) -> tuple[int, int]:
     end = client.end(LOG_TABLES, 0)
     try:
         last = list(client.read(LOG_TABLES, 0, max(0, end - 1), end))

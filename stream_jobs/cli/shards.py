@@ -25,9 +25,9 @@ from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.text.escaping import escape_lines
 from edgewater.text.plurals import count_of
 from edgewater.text.tables import align_columns
-from stream_jobs.bridge.settings import parse_shards
 from stream_jobs.bridge.shards.rebalance_plan import RATIO_MAX, compute_imbalance, plan_rebalance
 from stream_jobs.log_address import add_log_options, resolve_log_connection
+from stream_jobs.shard_sets import parse_shards
 
 if TYPE_CHECKING:
     from stream_jobs.bridge.shards.current_placement import CurrentPlacement

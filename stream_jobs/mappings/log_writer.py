@@ -32,8 +32,8 @@ from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock
 from edgewater.system.crash_points import crash_point
 from edgewater.system.wakeup_fd import Wakeup
-from stream_jobs.bridge.log_connections import connect_client, connect_producer
 from stream_jobs.kafka_client import Producer
+from stream_jobs.log_clients import connect_client, connect_producer
 
 from .collector import BatchNumbering, MappedBatch
 from .pubacks import PendingMessage

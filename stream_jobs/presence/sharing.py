@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING
 from edgewater.errors import DecodeError, EdgewaterError, SettingsError
 from edgewater.protocol.sharding import shard_of
 from edgewater.system.status_file import StatusSink
-from stream_jobs.bridge.settings import parse_shards
+from stream_jobs.shard_sets import parse_shards
 from stream_jobs.shared_status import records
 from stream_jobs.shared_status.publisher import DeviceList, StatusPublisher
 

@@ -14,9 +14,9 @@ from kafka.admin import KafkaAdminClient
 
 from edgewater import limits
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS
-from stream_jobs.bridge.settings import parse_shards
 from stream_jobs.jobs.default_job import DEFAULT_JOB
 from stream_jobs.kafka_client import LogClient
+from stream_jobs.shard_sets import parse_shards
 from stream_jobs.worker.log_trimming import get_consumer_group
 from tests.support.processes import Product
 from tests.support.services.servers import Services

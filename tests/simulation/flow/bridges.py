@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING, Any
 from edgewater.errors import StopError
 from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import split_device_topic
-from stream_jobs.bridge.settings import GROUPED, BridgeSettings
+from stream_jobs.bridge.settings import BridgeSettings
 from stream_jobs.bridge.shard_assignment import ShardAssignment, assign_shards
+from stream_jobs.shard_sets import GROUPED
 from tests.support.fakes.offline_bridge import OfflineBridge
 
 from .fibers import Fiber, KilledError

@@ -10,7 +10,8 @@ from edgewater.protocol.shard_tables import first_table
 from edgewater.protocol.topics import LOG_BATCHES, LOG_SHARDS, LOG_TABLES
 from edgewater_server.status.cluster import LISTED_MAX, VOTER_LATE_S, build_cluster_report
 from edgewater_server.status.cluster_text import format_cluster_report
-from stream_jobs.bridge.shard_assignment import GROUP, assign_shards
+from stream_jobs.bridge.shard_assignment import assign_shards
+from stream_jobs.kafka_client import BRIDGE_GROUP
 from stream_jobs.kafka_client.cluster_health import (
     BrokerNode,
     ConsumerGroupState,
@@ -39,7 +40,7 @@ def bridges(*names: str) -> ConsumerGroupState:
     """Build the bridges' group with these members."""
     said = assign_shards(dict.fromkeys(names, b"1")) if names else {}
     members = tuple(GroupMember(name, "10.0.0.1", ((LOG_SHARDS, 0),), said[name]) for name in names)
-    return ConsumerGroupState(GROUP, "Stable" if names else "Empty", members)
+    return ConsumerGroupState(BRIDGE_GROUP, "Stable" if names else "Empty", members)
 
 
 def workers(*owned: int, job: str = "readings") -> ConsumerGroupState:
@@ -92,7 +93,7 @@ def test_healthy_cluster_has_full_details_and_no_problems() -> None:
         ({"nodes": [BrokerNode(3, "x:1", fenced=True)]}, "node 3 is fenced"),
         ({"groups": [bridges(), workers(0, 1, 2)]}, "no bridge runs"),
         (
-            {"groups": [ConsumerGroupState(GROUP, "Stable", (GroupMember("a", "", (), b"0"),))]},
+            {"groups": [ConsumerGroupState(BRIDGE_GROUP, "Stable", (GroupMember("a", "", (), b"0"),))]},
             "256 shards have no bridge",
         ),
         ({"groups": [workers(0, 2)]}, "job readings: partitions 1 have no worker"),
@@ -118,7 +119,7 @@ def test_long_partition_list_is_shortened() -> None:
 
 
 def test_missing_quorum_topics_and_groups_are_no_problem() -> None:
-    document = found(quorum=None, partitions=[], groups=[ConsumerGroupState(GROUP, "Dead", ())], table=None)
+    document = found(quorum=None, partitions=[], groups=[ConsumerGroupState(BRIDGE_GROUP, "Dead", ())], table=None)
     assert document["problems"] == []
     text = "\n".join(format_cluster_report(document, now_s=NOW_S))
     assert "no quorum: the embedded log is one node" in text

@@ -21,12 +21,12 @@ from edgewater.protocol.wire import Kind, encode_marker, parse_message_header
 from stream_jobs.bridge.in_flight import AppendResult, InFlightWindow
 from stream_jobs.bridge.partition_state import AppendTicket
 from stream_jobs.bridge.service import BridgeService
-from stream_jobs.bridge.settings import parse_shards
 from stream_jobs.checkpoints.records import CHECKPOINTS_KEPT, decode_checkpoint, encode_checkpoint
 from stream_jobs.checkpoints.restore import read_checkpoints, try_decode_header
 from stream_jobs.dead_letter_quotas import DEAD_LETTER_BURST
 from stream_jobs.kafka_client import MessageTooLargeError
 from stream_jobs.kafka_connection import KafkaConnection
+from stream_jobs.shard_sets import parse_shards
 from tests.support.fakes.bridge_world import BridgeWorld, FakeDevice
 from tests.support.fakes.fake_log import FakeLogClient
 from tests.support.fakes.worker_world import readings_message

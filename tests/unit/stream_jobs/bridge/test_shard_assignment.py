@@ -9,14 +9,9 @@ import pytest
 from edgewater import limits
 from edgewater.errors import SettingsError, StopError
 from stream_jobs.bridge.hello_requests import REQUESTS_PER_TICK, HelloRequests
-from stream_jobs.bridge.settings import BridgeSettings, parse_shards
-from stream_jobs.bridge.shard_assignment import (
-    ShardAssignment,
-    assign_shards,
-    decode_assignment,
-    encode_assignment,
-    format_shard_ranges,
-)
+from stream_jobs.bridge.settings import BridgeSettings
+from stream_jobs.bridge.shard_assignment import ShardAssignment, assign_shards
+from stream_jobs.shard_sets import decode_assignment, encode_assignment, format_shard_ranges, parse_shards
 
 ALL = frozenset(range(limits.SHARDS))
 
