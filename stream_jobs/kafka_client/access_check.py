@@ -12,7 +12,8 @@ from stream_jobs.kafka_connection import KafkaConnection
 
 from . import topic_setup
 from .acls import ADMIN_OPERATIONS, BRIDGE_GROUP, list_acl_rules
-from .kafka_python import KafkaAdminClient, MemberToRemove, create_client, joining_group, kafka_errors
+from .connecting import create_client
+from .kafka_python import KafkaAdminClient, MemberToRemove, joining_group, kafka_errors
 from .status_topic import STATUS_OPERATIONS, STATUS_TOPIC_SPEC
 from .topic_checks import WRITER_OPERATIONS, required_topics
 

@@ -19,6 +19,7 @@ from edgewater.errors import StopError
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, LOG_SHARDS, LOG_STATUS, LOG_TABLES
 from stream_jobs.kafka_connection import KafkaConnection
 
+from .connecting import create_client
 from .kafka_python import (
     ACL,
     ACLOperation,
@@ -27,7 +28,6 @@ from .kafka_python import (
     KafkaAdminClient,
     ResourcePattern,
     ResourceType,
-    create_client,
     translating_errors,
 )
 from .status_topic import STATUS_OPERATIONS

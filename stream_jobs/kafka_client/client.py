@@ -19,16 +19,14 @@ from edgewater.system.crash_points import crash_point
 from stream_jobs.kafka_connection import KafkaConnection
 
 from . import topic_setup
+from .connecting import RECONNECT_BACKOFF_MAX_MS, as_connection, create_client
 from .kafka_python import (
-    RECONNECT_BACKOFF_MAX_MS,
     KafkaAdminClient,
     KafkaConsumer,
     LogChangedError,
     OffsetSpec,
     OffsetTimestamp,
     TopicPartition,
-    as_connection,
-    create_client,
     kafka_errors,
     translating_errors,
 )

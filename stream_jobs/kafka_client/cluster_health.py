@@ -13,14 +13,8 @@ from typing import Any
 from edgewater.errors import RetryError, StopError
 from stream_jobs.kafka_connection import KafkaConnection
 
-from .kafka_python import (
-    ConfigResource,
-    ConfigResourceType,
-    KafkaAdminClient,
-    create_client,
-    kafka_errors,
-    translating_errors,
-)
+from .connecting import create_client
+from .kafka_python import ConfigResource, ConfigResourceType, KafkaAdminClient, kafka_errors, translating_errors
 
 __all__ = ["BrokerNode", "ClusterClient", "ConsumerGroupState", "GroupMember", "PartitionState", "Quorum", "Voter"]
 

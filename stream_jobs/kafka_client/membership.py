@@ -30,8 +30,8 @@ from edgewater.errors import RetryError, StopError
 from edgewater.system.backoff import Backoff
 from stream_jobs.kafka_connection import KafkaConnection
 
+from .connecting import RECONNECT_BACKOFF_MAX_MS, create_client
 from .kafka_python import (
-    RECONNECT_BACKOFF_MAX_MS,
     AbstractPartitionAssignor,
     ConsumerProtocolAssignment,
     ConsumerProtocolSubscription,
@@ -40,7 +40,6 @@ from .kafka_python import (
     MemberToRemove,
     OffsetAndMetadata,
     TopicPartition,
-    create_client,
     joining_group,
     kafka_errors,
     translating_errors,

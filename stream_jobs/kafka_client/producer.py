@@ -14,16 +14,8 @@ from typing import Any, Protocol
 from edgewater import limits
 from stream_jobs.kafka_connection import FRAME_BYTES, KafkaConnection
 
-from .kafka_python import (
-    BOOTSTRAP_TIMEOUT_MS,
-    RECONNECT_BACKOFF_MAX_MS,
-    KafkaProducer,
-    as_connection,
-    create_client,
-    kafka_errors,
-    translate_error,
-    translating_errors,
-)
+from .connecting import BOOTSTRAP_TIMEOUT_MS, RECONNECT_BACKOFF_MAX_MS, as_connection, create_client
+from .kafka_python import KafkaProducer, kafka_errors, translate_error, translating_errors
 from .kafka_python_internals import AppendCallback, append_to_open_batch, force_close, set_linger
 
 __all__ = ["AppendCallback", "LogProducer", "Producer"]

@@ -15,7 +15,8 @@ from edgewater.protocol.topics import LOG_STATUS
 from stream_jobs.kafka_connection import KafkaConnection
 
 from .client import LogClient, LogRecord
-from .kafka_python import KafkaAdminClient, create_client, kafka_errors
+from .connecting import create_client
+from .kafka_python import KafkaAdminClient, kafka_errors
 from .producer import LogProducer
 from .topic_checks import TopicSpec, format_not_authorized
 from .topic_setup import create_topic

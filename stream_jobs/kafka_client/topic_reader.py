@@ -17,15 +17,8 @@ from typing import NamedTuple, Protocol
 from edgewater.errors import RetryError
 from stream_jobs.kafka_connection import KafkaConnection
 
-from .kafka_python import (
-    RECONNECT_BACKOFF_MAX_MS,
-    KafkaConsumer,
-    OffsetAndMetadata,
-    TopicPartition,
-    create_client,
-    kafka_errors,
-    translating_errors,
-)
+from .connecting import RECONNECT_BACKOFF_MAX_MS, create_client
+from .kafka_python import KafkaConsumer, OffsetAndMetadata, TopicPartition, kafka_errors, translating_errors
 from .kafka_python_internals import install_fast_decoder
 
 __all__ = ["OFFSET_METADATA_BYTES_MAX", "SourceOffset", "TopicReader", "TopicRecord"]

@@ -12,7 +12,8 @@ from edgewater.errors import RetryError, StopError
 from edgewater.tls.certificate_names import LOG_SERVICE
 from edgewater_server.alarms.config_types import Receiver, fill_template, resolve_secret, sanitize_field
 from edgewater_server.alarms.notification import SENT, Notification, Outcome
-from stream_jobs.kafka_client.kafka_python import KafkaProducer, create_client, kafka_errors
+from stream_jobs.kafka_client.connecting import create_client
+from stream_jobs.kafka_client.kafka_python import KafkaProducer, kafka_errors
 from stream_jobs.kafka_connection import KafkaConnection
 
 from .failures import TIMEOUT_S

@@ -27,7 +27,7 @@ from stream_jobs.kafka_client import (
     ensure_topics,
     membership,
 )
-from stream_jobs.kafka_client.kafka_python import create_client
+from stream_jobs.kafka_client.connecting import create_client
 from tests.support.ports import free_port
 from tests.support.services.servers import EmbeddedLog, Kafka
 from tests.support.wait import DEADLINE_S, PATIENCE, until

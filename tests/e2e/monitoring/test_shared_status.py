@@ -21,7 +21,7 @@ from edgewater_server.status.cluster_source import follow_cluster
 from edgewater_server.status.reader import observe_stack
 from edgewater_server.status.report import build_status_report
 from edgewater_server.status.report_types import StatusReport
-from stream_jobs.kafka_client import acls, kafka_python
+from stream_jobs.kafka_client import acls, connecting, kafka_python
 from stream_jobs.kafka_client.status_topic import STATUS_TOPIC_SPEC, StatusReader, StatusWriter, create_status_topic
 from stream_jobs.kafka_client.topic_checks import TopicSpec
 from stream_jobs.kafka_connection import KafkaConnection
@@ -252,7 +252,7 @@ def test_kafkas_acls_admit_each_role_and_a_bridge_without_them_warns_once_and_in
         kafka = exits.enter_context(Kafka(tmp_path / "kafka", tmp_path / "run", "--identity", identities["log"]))
         machines = Machines(tmp_path, kafka.bootstrap_servers, exits)
         operator = KafkaConnection(bootstrap_servers=kafka.bootstrap_servers, identity=identities["operator"])
-        admin = exits.enter_context(closing(kafka_python.create_client(kafka_python.KafkaAdminClient, operator)))
+        admin = exits.enter_context(closing(connecting.create_client(kafka_python.KafkaAdminClient, operator)))
         # The ACLs are those of a release that did not have the topic.
         admin.delete_acls([acls._to_kafka_acl(rule) for rule in acls.list_acl_rules() if rule.name == LOG_STATUS])
         bridge = machines.start(

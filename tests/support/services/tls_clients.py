@@ -31,7 +31,7 @@ from edgewater_server.alarms.receivers.failures import describe_delivery_error
 from edgewater_server.controller.client import ControllerClient
 from edgewater_server.doctor.collect import _inspect_identity
 from edgewater_server.gateway.client import create_connection
-from stream_jobs.kafka_client.kafka_python import _build_security_configs, create_client
+from stream_jobs.kafka_client.connecting import _build_security_configs, create_client
 from stream_jobs.kafka_connection import KafkaConnection
 from stream_jobs.mqtt_client.connection import MqttConnection
 from stream_jobs.worker.faust_source import _create_credentials
