@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from edgewater.text.plurals import count_of
+from stream_jobs.service_alerts import ServiceAlertLog
 
 from .api_types import DeviceDeployment
 from .fleet import Fleet
@@ -35,8 +35,7 @@ class DeploymentHealth:
 
     def __init__(self) -> None:
         self._conditions: list[_Condition] = []
-        self._alerts = deque[dict[str, Any]](maxlen=_LISTED_MAX)
-        self._alert_count = 0
+        self._alerts = ServiceAlertLog()
         self._failed: dict[str, list[DeviceDeployment]] = {}
 
     def update(self, fleet: Fleet) -> None:
@@ -53,10 +52,7 @@ class DeploymentHealth:
         ]
         for condition in self._conditions:
             if condition[:3] not in alerted:
-                self._alert_count += 1
-                self._alerts.append(
-                    {"at": fleet.get_now(), "text": f"deployment {condition.deployment} {condition.text}"}
-                )
+                self._alerts.record(f"deployment {condition.deployment} {condition.text}", fleet.get_now())
 
     def get_status_fields(self) -> dict[str, Any]:
         problems = [
@@ -64,11 +60,7 @@ class DeploymentHealth:
             for condition in self._conditions
             if condition.kind != "rolled back"
         ]
-        return {
-            "deployment_problems": problems[:_LISTED_MAX],
-            "alarms": [*self._alerts],
-            "alarm_count": self._alert_count,
-        }
+        return {"deployment_problems": problems[:_LISTED_MAX], **self._alerts.get_status_fields()}
 
 
 def _list_failed(fleet: Fleet, deployment: Deployment, before: list[DeviceDeployment]) -> list[DeviceDeployment]:

@@ -7,17 +7,17 @@ a count and the last reason are kept.
 from __future__ import annotations
 
 import logging
-from collections import OrderedDict, deque
+from collections import OrderedDict
 from typing import Any
 
 from edgewater.errors import quote_value
 from stream_jobs.dead_letter_quotas import DeadLetterQuotas
+from stream_jobs.service_alerts import ServiceAlertLog
 
 __all__ = ["DenialTracker"]
 
 _log = logging.getLogger(__name__)
 NAMES_MAX = 50
-ALARMS_MAX = 20
 TOPIC_CHARACTERS_MAX = 160
 _DEFAULT_REASON = "by the rules for its certificate"
 
@@ -29,8 +29,7 @@ class DenialTracker:
         self.count = 0
         self._senders = DeadLetterQuotas()
         self._latest_by_user: OrderedDict[str, dict[str, Any]] = OrderedDict()
-        self._alarms: deque[dict[str, Any]] = deque(maxlen=ALARMS_MAX)
-        self._alarm_count = 0
+        self._alerts = ServiceAlertLog()
         self._dropped = 0
         self._last_drop: dict[str, Any] | None = None
 
@@ -42,7 +41,7 @@ class DenialTracker:
     def record_rejected_client(self, address: str, reason: str, *, now_s: float, time_s: float) -> None:
         """Raise a rate-limited alert that the client at `address` was rejected. `reason` includes the remedy."""
         if self._senders.allow_alert(f"{address} {reason}", now_s):
-            self._raise_alert(f"{address} {reason}", time_s)
+            self._alerts.raise_alert(f"{address} {reason}", time_s, _log)
 
     def record_denial(
         self, name: str, action: str, topic: str, reason: str = _DEFAULT_REASON, *, now_s: float, time_s: float
@@ -62,20 +61,14 @@ class DenialTracker:
         text = f"{quote_value(name)} may not {action} {quote_value(topic)}, {reason}"
         self.record_drop(text, time_s)
         if self._senders.allow_alert(name, now_s):
-            self._raise_alert(text, time_s)
-
-    def _raise_alert(self, text: str, time_s: float) -> None:
-        _log.error("ALARM %s", text)
-        self._alarm_count += 1
-        self._alarms.append({"at": time_s, "text": text})
+            self._alerts.raise_alert(text, time_s, _log)
 
     def status_fields(self) -> dict[str, Any]:
         """Return the fields for the status file. The most recently denied user comes last."""
         return {
             "refused": self.count,
             "refused_names": list(self._latest_by_user.values()),
-            "alarm_count": self._alarm_count,
-            "alarms": list(self._alarms),
+            **self._alerts.get_status_fields(),
             "dropped": self._dropped,
             "last_drop": self._last_drop,
         }

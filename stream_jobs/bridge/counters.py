@@ -1,22 +1,20 @@
 """The counters and service alerts that a bridge reports in its status file.
 
-They are informational and are lost when the process exits. Only the last ALARMS_MAX alerts are retained.
+They are informational and are lost when the process exits.
 """
 
 from __future__ import annotations
 
 import logging
-from collections import deque
-from dataclasses import InitVar, asdict, dataclass, field
+from dataclasses import InitVar, asdict, dataclass
 from typing import Any
 
 from edgewater.system.clock import Clock
+from stream_jobs.service_alerts import ServiceAlertLog
 
 __all__ = ["BridgeCounters"]
 
 _log = logging.getLogger(__name__)
-
-ALARMS_MAX = 20
 
 
 @dataclass
@@ -54,18 +52,15 @@ class BridgeCounters:
     """Hello requests sent to the devices of newly assigned shards."""
     checkpoints: int = 0
     reloads: int = 0
-    alarm_count: int = 0
-    alarms: deque[tuple[float, str]] = field(default_factory=lambda: deque(maxlen=ALARMS_MAX))
 
     def __post_init__(self, clock: Clock) -> None:
         self._clock = clock
+        self.alerts = ServiceAlertLog()
 
     def alert(self, text: str) -> None:
         """Log and record a service alert: a problem that an operator should look at."""
-        _log.error("ALARM %s", text)
-        self.alarm_count += 1
-        self.alarms.append((self._clock.time_us() / 1e6, text))
+        self.alerts.raise_alert(text, self._clock.time_us() / 1e6, _log)
 
     def status_fields(self) -> dict[str, Any]:
         """Return the counters and alerts for the status file."""
-        return {**asdict(self), "alarms": [{"at": at, "text": text} for at, text in self.alarms]}
+        return asdict(self) | self.alerts.get_status_fields()

@@ -26,7 +26,6 @@ import secrets
 import select
 import threading
 import time
-from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -38,6 +37,7 @@ from edgewater.text.plurals import count_of
 from stream_jobs.mqtt_client.persistent_session import PersistentConnection, SessionMessage
 from stream_jobs.presence.files import PresenceFiles
 from stream_jobs.presence.tracker import PresenceTracker
+from stream_jobs.service_alerts import ServiceAlertLog
 
 from .collector import BatchCollector, BatchNumbering, MappedBatch
 from .flush_schedule import FlushSchedule
@@ -54,7 +54,6 @@ _log = logging.getLogger(__name__)
 
 MESSAGES_PER_ITERATION = 512
 PAUSE_AFTER_S = 20.0
-ALARMS_MAX = 20
 _FLOOD_MESSAGES = 200
 _GATHER_S = 0.004
 """The delay before each read while at least _FLOOD_MESSAGES messages are unacknowledged.
@@ -121,8 +120,7 @@ class MappingService:
         """Set up the service without connecting. Raise SettingsError if the settings are invalid."""
         self._settings = settings
         self._clock = clock or SystemClock()
-        self._alarms: deque[dict[str, Any]] = deque(maxlen=ALARMS_MAX)
-        self._alarm_count = 0
+        self._alerts = ServiceAlertLog()
         dead_letters = DeadLetterEncoder(self._clock, self._alert)
         self._devices = PresenceTracker(settings.devices_max)
         self._devices_lock = threading.Lock()
@@ -360,12 +358,10 @@ class MappingService:
             session.connection.write()
 
     def _alert(self, text: str) -> None:
-        _log.error("ALARM %s", text)
-        self._record_alert(text)
+        self._alerts.raise_alert(text, self._clock.time_us() / 1e6, _log)
 
     def _record_alert(self, text: str) -> None:
-        self._alarm_count += 1
-        self._alarms.append({"at": self._clock.time_us() / 1e6, "text": text})
+        self._alerts.record(text, self._clock.time_us() / 1e6)
 
     def _is_ready(self) -> bool:
         """Return True if the log is connected and every mapping is connected to a broker or to its Kafka."""
@@ -420,8 +416,7 @@ class MappingService:
                 for sessions in self._sessions_by_mapping
             ]
             + [source.status() for source in kafka_mappings],
-            alarm_count=self._alarm_count,
-            alarms=list(self._alarms),
+            **self._alerts.get_status_fields(),
         )
 
     def _broker_statuses(self) -> list[dict[str, Any]]:

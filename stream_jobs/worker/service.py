@@ -12,9 +12,8 @@ fetching stops. Heartbeats continue, so backpressure does not cost the worker it
 Guarantees: a record counts as consumed only once the lake has committed it. A new assignment discards all in-memory
 state and restores it from the lake, so nothing depends on how the rebalance went.
 
-Limits: the buffer holds `buffer_bytes_max`. All service alerts are logged, and the last ALERTS_MAX are kept for the
-status file. A seek that has no effect is repeated once a second. After SEEKS_MAX attempts, a separate client checks
-whether the log has those offsets at all.
+Limits: the buffer holds `buffer_bytes_max`. A seek that has no effect is repeated once a second. After SEEKS_MAX
+attempts, a separate client checks whether the log has those offsets at all.
 """
 
 from __future__ import annotations
@@ -22,7 +21,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Protocol, TypeVar
@@ -30,6 +28,7 @@ from typing import Any, Protocol, TypeVar
 from edgewater.errors import FencedError, RetryError, StopError
 from edgewater.system.clock import Clock, SystemClock
 from edgewater.system.health import process_health
+from stream_jobs.service_alerts import ServiceAlertLog
 
 from .lake_writer import LakeWriter
 from .open_transaction import LOW_TRAFFIC_BYTES
@@ -45,7 +44,6 @@ __all__ = ["RecordSource", "WorkerService"]
 
 _log = logging.getLogger("edgewater.worker")
 
-ALERTS_MAX = 20
 SEEKS_MAX = 3
 _TIMER_TOLERANCE_S = 0.001
 """A deadline this close counts as reached. The event loop does not sleep for tiny durations and would spin forever."""
@@ -85,8 +83,7 @@ class WorkerService:
         """`make_writer` is called with the clock and an alert callback. `report` is called with the status fields."""
         self._settings = settings
         self._clock = clock or SystemClock()
-        self._alerts: deque[dict[str, Any]] = deque(maxlen=ALERTS_MAX)
-        self._alert_count = 0
+        self._alerts = ServiceAlertLog()
         self.writer = make_writer(self._clock, self.raise_alert)
         self._source = source
         self._report = report
@@ -115,9 +112,7 @@ class WorkerService:
 
     def raise_alert(self, text: str) -> None:
         """Log a service alert and keep it for the status file. Any thread may call this."""
-        _log.error("ALARM %s", text)
-        self._alert_count += 1
-        self._alerts.append({"at": self._clock.time_us() / 1e6, "text": text})
+        self._alerts.raise_alert(text, self._clock.time_us() / 1e6, _log)
 
     # Assignments
 
@@ -515,8 +510,7 @@ class WorkerService:
             **build_status_fields(self.writer, self._written_offsets, ends, self._clock.monotonic_s()),
             **({"state": state} if state else {}),
             "stalled": self.idle_problem,
-            "alarms": list(self._alerts),
-            "alarm_count": self._alert_count,
+            **self._alerts.get_status_fields(),
             "fenced": self._fenced_count,
             "moving": [str(handover) for _, handover in sorted(self._pending_handovers.items())],
             "buffer_bytes": self._buffer.bytes,

@@ -130,7 +130,7 @@ def test_paused_bridge_restores_its_state_when_unread_records_were_deleted(world
     _deliver(world)
     assert device.trimmed == 0, "the batch is void: trimming it would lose it"
     assert _bridge(world)._counters.reloads == 1
-    assert _bridge(world)._counters.alarm_count == 1
+    assert _bridge(world)._counters.alerts.count == 1
     part = _bridge(world)._bridge_log.get_partition_state(0)
     assert part is not None
     assert not part.dedup.owns(device.name)
@@ -166,7 +166,10 @@ def test_truncation_is_detected_from_an_append_result_at_an_old_offset(world: Br
         world.log.append(LOG_BATCHES, 0, None, b"nonsense")
     world.turn(0)
     assert _bridge(world)._counters.reloads == 1
-    assert "has another record at 3 than was deduplicated: it was rewound" in _bridge(world)._counters.alarms[-1][1]
+    assert (
+        "has another record at 3 than was deduplicated: it was rewound"
+        in _bridge(world)._counters.alerts.latest[-1].text
+    )
     _deliver(world)
     assert device.trimmed == 3
     _deduplicated_right(world)
@@ -191,7 +194,7 @@ def test_batches_of_a_closed_session_lost_by_truncation_are_recorded_as_lost(wor
     world.turn(0)
     _land(world)
     assert _bridge(world)._counters.lost_records == 1
-    assert "no longer has seqs 2 to 3" in _bridge(world)._counters.alarms[-1][1]
+    assert "no longer has seqs 2 to 3" in _bridge(world)._counters.alerts.latest[-1].text
     part = _bridge(world)._bridge_log.get_partition_state(0)
     assert part is not None
     assert part.acknowledged_seq(device.name, device.epoch) == 3
@@ -315,10 +318,10 @@ def test_more_devices_than_devices_max_alert_once(world: BridgeWorld, monkeypatc
     alerts = []
     for number in range(4):
         bridge.receive(hello_topic(f"pump-{number}"), world.devices[0].connect())
-        alerts.append(bridge._counters.alarm_count)
+        alerts.append(bridge._counters.alerts.count)
     assert alerts == [0, 0, 1, 1]
-    assert "more than 2 devices" in bridge._counters.alarms[0][1]
-    assert "[bridge] devices_max" in bridge._counters.alarms[0][1]
+    assert "more than 2 devices" in bridge._counters.alerts.latest[0].text
+    assert "[bridge] devices_max" in bridge._counters.alerts.latest[0].text
 
 
 def test_oversized_checkpoint_after_truncation_alerts_without_stopping_the_bridge(
@@ -335,7 +338,7 @@ def test_oversized_checkpoint_after_truncation_alerts_without_stopping_the_bridg
         world.turn(0)
         world.turn(0)
         assert _bridge(world).ready
-        assert "cannot be checkpointed" in _bridge(world)._counters.alarms[-1][1]
+        assert "cannot be checkpointed" in _bridge(world)._counters.alerts.latest[-1].text
         world.kill(0)
     _deduplicated_right(world)
 
@@ -507,7 +510,7 @@ def test_dead_letter_flood_is_rate_limited_and_counted(world: BridgeWorld) -> No
             bridge.receive(topic, b"nonsense")
     assert len(world.producers[0].waiting) == RATE_MAX  # type: ignore[union-attr]
     assert bridge._counters.dead_letters_dropped == RATE_MAX
-    assert bridge._counters.alarm_count == len(topics) // 2
+    assert bridge._counters.alerts.count == len(topics) // 2
 
 
 def test_one_senders_dead_letters_do_not_use_up_the_quota_of_others(world: BridgeWorld) -> None:
@@ -521,8 +524,8 @@ def test_one_senders_dead_letters_do_not_use_up_the_quota_of_others(world: Bridg
     for _ in range(10):
         bridge.receive(loud, b"nonsense")
     assert len(world.producers[0].waiting) == DEAD_LETTER_BURST + 1 + 2  # type: ignore[union-attr]
-    assert bridge._counters.alarm_count == 1
-    assert loud in bridge._counters.alarms[0][1]
+    assert bridge._counters.alerts.count == 1
+    assert loud in bridge._counters.alerts.latest[0].text
 
 
 def test_batch_with_rows_of_several_devices_becomes_a_dead_letter(world: BridgeWorld) -> None:
@@ -542,8 +545,8 @@ def test_batch_naming_another_device_is_rejected_and_reported(world: BridgeWorld
     for _ in range(500):
         bridge.receive(batch_topic("stranger"), device.message(1))
         bridge.receive(batch_topic("stranger"), device.message(2))
-    assert (bridge._counters.crossed, bridge._counters.appended, bridge._counters.alarm_count) == (1000, 0, 1)
-    text = bridge._counters.alarms[0][1]
+    assert (bridge._counters.crossed, bridge._counters.appended, bridge._counters.alerts.count) == (1000, 0, 1)
+    text = bridge._counters.alerts.latest[0].text
     assert "device stranger sent a message of " + device.name in text
     _land(world)
     _deliver(world)
@@ -607,7 +610,7 @@ def test_seqs_missing_from_device_and_log_are_recorded_as_lost(world: BridgeWorl
     _deliver(world)
     assert device.trimmed == 5
     assert _bridge(world)._counters.lost_records == 1
-    assert "no longer has seqs 1 to 2" in _bridge(world)._counters.alarms[0][1]
+    assert "no longer has seqs 1 to 2" in _bridge(world)._counters.alerts.latest[0].text
 
 
 @pytest.mark.parametrize("text", ["", "x", "0-256", "5-", "-1"])

@@ -49,7 +49,7 @@ def test_rejected_subscription_raises_one_alert(service: MappingService, tmp_pat
 def test_more_devices_than_devices_max_raise_one_alert(service: MappingService) -> None:
     def hear(devices: range) -> list[str]:
         service._record_devices(DeviceActivity(Counter(f"d{number}" for number in devices)))
-        return [alert["text"] for alert in service._alarms]
+        return [alert.text for alert in service._alerts.latest]
 
     assert hear(range(10_000)) == []
     (alert,) = hear(range(10_000, 10_001))
@@ -129,7 +129,7 @@ def test_dead_letter_flood_is_rate_limited_and_counted(service: MappingService) 
     assert (session.counts.dead_letters, session.counts.dead_letters_dropped) == (RATE_MAX, 500)
     assert service._log_writer.pending_count == RATE_MAX
     assert service._alarm_count == 1
-    assert "sensors/a/v" in service._alarms[0]["text"]
+    assert "sensors/a/v" in service._alerts.latest[0].text
 
 
 def test_service_flushes_a_full_window_sooner_once_it_has_learned_its_size(service: MappingService) -> None:

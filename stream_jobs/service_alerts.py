@@ -1,0 +1,43 @@
+"""Keep the service alerts that a service writes to its status file: problems that an operator should look at.
+
+`edgewater_server/status/service_alerts.py` reads them. Their JSON keys say "alarm", because releases stored them so.
+
+Limits: all alerts are counted, but only the last ALERTS_MAX are kept. They are lost when the process exits.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from typing import Any, NamedTuple
+
+__all__ = ["ServiceAlertLog"]
+
+ALERTS_MAX = 20
+
+
+class _Alert(NamedTuple):
+    at_s: float
+    text: str
+
+
+class ServiceAlertLog:
+    """The latest alerts of one process, oldest first. Any thread may add one."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self.latest: deque[_Alert] = deque(maxlen=ALERTS_MAX)
+
+    def record(self, text: str, at_s: float) -> None:
+        """Keep an alert that the caller has reported in its own way. `at_s` is a Unix time."""
+        self.count += 1
+        self.latest.append(_Alert(at_s, text))
+
+    def raise_alert(self, text: str, at_s: float, logger: logging.Logger) -> None:
+        """Log an alert with the service's logger, and keep it."""
+        logger.error("ALARM %s", text)
+        self.record(text, at_s)
+
+    def get_status_fields(self) -> dict[str, Any]:
+        alerts = list(self.latest)  # Another thread may add one during a loop over the deque itself.
+        return {"alarm_count": self.count, "alarms": [{"at": alert.at_s, "text": alert.text} for alert in alerts]}
