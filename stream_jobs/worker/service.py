@@ -1,10 +1,8 @@
 """The worker's event loop: buffer records, write them to the lake in micro-batches, and handle rebalances.
 
 On an assignment, the service restores the partitions from the lake, checks them against the log, and returns the
-offsets to read from. It processes a micro-batch in a separate thread every `commit_interval_s`, or as soon as
-`step_bytes_max` is buffered. While less than LOW_TRAFFIC_BYTES is buffered, micro-batches are further apart (see
-`WorkerSettings.micro_batch_intervals_s`). A reading that may start or end an alarm then waits at most half an
-interval (see `threshold_watch.py`).
+offsets to read from. `micro_batch_schedule.py` decides when a micro-batch is due, `step_thread.py` runs it, and
+`read_positions.py` keeps the consumer at the expected offsets.
 
 During a micro-batch, records are accepted until the buffer is full. Then `offer` blocks, Faust's queue fills and
 fetching stops. Heartbeats continue, so backpressure does not cost the worker its group membership.
@@ -12,8 +10,7 @@ fetching stops. Heartbeats continue, so backpressure does not cost the worker it
 Guarantees: a record counts as consumed only once the lake has committed it. A new assignment discards all in-memory
 state and restores it from the lake, so nothing depends on how the rebalance went.
 
-Limits: the buffer holds `buffer_bytes_max`. A seek that has no effect is repeated once a second. After SEEKS_MAX
-attempts, a separate client checks whether the log has those offsets at all.
+Limits: the buffer holds `buffer_bytes_max`.
 """
 
 from __future__ import annotations
@@ -21,51 +18,32 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from typing import Any, Protocol, TypeVar
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
 
 from edgewater.errors import FencedError, RetryError, StopError
 from edgewater.system.clock import Clock, SystemClock
-from edgewater.system.health import process_health
 from stream_jobs.service_alerts import ServiceAlertLog
 
 from .lake_writer import LakeWriter
-from .open_transaction import LOW_TRAFFIC_BYTES
+from .micro_batch_schedule import MicroBatchSchedule
+from .read_positions import ReadPositions, RecordSource
 from .record_buffer import ConsumedRecord, OfferResult, RecordBuffer
 from .resume_position import AssignedPartition
 from .settings import WorkerSettings
 from .shard_handover import PendingHandover
 from .status import build_status_fields
 from .step_commit import AbandonedError
+from .step_thread import StepThread
 from .threshold_watch import ThresholdWatch
 
-__all__ = ["RecordSource", "WorkerService"]
+__all__ = ["WorkerService"]
 
 _log = logging.getLogger("edgewater.worker")
 
-SEEKS_MAX = 3
-_TIMER_TOLERANCE_S = 0.001
-"""A deadline this close counts as reached. The event loop does not sleep for tiny durations and would spin forever."""
-_SEEK_INTERVAL_S = 1.0
-_STEP_THREAD = "step thread"
 _TICK_S = 0.5
 _IDLE_CHECK_INTERVAL_S = 5.0
 """How often an idle worker checks whether the log has restarted or another worker has written its partitions."""
-
-T = TypeVar("T")
-
-
-class RecordSource(Protocol):
-    """The consumer that delivers records: Faust, or a fake in tests."""
-
-    async def seek(self, positions: Mapping[int, int]) -> None:
-        """Continue reading at these offsets."""
-        ...
-
-    def end_offset(self, partition: int) -> int | None:
-        """Return the partition's last known end offset, or None if it is unknown."""
-        ...
 
 
 class WorkerService:
@@ -87,28 +65,22 @@ class WorkerService:
         self.writer = make_writer(self._clock, self.raise_alert)
         self._source = source
         self._report = report
-        self._thresholds = thresholds
         self._buffer = RecordBuffer(settings.buffer_bytes_max)
+        self._positions = ReadPositions(source, self._buffer, self._clock)
+        self._schedule = MicroBatchSchedule(settings, self._buffer, self._clock, thresholds)
+        self._thread = StepThread()
         self._partitions: dict[int, AssignedPartition] = {}
         self._generation = 0
-        self._executor = ThreadPoolExecutor(1, "step")
-        self._pending_actions = 0
         self.idle_problem = ""
         """Why the log or the lake could not be reached while no records arrived."""
         self._lock = asyncio.Lock()
         self._has_capacity = asyncio.Event()
-        self._arrived = asyncio.Event()
-        self._due = asyncio.Event()
-        self._oldest_s = 0.0
-        self._last_micro_batch_s = float("-inf")
         self._next_idle_check_s = 0.0
-        self._seeks: dict[int, tuple[float, int]] = {}
         self._written_offsets: dict[int, int] = {}
         self._pending_handovers: dict[int, PendingHandover] = {}
         self._fenced_count = 0
         self._assigned_once = False
         self._stopping = False
-        self._stopped = False
 
     def raise_alert(self, text: str) -> None:
         """Log a service alert and keep it for the status file. Any thread may call this."""
@@ -124,8 +96,7 @@ class WorkerService:
     def on_revoked(self) -> None:
         """Drop buffered records and abort pending lake operations, since other workers may now own the partitions."""
         self._generation += 1
-        self._buffer.reset({})
-        self._seeks.clear()
+        self._positions.reset({})
         self._pending_handovers.clear()
         self._has_capacity.set()
         self.writer.wake()
@@ -144,7 +115,7 @@ class WorkerService:
                 return generation != self._generation or self._clock.monotonic_s() > deadline_s
 
             try:
-                partitions = await self._run_in_thread(lambda: self.writer.restore_partitions(numbers, should_abort))
+                partitions = await self._thread.run(lambda: self.writer.restore_partitions(numbers, should_abort))
             except AbandonedError as error:
                 if generation != self._generation:
                     return {}
@@ -163,10 +134,9 @@ class WorkerService:
     def _set_partitions(self, partitions: dict[int, AssignedPartition]) -> dict[int, int]:
         self._partitions = partitions
         positions = {number: partition.offset for number, partition in partitions.items()}
-        self._buffer.reset(positions)
+        self._positions.reset(positions)
         self._pending_handovers.clear()
         self._written_offsets = dict(positions)
-        self._seeks.clear()
         return positions
 
     def get_consumed_offsets(self, numbers: Sequence[int]) -> dict[int, int]:
@@ -182,7 +152,7 @@ class WorkerService:
         self._has_capacity.set()
         _log.warning("restoring partitions %s again: %s", sorted(numbers), reason)
         try:
-            partitions = await self._run_in_thread(
+            partitions = await self._thread.run(
                 lambda: self.writer.restore_partitions(
                     numbers, lambda: self._stopping or generation != self._generation
                 )
@@ -197,36 +167,27 @@ class WorkerService:
 
     async def offer(self, *records: ConsumedRecord) -> None:
         """Buffer the records. After each, wait until the buffer has capacity for another."""
+        # The loop runs for every record, so it uses locals and calls the schedule only when something changes.
         buffer = self._buffer
+        arrived = self._schedule.arrived
+        pending_seeks = self._positions.pending_seeks
         taken = OfferResult.TAKEN
         for record in records:
             verdict = buffer.offer(record)
             if verdict is taken:
-                if not self._arrived.is_set():
-                    self._oldest_s = self._clock.monotonic_s()
-                    self._arrived.set()
+                if not arrived.is_set():
+                    self._schedule.on_first_record()
                 if buffer.pending_bytes >= self._settings.step_bytes_max:
-                    self._due.set()
-                if self._seeks:
-                    self._seeks.pop(record.partition, None)
+                    self._schedule.make_due()
+                if pending_seeks:
+                    pending_seeks.pop(record.partition, None)
             elif verdict is OfferResult.AHEAD:
-                await self._seek_back(record)
+                first_missing = await self._positions.seek_back(record, self._are_offsets_missing)
+                if first_missing is not None:
+                    await self._skip_missing_offsets(record, first_missing)
             while buffer.full and not self._stopping:
                 self._has_capacity.clear()
                 await self._has_capacity.wait()
-
-    async def _seek_back(self, record: ConsumedRecord) -> None:
-        now_s = self._clock.monotonic_s()
-        expected = self._buffer.get_expected_offset(record.partition)
-        assert expected is not None
-        sought_s, attempts = self._seeks.get(record.partition, (-_SEEK_INTERVAL_S, 0))
-        if now_s < sought_s + _SEEK_INTERVAL_S:
-            return  # The record was fetched before the seek took effect.
-        if attempts >= SEEKS_MAX and await self._are_offsets_missing(record, expected):
-            await self._skip_missing_offsets(record, expected)
-            return
-        self._seeks[record.partition] = (now_s, attempts + 1)
-        await self._source.seek({record.partition: expected})
 
     async def _skip_missing_offsets(self, record: ConsumedRecord, expected: int) -> None:
         """Continue after offsets that the log does not have.
@@ -234,10 +195,9 @@ class WorkerService:
         If they were deleted from the start of the log, restore the partitions, which determines where each producer
         session continues. Otherwise raise an alert and skip them.
         """
-        self._seeks.pop(record.partition, None)
         async with self._lock:
             try:
-                deleted = await self._run_in_thread(lambda: self.writer.fetch_start_offset(record.partition)) > expected
+                deleted = await self._thread.run(lambda: self.writer.fetch_start_offset(record.partition)) > expected
             except (RetryError, FencedError):
                 return
             if self._buffer.get_expected_offset(record.partition) != expected:
@@ -256,7 +216,7 @@ class WorkerService:
         """Return True if the log has nothing between `expected` and `record`, and `expected` is still current."""
         async with self._lock:
             try:
-                first = await self._run_in_thread(
+                first = await self._thread.run(
                     lambda: self.writer.find_first_offset(record.partition, expected, record.offset + 1)
                 )
             except (RetryError, FencedError):
@@ -280,56 +240,21 @@ class WorkerService:
             await asyncio.gather(ticker, pump, return_exceptions=True)
 
     async def _run_micro_batches(self) -> None:
-        await self._run_in_thread(self.writer.publish_pending)
+        await self._thread.run(self.writer.publish_pending)
         while not self._stopping:
-            await self._arrived.wait()
-            await self._wait_until_due()
-            self._last_micro_batch_s = self._clock.monotonic_s()
+            await self._schedule.wait()
             await self._run_micro_batch()
             self.idle_problem = ""
             await self._resume_after_handovers()
-
-    async def _wait_until_due(self) -> None:
-        watch = self._thresholds if self._thresholds is not None and self._thresholds.reload() else None
-        check_interval_s = self._settings.micro_batch_intervals_s[0] / (1 if watch is None else 2)
-        while (
-            wait_s := self._get_next_due_s() - self._clock.monotonic_s()
-        ) > _TIMER_TOLERANCE_S and not self._stopping:
-            with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._due.wait(), min(wait_s, check_interval_s))
-                return
-            # With more traffic the next micro-batch is near anyway, and decoding records twice would be expensive.
-            is_low_traffic = self._buffer.pending_bytes < LOW_TRAFFIC_BYTES
-            if watch is not None and is_low_traffic and watch.is_urgent(self._buffer.peek_new_records()):
-                return
-
-    def _get_next_due_s(self) -> float:
-        """Return the time at which the next micro-batch is due.
-
-        With low traffic, a transaction costs more than its rows, so micro-batches are spaced further apart. A record
-        that arrives after an idle period is not delayed by that spacing.
-        """
-        interval_s, low_traffic_s = self._settings.micro_batch_intervals_s
-        is_low_traffic = self._buffer.pending_bytes < LOW_TRAFFIC_BYTES
-        spacing_s = low_traffic_s if is_low_traffic else 0.0
-        return max(self._oldest_s + interval_s, self._last_micro_batch_s + spacing_s)
-
-    def _reset_triggers(self) -> None:
-        """Schedule the records that arrived during a micro-batch: as usual, or immediately if they fill another."""
-        self._due.clear()
-        if self._buffer.pending_bytes >= self._settings.step_bytes_max:
-            self._due.set()
-        if not self._buffer.pending_bytes:
-            self._arrived.clear()
 
     async def _run_micro_batch(self) -> None:
         async with self._lock:
             buffered = self._buffer.take_micro_batch(self._settings.step_bytes_max)
             is_due = self.writer.has_uncommitted if self._stopping else self.writer.is_commit_due()
             if not buffered and not is_due:
-                self._reset_triggers()
+                self._schedule.on_micro_batch_done()
                 return
-            self._oldest_s = self._clock.monotonic_s()
+            self._schedule.restart_interval()
             generation = self._generation
 
             def should_abort() -> bool:
@@ -337,13 +262,13 @@ class WorkerService:
 
             records: Mapping[int, Sequence[ConsumedRecord]] = {}
             try:
-                records, handovers = await self._run_in_thread(
+                records, handovers = await self._thread.run(
                     lambda: self.writer.split_at_handovers(self._partitions, buffered, should_abort)
                 )
                 if generation == self._generation:
                     self._pause_for_handovers(handovers)
                 if records or is_due:
-                    await self._run_in_thread(
+                    await self._thread.run(
                         lambda: self.writer.write_micro_batch(
                             self._partitions, records, should_abort, hold=not self._stopping
                         )
@@ -360,7 +285,7 @@ class WorkerService:
             finally:
                 self._buffer.finish_micro_batch()
                 self._has_capacity.set()
-                self._reset_triggers()
+                self._schedule.on_micro_batch_done()
 
     def _pause_for_handovers(self, handovers: Sequence[PendingHandover]) -> None:
         for handover in handovers:
@@ -384,7 +309,7 @@ class WorkerService:
                 ]
 
             try:
-                numbers = await self._run_in_thread(find_completed)
+                numbers = await self._thread.run(find_completed)
             except RetryError as error:
                 _log.info("cannot check whether a shard handover is complete: %s", error)
                 return
@@ -396,8 +321,7 @@ class WorkerService:
     async def stop(self) -> None:
         """Write the buffered records if that is possible within `stop_timeout_s`, then make `run()` return."""
         self._stopping = True
-        self._arrived.set()
-        self._due.set()
+        self._schedule.stop()
         self._has_capacity.set()
         try:
             await asyncio.wait_for(self._run_micro_batch(), self._settings.stop_timeout_s)
@@ -405,8 +329,7 @@ class WorkerService:
             _log.warning("the buffered records were not written; they are read again at the next start")
         self._generation += 1
         self.writer.wake()
-        self._stopped = True
-        self._executor.shutdown(wait=False)
+        self._thread.close()
         closing = asyncio.get_running_loop().run_in_executor(None, self.writer.close)
         try:
             await asyncio.wait_for(asyncio.shield(closing), max(1.0, self._settings.stop_timeout_s))
@@ -414,29 +337,15 @@ class WorkerService:
             _log.warning("the lake did not close in time; committed transactions are published at the next start")
         self.write_status("stopped")
 
-    async def _run_in_thread(self, action: Callable[[], T]) -> T:
-        if self._stopped:
-            raise AbandonedError("the worker has ended")
-        # The caller may be cancelled, but the action continues. There is only one thread, so the next action waits for
-        # it.
-        future = asyncio.get_running_loop().run_in_executor(self._executor, action)
-        self._pending_actions += 1
-        future.add_done_callback(self._on_action_done)
-        return await asyncio.shield(future)
-
-    def _on_action_done(self, _future: object) -> None:
-        self._pending_actions -= 1
-        process_health.beat(_STEP_THREAD)
-
-    # Status
+    # Periodic checks and status
 
     def beat(self, *, runs_user_code: bool) -> None:
         """Record a heartbeat of the step thread, unless it is busy and does not say what it is waiting for.
 
         The user's steps may take any time, because they have their own watchdog.
         """
-        if runs_user_code or self.writer.waiting_for or not self._pending_actions:
-            process_health.beat(_STEP_THREAD)
+        if runs_user_code or self.writer.waiting_for or not self._thread.is_busy:
+            self._thread.beat()
 
     async def _tick_forever(self) -> None:
         while True:
@@ -444,8 +353,7 @@ class WorkerService:
             await self._check_rewound()
             await self._resume_after_handovers()
             if self.writer.is_commit_due():
-                self._arrived.set()
-                self._due.set()
+                self._schedule.make_due()
             # Publish even when idle: this worker may hold the lease while another worker's transactions are pending.
             self.writer.publish_pending()
             self.write_status()
@@ -453,13 +361,10 @@ class WorkerService:
     async def _check_rewound(self) -> None:
         if self._lock.locked():
             return
-        for number in list(self._partitions):
-            expected = self._buffer.get_expected_offset(number)
-            end = self._source.end_offset(number)
-            if expected is not None and end is not None and end < expected:
-                async with self._lock:
-                    await self._reload(f"partition {number} ends at {end}, expected was {expected}")
-                return
+        if rewind := self._positions.describe_rewind(self._partitions):
+            async with self._lock:
+                await self._reload(rewind)
+            return
         if not self._buffer.pending_bytes and self._clock.monotonic_s() >= self._next_idle_check_s:
             self._next_idle_check_s = self._clock.monotonic_s() + _IDLE_CHECK_INTERVAL_S
             await self._check_idle()
@@ -472,7 +377,7 @@ class WorkerService:
                 self.idle_problem = ""
                 return
             try:
-                await self._run_in_thread(lambda: self.writer.check_idle(partitions))
+                await self._thread.run(lambda: self.writer.check_idle(partitions))
             except RetryError as error:
                 _log.info("cannot check the log and the lake for changes: %s", error)
                 self.idle_problem = f"cannot reach the log or the lake: {error}"
@@ -482,21 +387,8 @@ class WorkerService:
                     await self._reload(str(error))
             else:
                 self.idle_problem = ""
-                await self._seek_unread(partitions)
-
-    async def _seek_unread(self, partitions: Iterable[int]) -> None:
-        """Seek to the expected offset of each partition that has unread records.
-
-        Faust drops fetched records when it pauses its flow, and no later record may arrive to reveal the gap.
-        """
-        unread = {}
-        for number in partitions:
-            expected = self._buffer.get_expected_offset(number)
-            end = self._source.end_offset(number)
-            if expected is not None and end is not None and end > expected and number not in self._pending_handovers:
-                unread[number] = expected
-        if unread and not self._buffer.pending_bytes:
-            await self._source.seek(unread)
+                unpaused = [number for number in partitions if number not in self._pending_handovers]
+                await self._positions.seek_unread(unpaused)
 
     def write_status(self, state: str = "") -> None:
         """Report the status. Nothing is reported before the first assignment, because a status signals readiness."""

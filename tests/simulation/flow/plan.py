@@ -222,7 +222,7 @@ def patched() -> Iterator[None]:
             "stream_jobs.worker.lake_writer.ThreadPoolExecutor": fibers.FiberExecutor,
             "stream_jobs.worker.lake_writer.threading": _THREADING,
             "stream_jobs.worker.lake_writer.process_micro_batch": workers.run_step,
-            "stream_jobs.worker.service.ThreadPoolExecutor": fibers.FiberExecutor,
+            "stream_jobs.worker.step_thread.ThreadPoolExecutor": fibers.FiberExecutor,
             "stream_jobs.bridge.shard_assignment._create_group_member": lambda *_: object(),
         }.items():
             put(patch(target, value))

@@ -440,7 +440,7 @@ def test_stop_error_in_a_micro_batch_propagates_from_run() -> None:
 @pytest.mark.parametrize(("rows", "intervals"), [(1, 4), (8_000, 1)])
 def test_low_traffic_spaces_micro_batches_further_apart(rows: int, intervals: int) -> None:
     world, clock = World(commit_interval_s=0.05), ManualClock()
-    world.service._clock = clock
+    world.service._clock = world.service._schedule._clock = clock
 
     async def scenario() -> None:
         world.positions = await world.service.on_assigned([0])
@@ -450,7 +450,7 @@ def test_low_traffic_spaces_micro_batches_further_apart(rows: int, intervals: in
         await until_async(lambda: world.written(made), "the first rows, at once after a pause")
         world.log.append(0, readings_message("dev-0", 2, rows=rows))
         await world.deliver()
-        due_s = world.service._get_next_due_s()
+        due_s = world.service._schedule._get_next_due_s()
         assert due_s == pytest.approx(clock.monotonic_s() + intervals * 0.05)
         clock.advance(due_s - clock.monotonic_s() + 0.001)
         await until_async(lambda: world.lake.row_count("readings") == 3 + rows, "the other rows")
@@ -468,7 +468,8 @@ def test_reading_that_crosses_a_threshold_does_not_wait_for_the_next_micro_batch
             return super().is_urgent(records)
 
     write_thresholds(tmp_path, {NAMES[0]: ReadingThresholds([math.inf])})
-    world.service._clock, world.service._thresholds = ManualClock(), CountingWatch(tmp_path)
+    world.service._clock = world.service._schedule._clock = ManualClock()
+    world.service._schedule._thresholds = CountingWatch(tmp_path)
 
     async def deliver(seq: int) -> None:
         world.log.append(0, readings_message("dev-0", seq, rows=1))
@@ -504,11 +505,11 @@ def test_a_blocked_step_thread_is_stuck_unless_it_waits_for_a_server_or_runs_use
     runs_user_code: bool, waiting_for: str, problem: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clock, world, released = ManualClock(), World(), threading.Event()
-    monkeypatch.setattr("stream_jobs.worker.service.process_health", health := ProcessHealth(clock.monotonic_s))
+    monkeypatch.setattr("stream_jobs.worker.step_thread.process_health", health := ProcessHealth(clock.monotonic_s))
 
     async def block_the_thread() -> None:
         world.service.beat(runs_user_code=runs_user_code)
-        action = asyncio.create_task(world.service._run_in_thread(lambda: released.wait(DEADLINE_S)))
+        action = asyncio.create_task(world.service._thread.run(lambda: released.wait(DEADLINE_S)))
         await asyncio.sleep(0)
         world.service.writer.waiting_for = waiting_for
         clock.advance(200)
