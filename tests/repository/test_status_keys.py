@@ -224,3 +224,21 @@ def test_keys_that_a_reader_looks_up_are_written(reader: str) -> None:
 def test_mapping_writes_the_keys_of_the_bridge_statistics_that_apply_to_it() -> None:
     read_keys = find_read_keys()["throughput:get_bridge_stats", "file"]
     assert read_keys - list_written_keys("mapping") == {"duplicates", "refused"}
+
+
+@pytest.mark.parametrize(
+    ("kind", "keys"),
+    [
+        ("agent", "ready stalled warnings"),
+        ("bridge", "ready"),
+        ("mapping", "ready mqtt log waiting_for"),
+        ("worker", "stalled waiting_for job dead_letters failing"),
+        ("step engine", "dead_letters failing"),
+        ("job without consumer", "job declared_tables"),
+        ("alarms", "waiting_for"),
+    ],
+)
+def test_key_that_several_services_share_is_written_by_each(kind: str, keys: str) -> None:
+    """Where READERS has alternatives, one service would hide that another has renamed the key."""
+    read_keys = set().union(*find_read_keys().values())
+    assert set(keys.split()) <= list_written_keys(kind) & read_keys
