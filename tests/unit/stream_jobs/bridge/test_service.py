@@ -594,7 +594,7 @@ def test_recreated_topic_is_detected_at_the_next_checkpoint(world: BridgeWorld) 
         _land(world)
     tally = _bridge(world)._counters
     assert tally.reloads == 1
-    assert "was recreated" in tally.alarms[0][1]
+    assert "was recreated" in tally.alerts.latest[0].text
     part = _bridge(world)._bridge_log.get_partition_state(0)
     assert part is not None
     assert part.dedup.next_offset == 0

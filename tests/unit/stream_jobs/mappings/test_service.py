@@ -128,7 +128,7 @@ def test_dead_letter_flood_is_rate_limited_and_counted(service: MappingService) 
         service._on_message(session, SessionMessage("sensors/a/v", b"{", number, 1, False, False))
     assert (session.counts.dead_letters, session.counts.dead_letters_dropped) == (RATE_MAX, 500)
     assert service._log_writer.pending_count == RATE_MAX
-    assert service._alarm_count == 1
+    assert service._alerts.count == 1
     assert "sensors/a/v" in service._alerts.latest[0].text
 
 

@@ -69,7 +69,7 @@ def test_partition_waits_at_in_marker_until_the_old_partition_is_written() -> No
         await until_async(lambda: {1: 1} in world.sought, "the seek back to IN")
         await world.deliver()
         await until_async(lambda: world.written(made), "everything")
-        other._executor.shutdown()
+        other._thread._executor.shutdown()
 
     run(world, scenario)
     assert world.lake.identities() == expected_rows(made)
