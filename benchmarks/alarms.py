@@ -39,7 +39,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 import numpy as np
 import pyarrow as pa
 
-from benchmarks.measure import Meter, median, percentile, row
+from benchmarks.support.measure import Meter, median, percentile, row
 from edgewater.system.status_file import read_status
 from edgewater_server.alarms.service import AlarmService
 from edgewater_server.alarms.table import ALARMS
@@ -194,7 +194,7 @@ class _Handler(BaseHTTPRequestHandler):
 @contextmanager
 def _run_stack(folder: Path, rate: int) -> Iterator[int]:
     """Run `edgewater up` in `folder`. Provide its process id once rows reach the lake."""
-    functions = ["boiler.py", *([str(Path(__file__).with_name("bulk_function.py"))] if rate else [])]
+    functions = ["boiler.py", *([str(Path(__file__).parent / "support" / "bulk_function.py")] if rate else [])]
     command = [sys.executable, "-m", "edgewater.cli.main", "up", *functions, "--config", "edgewater.toml"]
     environment = {**os.environ, "PYTHONPATH": str(Path(__file__).resolve().parents[1]), "BULK_RATE": str(rate)}
     with subprocess.Popen(command, cwd=folder, stdout=subprocess.DEVNULL, env=environment) as stack:

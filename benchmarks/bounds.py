@@ -24,7 +24,7 @@ sys.path.insert(0, str(ROOT))
 # The limits assume the tests' unscaled stall times and call timeouts.
 os.environ["EDGEWATER_PATIENCE"] = "1"
 
-from benchmarks.measure import row  # noqa: E402 - after the path is set
+from benchmarks.support.measure import row  # noqa: E402 - after the path is set
 from tests.faults.back_pressure import BOUNDS_MIB  # noqa: E402 - after the path is set
 
 LIMITS: dict[str, dict[str, float]] = {

@@ -19,7 +19,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from benchmarks.measure import row
+from benchmarks.support.measure import row
 
 ORDER = {"readings": "device, ts", "readings_1m": "device, minute, name"}
 
@@ -66,7 +66,8 @@ def main() -> int:
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         subprocess.run(
-            [sys.executable, Path(__file__).with_name("reference_lake.py"), folder / "lake", *shape], check=True
+            [sys.executable, Path(__file__).parent / "support" / "reference_lake.py", folder / "lake", *shape],
+            check=True,
         )
         print(row("", "CPU s", "peak MB", "MB written"), row(*["---"] * 4), sep="\n", flush=True)
         sql = "; ".join(

@@ -4,7 +4,7 @@
     python benchmarks/console.py --landing 20 [--readings 10000000] [--dir DIR]
     python benchmarks/console.py --quick
 
-The lake comes from `fleet.py`, and `--dir` keeps it for the next run. Each viewer sends the pages' requests in
+The lake comes from `support/fleet.py`, and `--dir` keeps it for the next run. Each viewer sends the pages' requests in
 sequence, each time for another device, and pauses for PAUSE_S. The one-year chart shows a device with two readings per
 minute. "CPU ms" is the server's CPU time for a response without concurrent requests. If Chromium is installed, the
 first paint is measured too.
@@ -38,8 +38,8 @@ from urllib.parse import urlencode
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import lake
-from benchmarks.fleet import INTERVAL_S, OLD, OLD_NAMES, START_S, Fleet, make_fleet
-from benchmarks.measure import median, percentile, row, usage
+from benchmarks.support.fleet import INTERVAL_S, OLD, OLD_NAMES, START_S, Fleet, make_fleet
+from benchmarks.support.measure import median, percentile, row, usage
 from edgewater.system.status_file import StatusFile, read_status
 from tests.support.services.browser import Browser, chromium
 from tests.support.wait import until
@@ -188,7 +188,7 @@ def landing(directory: Path, fleet: Fleet, viewers: int, seconds: float) -> None
         look()
         return (here.snapshot().rows("readings") - before) / (time.monotonic() - began_s)
 
-    function = Path(__file__).with_name("bulk_function.py")
+    function = Path(__file__).parent / "support" / "bulk_function.py"
     command = [sys.executable, "-m", "edgewater.cli.main", "up", str(function), "--dir", str(directory)]
     environment = {**os.environ, "BULK_RATE": "1000000"}
     with subprocess.Popen(command, stdout=subprocess.DEVNULL, env=environment) as stack:

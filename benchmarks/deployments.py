@@ -6,8 +6,8 @@
 The real controller and commands run behind Mosquitto, with TLS and the generated topic rules. The release has 1 MB of
 random bytes, half in a wheel and half in an included file.
 
-fleet: simulated devices (deployment_devices.py) get the release with `edgewater deploy --now`, and then a changed
-source file. The time runs from the start of the command until the controller knows that all devices run it.
+fleet: simulated devices (support/deployment_devices.py) get the release with `edgewater deploy --now`, and then a
+changed source file. The time runs from the start of the command until the controller knows that all devices run it.
 
 agent: three real agents run the same function at the same time, and are compared while nothing changes. One has not
 opted in, one has but runs a hand-copied file, and one has downloaded the release and then the changed source file.
@@ -29,10 +29,10 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from benchmarks.chain import raise_file_limit
-from benchmarks.deployment_devices import SimulatedDevice, run_devices
-from benchmarks.measure import Meter, descendants, group_usage, row, usage
-from benchmarks.simulated_devices import device_name
+from benchmarks.support.chain import raise_file_limit
+from benchmarks.support.deployment_devices import SimulatedDevice, run_devices
+from benchmarks.support.measure import Meter, descendants, group_usage, row, usage
+from benchmarks.support.simulated_devices import device_name
 from edgewater.protocol.deployments import RUNNING, desired_topic
 from edgewater.tls.identity_files import AUTHORITIES, CERTIFICATE, KEY
 from edgewater_server.ca.authority import CertificateAuthority

@@ -33,8 +33,8 @@ import pyarrow as pa
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from benchmarks.fleet import INTERVAL_S, START_S, Fleet, make_fleet
-from benchmarks.measure import median, row
+from benchmarks.support.fleet import INTERVAL_S, START_S, Fleet, make_fleet
+from benchmarks.support.measure import median, row
 from edgewater import Job
 from edgewater.system.clock import ManualClock
 from lake.commits import open_commits

@@ -22,7 +22,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from benchmarks.measure import descendants, usage
+from benchmarks.support.measure import descendants, usage
 from edgewater.protocol import columns, wire
 from edgewater_server.stack.stack import Stack
 

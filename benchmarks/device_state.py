@@ -28,8 +28,8 @@ import pyarrow as pa
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import lake
-from benchmarks.fleet import START_S
-from benchmarks.measure import row
+from benchmarks.support.fleet import START_S
+from benchmarks.support.measure import row
 from edgewater.protocol.dedup import PartitionDedup
 from edgewater.protocol.health_reports import make_report
 from edgewater.protocol.names import new_epoch

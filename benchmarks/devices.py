@@ -6,7 +6,7 @@
 Each combination of stack and device count uses a fresh stack. All devices connect and send hello at once, and the time
 to the last reply is measured. Each then sends its batches, starting at a random point of the interval. The output shows
 PSS growth per device and CPU use for the broker, Kafka server, bridge and worker, and the time from creating a batch to
-its acknowledgement. The devices (simulated_devices.py) run in two processes on the same CPUs.
+its acknowledgement. The devices (support/simulated_devices.py) run in two processes on the same CPUs.
 
 The exit status is 1 unless every row is in the lake exactly once with its value and was acknowledged. If not all
 devices connect within `--connect-s`, the benchmark reports how many did and continues with the next stack.
@@ -27,9 +27,9 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from benchmarks.chain import KINDS, Chain, available, chain, raise_file_limit
-from benchmarks.measure import Cost, Meter, percentile, row
-from benchmarks.simulated_devices import ROWS
+from benchmarks.support.chain import KINDS, Chain, available, chain, raise_file_limit
+from benchmarks.support.measure import Cost, Meter, percentile, row
+from benchmarks.support.simulated_devices import ROWS
 from tests.support.wait import until
 
 PROCESSES = 2
@@ -49,7 +49,7 @@ class Simulators:
     """The processes of the devices."""
 
     def __init__(self, port: int, devices: int, arguments: argparse.Namespace) -> None:
-        script = Path(__file__).with_name("simulated_devices.py")
+        script = Path(__file__).parent / "support" / "simulated_devices.py"
         self._each = []
         first = 0
         for number in range(PROCESSES):

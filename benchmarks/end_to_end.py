@@ -30,9 +30,9 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from benchmarks.chain import KINDS, Chain, available, chain
-from benchmarks.measure import Meter, median, row
 from benchmarks.mqtt_broker import throughput
+from benchmarks.support.chain import KINDS, Chain, available, chain
+from benchmarks.support.measure import Meter, median, row
 from edgewater.protocol.columns import dictionary_column, float_column, timestamp_column
 from edgewater.protocol.names import new_epoch
 from edgewater.protocol.sharding import shard_of
@@ -41,7 +41,7 @@ from edgewater.protocol.wire import encode_batch, encode_columns
 from stream_jobs.kafka_client import LogClient, LogProducer
 from tests.support.processes import Product
 
-FUNCTION = Path(__file__).with_name("bulk_function.py")
+FUNCTION = Path(__file__).parent / "support" / "bulk_function.py"
 ROWS = 1000
 UNBOUNDED_RATE = 3_000_000
 """More than any part can do on two cores."""
@@ -182,7 +182,7 @@ def bare_run(rate: int, seconds: float) -> dict[str, Any]:
         command = edgewater_command("mqtt", "run", "--host", "127.0.0.1", "--port", "0", "--run-dir", run)
         supervisor.start(Service("mqtt", command))
         port = supervisor.wait_ready("mqtt")["port"]
-        script = Path(__file__).with_name("bare_pipeline.py")
+        script = Path(__file__).parent / "support" / "bare_pipeline.py"
         arguments = [sys.executable, str(script), str(port), str(rate), str(seconds), folder]
         with subprocess.Popen([*arguments, "read"], stdout=subprocess.PIPE, text=True) as reader:
             try:

@@ -31,7 +31,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from benchmarks.measure import descendants, usage
+from benchmarks.support.measure import descendants, usage
 from edge_agent.functions import ipc_messages as frames
 from edge_agent.functions.fork_server_client import ForkServerClient
 from edge_agent.functions.process_handle import ROOT, ProcessFactory, start_process

@@ -18,7 +18,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from benchmarks.measure import percentile, row
+from benchmarks.support.measure import percentile, row
 from edgewater.protocol.load_balancing import CALL_STRATEGIES
 from tests.support.fakes.called_fleet import Answer, Caller, fleet, gateway, port_of
 from tests.support.processes import ROOT, Product, edgewater

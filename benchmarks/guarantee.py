@@ -4,9 +4,9 @@
     python benchmarks/guarantee.py --quick
 
 One agent sends batches of 1000 readings at full speed over loopback. Syncs, end-to-end acknowledgements and lake
-transactions are removed separately and together (see `without.py`), in alternating runs. The output shows the median
-readings per second, CPU seconds per million readings, latency from measurement to commit at a steady rate, and ratios
-to the full guarantee.
+transactions are removed separately and together (see `support/without.py`), in alternating runs. The output shows the
+median readings per second, CPU seconds per million readings, latency from measurement to commit at a steady rate, and
+ratios to the full guarantee.
 
 The exit status is 1 if a run with the full guarantee does not store each accepted row exactly once.
 """
@@ -25,11 +25,11 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from deltalake import DeltaTable
 
-from benchmarks.chain import KINDS, Chain, available, chain
 from benchmarks.end_to_end import ROWS, UNBOUNDED_RATE, WARM_S, bulk_agent, check
-from benchmarks.measure import Meter, median, row
+from benchmarks.support.chain import KINDS, Chain, available, chain
+from benchmarks.support.measure import Meter, median, row
 
-WITHOUT = Path(__file__).with_name("without.py")
+WITHOUT = Path(__file__).parent / "support" / "without.py"
 VARIANTS = {
     "with the guarantee": "",
     "without sync": "sync",

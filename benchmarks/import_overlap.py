@@ -18,7 +18,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from benchmarks.measure import row
+from benchmarks.support.measure import row
 from benchmarks.table_files import VALUES, written
 from edgewater.system.status_file import read_status
 from tests.support.processes import edgewater

@@ -31,7 +31,7 @@ import pyarrow.compute as pc
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from benchmarks.measure import median, row
+from benchmarks.support.measure import median, row
 from edgewater import Job
 from edgewater.system.clock import ManualClock
 from edgewater_server.status.reader import read_status_files

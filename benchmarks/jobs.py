@@ -29,7 +29,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import lake
-from benchmarks.measure import median, row
+from benchmarks.support.measure import median, row
 from tests.support.data.lake_rows import landed_rows
 from tests.support.processes import Product, edgewater
 from tests.support.services.servers import EmbeddedLog

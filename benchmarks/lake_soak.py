@@ -34,7 +34,7 @@ import pyarrow as pa
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import lake
-from benchmarks.measure import median, percentile, row
+from benchmarks.support.measure import median, percentile, row
 from edgewater.system.clock import SystemClock
 from lake import identity
 from lake.commits import open_commits

@@ -35,14 +35,14 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import lake
-from benchmarks import lake_landing, lake_writers
-from benchmarks.measure import median, percentile, row
+from benchmarks.support import lake_landing, lake_writers
+from benchmarks.support.measure import median, percentile, row
 from lake.commits import open_commits
 
 WRITERS = (1, 4, 16)
 LIMITS = ("pyarrow", "pyarrow, the lake's encodings")
 CATCH_UP_S = 30
-_HERE = Path(__file__).resolve().parent
+_SUPPORT = Path(__file__).resolve().parent / "support"
 
 
 def _temporary(action: Callable[[str], Any]) -> Any:
@@ -56,7 +56,7 @@ def landed(kind: str, rows: int, parts: int) -> dict[str, Any]:
     def run(folder: str) -> dict[str, Any]:
         for name in ("warm", "here"):
             Path(folder, name).mkdir()
-        command = [sys.executable, str(_HERE / "lake_landing.py"), kind, folder, str(rows), str(parts)]
+        command = [sys.executable, str(_SUPPORT / "lake_landing.py"), kind, folder, str(rows), str(parts)]
         found: dict[str, Any] = json.loads(subprocess.run(command, check=True, capture_output=True, text=True).stdout)
         return found
 
@@ -121,7 +121,7 @@ def written(kind: str, place: str, writers: int, seconds: float) -> tuple[list[A
     with errors.open("wb") as output:
         processes = [
             subprocess.Popen(
-                [sys.executable, str(_HERE / "lake_writers.py"), kind, place, str(number)],
+                [sys.executable, str(_SUPPORT / "lake_writers.py"), kind, place, str(number)],
                 stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=output, text=True,
             )
             for number in range(writers)

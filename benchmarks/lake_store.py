@@ -28,7 +28,7 @@ import pyarrow as pa
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import lake
-from benchmarks.measure import percentile, row
+from benchmarks.support.measure import percentile, row
 from lake.stores.object_store import ObjectStorage
 from lake.stores.object_store_url import StoreAddress
 from lake.tables.aggregate import partials_from

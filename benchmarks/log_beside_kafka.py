@@ -28,7 +28,7 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from benchmarks.measure import Meter, group_usage, median, percentile, row
+from benchmarks.support.measure import Meter, group_usage, median, percentile, row
 from edgewater_server.kafka.jars import missing_prerequisites
 from tests.support.services.servers import EmbeddedLog, Kafka
 

@@ -4,8 +4,8 @@
     python benchmarks/mapping.py --broker embedded --messages 20000 --devices 100
     python benchmarks/mapping.py --gmqtt DIRECTORY     # where `pip install --target DIRECTORY gmqtt` put it
 
-The baseline copies each message into one Kafka record (bare_mapping.py), using paho and, with `--gmqtt`, gmqtt. The
-output shows medians of messages per second until all are durable and acknowledged, CPU microseconds per message for
+The baseline copies each message into one Kafka record (support/bare_mapping.py), using paho and, with `--gmqtt`, gmqtt.
+The output shows medians of messages per second until all are durable and acknowledged, CPU microseconds per message for
 each process, peak memory and the rate of decoding alone.
 
 The exit status is 1 unless Kafka holds each published value exactly once. At most `--window` publishes are in flight,
@@ -31,8 +31,8 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.log_beside_kafka import Confluent, made_topic
-from benchmarks.measure import Meter, median, row
 from benchmarks.mqtt_broker import Client, packet, text
+from benchmarks.support.measure import Meter, median, row
 from edgewater.protocol.dedup import Outcome, PartitionDedup
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.protocol.wire import decode_columns
@@ -129,7 +129,7 @@ def bare_run(
 ) -> dict[str, Any]:
     """One run of an alternative; `problem` when its topic has not each message once."""
     with made_topic(servers) as topic:
-        script = Path(__file__).with_name("bare_mapping.py")
+        script = Path(__file__).parent / "support" / "bare_mapping.py"
         command = [sys.executable, str(script), kind, str(port), servers, topic, str(len(numbers))]
         places = os.pathsep.join(filter(None, [arguments.gmqtt, os.environ.get("PYTHONPATH", "")]))
         environment = {**os.environ, "PYTHONPATH": places}

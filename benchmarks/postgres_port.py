@@ -29,8 +29,8 @@ from adbc_driver_postgresql import dbapi
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import lake
-from benchmarks.fleet import INTERVAL_S, START_S, Fleet, make_fleet
-from benchmarks.measure import median, row, usage
+from benchmarks.support.fleet import INTERVAL_S, START_S, Fleet, make_fleet
+from benchmarks.support.measure import median, row, usage
 from edgewater_server.console.users import set_password
 from tests.support.ports import free_port
 from tests.support.services.postgres import Postgres

@@ -27,8 +27,8 @@ import pyarrow as pa
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import lake
-from benchmarks.fleet import INTERVAL_S, START_S, Fleet, make_fleet
-from benchmarks.measure import median, row
+from benchmarks.support.fleet import INTERVAL_S, START_S, Fleet, make_fleet
+from benchmarks.support.measure import median, row
 from lake.lazy_imports.deferred_pandas import defer_pandas_import
 
 DEVICES = 1000

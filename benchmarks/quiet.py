@@ -16,8 +16,8 @@ random times.
 `--stacks` prints memory, CPU use and wake-ups by process instead. `idle` is `edgewater up` without arguments. `full`
 has a mapping that receives 10 messages a second, three jobs (a step, a step with `key=` and a stored query), an alarm
 rule, and a console whose overview is open and which has drawn a chart. Memory is the PSS that the stack would have
-alone on the machine (see footprint.py). Use `--python` to measure an installation without the development packages:
-pyarrow loads numpy if it finds it.
+alone on the machine (see support/footprint.py). Use `--python` to measure an installation without the development
+packages: pyarrow loads numpy if it finds it.
 
 The exit status is 1 if the lake has fewer rows than were produced.
 """
@@ -48,8 +48,8 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import lake
 from benchmarks.flash_writes import disk
-from benchmarks.footprint import count_wakeups, measure_memory_mb, read_cpu_s
-from benchmarks.measure import descendants, group_usage, row
+from benchmarks.support.footprint import count_wakeups, measure_memory_mb, read_cpu_s
+from benchmarks.support.measure import descendants, group_usage, row
 from edgewater.system.status_file import read_status
 from edgewater_server.status.reader import read_status_files
 from lake.internal_snapshot import InternalSnapshot

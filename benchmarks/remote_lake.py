@@ -21,9 +21,11 @@ from pathlib import Path
 
 import numpy as np
 import pyarrow as pa
-from measure import median, row
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import lake
+from benchmarks.support.measure import median, row
 from edgewater_server.console.users import set_password
 
 USER, WORDS = "anna", secrets.token_hex()

@@ -31,8 +31,8 @@ from urllib.parse import parse_qs, unquote, urlsplit
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import lake
-from benchmarks.measure import row
 from benchmarks.quiet import FUNCTION, JOBS
+from benchmarks.support.measure import row
 from edgewater.system.status_file import read_status
 from tests.support.faults.fault_proxy import FaultProxy, Faults
 from tests.support.services.minio_server import Minio, missing_minio

@@ -42,8 +42,8 @@ import pyarrow.dataset as ds
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import lake
-from benchmarks.measure import Cost, Meter, median, row, usage
 from benchmarks.mqtt_broker import Client, packet, text
+from benchmarks.support.measure import Cost, Meter, median, row, usage
 from edgewater.limits import SHARDS
 from edgewater.protocol.columns import dictionary_column, float_column, timestamp_column
 from edgewater.protocol.names import new_epoch

@@ -45,10 +45,10 @@ from urllib.parse import urlencode
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import lake
-from benchmarks.footprint import measure_memory_mb
-from benchmarks.measure import descendants, row, usage
-from benchmarks.memory_limit import MemoryGroup, limit_memory
 from benchmarks.mqtt_broker import Client, packet, text
+from benchmarks.support.footprint import measure_memory_mb
+from benchmarks.support.measure import descendants, row, usage
+from benchmarks.support.memory_limit import MemoryGroup, limit_memory
 from edgewater.errors import EdgewaterError
 from edgewater.system.own_command import edgewater_command
 from edgewater.system.status_file import read_status

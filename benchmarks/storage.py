@@ -22,7 +22,7 @@ from lake.user_transactions.minute_switch import MinuteSwitch
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import lake
-from benchmarks.reference_lake import ReferenceLake
+from benchmarks.support.reference_lake import ReferenceLake
 from lake.commits import open_commits
 from lake.doctor.minute_advice import count_bytes
 

@@ -24,7 +24,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from benchmarks.measure import median, row
+from benchmarks.support.measure import median, row
 from edgewater.file_formats import Plan, plan_file, read_batches
 from edgewater.file_formats.reading import arrow_cells
 

@@ -5,11 +5,11 @@ and the startup time of `edgewater up`.
     python benchmarks/years.py --lake FOLDER
     python benchmarks/years.py --quick
 
-Each common query is a new `edgewater query` process, on a lake from `reference_lake.py` after maintenance. `--lake`
-runs only these, on such a lake that exists already.
+Each common query is a new `edgewater query` process, on a lake from `support/reference_lake.py` after maintenance.
+`--lake` runs only these, on such a lake that exists already.
 
-The billion readings come from `fleet.py`. Each query there uses another device and hour and also runs on DuckDB.
-Startup is compared with an empty directory.
+The billion readings come from `support/fleet.py`. Each query there uses another device and hour and also runs on
+DuckDB. Startup is compared with an empty directory.
 
 The exit status is 1 if a result is wrong. The run takes about half an hour and 5 GB of disk, which is freed afterwards.
 """
@@ -30,9 +30,9 @@ import duckdb
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import lake
-from benchmarks.fleet import INTERVAL_S, START_S, Fleet, make_fleet
-from benchmarks.measure import median, row
-from benchmarks.reference_lake import SERIES, ReferenceLake
+from benchmarks.support.fleet import INTERVAL_S, START_S, Fleet, make_fleet
+from benchmarks.support.measure import median, row
+from benchmarks.support.reference_lake import SERIES, ReferenceLake
 
 DEVICES = 100
 QUESTIONS = 15

@@ -9,8 +9,8 @@ import pytest
 
 from benchmarks.end_to_end import EXACT, ROWS
 from benchmarks.log_beside_kafka import SMALL, WrongRecordsError, check, value_of
-from benchmarks.measure import Meter, Usage, group_usage, median, percentile, row
-from benchmarks.simulated_devices import STALL_S, WINDOW, Device
+from benchmarks.support.measure import Meter, Usage, group_usage, median, percentile, row
+from benchmarks.support.simulated_devices import STALL_S, WINDOW, Device
 from edgewater.protocol.acknowledgements import decode_hello, encode, make_acknowledgement
 from edgewater.protocol.wire import decode_columns, decode_header
 

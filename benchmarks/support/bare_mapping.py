@@ -1,6 +1,6 @@
 """The baseline for mapping.py: copy each MQTT message unchanged into one Kafka record, at least once.
 
-    python benchmarks/bare_mapping.py gmqtt|paho PORT SERVERS LOG_TOPIC MESSAGES
+    python benchmarks/support/bare_mapping.py gmqtt|paho PORT SERVERS LOG_TOPIC MESSAGES
 
 confluent-kafka produces the record, and its delivery report triggers the PUBACK. Nothing is decoded, batched, numbered
 or rejected. gmqtt has no public API for delayed acknowledgement, so one private method is replaced. The process prints

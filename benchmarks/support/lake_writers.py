@@ -1,6 +1,6 @@
 """A subprocess of `lake_speed.py` that commits small transactions until a deadline.
 
-    python benchmarks/lake_writers.py KIND PLACE NUMBER
+    python benchmarks/support/lake_writers.py KIND PLACE NUMBER
 
 KIND is one of `KINDS`. The process commits once, prints "ready" and reads the deadline, a `time.time()` value, from
 standard input. It stops after the first transaction that ends past the deadline. It then prints one JSON line with each
@@ -19,7 +19,7 @@ from pathlib import Path
 
 import pyarrow as pa
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 __all__ = ["KINDS", "ROWS", "TABLES", "rows_of"]
 

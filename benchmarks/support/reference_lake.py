@@ -1,6 +1,7 @@
 """Generate the reference lake: 50 devices that each send 5 readings a minute, or 131 million readings a year.
 
-    python benchmarks/reference_lake.py FOLDER [--days 365] [--days-per-file 10] [--no-minutes] [--arrival-order]
+    python benchmarks/support/reference_lake.py FOLDER [--days 365] [--days-per-file 10] [--no-minutes]
+        [--arrival-order]
 
 The rows look like those of a mapping: times in milliseconds with some jitter, values with one decimal that follow the
 time of day, and a time of receipt. They end at the last midnight (UTC), and are written with the lake's own API.

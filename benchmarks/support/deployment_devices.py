@@ -17,7 +17,7 @@ import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from benchmarks.simulated_devices import packet, text
+from benchmarks.support.simulated_devices import packet, text
 from edge_agent.deployments.device_platform import detect_platform
 from edge_agent.deployments.downloads import ChunkPacer
 from edge_agent.deployments.service import PROGRESS_INTERVAL_S, REPORT_GAP_S

@@ -1,6 +1,6 @@
 """A subprocess of `lake_speed.py` that writes readings with one method and reports the cost.
 
-    python benchmarks/lake_landing.py KIND FOLDER ROWS PARTS
+    python benchmarks/support/lake_landing.py KIND FOLDER ROWS PARTS
 
 KIND is one of `KINDS`. The readings are generated in memory, with dictionary-encoded device and name. They are written
 in PARTS equal parts, one transaction each where the method has transactions, and then counted and summed. The output is
@@ -20,7 +20,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 __all__ = ["KINDS"]
 

@@ -1,7 +1,7 @@
 """Run a product process with parts of the delivery guarantee removed, as a baseline for `guarantee.py`.
 
-python benchmarks/without.py sync,watermark,transaction -c IGNORED agent run ...
-python benchmarks/without.py sync -c IGNORED log run ...
+python benchmarks/support/without.py sync,watermark,transaction -c IGNORED agent run ...
+python benchmarks/support/without.py sync -c IGNORED log run ...
 
 sync          No fsync is made, and SQLite's `synchronous` is off.
 watermark     The agent trims its spool on the broker's PUBACK, and the bridge sends no acknowledgements.
@@ -20,7 +20,7 @@ from collections import deque
 from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 PARTS = ("sync", "watermark", "transaction")
 

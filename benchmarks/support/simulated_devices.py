@@ -1,6 +1,6 @@
 """Simulate many devices in one process. They speak the full device protocol but keep their batches in memory.
 
-    python benchmarks/simulated_devices.py --port 1883 --first 0 --count 5000 --batches 3 --interval-s 10
+    python benchmarks/support/simulated_devices.py --port 1883 --first 0 --count 5000 --batches 3 --interval-s 10
 
 devices.py controls the process through standard input and output. The process reports when every hello is answered,
 waits for `go`, reports when all batches are acknowledged, waits for another line and prints its results.
@@ -25,7 +25,7 @@ from array import array
 from collections.abc import Callable
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from edgewater.errors import DecodeError
 from edgewater.protocol.acknowledgements import SpooledEpoch, decode_acknowledgement, encode, make_hello

@@ -1,0 +1,1 @@
+"""Code that the benchmarks share: measurement, generated data, simulated devices and baselines."""
