@@ -104,11 +104,14 @@ def judged(rules: int, devices: int, readings: int) -> bool:
         file = folder / "edgewater.toml"
         # Limits from 99 to 100, so that a device at 99.015 is beyond one or two of its hundred.
         file.write_text("".join(RULE.format(n, n % 10, 99 + n / rules) for n in range(rules)))
-        random, now = np.random.default_rng(7), datetime.now(UTC)
+        random = np.random.default_rng(7)
+        now = datetime.now(UTC)
         with open_commits(folder / "lake", create=True) as lake:
             process = _Judge(file, folder, lake)
             process.run_once()
-            cpu_s, first_s, hot = 0.0, 0.0, 0
+            cpu_s = 0.0
+            first_s = 0.0
+            hot = 0
             for first in range(0, readings, BATCH):
                 count = min(BATCH, readings - first)
                 numbers = np.arange(first, first + count)
@@ -129,12 +132,13 @@ def judged(rules: int, devices: int, readings: int) -> bool:
 
 
 def _rows(numbers: Any, values: Any, devices: int, now: datetime) -> pa.Table:
-    count, of = len(numbers), numbers % devices
+    count = len(numbers)
+    device_numbers = numbers % devices
     times = pa.array(numbers // devices, pa.int64())
     start = int((now - timedelta(minutes=10)).timestamp() * 1e6)
     columns = {
         "ts": pa.array(start + times.to_numpy() * 1000, pa.int64()).cast(pa.timestamp("us", tz="UTC")),
-        "device": pa.array([f"device-{n}" for n in of]),
+        "device": pa.array([f"device-{n}" for n in device_numbers]),
         "epoch": pa.array(np.ones(count, np.int64)),
         "seq": pa.array(numbers // devices + 1),
         "row": pa.array(np.zeros(count, np.int64)),
@@ -227,7 +231,8 @@ def _measure_cpu(folder: Path, stack_pid: int, seconds: float) -> tuple[float, f
     meter = Meter({"stack": stack_pid, "alarms": read("alarms", "pid")})
     time.sleep(seconds)
     last_rows, end_s = wait_for_rows()
-    costs, rows = meter.stop(), last_rows - first_rows
+    costs = meter.stop()
+    rows = last_rows - first_rows
     return rows / (end_s - start_s), 1e6 * costs["stack"].cpu_s / rows, 1e6 * costs["alarms"].cpu_s / rows
 
 
@@ -279,8 +284,11 @@ def main() -> int:
     parser.add_argument("--quick", action="store_true", help="a few seconds, to see that it works")
     arguments = parser.parse_args()
     if arguments.quick:
-        arguments.rules, arguments.devices, arguments.readings = 10, 100, 20_000
-        arguments.seconds, arguments.rate = 3.0, [0]
+        arguments.rules = 10
+        arguments.devices = 100
+        arguments.readings = 20_000
+        arguments.seconds = 3.0
+        arguments.rate = [0]
     is_correct = True
     if arguments.only in (None, "rules"):
         is_correct &= judged(arguments.rules, arguments.devices, arguments.readings)

@@ -129,7 +129,12 @@ def main() -> int:
     for limits in chosen.values():
         for name, limit in limits.items():
             highest = max(recorder.values[name], default=None)
-            problem = "missing" if highest is None else "above the limit" if highest > limit else ""
+            if highest is None:
+                problem = "missing"
+            elif highest > limit:
+                problem = "above the limit"
+            else:
+                problem = ""
             failed = failed or bool(problem)
             print(row(name, "-" if highest is None else highest, limit, problem))
     return int(failed)

@@ -58,7 +58,8 @@ Question = tuple[str, str, str, int | None]
 
 def questions(fleet: Fleet, random_: random.Random) -> Iterator[Question]:
     """One of each kind."""
-    device, old = fleet.name(random_.randrange(OLD, fleet.devices)), fleet.name(random_.randrange(OLD))
+    device = fleet.name(random_.randrange(OLD, fleet.devices))
+    old = fleet.name(random_.randrange(OLD))
     end_s = START_S + fleet.each * INTERVAL_S
 
     def chart(kind: str, name: str, start_s: int, until_s: int, readings: int) -> Question:
@@ -97,14 +98,16 @@ def asked(connection: http.client.HTTPConnection, question: Question) -> float:
 
 def viewer(port: int, fleet: Fleet, number: int, end_s: float) -> list[tuple[str, float]]:
     """Ask until `end_s`; each kind with its milliseconds."""
-    connection, random_, found = http.client.HTTPConnection("127.0.0.1", port), random.Random(number), []
+    connection = http.client.HTTPConnection("127.0.0.1", port)
+    random_ = random.Random(number)
+    timings = []
     while time.time() < end_s:
         each = list(questions(fleet, random_))
         random_.shuffle(each)
         for question in each:
-            found.append((question[0], asked(connection, question)))
+            timings.append((question[0], asked(connection, question)))
             time.sleep(random_.uniform(0, min(2 * PAUSE_S, max(0.0, end_s - time.time()))))
-    return found
+    return timings
 
 
 def viewed(port: int, fleet: Fleet, viewers: int, seconds: float) -> list[tuple[str, float]]:
@@ -117,7 +120,8 @@ def viewed(port: int, fleet: Fleet, viewers: int, seconds: float) -> list[tuple[
 
 def alone(port: int, pid: int, fleet: Fleet) -> dict[str, float]:
     """The server's CPU milliseconds for one answer of each kind."""
-    connection, random_ = http.client.HTTPConnection("127.0.0.1", port), random.Random(0)
+    connection = http.client.HTTPConnection("127.0.0.1", port)
+    random_ = random.Random(0)
     for question in questions(fleet, random_):
         asked(connection, question)
     taken: dict[str, list[float]] = {}
@@ -184,7 +188,8 @@ def landing(directory: Path, fleet: Fleet, viewers: int, seconds: float) -> None
     here = lake.open(directory / "lake")
 
     def rate(look: Callable[[], object]) -> float:
-        before, began_s = here.snapshot().rows("readings"), time.monotonic()
+        before = here.snapshot().rows("readings")
+        began_s = time.monotonic()
         look()
         return (here.snapshot().rows("readings") - before) / (time.monotonic() - began_s)
 
@@ -223,7 +228,9 @@ def main() -> int:
     before = Fleet(arguments.devices, 0).readings
     fleet = Fleet(arguments.devices, max(360, (arguments.readings - before) // arguments.devices // 6 * 6))
     if arguments.quick:
-        fleet, arguments.viewers, arguments.seconds = Fleet(20, 720, 2), 2, 0.5
+        fleet = Fleet(20, 720, 2)
+        arguments.viewers = 2
+        arguments.seconds = 0.5
     directory = arguments.dir or Path(tempfile.mkdtemp(prefix="edgewater-bench-"))
     try:
         if not (directory / "lake" / "lake.json").exists():

@@ -150,7 +150,8 @@ def measure_page(port: int, board: Board, repeats: int) -> None:
 
 def query_duckdb(files: list[str], table: str, devices: tuple[str, ...], answer: Any) -> tuple[list[Any], float]:
     """Return the buckets of the charts of `answer` as a new DuckDB instance computes them, and the milliseconds."""
-    started_s, (column, figures) = time.perf_counter(), _PEERS[table]
+    started_s = time.perf_counter()
+    column, figures = _PEERS[table]
     with duckdb.connect() as plain:
         plain.execute("SET enable_progress_bar = false")
         rows = plain.execute(
@@ -184,7 +185,8 @@ def measure_opening(directory: Path, board: Board, starts: int, repeats: int) ->
     print(row(title, "cold, median", "warm, median", "warm, worst", "DuckDB on readings", "DuckDB on hours"))
     print(row(*["---"] * 6))
     for label, (selection, devices) in SELECTIONS.items():
-        cold, warm = [], []
+        cold = []
+        warm = []
         for _ in range(starts):
             with run_console(directory) as port:
                 answer, ms = send(port, board.make_path(selection))
@@ -198,7 +200,8 @@ def measure_opening(directory: Path, board: Board, starts: int, repeats: int) ->
 
 def time_queries(port: int, seconds: float) -> float:
     """Send an SQL query five times a second, and return the median milliseconds."""
-    end_s, times = time.monotonic() + seconds, []
+    end_s = time.monotonic() + seconds
+    times = []
     while time.monotonic() < end_s:
         times.append(send(port, "/api/ask", {"sql": "FROM latest WHERE device = 'd07'"})[1])
         time.sleep(0.2)
@@ -207,7 +210,8 @@ def time_queries(port: int, seconds: float) -> float:
 
 def measure_displays(port: int, board: Board, displays: int, seconds: float) -> None:
     """Print the time of an SQL query without and with displays."""
-    alone_ms, stop = time_queries(port, seconds), Event()
+    alone_ms = time_queries(port, seconds)
+    stop = Event()
 
     def refresh(path: str) -> None:
         while not stop.wait(1):
@@ -249,9 +253,14 @@ def main() -> int:
     parser.add_argument("--quick", action="store_true", help="a few seconds' worth")
     arguments = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # So that the consoles are stopped too.
-    starts, repeats = 3, 4
+    starts = 3
+    repeats = 4
     if arguments.quick:
-        starts, repeats, arguments.days, arguments.displays, arguments.seconds = 1, 1, 1, 2, 1.2
+        starts = 1
+        repeats = 1
+        arguments.days = 1
+        arguments.displays = 2
+        arguments.seconds = 1.2
     directory = arguments.dir or Path(tempfile.mkdtemp(prefix="edgewater-bench-"))
     try:
         if not (directory / "lake" / "lake.json").exists():

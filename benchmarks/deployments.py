@@ -115,11 +115,14 @@ def measure_fleet(fleet: Fleet, count: int) -> None:
         print(row(f"to {count:,} devices", "seconds", "kB down / up a device", *columns, "timeouts", "load"))
         print(row(*["---"] * 8))
         for revision, label in enumerate(("a release of 1 MB", "a changed source file"), 1):
-            meter, before, started_s = Meter(pids, usage), count_bytes(devices), time.monotonic()
+            meter = Meter(pids, usage)
+            before = count_bytes(devices)
+            started_s = time.monotonic()
             timeouts = sum(device.timeouts for device in devices)
             deploy(fleet, "boiler", revision, "site=north")
             until(lambda: client.get_deployment("boiler").states.get("running") == count, TIMEOUT_S)
-            elapsed_s, costs = time.monotonic() - started_s, meter.stop().values()
+            elapsed_s = time.monotonic() - started_s
+            costs = meter.stop().values()
             check_devices(devices, revision)
             kilobytes = [(new - old) / count / 1000 for old, new in zip(before, count_bytes(devices), strict=True)]
             cells = ["{:,.1f} / {:,.1f}".format(*kilobytes), *(f"{c.cpu_s:.1f}, {c.peak_mb:.0f}" for c in costs)]
@@ -176,7 +179,8 @@ def main() -> int:
     parser.add_argument("--quick", action="store_true", help="10 devices and 1 idle second, to see that it works")
     arguments = parser.parse_args()
     if arguments.quick:
-        arguments.devices, arguments.idle_s = 10, 1.0
+        arguments.devices = 10
+        arguments.idle_s = 1.0
     raise_file_limit()
     with tempfile.TemporaryDirectory() as name, fleet_on_mosquitto(Path(name)) as fleet:
         restore_default_timeout(fleet)

@@ -91,7 +91,10 @@ class Experiment:
     """A lake with the history of `fleet`, and an engine that maintains one kind of table in it."""
 
     def __init__(self, folder: Path, fleet: Fleet, kind: str) -> None:
-        self._folder, self._fleet, self._kind, self._job = folder, fleet, kind, build_job(kind)
+        self._folder = folder
+        self._fleet = fleet
+        self._kind = kind
+        self._job = build_job(kind)
         self._end_s = START_S + fleet.each * INTERVAL_S
         self._clock = ManualClock(self._end_s * 1_000_000)
         self._seqs = itertools.count(self._end_s)
@@ -167,7 +170,9 @@ class Refreshes:
 
 
 def measure_refreshes(experiment: Experiment, runs: int) -> Refreshes:
-    first_s, new_s, late_s = experiment.refresh(), [], []
+    first_s = experiment.refresh()
+    new_s = []
+    late_s = []
     for _ in range(runs):
         experiment.append_minute()
         new_s.append(experiment.refresh())
@@ -193,7 +198,9 @@ def measure_kind(
     work: Path, fleets: Sequence[Fleet], kind: str, runs: int
 ) -> tuple[list[Refreshes], list[float], bool]:
     """Return the refreshes for each fleet, the cost of merging for the last, and whether all tables were correct."""
-    refreshes, merging, is_correct = [], [], True
+    refreshes = []
+    merging = []
+    is_correct = True
     for fleet in fleets:
         folder = shutil.copytree(work / str(fleet.each), work / "experiment")
         with closing(Experiment(folder, fleet, kind)) as experiment:
@@ -218,7 +225,8 @@ def main() -> int:
     print(f"Refreshes, in CPU ms, over {fleets[0].readings:,} and (x10) {fleets[1].readings:,} readings:\n")
     print(row("table", "at first", "x10", "new rows", "x10", "ratio", "late row after a restart", "x10", "ratio"))
     print(row(*["---"] * 9))
-    merging_rows, wrong = [], []
+    merging_rows = []
+    wrong = []
     with tempfile.TemporaryDirectory() as work:
         for fleet in fleets:
             make_fleet(Path(work, str(fleet.each)), fleet)

@@ -68,7 +68,8 @@ def _rate(encode: Callable[[], bytes], rows: int) -> float:
     """Readings a second: the median of 5 rounds of at least 0.1 s."""
     found = []
     for _ in range(5):
-        count, began_at = 0, time.perf_counter()
+        count = 0
+        began_at = time.perf_counter()
         while time.perf_counter() - began_at < 0.1:
             encode()
             count += 1
@@ -81,8 +82,11 @@ def wire_table() -> None:
     print(f"{'rows':>6}{'bytes a reading':>18}{'zlib':>8}{'JSON':>8}{'encoded/s':>14}{'JSON/s':>12}{'ratio':>8}")
     for rows in (1, 10, 100, 1000):
         sample = _readings(rows)
-        plain, small, text = _message(*sample, False), _message(*sample, True), _json(*sample)
-        ours, theirs = _rate(lambda s=sample: _message(*s, True), rows), _rate(lambda s=sample: _json(*s), rows)
+        plain = _message(*sample, False)
+        small = _message(*sample, True)
+        text = _json(*sample)
+        ours = _rate(lambda s=sample: _message(*s, True), rows)
+        theirs = _rate(lambda s=sample: _json(*s), rows)
         print(
             f"{rows:>6}{len(plain) / rows:>18.1f}{len(small) / rows:>8.1f}{len(text) / rows:>8.1f}"
             f"{ours:>14,.0f}{theirs:>12,.0f}{ours / theirs:>8.1f}"

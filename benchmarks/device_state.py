@@ -99,7 +99,8 @@ def measure_dedup(names: Sequence[str]) -> bool:
 
 
 def build_presence(names: Sequence[str]) -> tuple[PresenceTracker, AcknowledgementQueue]:
-    tracker, nonces = PresenceTracker(len(names)), AcknowledgementQueue(len(names), 0.5)
+    tracker = PresenceTracker(len(names))
+    nonces = AcknowledgementQueue(len(names), 0.5)
     now_us = time.time_ns() // 1000
     for name in names:
         nonces.record_hello(name, random.randbytes(8))
@@ -110,7 +111,8 @@ def build_presence(names: Sequence[str]) -> tuple[PresenceTracker, Acknowledgeme
 
 
 def measure_presence(names: Sequence[str], directory: Path) -> bool:
-    run_dir, config = directory / "run", directory / "edgewater.toml"
+    run_dir = directory / "run"
+    config = directory / "edgewater.toml"
     StatusFile(run_dir, "bridge").write(ready=True, state="running")
     files = PresenceFiles(str(run_dir), "bridge", build_presence(names)[0], 0)
     _, write_us = measure_cpu(lambda: files.write(time.time_ns() // 1000), len(names))
@@ -119,7 +121,8 @@ def measure_presence(names: Sequence[str], directory: Path) -> bool:
     listed, read_us = measure_cpu(lambda: read_presence_list(observe_stack(directory)), len(names))
     print(row("read it", read_us, "", ""))
     config.write_text(RULE)
-    rules, evaluator = AlarmConfig(config).alarms.values(), NoDataEvaluator(defaultdict(dict), Timeline(ManualClock(0)))
+    rules = AlarmConfig(config).alarms.values()
+    evaluator = NoDataEvaluator(defaultdict(dict), Timeline(ManualClock(0)))
     status: Any = {"at": listed["at"], "processes": [], "bridges": [], "devices": listed}
     _, evaluate_us = measure_cpu(lambda: evaluator.evaluate(status, rules, lambda _name: {}), len(names))
     print(row("evaluate a silence rule", evaluate_us, "", ""))

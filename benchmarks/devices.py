@@ -173,8 +173,10 @@ def main() -> int:
     parser.add_argument("--quick", action="store_true", help="50 devices for a second, embedded, to see that it works")
     arguments = parser.parse_args()
     if arguments.quick:
-        arguments.embedded_devices, arguments.kinds = [50], ["embedded"]
-        arguments.batches, arguments.interval_s = 2, 0.5
+        arguments.embedded_devices = [50]
+        arguments.kinds = ["embedded"]
+        arguments.batches = 2
+        arguments.interval_s = 0.5
     limit = raise_file_limit()
     wrong = False
     print(row("stack", "devices", "part", "CPU, % of a core", "a device, 0.001 %", "KB a device", "PSS MB"))

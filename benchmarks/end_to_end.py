@@ -94,9 +94,11 @@ def whole_way(kind: str, rate: int, seconds: float) -> dict[str, Any]:
         running.wait_landed(1, 60)
         time.sleep(min(WARM_S, seconds / 2))
         meter = Meter(running.pids())
-        rows_before, began_at = running.landed(), time.monotonic()
+        rows_before = running.landed()
+        began_at = time.monotonic()
         time.sleep(seconds)
-        rows, took_s = running.landed() - rows_before, time.monotonic() - began_at
+        rows = running.landed() - rows_before
+        took_s = time.monotonic() - began_at
         costs = meter.stop()
         # The worker reports over the last 30 s: its freshness is that of a long run's end.
         freshness = running.status("worker").get("freshness") or {}
@@ -114,7 +116,8 @@ def whole_way(kind: str, rate: int, seconds: float) -> dict[str, Any]:
 
 def messages(batches: int) -> Iterator[tuple[str, bytes]]:
     """(device, message) of so many batches, as an agent would make them."""
-    generator, time_us = random.Random(1), time.time_ns() // 1000
+    generator = random.Random(1)
+    time_us = time.time_ns() // 1000
     epochs = {device: new_epoch(time_us, generator.getrandbits(32), 0) for device in DEVICES}
     walk = array("d", (round(generator.uniform(-9, 9), 3) for _ in range(ROWS)))
     columns = [
@@ -124,7 +127,8 @@ def messages(batches: int) -> Iterator[tuple[str, bytes]]:
     ]
     body = encode_columns(columns)
     for number in range(batches):
-        device, seq = DEVICES[number % len(DEVICES)], number // len(DEVICES) + 1
+        device = DEVICES[number % len(DEVICES)]
+        seq = number // len(DEVICES) + 1
         yield device, encode_batch(body, device=device, epoch=epochs[device], seq=seq, rows=ROWS, stream="readings")
 
 
@@ -242,10 +246,16 @@ def main() -> int:
     parser.add_argument("--batches", type=int, default=6000, help="for the limits of log and worker")
     parser.add_argument("--quick", action="store_true", help="a second's worth, embedded, to see that it works")
     arguments = parser.parse_args()
-    steady_s, alone_s = 2 * arguments.seconds, 3.0
+    steady_s = 2 * arguments.seconds
+    alone_s = 3.0
     if arguments.quick:
-        arguments.runs, arguments.kinds, arguments.seconds, arguments.batches = 1, ["embedded"], 1.0, 200
-        arguments.rate, steady_s, alone_s = 10_000, 0.0, 0.5
+        arguments.runs = 1
+        arguments.kinds = ["embedded"]
+        arguments.seconds = 1.0
+        arguments.batches = 200
+        arguments.rate = 10_000
+        steady_s = 0.0
+        alone_s = 0.5
     missing = {kind: available(kind) for kind in arguments.kinds}
     for kind in (kind for kind in arguments.kinds if missing[kind]):
         print(f"without {KINDS[kind]}: missing is {missing[kind]}", file=sys.stderr)

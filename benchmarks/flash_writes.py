@@ -157,7 +157,8 @@ class Device:
         rows = max(1, round(READINGS_PER_S / FUNCTIONS * interval_s))
         every_s = rows * FUNCTIONS / READINGS_PER_S
         due = {number: every_s * number / FUNCTIONS for number in range(FUNCTIONS)}
-        made, start_s = 0, self.clock.monotonic_s()
+        made = 0
+        start_s = self.clock.monotonic_s()
         while self.clock.monotonic_s() - start_s < seconds:
             self.clock.advance(0.05)
             now_s = self.clock.monotonic_s() - start_s

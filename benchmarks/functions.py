@@ -139,9 +139,11 @@ def calls_table(folder: Path, seconds: float) -> None:
     supervisor = supervised(folder, warm.start, 1, 0.001)
     (function,) = supervisor.functions
     assert function.process is not None
-    before, began_s = usage(function.process.pid).cpu_s, time.monotonic()
+    before = usage(function.process.pid).cpu_s
+    began_s = time.monotonic()
     poll_for(supervisor, max(2.5, seconds))
-    took_s, cpu_s = time.monotonic() - began_s, usage(function.process.pid).cpu_s - before
+    took_s = time.monotonic() - began_s
+    cpu_s = usage(function.process.pid).cpu_s - before
     rate = function.rows / 2 / took_s
     print(f"\ncalled each ms: {rate:,.0f} calls/s of two rows, {100 * cpu_s / took_s:.0f} % of a core")
     supervisor.close()

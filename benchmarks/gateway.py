@@ -31,7 +31,9 @@ RULES = "".join(f'[[calls]]\nfunction = "{name}"\nstrategy = "{one}"\nkey = "k"\
 
 async def load(port: int, path: str, at_once: int, seconds: float) -> tuple[list[Answer], list[float]]:
     """The answers; and calls a second, p50 and p99 in ms."""
-    answers, keys, began_s = [], itertools.count(), time.monotonic()
+    answers = []
+    keys = itertools.count()
+    began_s = time.monotonic()
 
     async def call() -> None:
         async with Caller(port) as caller:

@@ -70,10 +70,12 @@ def measured(kind: str, without: str, rate: int, seconds: float) -> dict[str, An
         wait_in_table(running, 1)
         time.sleep(min(WARM_S, seconds / 2))
         meter = Meter(running.pids())
-        before, began_at = in_table(running), time.monotonic()
+        before = in_table(running)
+        began_at = time.monotonic()
         time.sleep(seconds)
         # A transaction may take longer than a short run.
-        rows, took_s = wait_in_table(running, before + 1) - before, time.monotonic() - began_at
+        rows = wait_in_table(running, before + 1) - before
+        took_s = time.monotonic() - began_at
         costs = meter.stop()
         freshness = running.status("worker").get("freshness") or {}
         status = agent.terminate()
@@ -106,7 +108,9 @@ def main() -> int:
         print(f"missing is {missing}", file=sys.stderr)
         return 1
     if arguments.quick:
-        arguments.runs, arguments.seconds, arguments.rate = 1, 1.0, 10_000
+        arguments.runs = 1
+        arguments.seconds = 1.0
+        arguments.rate = 10_000
     titles = ["with the guarantee", "without all three"] if arguments.quick else list(VARIANTS)
     most: dict[str, list[dict[str, Any]]] = {title: [] for title in titles}
     steady: dict[str, list[dict[str, Any]]] = {title: [] for title in titles}

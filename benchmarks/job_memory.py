@@ -84,11 +84,13 @@ def seconds(action: Callable[[], object], clock: Callable[[], float] = time.perf
 def measured(keys: int) -> bool:
     """Print a row, and return whether the results are right."""
     with tempfile.TemporaryDirectory(prefix="edgewater-bench-") as name, open_commits(name, create=True) as lake:
-        first, engine = readings(keys, 1), start_steps(lake, job)
+        first = readings(keys, 1)
+        engine = start_steps(lake, job)
         lake.write({"readings": first})
         plain_s = seconds(lambda: [counts(one, {"rows": 0}) for one in first.to_pylist()])
         query_s = seconds(lambda: lake.snapshot().query(MEANS), time.process_time)
-        step_s, stored_s = seconds(lambda: catch_up(engine)), []
+        step_s = seconds(lambda: catch_up(engine))
+        stored_s = []
         engine.close()
         for number in range(CHANGES):
             lake.write({"readings": readings(DEVICES, number + 2)})
@@ -103,10 +105,12 @@ def measured(keys: int) -> bool:
 
 def stored(rows: int) -> bool:
     """Print a row, and return whether the table equals its query. Each device has a reading a second."""
-    means, clock = Job("means"), ManualClock()
+    means = Job("means")
+    clock = ManualClock()
     means.sql("means", MEANS, stored=True)
     with tempfile.TemporaryDirectory(prefix="edgewater-bench-") as name, open_commits(name, create=True) as lake:
-        second, turns = readings(DEVICES, 1), rows // DEVICES
+        second = readings(DEVICES, 1)
+        turns = rows // DEVICES
         for first in range(0, turns, 1000):
             times = (pc.add(second["ts"], timedelta(seconds=n)) for n in range(first, min(turns, first + 1000)))
             lake.write({"readings": pa.concat_tables(second.set_column(0, "ts", ts) for ts in times)})
@@ -120,7 +124,8 @@ def stored(rows: int) -> bool:
         first_s = seconds(refresh)
         lake.write({"readings": readings(1, 2).set_column(3, "value", [[99.0]])})
         clock.advance(120)
-        late_s, ask = seconds(refresh), lake.snapshot(merged=False).query
+        late_s = seconds(refresh)
+        ask = lake.snapshot(merged=False).query
         reads_ms = [seconds(partial(ask, sql)) * 1000 for sql in ("FROM means", MEANS)]
         print(row(rows, rows / first_s, late_s * 1000, *reads_ms))
         return not len(ask(f"({MEANS} EXCEPT ALL FROM means) UNION ALL (FROM means EXCEPT ALL {MEANS})"))
@@ -152,7 +157,8 @@ def measure_stack(kinds: Sequence[str]) -> dict[str, tuple[float, ...]]:
 
 def ten_jobs() -> None:
     """Print the memory of each kind of process, and what ten jobs add to the whole stack."""
-    without, with_jobs = measure_stack([]), measure_stack([*KINDS])
+    without = measure_stack([])
+    with_jobs = measure_stack([*KINDS])
     print("\n" + row("MB", "PSS", "RSS", "private"), row(*["---"] * 4), sep="\n")
     for name in ("engine", *(f"worker-{kind}_1" for kind in KINDS)):
         print(row(name.removesuffix("_1"), *with_jobs[name]))

@@ -177,7 +177,8 @@ def main() -> int:
     parser.add_argument("--quick", action="store_true", help="a few seconds, to see that it works")
     arguments = parser.parse_args()
     if arguments.quick:
-        arguments.messages, arguments.runs = 5000, 1
+        arguments.messages = 5000
+        arguments.runs = 1
     found: dict[str, list[float]] = {}
     right = True
     for run in range(arguments.runs):

@@ -123,7 +123,8 @@ class Commits:
     def make(self, here: lake.Lake, appends: Mapping[str, pa.Table], counted: Operations) -> None:
         """One more."""
         count = counted.count
-        began, cpu_s = time.perf_counter(), _cpu_s()
+        began = time.perf_counter()
+        cpu_s = _cpu_s()
         here.commit(appends)
         self.latencies.append(time.perf_counter() - began)
         self.cpu_s += _cpu_s() - cpu_s
@@ -203,7 +204,8 @@ def ratios(first: Tenth, last: Tenth) -> list[str]:
 
 def run(directory: Path, arguments: argparse.Namespace) -> list[Tenth]:
     """The soak; a row a tenth is printed as it ends."""
-    size, part_s = max(1, arguments.transactions // TENTHS), arguments.minutes * 60 / TENTHS
+    size = max(1, arguments.transactions // TENTHS)
+    part_s = arguments.minutes * 60 / TENTHS
     found: list[Tenth] = []
     counted = Operations()
     opened = open_commits(directory, create=True)
@@ -213,9 +215,11 @@ def run(directory: Path, arguments: argparse.Namespace) -> list[Tenth]:
             upkeep.start()
         print(row(*Tenth.__dataclass_fields__))
         print(row(*["---"] * len(Tenth.__dataclass_fields__)))
-        seq, began_s = 0, time.monotonic()
+        seq = 0
+        began_s = time.monotonic()
         for number in range(1, TENTHS + 1):
-            commits, young = Commits(), Commits()
+            commits = Commits()
+            young = Commits()
             with lake.open(directory.with_name("young"), create=True) as other:
                 other.commit(appended(0, arguments.rows))
                 for _ in range(size):
@@ -258,7 +262,9 @@ def main() -> None:
     parser.add_argument("--quick", action="store_true")
     arguments = parser.parse_args()
     if arguments.quick:
-        arguments.transactions, arguments.kept_s, arguments.share = 40, 1, 1.0
+        arguments.transactions = 40
+        arguments.kept_s = 1
+        arguments.share = 1.0
     live_faster(arguments.kept_s)
     with tempfile.TemporaryDirectory(prefix="edgewater-soak-") as directory:
         found = run(Path(directory) / "lake", arguments)

@@ -78,7 +78,8 @@ def landing(rows: int, runs: int, in_parts: tuple[int, ...]) -> bool:
                 found[kind].append(landed(kind, rows, parts))
         seconds = {kind: median(each["seconds"] for each in found[kind]) for kind in kinds}
         cpu_s = {kind: median(each["cpu_s"] for each in found[kind]) for kind in kinds}
-        best, best_cpu = min(seconds[kind] for kind in LIMITS), min(cpu_s[kind] for kind in LIMITS)
+        best = min(seconds[kind] for kind in LIMITS)
+        best_cpu = min(cpu_s[kind] for kind in LIMITS)
         print(
             row(
                 f"{rows:,} readings in {parts} parts",
@@ -155,7 +156,8 @@ def _counts(kind: str, place: str) -> set[int]:
 
         source = f"read_parquet({DeltaTable(f'{place}/{lake_writers.TABLES[0]}').file_uris()})"
         return set(duckdb.sql(one + source).fetchall()[0])
-    here, until_s = open_commits(place), time.monotonic() + CATCH_UP_S
+    here = open_commits(place)
+    until_s = time.monotonic() + CATCH_UP_S
     while here.progress().waiting and time.monotonic() < until_s:
         here.publish()
         time.sleep(0.01)
@@ -169,7 +171,8 @@ def transactions(seconds: float, writers: tuple[int, ...]) -> bool:
     """Print the table; whether each row is there once."""
     print(row("writers", "", "transactions/s", "of deltalake's", "p50 ms", "p99 ms", "given up", "CPU ms each"))
     print(row(*["---"] * 8))
-    right, told = True, ""
+    right = True
+    idle_report = ""
     for count in writers:
         rates: dict[str, float] = {}
         for kind in ("deltalake", *(kind for kind in lake_writers.KINDS if kind != "deltalake")):
@@ -182,7 +185,7 @@ def transactions(seconds: float, writers: tuple[int, ...]) -> bool:
                 return reports, is_right, at_rest(f"{folder}/lake") if keep else ""
 
             reports, is_right, rest = _temporary(run)
-            told += rest
+            idle_report += rest
             rates[kind] = sum(len(each["ms"]) / each["seconds"] for each in reports)
             ms = [value for each in reports for value in each["ms"]]
             given_up = sum(len(each["given_up"]) for each in reports)
@@ -198,7 +201,7 @@ def transactions(seconds: float, writers: tuple[int, ...]) -> bool:
             if not is_right and not (kind == "deltalake" and given_up):
                 print(f"WRONG: {kind} with {count} writers: rows are missing or there twice")
                 right = False
-    print(f"\n{told}\n")
+    print(f"\n{idle_report}\n")
     return right
 
 
@@ -234,9 +237,14 @@ def main() -> int:
     parser.add_argument("--only", choices=("landing", "transactions"))
     parser.add_argument("--quick", action="store_true", help="a few seconds' worth")
     arguments = parser.parse_args()
-    writers, in_parts = WRITERS, (1, 10)
+    writers = WRITERS
+    in_parts = (1, 10)
     if arguments.quick:
-        arguments.rows, arguments.runs, arguments.seconds, writers, in_parts = 20_000, 1, 0.5, (2,), (2,)
+        arguments.rows = 20_000
+        arguments.runs = 1
+        arguments.seconds = 0.5
+        writers = (2,)
+        in_parts = (2,)
     right = True
     if arguments.only != "transactions":
         right &= landing(arguments.rows, arguments.runs, in_parts)

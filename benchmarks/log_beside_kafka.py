@@ -295,10 +295,12 @@ def report(servers: list[Server], runs: dict[tuple[str, str], list[dict[str, dic
     for kind in (KafkaPython, Confluent):
         for case, columns in runs[names[0], kind.name][0].items():
             for column in columns:
-                found = [median(run[case][column] for run in runs[name, kind.name]) for name in names]
+                medians = [median(run[case][column] for run in runs[name, kind.name]) for name in names]
                 title = titles.get(column, "server CPU-s per million records")
-                ratio = [found[0] / found[1] if found[1] else float("nan")] if len(found) > 1 else []
-                print(row(kind.name, f"{case}: {title}", *found, *ratio))
+                ratio = []
+                if len(medians) > 1:
+                    ratio.append(medians[0] / medians[1] if medians[1] else float("nan"))
+                print(row(kind.name, f"{case}: {title}", *medians, *ratio))
     for title, cells in (
         ("command to first answer, s", [server.start_s for server in servers]),
         ("PSS idle, MB", [server.idle_mb for server in servers]),
@@ -318,7 +320,10 @@ def main() -> int:
     parser.add_argument("--quick", action="store_true", help="a second's worth, to see that it works")
     arguments = parser.parse_args()
     if arguments.quick:
-        arguments.runs, arguments.records, arguments.large, arguments.requests = 1, 2000, 20, 40
+        arguments.runs = 1
+        arguments.records = 2000
+        arguments.large = 20
+        arguments.requests = 40
     lacking = [] if arguments.embedded_only else missing_prerequisites()
     if lacking:
         print(f"without Kafka: missing is {'; '.join(lacking)}", file=sys.stderr)

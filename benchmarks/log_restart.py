@@ -43,14 +43,15 @@ async def append(directory: Path, size: int, partitions: int, batch_bytes: int) 
     with LogStore(settings, durability) as store:
         store.create_topic("t", partitions, {})
         caring = loop.create_task(LogMaintenance(store, settings, SystemClock()).run())
-        number, told = 0, False
+        number = 0
+        has_reported = False
         while True:
             since = store.usage.bytes
             while store.usage.bytes - since < ROUND_BYTES:
                 batch = make_batch([value], producer=number % partitions, epoch=0, sequence=number // partitions)
                 store.append("t", number % partitions, batch, 0)
                 number += 1
-            if told:
+            if has_reported:
                 await asyncio.sleep(0)
                 continue
             await durability.drain()
@@ -58,7 +59,7 @@ async def append(directory: Path, size: int, partitions: int, batch_bytes: int) 
                 caring.result()
             if store.usage.bytes >= size:
                 print(store.usage.bytes, flush=True)
-                told = True
+                has_reported = True
 
 
 def fill(directory: Path, size: int, partitions: int, batch_bytes: int) -> tuple[int, float]:

@@ -59,7 +59,9 @@ def payload_of(number: int) -> bytes:
 
 def publish(port: int, root: str, numbers: range, devices: int, window: int) -> None:
     """Publish with QoS 1, `window` at once, and wait for all acknowledgements."""
-    client, room, left = Client(port, f"bench-{root}"), threading.Semaphore(window), threading.Event()
+    client = Client(port, f"bench-{root}")
+    room = threading.Semaphore(window)
+    left = threading.Event()
 
     def acknowledged() -> None:
         for _ in numbers:
@@ -112,7 +114,8 @@ def mapping_run(process: Product, port: int, pids: dict[str, int], numbers: rang
         return process.status() or {}
 
     durable = status()["durable_rows"] + len(numbers)
-    meter, start = Meter({"process": process.pid, **pids}), time.monotonic()
+    meter = Meter({"process": process.pid, **pids})
+    start = time.monotonic()
     publish(port, "plant", numbers, arguments.devices, arguments.window)
     published_s = time.monotonic() - start
 
@@ -140,7 +143,8 @@ def bare_run(
                 assert process.stdout is not None
                 if process.stdout.readline() != "ready\n":
                     raise SystemExit(f"{kind} did not start")
-                meter, start = Meter({"process": process.pid, **pids}), time.monotonic()
+                meter = Meter({"process": process.pid, **pids})
+                start = time.monotonic()
                 publish(port, kind, numbers, arguments.devices, arguments.window)
                 process.stdout.readline()
                 found = {"seconds": time.monotonic() - start, "costs": meter.stop()}
@@ -155,7 +159,8 @@ def bare_run(
 @contextmanager
 def running(folder: Path, kind: str, in_flight_max: int) -> Iterator[tuple[Any, EmbeddedLog, Product]]:
     """(broker, log, mapping process), ready."""
-    config, run_dir = folder / "edgewater.toml", folder / "run"
+    config = folder / "edgewater.toml"
+    run_dir = folder / "run"
     config.write_text(CONFIG)
     broker: EmbeddedMqtt | Mosquitto
     if kind == "embedded":
@@ -199,7 +204,9 @@ def main() -> int:
     arguments = parser.parse_args()
     kind = arguments.broker or ("mosquitto" if mosquitto_binary() else "embedded")
     if arguments.quick:
-        arguments.messages, arguments.runs, kind = 500, 1, "embedded"
+        arguments.messages = 500
+        arguments.runs = 1
+        kind = "embedded"
     found: dict[str, list[dict[str, Any]]] = {"mapping": []}
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)

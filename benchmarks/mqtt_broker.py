@@ -65,7 +65,8 @@ class Client:
         first = self.reader.read(1)
         if not first:
             raise ConnectionError("the broker closed the connection")
-        length, shift = 0, 0
+        length = 0
+        shift = 0
         while True:
             byte = self.reader.read(1)[0]
             length |= (byte & 0x7F) << shift
@@ -101,7 +102,8 @@ def peak_mb(pid: int) -> float:
 
 def throughput(port: int, pid: int, size: int, seconds: float, window: int) -> tuple[float, float]:
     """Messages a second that arrived, and the broker's CPU microseconds for each."""
-    subscriber, publisher = Client(port, "bench-sub"), Client(port, "bench-pub")
+    subscriber = Client(port, "bench-sub")
+    publisher = Client(port, "bench-pub")
     subscriber.subscribe("edgewater/batch/17/+")
     received = 0
 
@@ -115,7 +117,9 @@ def throughput(port: int, pid: int, size: int, seconds: float, window: int) -> t
             return
 
     threading.Thread(target=drain, daemon=True).start()
-    payload, room, sent = os.urandom(size), threading.Semaphore(window), 0
+    payload = os.urandom(size)
+    room = threading.Semaphore(window)
+    sent = 0
 
     def acknowledged() -> None:
         try:
@@ -126,14 +130,16 @@ def throughput(port: int, pid: int, size: int, seconds: float, window: int) -> t
             return
 
     threading.Thread(target=acknowledged, daemon=True).start()
-    start, cpu = time.monotonic(), cpu_s(pid)
+    start = time.monotonic()
+    cpu = cpu_s(pid)
     while time.monotonic() - start < seconds:
         room.acquire()
         sent += 1
         publisher.socket.sendall(packet(0x32, text(TOPIC) + struct.pack("!H", sent % 65535 + 1) + payload))
     while received < sent and time.monotonic() - start < seconds + 10:
         time.sleep(0.001)
-    elapsed, cpu = time.monotonic() - start, cpu_s(pid) - cpu
+    elapsed = time.monotonic() - start
+    cpu = cpu_s(pid) - cpu
     if received < sent:
         raise SystemExit(f"{sent} messages were sent and {received} arrived")
     for client in (subscriber, publisher):

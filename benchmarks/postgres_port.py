@@ -117,7 +117,8 @@ def compare(directory: Path, fleet: Fleet, runs: int) -> bool:
     is_right = True
     with Postgres() as postgres, start_console(directory) as (uri, pid), ExitStack() as stack:
         load_postgres(postgres.url, directory)
-        ours, theirs = connect_clients(uri, stack), connect_clients(postgres.url, stack)
+        ours = connect_clients(uri, stack)
+        theirs = connect_clients(postgres.url, stack)
         print(row(f"{fleet.readings:,} readings", "Edgewater, ms", "PostgreSQL, ms", "ratio", "the console's CPU, ms"))
         print(row(*["---"] * 5))
         for name, client, sql in list_cases(fleet):

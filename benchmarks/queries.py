@@ -60,7 +60,8 @@ def questions(fleet: Fleet) -> dict[str, str]:
 
 def timed(ask: Callable[[], pa.Table]) -> tuple[float, float, pa.Table]:
     """Milliseconds of processor and of the clock, and the answer."""
-    began_s, cpu_s = time.perf_counter(), time.process_time()
+    began_s = time.perf_counter()
+    cpu_s = time.process_time()
     answer = ask()
     return (time.process_time() - cpu_s) * 1000, (time.perf_counter() - began_s) * 1000, answer
 
@@ -79,7 +80,8 @@ def measured(here: lake.Lake, fleet: Fleet, runs: int) -> bool:
     files = here.snapshot().files("readings")
     connection.execute(f"CREATE VIEW readings AS FROM read_parquet({files})")
     connection.execute(f"CREATE VIEW wide AS FROM {_WIDE}")
-    right, found = True, {}
+    right = True
+    figures = {}
     for name, sql in questions(fleet).items():
         pairs = []
         for number in range(runs + 1):
@@ -92,7 +94,7 @@ def measured(here: lake.Lake, fleet: Fleet, runs: int) -> bool:
                 pairs.append((*ours[:2], *theirs[:2]))
         cpu, wall, their_cpu, their_wall = (median(column) for column in zip(*pairs, strict=True))
         cpu_ratio, wall_ratio = (median(pair[at] / pair[at + 2] for pair in pairs) for at in (0, 1))
-        found[name] = cpu, their_cpu, cpu_ratio, wall, their_wall, wall_ratio
+        figures[name] = cpu, their_cpu, cpu_ratio, wall, their_wall, wall_ratio
     print(
         row(
             f"{fleet.readings:,} readings", "CPU ms", "DuckDB's", "ratio", "ms", "DuckDB's", "ratio",
@@ -101,7 +103,7 @@ def measured(here: lake.Lake, fleet: Fleet, runs: int) -> bool:
     )  # fmt: skip
     print(row(*["---"] * 8))
     for name, sql in questions(fleet).items():
-        print(row(name, *found[name], median(after_a_commit(here, sql) for _ in range(COMMITS))))
+        print(row(name, *figures[name], median(after_a_commit(here, sql) for _ in range(COMMITS))))
     return right
 
 
@@ -115,7 +117,8 @@ def main() -> int:
     arguments = parser.parse_args()
     fleet = Fleet(DEVICES, max(360, arguments.readings // DEVICES), DAYS_BEFORE)
     if arguments.quick:
-        fleet, arguments.runs = Fleet(10, 360, 1), 2
+        fleet = Fleet(10, 360, 1)
+        arguments.runs = 2
     defer_pandas_import()
     directory = arguments.dir or Path(tempfile.mkdtemp(prefix="edgewater-bench-"))
     try:

@@ -107,7 +107,9 @@ def run_up(python: str, folder: Path, *arguments: str) -> Iterator[int]:
 def publish_json(directory: Path, rate: int) -> Iterator[None]:
     """Wait until the stack runs, then publish `rate` messages a second at random times."""
     until(lambda: (read_status(directory / "run", "up") or {}).get("state") == "running", 180, "the start")
-    client, stopping, generator = Client(CallbackAPIVersion.VERSION2), threading.Event(), random.Random(1)
+    client = Client(CallbackAPIVersion.VERSION2)
+    stopping = threading.Event()
+    generator = random.Random(1)
     client.connect("127.0.0.1", read_status_files(directory)[0]["mqtt"]["port"])
     client.loop_start()
 
@@ -140,11 +142,17 @@ def measure(python: str, rate: int, seconds: float, after_s: float, *, as_json: 
         ):
             until(lambda: (place / "lake.json").exists() and (not rate or landed_rows(place) > 0), 60, "rows")
             time.sleep(after_s)
-            rows, files = landed_rows(place), _files(place)
-            before, usage, began_s = written(), group_usage(pid), time.monotonic()
+            rows = landed_rows(place)
+            files = _files(place)
+            before = written()
+            usage = group_usage(pid)
+            began_s = time.monotonic()
             time.sleep(seconds)
-            after, used, took_s = written(), group_usage(pid), time.monotonic() - began_s
-            landed, more = landed_rows(place) - rows, _files(place) - files
+            after = written()
+            used = group_usage(pid)
+            took_s = time.monotonic() - began_s
+            landed = landed_rows(place) - rows
+            more = _files(place) - files
     gb = (after.bytes - before.bytes) / took_s * 86_400 / 1e9
     cpu = (used.cpu_s - usage.cpu_s) / took_s * 100
     print(row(rate, gb, gb * 1e9 / 86_400 / 1000, more / took_s * 3600, cpu, used.pss_mb), flush=True)
@@ -165,7 +173,9 @@ def has_results(snapshot: InternalSnapshot) -> bool:
 def use_stack(directory: Path) -> Iterator[None]:
     """Send messages to the mapping and look at the console. At the end, wait until all messages are in the lake."""
     files, _ = read_status_files(directory)
-    client, stopping, sent = Client(CallbackAPIVersion.VERSION2), threading.Event(), 0
+    client = Client(CallbackAPIVersion.VERSION2)
+    stopping = threading.Event()
+    sent = 0
     client.connect("127.0.0.1", files["mqtt"]["port"])
     client.loop_start()
 
@@ -203,7 +213,8 @@ def print_processes(directory: Path, pid: int, seconds: float) -> None:
     """Watch the processes of a stack for `seconds`, and print a row for each and their total."""
     names = {status["pid"]: name for name, status in read_status_files(directory)[0].items()} | {pid: "up"}
     pids = [pid, *descendants(pid)]
-    before, began_s = {one: (read_cpu_s(one), count_wakeups(one)) for one in pids}, time.monotonic()
+    before = {one: (read_cpu_s(one), count_wakeups(one)) for one in pids}
+    began_s = time.monotonic()
     time.sleep(seconds)
     used = {one: (read_cpu_s(one) - cpu_s, count_wakeups(one) - wakeups) for one, (cpu_s, wakeups) in before.items()}
     took_s = time.monotonic() - began_s
@@ -219,7 +230,9 @@ def measure_stack(python: str, kind: str, seconds: float, after_s: float) -> Non
     """Print the table of the `idle` or the `full` stack."""
     print(f"\n{row(kind, 'PSS MB', 'of which anonymous', 'CPU, % of a core', 'wake-ups/s')}\n{row(*['---'] * 5)}")
     with tempfile.TemporaryDirectory(prefix="edgewater-bench-") as name:
-        folder, directory, arguments = Path(name), Path(name, "data"), []
+        folder = Path(name)
+        directory = Path(name, "data")
+        arguments = []
         if kind == "full":
             (folder / "site.toml").write_text(SETTINGS)
             for job, line in JOBS.items():
@@ -243,7 +256,15 @@ def main() -> int:
     parser.add_argument("--python", default=sys.executable, help="the interpreter that runs the stack")
     parser.add_argument("--quick", action="store_true", help="a few seconds, to see that it works")
     arguments = parser.parse_args()
-    seconds, after_s = (5.0, 5.0) if arguments.quick else (300.0, 1100.0) if arguments.stacks is None else (60.0, 30.0)
+    if arguments.quick:
+        seconds = 5.0
+        after_s = 5.0
+    elif arguments.stacks is None:
+        seconds = 300.0
+        after_s = 1100.0
+    else:
+        seconds = 60.0
+        after_s = 30.0
     after_s = min(after_s, 30.0) if arguments.json else after_s
     times = arguments.seconds or seconds, after_s if arguments.after is None else arguments.after
     if arguments.stacks is not None:
@@ -252,7 +273,8 @@ def main() -> int:
         return 0
     print(row("readings/s", "GB a day", "kB/s", "files an hour", "CPU, % of a core", "PSS MB"))
     print(row(*["---"] * 6))
-    rates = [10] if arguments.quick else arguments.rates or ([10, 200] if arguments.json else [0, 10, 1000])
+    default_rates = [10, 200] if arguments.json else [0, 10, 1000]
+    rates = [10] if arguments.quick else arguments.rates or default_rates
     landed = [measure(arguments.python, rate, *times, as_json=arguments.json) for rate in rates]
     if not all(landed):
         print("WRONG: fewer rows landed than were produced")

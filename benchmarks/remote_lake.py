@@ -28,7 +28,8 @@ import lake
 from benchmarks.support.measure import median, row
 from edgewater_server.console.users import set_password
 
-USER, WORDS = "anna", secrets.token_hex()
+USER = "anna"
+WORDS = secrets.token_hex()
 DEVICES = 10
 SNIPPET = Path(__file__).parents[1] / "deploy" / "nginx" / "edgewater.conf"
 NGINX_CONF = """\
@@ -53,7 +54,8 @@ CALLS: dict[str, Callable[[lake.Lake], lake.Result]] = {
 
 def fill_lake(directory: Path, rows: int) -> None:
     """Write readings with random values, which do not compress."""
-    count, random = rows // DEVICES, np.random.default_rng(0)
+    count = rows // DEVICES
+    random = np.random.default_rng(0)
     with lake.open(directory / "lake", create=True) as here, here.transaction() as transaction:
         for device in range(DEVICES):
             times = pa.array(1_790_000_000_000_000 + np.arange(count) * 250_000, pa.timestamp("us", "UTC"))
@@ -98,7 +100,8 @@ def measure(name: str, open_lake: Callable[[], lake.Lake], local: lake.Lake, run
     """Print a row of the table, and return True if the results were right."""
     started_s = time.perf_counter()
     here = open_lake()
-    cells, is_right = [f"{time.perf_counter() - started_s:.2f}"], True
+    cells = [f"{time.perf_counter() - started_s:.2f}"]
+    is_right = True
     for call in CALLS.values():
         seconds = []
         for _ in range(runs):
@@ -119,7 +122,8 @@ def main() -> int:
         directory = Path(folder)
         fill_lake(directory, rows)
         set_password(directory, USER, WORDS, "look")
-        local, ca = lake.open(directory), directory / "console" / "authorities.pem"
+        local = lake.open(directory)
+        ca = directory / "console" / "authorities.pem"
         print(f"{rows:,} rows; seconds, median (slowest) of {runs}; load {os.getloadavg()[0]:.1f}\n")
         print(row("", "`open`", *CALLS) + "\n" + "|---" * (len(CALLS) + 2) + "|")
         checks = [measure("local", lambda: lake.open(directory), local, runs)]

@@ -67,7 +67,8 @@ def classify(request: str) -> tuple[str, str]:
     query = parse_qs(url.query)
     path = unquote(url.path)
     if "list-type" in query:
-        method, path = "LIST", query.get("prefix", [""])[0]
+        method = "LIST"
+        path = query.get("prefix", [""])[0]
     cause = next((cause for part, cause in CAUSES.items() if part in path), "vacuum and others")
     return cause, "PUT" if method == "POST" else method
 

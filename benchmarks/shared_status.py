@@ -27,7 +27,8 @@ def build_tracker(count: int, now_us: int) -> PresenceTracker:
     tracker = PresenceTracker(count)
     tracker.track_changes()
     for _ in range(count):
-        name, at_us = f"sensor-{generator.getrandbits(48):012x}", now_us - generator.randrange(10_000_000)
+        name = f"sensor-{generator.getrandbits(48):012x}"
+        at_us = now_us - generator.randrange(10_000_000)
         tracker.record_batch(name, at_us - 10_000_000, generator.randrange(1_000_000), 1)
         report = make_report(time_us=at_us - 999, backlog_batches=0, backlog_bytes=0, rows_dropped=0, problem="")
         tracker.record_report(name, at_us, report)
@@ -39,7 +40,8 @@ def main() -> int:
     parser.add_argument("--devices", type=int, default=100_000)
     parser.add_argument("--quick", action="store_true")
     arguments = parser.parse_args()
-    count, now_s = 2000 if arguments.quick else arguments.devices, time.time()
+    count = 2000 if arguments.quick else arguments.devices
+    now_s = time.time()
     tracker = build_tracker(count, round(now_s * 1e6))
 
     started_s = time.process_time()

@@ -173,7 +173,8 @@ def agent_messages(case: Case) -> Iterator[Message]:
             dictionary_column("name", array("B", [*range(case.names)] * case.times), NAMES[: case.names]),
             float_column("value", array("d", [n + 0.5 for _, numbers in points for n in numbers])),
         ]
-        name, body = f"device-{device}", encode_columns(columns)
+        name = f"device-{device}"
+        body = encode_columns(columns)
         batch = encode_batch(body, device=name, epoch=epoch, seq=turn + 1, rows=case.batch, stream="readings")
         yield text(batch_topic(name)), batch
 
@@ -204,7 +205,9 @@ def run_edgewater(case: Case, window: int) -> Run:
     messages = list((json_messages if case.kind == "json" else agent_messages)(case))
     with tempfile.TemporaryDirectory(prefix="edgewater-bench-") as name:
         folder = Path(name)
-        run_dir, place, config = folder / "run", folder / "lake", folder / "edgewater.toml"
+        run_dir = folder / "run"
+        place = folder / "lake"
+        config = folder / "edgewater.toml"
         with create_broker(folder) as mqtt, EmbeddedLog(folder / "log", run_dir) as log:
             config.write_text(CONFIG)
             part = ["mapping", "run", "--config", str(config)] if case.kind == "json" else ["bridge", "run"]
@@ -222,10 +225,12 @@ def run_edgewater(case: Case, window: int) -> Run:
                 until(lambda: (worker.status() or {}).get("partitions"), 60, "the worker's partitions")
                 pids = {name: first.pid for name, first in firsts.items()}
                 pids = {"broker": mqtt.pid, **pids, "log": log.pid, "worker": worker.pid}
-                meter, began_s = Meter(pids), time.monotonic()
+                meter = Meter(pids)
+                began_s = time.monotonic()
                 publish(mqtt.port, messages, window)
                 until(lambda: count_landed(place) >= case.readings, TIMEOUT_S, "all readings in the lake", poll_s=0.1)
-                seconds, costs = time.monotonic() - began_s, meter.stop()
+                seconds = time.monotonic() - began_s
+                costs = meter.stop()
             with lake.open(place) as here:
                 values = here.query("SELECT value FROM readings").arrow()["value"]
     return Run(seconds, costs, has_each_reading_once(values, case.readings))
@@ -258,17 +263,20 @@ def run_telegraf(case: Case, window: int, program: str) -> Run:
         # Telegraf drops metrics when its buffer is full, so the buffer holds all that can be in flight.
         settings = TELEGRAF.format(port=mqtt.port, directory=files, buffer=min(case.readings, 20_000 * case.times))
         config.write_text(settings + TELEGRAF_FORMATS[case.kind])
-        command, environment = [program, "--config", str(config)], os.environ | TELEGRAF_ENVIRONMENT
+        command = [program, "--config", str(config)]
+        environment = os.environ | TELEGRAF_ENVIRONMENT
         with log.open("w") as output, subprocess.Popen(command, stderr=output, env=environment) as process:
             try:
                 until(lambda: "Connected" in log.read_text() or process.poll() is not None, 60, "Telegraf to connect")
                 if process.poll() is not None:
                     raise SystemExit(f"Telegraf did not start:\n{log.read_text()}")
                 time.sleep(1)  # It subscribes after connecting, and does not log that.
-                meter, began_s = Meter({"broker": mqtt.pid, "telegraf": process.pid}), time.monotonic()
+                meter = Meter({"broker": mqtt.pid, "telegraf": process.pid})
+                began_s = time.monotonic()
                 publish(mqtt.port, messages, window)
                 ended_s = wait_until_idle(lambda: usage(process.pid).cpu_s)
-                costs, closing_s = meter.stop(), time.monotonic()
+                costs = meter.stop()
+                closing_s = time.monotonic()
             finally:
                 process.send_signal(signal.SIGTERM)
                 process.wait(TIMEOUT_S)
@@ -280,11 +288,13 @@ def run_telegraf(case: Case, window: int, program: str) -> Run:
 
 def wait_until_idle(cpu_s: Callable[[], float]) -> float:
     """Wait until a process has used next to no CPU for a second, and return when it last worked."""
-    worked_s, last = time.monotonic(), cpu_s()
+    worked_s = time.monotonic()
+    last = cpu_s()
     while time.monotonic() < worked_s + 1:
         time.sleep(0.02)
         if (now := cpu_s()) > last + 0.015:
-            worked_s, last = time.monotonic(), now
+            worked_s = time.monotonic()
+            last = now
     return worked_s
 
 
@@ -296,7 +306,8 @@ def format_row(name: str, case: Case, program: str, runs: Mapping[str, Sequence[
     parts = {part: median(run.costs[part].cpu_s for run in own) / case.readings * 1e6 for part in own[0].costs}
     peak_mb = median(sum(cost.peak_mb for part, cost in run.costs.items() if part != "broker") for run in own)
     peaks = ", ".join(f"{part} {median(run.costs[part].peak_mb for run in own):.0f}" for part in parts)
-    spread, listed = f"{min(rates):,.0f} to {max(rates):,.0f}", ", ".join(f"{p} {us:.2f}" for p, us in parts.items())
+    spread = f"{min(rates):,.0f} to {max(rates):,.0f}"
+    listed = ", ".join(f"{p} {us:.2f}" for p, us in parts.items())
     return row(name, case.devices, program, median(rates), spread, ratio, sum(parts.values()), listed, peak_mb, peaks)
 
 
@@ -313,7 +324,10 @@ def main() -> int:
     parser.add_argument("--quick", action="store_true", help="a second's worth, to see that it works")
     arguments = parser.parse_args()
     if arguments.quick:
-        arguments.cases, arguments.devices, arguments.readings, arguments.runs = ["agents-5", "json-5"], 50, 500, 1
+        arguments.cases = ["agents-5", "json-5"]
+        arguments.devices = 50
+        arguments.readings = 500
+        arguments.runs = 1
     costs = "CPU us each", "of which", "peak MB", "of which"
     print(row("case", "devices", "program", "readings/s", "range", "/ Telegraf", *costs))
     print(row(*["---"] * 10))

@@ -113,9 +113,11 @@ class Sender:
 
     def run(self, port: int) -> None:
         """Publish until `stopping` is set. After a delay, the readings that are overdue are sent at once."""
-        generator, client = random.Random(1), Client(port, "soak")
+        generator = random.Random(1)
+        client = Client(port, "soak")
         client.socket.settimeout(DEADLINE_S)
-        due_s, last_ms = time.time(), [0] * self._devices
+        due_s = time.time()
+        last_ms = [0] * self._devices
         with client.socket, client.reader:
             while not self.stopping.wait(max(0.0, due_s - time.time())):
                 packets: list[bytes] = []
@@ -131,7 +133,9 @@ class Sender:
     def _make_packet(self, device: int, at_ms: int, packet_id: int, generator: random.Random) -> bytes:
         is_hot = self.count % 997 == 0
         value = HOT + 5.0 if is_hot else 20 + generator.randrange(80) / 8  # Eighths add up exactly.
-        self.count, self.hot, self.total = self.count + 1, self.hot + is_hot, self.total + value
+        self.count += 1
+        self.hot += is_hot
+        self.total += value
         payload = json.dumps({"at": at_ms, "soak_temperature": value}).encode()
         return packet(0x32, text(f"plant/soak-{device}/state") + struct.pack("!H", packet_id) + payload)
 
@@ -195,7 +199,8 @@ class Stack:
 
     def look_at_console(self, device: str) -> list[str]:
         """Open the overview, the list of devices, a device and its chart. Return the failures."""
-        now_s, failures = int(time.time()), []
+        now_s = int(time.time())
+        failures = []
         chart = urlencode({"device": device, "from": now_s - 86_400, "to": now_s, "points": 600})
         for path in ("/api/overview", "/api/devices", f"/api/device?id={device}", f"/api/series?{chart}"):
             connection = http.client.HTTPConnection("127.0.0.1", self.console_port, timeout=2 * DEADLINE_S)
@@ -232,7 +237,8 @@ def count_open_files(pid: int) -> int:
 @contextlib.contextmanager
 def run_stack(folder: Path, jobs: Sequence[str], group: MemoryGroup | None) -> Iterator[Stack]:
     """Start `edgewater up` on free ports, and stop it afterwards."""
-    data, port = folder / "data", find_free_ports("127.0.0.1", 3)
+    data = folder / "data"
+    port = find_free_ports("127.0.0.1", 3)
     with contextlib.closing(DirectoryLock(data)) as lock:
         lock.save_ports({"mqtt": port, "console": port + 1, "gateway": port + 2})
     (folder / "edgewater.toml").write_text(CONFIG)
@@ -351,9 +357,11 @@ def print_report(samples: Sequence[Sample]) -> None:
     print(row(*["---"] * (len(shown) + 5)))
     everything = list(dict.fromkeys(name for one in samples for name in one["processes"]))
     for title, names in [*((name, [name]) for name in everything), ("all", everything)]:
-        memory, files = series(names, "anonymous_mb"), series(names, "open_files")
+        memory = series(names, "anonymous_mb")
+        files = series(names, "open_files")
         pss_mb, cpu_s = (series(names, key)[-1][1] for key in ("pss_mb", "cpu_s"))
-        sizes, growth = [memory[index][1] for index in shown], f"{estimate_growth_per_hour(memory):+.1f}"
+        sizes = [memory[index][1] for index in shown]
+        growth = f"{estimate_growth_per_hour(memory):+.1f}"
         print(row(title, *sizes, growth, pss_mb, f"{files[0][1]} / {files[-1][1]}", cpu_s))
     counts = ", ".join(f"{samples[index]['lake_files']:,}" for index in shown)
     print(f"\nfiles in the lake at those times: {counts}; merges: {samples[-1]['merges']}")
@@ -379,7 +387,9 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--quick", action="store_true", help="a few seconds, to see that it works")
     arguments = parser.parse_args()
     if arguments.quick:
-        arguments.minutes, arguments.interval, arguments.devices = 0.1, 6, 10
+        arguments.minutes = 0.1
+        arguments.interval = 6
+        arguments.devices = 10
     if arguments.minutes * 60 < arguments.interval:
         parser.error("--minutes must cover at least one --interval")
     return arguments

@@ -77,7 +77,8 @@ def main() -> int:
     if arguments.without_pyarrow:
         arrow_cells.CELLS_BEFORE_ARROW = sys.maxsize
     if arguments.quick:
-        arguments.rows, arguments.runs = 20_000, 1
+        arguments.rows = 20_000
+        arguments.runs = 1
     with tempfile.TemporaryDirectory() as folder:
         path = Path(folder) / "readings.csv"
         written(path, arguments.rows)

@@ -85,7 +85,9 @@ def measure_common_queries(place: Path, runs: int) -> bool:
 
 def hours(place: Path, fleet: Fleet) -> bool:
     """Print what an hour takes; whether each had its readings."""
-    here, plain, random_ = lake.open(place), duckdb.connect(), random.Random(1)
+    here = lake.open(place)
+    plain = duckdb.connect()
+    random_ = random.Random(1)
     plain.execute(f"CREATE VIEW readings AS FROM read_parquet({here.snapshot().files('readings')})")
     sql = "SELECT ts, value FROM readings WHERE device = '{}' AND ts >= '{}' AND ts < '{}'"
     ways = {

@@ -23,7 +23,8 @@ from tests.support.services.running_stack import Running
 from tests.support.wait import DEADLINE_S
 
 DEVICE = "cellar"
-STEP_S, LONG_S = 30, 86_400
+STEP_S = 30
+LONG_S = 86_400
 WIDTH, HEIGHT = 1120, 642
 FUNCTION = """\
 import math, time
@@ -37,7 +38,8 @@ def boiler():
 
 def _day(until_s: float) -> str:
     """Return the readings of a boiler that has heated for four hours, and for six hours the night before."""
-    chance, temperature = random.Random(7), 48.0
+    chance = random.Random(7)
+    temperature = 48.0
     lines = ["time,temperature,pressure"]
     for at_s in range(int(until_s) - LONG_S, int(until_s), STEP_S):
         at = datetime.fromtimestamp(at_s, UTC)

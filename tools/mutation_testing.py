@@ -176,10 +176,11 @@ def main() -> int:
     changes = drawn(arguments.seed, arguments.count)
     survived = 0
     for number, change in enumerate(changes[arguments.first :], arguments.first):
-        start, said = time.monotonic(), str(change)
+        start = time.monotonic()
+        description = str(change)
         by = judged(change, not arguments.near)
         survived += not by
-        print(f"{number:3} {time.monotonic() - start:5.0f} s  {said}\n      {by or 'NOBODY'}", flush=True)
+        print(f"{number:3} {time.monotonic() - start:5.0f} s  {description}\n      {by or 'NOBODY'}", flush=True)
     print(f"{len(changes) - arguments.first - survived} of {len(changes) - arguments.first} noticed")
     return 0
 

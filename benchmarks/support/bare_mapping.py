@@ -34,7 +34,8 @@ async def _gmqtt(port: int, servers: str, log_topic: str, messages: int) -> None
     from gmqtt.mqtt.constants import MQTTv311
     from gmqtt.mqtt.handler import MqttPackageHandler
 
-    producer, done = _producer(servers), 0
+    producer = _producer(servers)
+    done = 0
 
     def handle(handler: Any, mid: int, payload: bytes, _topic: str, _properties: Any) -> None:
         def delivered(error: Any, _message: Any) -> None:
@@ -46,7 +47,8 @@ async def _gmqtt(port: int, servers: str, log_topic: str, messages: int) -> None
         producer.produce(log_topic, payload, partition=0, on_delivery=delivered)
 
     MqttPackageHandler._handle_qos_1_publish_packet = handle  # noqa: SLF001 - as above
-    client, subscribed = Client("bare-gmqtt", clean_session=False), asyncio.Event()
+    client = Client("bare-gmqtt", clean_session=False)
+    subscribed = asyncio.Event()
     client.on_subscribe = lambda *_: subscribed.set()
     await client.connect("127.0.0.1", port, version=MQTTv311)
     client.subscribe(Subscription("gmqtt/+/state", qos=1))
@@ -63,7 +65,8 @@ def _paho(port: int, servers: str, log_topic: str, messages: int) -> None:
     from paho.mqtt import client as paho
     from paho.mqtt.enums import CallbackAPIVersion
 
-    producer, done = _producer(servers), 0
+    producer = _producer(servers)
+    done = 0
 
     def handle(_client: Any, _data: Any, message: Any) -> None:
         mid = message.mid

@@ -51,7 +51,8 @@ def _read(port: int, folder: Path) -> None:
 
     names = pa.array([f"sensor_{n}" for n in range(8)])
     waiting: list[bytes] = []
-    lock, ended = threading.Lock(), threading.Event()
+    lock = threading.Lock()
+    ended = threading.Event()
 
     def received(_client: mqtt.Client, _data: object, message: mqtt.MQTTMessage) -> None:
         if message.topic == "bare/end":
@@ -64,7 +65,9 @@ def _read(port: int, folder: Path) -> None:
     client.on_message = received
     client.on_subscribe = lambda *_: print("ready", flush=True)
     client.subscribe([("bare", 1), ("bare/end", 1)])
-    rows, first_at, number = 0, 0.0, 0
+    rows = 0
+    first_at = 0.0
+    number = 0
     while not (ended.is_set() and not waiting):
         time.sleep(0.2)
         with lock:

@@ -30,7 +30,11 @@ __all__ = ["SimulatedDevice", "run_devices"]
 
 _HANDSHAKES = 20
 _PLATFORM = detect_platform()
-_CONNECT, _CONNACK, _PUBLISH, _SUBSCRIBE, _SUBACK = 0x10, 0x20, 0x30, 0x82, 0x90
+_CONNECT = 0x10
+_CONNACK = 0x20
+_PUBLISH = 0x30
+_SUBSCRIBE = 0x82
+_SUBACK = 0x90
 
 
 class SimulatedDevice(asyncio.Protocol):
@@ -88,7 +92,8 @@ class SimulatedDevice(asyncio.Protocol):
         self._report_due.set()
         if isinstance(message, protocol.SignedState) and message.nonce == self._nonce:
             state = protocol.decode_state(message.state)
-            self._state_id, self._nonce = state.id, secrets.token_bytes(protocol.NONCE_BYTES)
+            self._state_id = state.id
+            self._nonce = secrets.token_bytes(protocol.NONCE_BYTES)
             if state.deployments and state.deployments[0] != self._desired:
                 self._desired = state.deployments[0]
                 self._set_state(self._desired, protocol.DOWNLOADING)

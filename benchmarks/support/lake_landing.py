@@ -25,7 +25,8 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 __all__ = ["KINDS"]
 
 _START_US = 1_790_000_000_000_000
-_DEVICES, _NAMES = 100, 10
+_DEVICES = 100
+_NAMES = 10
 _COUNT = "SELECT count(*) AS n, sum(round(value * 100)::BIGINT)::BIGINT AS value, sum(row)::BIGINT AS row FROM "
 _DELTA = ("ts", "epoch", "seq", "row")
 _DICTIONARIES = ("name", "value", "device")
@@ -155,7 +156,10 @@ def _sizes(folder: str) -> Iterator[int]:
 
 def main() -> None:
     """See the module."""
-    kind, folder, rows, parts = sys.argv[1], sys.argv[2], int(sys.argv[3]), int(sys.argv[4])
+    kind = sys.argv[1]
+    folder = sys.argv[2]
+    rows = int(sys.argv[3])
+    parts = int(sys.argv[4])
     table = readings(rows)
     wanted = {
         "n": rows,
@@ -166,7 +170,9 @@ def main() -> None:
     each = -(-rows // parts)
     slices = [table.slice(begin, each) for begin in range(0, rows, each)]
     Path("/proc/self/clear_refs").write_text("5")  # the peak begins anew here
-    before_mb, cpu_s, began_s = _rss_mb(), time.process_time(), time.perf_counter()
+    before_mb = _rss_mb()
+    cpu_s = time.process_time()
+    began_s = time.perf_counter()
     count = KINDS[kind](f"{folder}/here", slices)
     found: dict[str, Any] = {"seconds": time.perf_counter() - began_s, "cpu_s": time.process_time() - cpu_s}
     found |= {"extra_mb": _peak_mb() - before_mb, "bytes": sum(_sizes(f"{folder}/here")), "right": count() == wanted}

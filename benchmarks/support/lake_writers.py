@@ -115,12 +115,18 @@ KINDS: dict[str, Callable[[str, int], Transact]] = {
 
 def main() -> None:
     """See the module."""
-    kind, place, writer = sys.argv[1], sys.argv[2], int(sys.argv[3])
+    kind = sys.argv[1]
+    place = sys.argv[2]
+    writer = int(sys.argv[3])
     transact = KINDS[kind](place, writer)
     transact(0)  # loads what is loaded when it is used first
     print("ready", flush=True)
     end_s = float(sys.stdin.readline())
-    before_s, begun_s, milliseconds, given_up, number = time.process_time(), time.time(), [], [], 1
+    before_s = time.process_time()
+    begun_s = time.time()
+    milliseconds = []
+    given_up = []
+    number = 1
     while time.time() < end_s:
         began_s = time.perf_counter()
         try:

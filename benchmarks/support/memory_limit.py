@@ -43,10 +43,12 @@ def limit_memory(limit_bytes: int) -> Iterator[MemoryGroup]:
     name = f"edgewater-bench-{os.getpid()}"
     if "memory" in own:
         group = MemoryGroup(_ROOT / "memory" / own["memory"].lstrip("/") / name, "memory.oom_control")
-        limit, no_swap = "memory.limit_in_bytes", "memory.swappiness"
+        limit = "memory.limit_in_bytes"
+        no_swap = "memory.swappiness"
     else:
         group = MemoryGroup(_ROOT / own.get("", "").lstrip("/") / name, "memory.events")
-        limit, no_swap = "memory.max", "memory.swap.max"
+        limit = "memory.max"
+        no_swap = "memory.swap.max"
     group.path.mkdir()
     try:
         if not (group.path / limit).exists():

@@ -97,7 +97,8 @@ class Device:
     def hello(self, now_s: float, nonce: bytes | None = None) -> bytes:
         """The hello of a new connection (with its nonce), or again; nothing is sent until it is answered."""
         self.nonce = nonce or self.nonce
-        self.welcome, self._moved_at_s = False, now_s
+        self.welcome = False
+        self._moved_at_s = now_s
         return encode(make_hello(self.nonce, (SpooledEpoch(self.epoch, self.trimmed + 1, True),)))
 
     def to_send(self) -> list[bytes]:
@@ -127,7 +128,8 @@ class Device:
             self._moved_at_s = now_s
         self.trimmed = max(self.trimmed, acknowledged)
         if not self.welcome:
-            self.welcome, self._sent = True, self.trimmed
+            self.welcome = True
+            self._sent = self.trimmed
 
     def stalled(self, now_s: float) -> bool:
         """Whether it is time to say hello again."""
@@ -160,7 +162,8 @@ class Connection(asyncio.Protocol):
         self._packets = PacketBuffer()
         self._packet_id = 0
         self._transport: asyncio.Transport | None = None
-        self._batch_topic, self._hello_topic = text(batch_topic(device.name)), text(hello_topic(device.name))
+        self._batch_topic = text(batch_topic(device.name))
+        self._hello_topic = text(hello_topic(device.name))
         self._subscribed = False
         self._wrote_at_s = 0.0
 
@@ -173,7 +176,8 @@ class Connection(asyncio.Protocol):
 
     def connection_lost(self, _error: Exception | None) -> None:
         """Whoever waits for the end is told."""
-        self._transport, self.device.welcome = None, False
+        self._transport = None
+        self.device.welcome = False
         if not self.ended.done():
             self.ended.set_result(None)
 

@@ -110,7 +110,9 @@ def take_out_transaction() -> None:
         known = {name: columns for name, (columns, _) in tables.items()}
         return stage(self._storage, paths.new_staging(0), known, appends, links, named.get("removals") or {})
 
-    Commits.prepare, Commits.commit, Commits.publish = prepare, commit, publish
+    Commits.prepare = prepare
+    Commits.commit = commit
+    Commits.publish = publish
 
 
 def main() -> None:

@@ -110,9 +110,11 @@ def _allows(expression: str) -> bool:
 
 def refused(document: Mapping[str, Any], accepted: Accepted) -> Verdict:
     """Check that every component's licences are allowed or have an exception for that component."""
-    wrong, seen = [], set()
+    wrong = []
+    seen = set()
     for component in document["components"]:
-        name, licences = canonicalize_name(component["name"]), licences_of(component)
+        name = canonicalize_name(component["name"])
+        licences = licences_of(component)
         seen |= {(name, licence) for licence in licences}
         wrong += [
             f"{name} {component['version']}: {licence}"
