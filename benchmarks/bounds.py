@@ -28,60 +28,60 @@ from benchmarks.support.measure import row  # noqa: E402 - after the path is set
 from tests.faults.back_pressure import BOUNDS_MIB  # noqa: E402 - after the path is set
 
 LIMITS: dict[str, dict[str, float]] = {
-    "unit/test_functions_warm.py::test_every_start_is_a_fork_of_the_same_warm_parent": {
+    "unit/edge_agent/functions/test_fork_server_client.py::test_every_start_forks_from_the_same_fork_server": {
         "function start, median, ms": 20
     },
-    "integration/test_agent.py::test_connected_agent_with_tls_loads_no_native_package_except_msgspec": {
+    "e2e/agent/test_agent.py::test_connected_agent_with_tls_loads_no_native_package_except_msgspec": {
         "agent with TLS, PSS, MiB": 30
     },
-    "integration/test_http_functions.py::test_agent_exits_0_on_sigterm_with_an_idle_http_connection_open": {
+    "e2e/functions/test_http_functions.py::test_agent_exits_0_on_sigterm_with_an_idle_http_connection_open": {
         "agent with an idle caller, SIGTERM to exit, s": 5
     },
-    "integration/test_mqtt_broker.py::test_messages_sent_one_at_a_time_each_arrive_once": {
+    "e2e/mqtt_broker/test_mqtt_broker.py::test_messages_sent_one_at_a_time_each_arrive_once": {
         "broker, a lone QoS 1 message, median, ms": 25
     },
-    "integration/test_mqtt_broker.py::test_queue_stays_bounded_with_many_publishers_and_a_stalled_subscriber": {
+    "e2e/mqtt_broker/test_mqtt_broker.py::test_queue_stays_bounded_with_many_publishers_and_a_stalled_subscriber": {
         "broker, 20 publishers and nobody reading, peak, MiB": 100
     },
-    "integration/test_mqtt_broker.py::test_broker_with_stalled_clients_exits_0_on_sigterm": {
+    "e2e/mqtt_broker/test_mqtt_broker.py::test_broker_with_stalled_clients_exits_0_on_sigterm": {
         "broker with stalled clients, SIGTERM to exit, s": 5
     },
-    "integration/test_log_front.py::test_500_long_polls_each_receive_their_record_and_leave_no_sockets": {
+    "e2e/log/test_log_front.py::test_500_long_polls_each_receive_their_record_and_leave_no_sockets": {
         "log, idle connection, KiB": 24,
         "log, long poll, KiB": 48,
         "log, 500 long polls, % of a core": 15,
     },
-    "integration/test_log_front.py::test_slow_readers_use_bounded_memory_and_are_closed": {
+    "e2e/log/test_log_front.py::test_slow_readers_use_bounded_memory_and_are_closed": {
         # unsent_bytes_max, one answer more while it is built, and what the heap keeps.
         "log, 40 slow readers, MiB": 32 + 6 * 8,
         "log, 40 slow readers, longest wait of others, s": 6,
     },
-    "integration/test_log_front.py::test_large_first_requests_share_an_eighth_of_the_incoming_buffer": {
+    "e2e/log/test_log_front.py::test_large_first_requests_share_an_eighth_of_the_incoming_buffer": {
         "log, 100 large first requests, MiB": 4 + 100 / 16 + 10
     },
-    "integration/test_log_fuzz.py::test_corrupted_requests_cause_no_internal_error_and_do_not_block_other_clients": {
+    "e2e/log/test_log_fuzz.py::test_corrupted_requests_cause_no_internal_error_and_do_not_block_other_clients": {
         "log, damaged requests, MiB": 48,
         "log, damaged requests, longest wait of others, s": 5,
     },
-    "integration/test_log_fuzz.py::test_metadata_request_with_huge_array_is_deduplicated_or_rejected": {
+    "e2e/log/test_log_fuzz.py::test_metadata_request_with_huge_array_is_deduplicated_or_rejected": {
         "log, largest requests and a round trip, s": 10
     },
-    "integration/test_log_fuzz.py::test_join_group_is_rejected_beyond_64_mib_of_member_metadata": {
+    "e2e/log/test_log_fuzz.py::test_join_group_is_rejected_beyond_64_mib_of_member_metadata": {
         "log, 64 MiB of group metadata, MiB": 64 + 24
     },
-    "integration/test_log_partitions.py::test_log_with_1000_partitions_serves_every_record_before_and_after_sigkill": {
+    "e2e/log/test_log_partitions.py::test_log_with_1000_partitions_serves_every_record_before_and_after_sigkill": {
         "log, creating 1,000 partitions, longest wait of others, s": 3
     },
-    "integration/test_log_tls.py::test_many_tls_connections_stay_open_and_are_served": {
+    "e2e/certificates/test_log_tls.py::test_many_tls_connections_stay_open_and_are_served": {
         "log, idle TLS connection, KiB": 100
     },
-    "integration/test_kafka_client.py::test_group_member_leaks_no_errors_while_the_log_is_paused_and_then_rejoins": {
+    "e2e/kafka/test_kafka_client.py::test_group_member_leaks_no_errors_while_the_log_is_paused_and_then_rejoins": {
         "group member without its log for 4 s, CPU, s": 2
     },
-    "integration/test_lake_transfers.py::test_stalled_lease_holder_is_replaced_and_fenced_without_duplicates": {
+    "e2e/lake/test_lake_transfers.py::test_stalled_lease_holder_is_replaced_and_fenced_without_duplicates": {
         "lake applier away, hand-over, s": 10
     },
-    "integration/test_up.py::test_up_writes_rows_reports_status_stops_on_ctrl_c_and_resumes_on_the_same_ports": {
+    "e2e/stack/test_up.py::test_up_writes_rows_reports_status_stops_on_ctrl_c_and_resumes_on_the_same_ports": {
         "up, Ctrl-C to exit, s": 20
     },
     "faults/test_brokers.py::test_devices_fail_over_from_a_killed_broker_and_return_with_each_row_landing_once": {
