@@ -63,6 +63,16 @@ def nginx_binary() -> str | None:
     return shutil.which("nginx") or shutil.which("nginx", path="/usr/sbin:/usr/local/sbin")
 
 
+def _actionlint() -> str:
+    install = f"micromamba create -y -p {cache_dir() / 'actionlint'} -c conda-forge actionlint"
+    return "" if actionlint_binary() else f"actionlint is missing ({install})"
+
+
+def actionlint_binary() -> str | None:
+    """Return the path of actionlint in the download cache, or None."""
+    return shutil.which("actionlint", path=cache_dir() / "actionlint" / "bin")
+
+
 def _docker_compose() -> str:
     install = f"micromamba create -y -p {cache_dir() / 'docker-compose'} -c conda-forge docker-compose"
     return "" if docker_compose_binary() else f"docker-compose is missing ({install})"
@@ -146,6 +156,7 @@ def _shell(name: str) -> str:
 
 _CHECKS: dict[str, Callable[[], str]] = {
     **{name: functools.partial(_shell, name) for name in ("bash", "fish", "zsh")},
+    "actionlint": _actionlint,
     "aiospb": missing_aiospb,
     "arm-emulation": missing_emulation,
     "c-compiler": _c_compiler,
