@@ -26,7 +26,7 @@ from edgewater.system.atomic_files import Sync, open_replacement
 from . import open_bundle
 from .program_files import DISTRIBUTIONS, THIS_PYTHON, ProgramFiles, write_wheel
 
-__all__ = ["PLATFORMS", "PYTHONS", "build_bundle"]
+__all__ = ["PLATFORMS", "build_bundle"]
 
 PLATFORMS = {
     "aarch64": ("aarch64", ("manylinux2014_aarch64", "manylinux_2_28_aarch64", "linux_aarch64")),
@@ -34,8 +34,6 @@ PLATFORMS = {
     "x86_64": ("x86_64", ("manylinux2014_x86_64", "manylinux_2_28_x86_64", "linux_x86_64")),
 }
 """Maps each `--platform` value to the machine name that `uname` reports and to its wheel tags."""
-PYTHONS = ("3.11", "3.13")
-"""The Python versions of Debian 12 and 13, and of the Raspberry Pi OS releases based on them."""
 _PIP_TIMEOUT_S = 600.0
 _ARMV7_HINT = """\
 PyPI has no msgspec wheel for armv7. Build it once, on a device with Python {python} and a network:

@@ -14,14 +14,15 @@ import msgspec
 import pyarrow as pa
 
 from edgewater.protocol.decoding_types import prepare_type
+from edgewater.protocol.time_units import us_to_datetime
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import Relation, stream_query
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.records import Column
-from stream_jobs.jobs.row_dicts import datetime_from_us, iter_row_dicts
+from stream_jobs.jobs.row_dicts import iter_row_dicts
 from stream_jobs.jobs.state_store import StateEntries
 
-__all__ = ["ORDER_BY_TIME", "IncrementalReader", "datetime_from_us", "iter_row_dicts", "stream_query_batches"]
+__all__ = ["ORDER_BY_TIME", "IncrementalReader", "iter_row_dicts", "stream_query_batches", "us_to_datetime"]
 
 ORDER_BY_TIME = 'ORDER BY r.ts, r.device, r.epoch, r.seq, r."row"'
 _BATCH_ROWS = 20_000

@@ -24,12 +24,13 @@ import msgspec
 import pyarrow.compute as pc
 
 from edgewater.protocol.decoding_types import prepare_type
+from edgewater.protocol.time_units import us_to_datetime
 from lake.internal_snapshot import InternalSnapshot
 from lake.tables.sql_quoting import quote_literal
 from stream_jobs.jobs.state_store import StateEntries
 
 from .config_types import AlarmRule, DeviceDetails, DeviceFilter
-from .incremental_reader import IncrementalReader, datetime_from_us
+from .incremental_reader import IncrementalReader
 from .occurrence import Occurrence
 from .threshold_edits import Edit, EditDetector
 from .threshold_series import Moment, SeriesRules, SeriesState, ThresholdRun
@@ -141,7 +142,7 @@ class ThresholdEvaluator:
                     del series.runs[name]
                     self._changed.add(key)
         self._deadlines = {
-            key: datetime_from_us(0)
+            key: us_to_datetime(0)
             for key, series in self._series.items()
             if series.is_active and self._get_rules(key).timed
         }
@@ -180,10 +181,10 @@ class ThresholdEvaluator:
             start = starts[key]
             for time_us, value, received_us, value_era in values:
                 if (series.is_active or not rules.low <= value <= rules.high) and (
-                    at := datetime_from_us(time_us)
+                    at := us_to_datetime(time_us)
                 ) >= start:
                     evaluations[key].found.extend(
-                        series.evaluate(rules, at, value, datetime_from_us(received_us), value_era)
+                        series.evaluate(rules, at, value, us_to_datetime(received_us), value_era)
                     )
         for key, evaluation in evaluations.items():
             evaluation.found.extend(self._project(key))
@@ -233,7 +234,7 @@ class ThresholdEvaluator:
                 is_beyond = low < rules.low or high > rules.high
                 if not is_beyond and series is None:
                     continue
-                first = datetime_from_us(first_us)
+                first = us_to_datetime(first_us)
                 if timeline.has_steps:
                     # The rows may be from both sides of a step. Starting too early does no harm.
                     first += min(timeline.find_era(at).back for at in (first, batch["received"][index].as_py()))
@@ -263,8 +264,8 @@ class ThresholdEvaluator:
             series = replayed[key]
             rules = replays[key]
             for time_us, value, received_us, era in values:
-                at = datetime_from_us(time_us)
-                received = datetime_from_us(received_us)
+                at = us_to_datetime(time_us)
+                received = us_to_datetime(received_us)
                 if received > self._progress.evaluated_at:
                     first_times[key] = min(at, first_times.get(key, at))
                     continue
@@ -299,7 +300,7 @@ class ThresholdEvaluator:
         names = {rule.name for rule in alarms}
         found = [occurrence for occurrence in self._project(key) if occurrence.alarm.name in names]
         times = [last, series.projected_until, *(end for _, end in series.spans)]
-        settled = max(filter(None, times), default=datetime_from_us(0))
+        settled = max(filter(None, times), default=us_to_datetime(0))
         watching = {rule.name for rule in self._get_rules(key).alarms}
         series.settled = {name: at for name, at in series.settled.items() if name in watching}
         series.settled |= dict.fromkeys(names, settled)

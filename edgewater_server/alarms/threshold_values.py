@@ -11,12 +11,13 @@ from typing import NamedTuple
 import pyarrow as pa
 
 from edgewater.protocol.streams import IMPORTED
+from edgewater.protocol.time_units import us_to_datetime
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import Relation
 from lake.tables.sql_quoting import quote_literal
 from lake.transaction_log.records import Column
 
-from .incremental_reader import datetime_from_us, iter_row_dicts, stream_query_batches
+from .incremental_reader import iter_row_dicts, stream_query_batches
 from .timeline import Era, Timeline
 
 __all__ = ["EVENT_TIME_SQL", "IS_LIVE_SQL", "SeriesKey", "SeriesSummary", "ValueReader"]
@@ -97,7 +98,7 @@ class ValueReader:
     def _convert_times(self, device: str, rows: Iterable[tuple[int, int, float, int, int, int]]) -> Iterator[_Value]:
         for (received_us, epoch, seq), batch in itertools.groupby(rows, itemgetter(3, 4, 5)):
             position = None if seq is None else ((device, epoch), seq)
-            era = self._timeline.find_era(datetime_from_us(received_us), position)
+            era = self._timeline.find_era(us_to_datetime(received_us), position)
             back_us = era.back // _MICROSECOND
             for row in batch:
                 yield row[1] + back_us, row[2], received_us + back_us, era

@@ -54,9 +54,9 @@ def add_removal_commands(commands: Any) -> None:
 
 
 def _delete_readings(arguments: argparse.Namespace) -> int:
+    from edgewater.protocol.time_units import datetime_to_us
     from lake.cli.since_option import parse_since
     from lake.devices.period_deletion import DevicePeriod, count_period_rows, delete_period
-    from lake.tables.row_regions import to_microseconds
 
     now = datetime.now(UTC)
     start, end = parse_since(arguments.start, now, "--from"), parse_since(arguments.end, now, "--to")
@@ -73,7 +73,7 @@ def _delete_readings(arguments: argparse.Namespace) -> int:
         print(f"Rows of {subject}:")
         _print_counts(counts)
         confirm("Delete them?", arguments.yes)
-        note = DeletionNote(period.device, (to_microseconds(start), to_microseconds(end)))
+        note = DeletionNote(period.device, (datetime_to_us(start), datetime_to_us(end)))
         with noting_deletion(arguments.dir, note):
             number = delete_period(lake, period)
     print("They were deleted in the meantime." if number is None else f"Deleted in transaction {number}.")

@@ -27,6 +27,7 @@ from edgewater.errors import StopError
 from edgewater.protocol.dedup import PartitionDedup
 from edgewater.protocol.imported_rows import RowKey, RowRange, Sessions, build_row_keys, format_import_mark
 from edgewater.protocol.streams import DEAD_LETTERS, IMPORTED, MINUTES, READINGS, READINGS_TEXT
+from edgewater.protocol.time_units import us_to_datetime
 from lake.commits import open_commits
 from lake.derived.hours_definition import find_expired_hours_end
 from lake.derived.plan import HOUR_US
@@ -35,7 +36,6 @@ from lake.devices.live_readings import LakeLiveReadings
 from lake.lazy_imports.deferred_pandas import defer_pandas_import
 from lake.location import locate_lake
 from lake.tables.minute_view import MINUTE_US
-from lake.tables.row_regions import to_datetime
 from lake.tables.schema import BUILTIN_TABLES, STORED_HOURS
 from lake.user_transactions.commit import TableEdits, commit, commit_pending_rows
 from lake.user_transactions.minute_rollup import read_readings_cutoff
@@ -177,7 +177,7 @@ def _build_retention_error(expired: Sequence[RowRange]) -> StopError:
     first_us = min(item.first for item in expired)
     last_us = max(item.last for item in expired)
     start, end = (
-        to_datetime(hour * HOUR_US).isoformat().replace("+00:00", "Z")
+        us_to_datetime(hour * HOUR_US).isoformat().replace("+00:00", "Z")
         for hour in (first_us // HOUR_US, last_us // HOUR_US + 1)
     )
     return StopError(

@@ -14,13 +14,13 @@ from datetime import datetime, timedelta
 from typing import TYPE_CHECKING
 
 from edgewater.protocol.streams import CLOCK_CORRECTIONS, READINGS
+from edgewater.protocol.time_units import datetime_to_us, us_to_datetime
 from lake.derived.catalog import find_owners
 from lake.derived.hours_definition import find_expired_hours_end
 from lake.derived.plan import HOUR_US
 from lake.maintenance.retention_policy import find_time_column
 from lake.tables.aggregate import partials_from
 from lake.tables.minute_view import MINUTES
-from lake.tables.row_regions import to_datetime, to_microseconds
 from lake.tables.schema import STORED_HOURS
 from lake.tables.sql_quoting import quote_identifier
 from lake.user_transactions.minute_rollup import read_readings_cutoff
@@ -111,10 +111,10 @@ def _match_streams(snapshot: InternalSnapshot) -> dict[str, str]:
 
 def _find_expired_hours(snapshot: InternalSnapshot, period: DevicePeriod) -> DevicePeriod | None:
     """Return the starts of the stored hours within `period` whose minutes have expired, or None."""
-    end_us = min(to_microseconds(period.end) // HOUR_US * HOUR_US, find_expired_hours_end(snapshot))
-    if STORED_HOURS not in snapshot.tables or end_us <= to_microseconds(period.start):
+    end_us = min(datetime_to_us(period.end) // HOUR_US * HOUR_US, find_expired_hours_end(snapshot))
+    if STORED_HOURS not in snapshot.tables or end_us <= datetime_to_us(period.start):
         return None
-    return DevicePeriod(period.device, period.start, to_datetime(end_us))
+    return DevicePeriod(period.device, period.start, us_to_datetime(end_us))
 
 
 def _find_minutes(snapshot: InternalSnapshot, period: DevicePeriod) -> DevicePeriod:

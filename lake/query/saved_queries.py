@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any
@@ -33,7 +33,6 @@ __all__ = [
     "TEXT_MAX",
     "SavedQuery",
     "check_query",
-    "find_missing_tables",
     "find_referenced_tables",
     "find_required_queries",
     "lint_query",
@@ -180,16 +179,3 @@ def load_saved_queries(rows: pa.Table) -> dict[str, SavedQuery]:
         reads = tuple(filter(None, (row["reads"] or "").split(",")))
         queries[row["name"]] = SavedQuery(row["name"], row["query"], row["job"], reads)
     return dict(sorted(queries.items()))
-
-
-def find_missing_tables(queries: Sequence[SavedQuery], tables: Collection[str]) -> dict[str, list[str]]:
-    """Return each query's dependencies that are neither in `tables` nor an earlier, readable query."""
-    available = set(tables)
-    missing: dict[str, list[str]] = {}
-    for query in queries:
-        absent = [name for name in find_referenced_tables(query.name, query.query) if name not in available]
-        if absent:
-            missing[query.name] = absent
-        else:
-            available.add(query.name)
-    return missing

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from datetime import UTC, datetime, timedelta
 
 import pyarrow as pa
 
 import lake.lazy_imports.pyarrow_compute as pc
+from edgewater.protocol.time_units import us_to_datetime
 from lake.tables.sql_quoting import quote_identifier, quote_literal
 from lake.transaction_log.invalidations import find_device_column, find_time_axis
 from lake.transaction_log.records import Column
@@ -20,36 +20,25 @@ __all__ = [
     "region_condition",
     "span_condition",
     "time_literal",
-    "to_datetime",
-    "to_microseconds",
 ]
 
-_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _BUCKET_US = 600_000_000
 _BUCKETS_MAX = 256
 _DAY_US = 86_400_000_000
-
-
-def to_datetime(time_us: int) -> datetime:
-    return _EPOCH + timedelta(microseconds=time_us)
-
-
-def to_microseconds(time: datetime) -> int:
-    return (time - _EPOCH) // timedelta.resolution
 
 
 def format_time(time_us: int) -> str:
     """Format a bound of a span for a message."""
     if not BEFORE_ALL < time_us < AFTER_ALL:
         return "the beginning" if time_us <= BEFORE_ALL else "the end"
-    return to_datetime(time_us).replace(tzinfo=None).isoformat(" ", "seconds") + "Z"
+    return us_to_datetime(time_us).replace(tzinfo=None).isoformat(" ", "seconds") + "Z"
 
 
 def time_literal(time_us: int, *, for_date: bool = False) -> str:
     """Return a time in SQL. A date is compared with a time without a zone, or it would begin in the reader's zone."""
     if for_date:
-        return f"'{to_datetime(time_us).replace(tzinfo=None).isoformat()}'::TIMESTAMP"
-    return f"'{to_datetime(time_us).isoformat()}'::TIMESTAMPTZ"
+        return f"'{us_to_datetime(time_us).replace(tzinfo=None).isoformat()}'::TIMESTAMP"
+    return f"'{us_to_datetime(time_us).isoformat()}'::TIMESTAMPTZ"
 
 
 def span_condition(span: Span, time: str | None, device: str | None, *, is_date: bool = False) -> str:

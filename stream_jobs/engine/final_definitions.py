@@ -13,6 +13,7 @@ from typing import Any
 
 from edgewater.errors import RejectError
 from edgewater.protocol.streams import UNSET_CLOCK
+from edgewater.protocol.time_units import datetime_to_us
 from edgewater.text.units import format_duration
 from lake.derived.catalog import CatalogEntry
 from lake.derived.horizons import read_retentions
@@ -23,7 +24,7 @@ from lake.derived.sources import describe_source
 from lake.derived.status import TableStatus
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.saved_queries import find_referenced_tables
-from lake.tables.row_regions import time_literal, to_microseconds
+from lake.tables.row_regions import time_literal
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.regions import BEFORE_ALL
 
@@ -153,6 +154,6 @@ def adopt_final(final: FinalPlan, table: str, query: str, until: datetime) -> Pr
     is_same_stream = find_referenced_tables(table, query)[:1] == [final.stream]
     return Progress(
         shape=final.shape if is_same_stream else "driven by the first table",
-        horizon=to_microseconds(until),
+        horizon=datetime_to_us(until),
         keep_from=dict.fromkeys(final.driving.source.tables, BEFORE_ALL),
     )

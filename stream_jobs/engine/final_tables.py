@@ -18,6 +18,7 @@ import pyarrow as pa
 from msgspec.structs import replace
 
 from edgewater.errors import RejectError, RetryError
+from edgewater.protocol.time_units import datetime_to_us
 from edgewater.system.pacing import compute_period_s
 from lake.derived.catalog import CatalogEntry
 from lake.derived.horizons import find_horizon, find_next_cutoff, read_retentions
@@ -27,7 +28,7 @@ from lake.derived.replacement import Replacement, commit_replacements
 from lake.derived.stored_tables import ERROR_CHARACTERS_MAX, PAUSE_S_MAX, EngineContext
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import open_in_memory_session
-from lake.tables.row_regions import time_literal, to_microseconds
+from lake.tables.row_regions import time_literal
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, Span, merge_spans
 
 from .final_definitions import find_final_refusal, get_final_s, plan_final_table
@@ -132,7 +133,7 @@ class FinalTable:
         return replace(stored, horizon=horizon, incomplete=incomplete)
 
     def _find_first_open(self, final: FinalPlan, watermark: datetime) -> int:
-        window = final.window.first_open(time_literal(to_microseconds(watermark)), self._final_s)
+        window = final.window.first_open(time_literal(datetime_to_us(watermark)), self._final_s)
         with open_in_memory_session([]) as execute:
             return int(execute(f"SELECT epoch_us({window})", None)[0][0].as_py())
 

@@ -18,6 +18,7 @@ import pyarrow as pa
 
 from edgewater.errors import RejectError
 from edgewater.protocol.decoding_types import prepare_type
+from edgewater.protocol.time_units import datetime_to_us
 from lake.derived.catalog import CatalogEntry
 from lake.derived.catalog_change import CatalogChange
 from lake.derived.horizons import find_horizon, find_keep_from, read_retentions
@@ -27,7 +28,7 @@ from lake.derived.progress import Progress
 from lake.derived.slicing import Slicer
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits
-from lake.tables.row_regions import span_condition, to_microseconds
+from lake.tables.row_regions import span_condition
 from lake.tables.schema import JOB_MEMORY
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.regions import BEFORE_ALL, Span, clip_region, merge_spans
@@ -158,7 +159,7 @@ def _adopt_stored(
     }
     first_open = now_us - max(sum_shifts(scan.reach or ()).high for scan in plan.scans)
     horizon = max(min(find_horizon(plan, cutoffs), first_open), _find_orphans_end(snapshot, entry, plan, first_open))
-    due = merge_spans(Span(to_microseconds(first), to_microseconds(last) + 1) for first, last in written.due)
+    due = merge_spans(Span(datetime_to_us(first), datetime_to_us(last) + 1) for first, last in written.due)
     return Progress(
         shape=plan.shape,
         columns=columns,

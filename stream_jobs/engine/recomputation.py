@@ -12,12 +12,12 @@ import msgspec
 import pyarrow as pa
 
 from edgewater.errors import RejectError
+from edgewater.protocol.time_units import datetime_to_us
 from edgewater.system.clock import ManualClock
 from lake.commits import Commits, open_commits
 from lake.derived.sources import describe_source
 from lake.derived.stored_tables import INTERVAL_S
 from lake.internal_snapshot import InternalSnapshot
-from lake.tables.row_regions import to_microseconds
 from lake.tables.sql_quoting import quote_identifier
 from stream_jobs.jobs.job import Job, parse_failed_step
 
@@ -59,7 +59,7 @@ def recompute_tables(jobs: Sequence[Job], inputs: Mapping[str, pa.Table], now: d
     """
     result = Recomputation()
     with _create_lake(jobs, inputs) as lake:
-        clock = ManualClock(to_microseconds(now))
+        clock = ManualClock(datetime_to_us(now))
         engines = [StepEngine(lake, clock, LocalRunner(job), lambda _: now) for job in jobs if job.stateful_steps]
         steps = [engine.step for engine in engines]
         # Windows close only after the tables that they read are complete.

@@ -13,12 +13,12 @@ from datetime import datetime, timedelta
 from typing import TYPE_CHECKING
 
 from edgewater.errors import RetryError
+from edgewater.protocol.time_units import us_to_datetime
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.system.clock import Clock
 from lake.commits import Commits
 from lake.internal_snapshot import InternalSnapshot
 from stream_jobs.jobs.job import DEFAULT_JOB
-from stream_jobs.jobs.row_dicts import datetime_from_us
 
 if TYPE_CHECKING:
     from stream_jobs.kafka_client import LogClient
@@ -44,7 +44,7 @@ class WatermarkTracker:
         Raise RetryError if the message log or the lake is unavailable.
         """
         if self._candidate is None:
-            self._candidate = datetime_from_us(self._clock.time_us()) - CLOCK_SKEW_MAX, self._fetch_end_offsets()
+            self._candidate = us_to_datetime(self._clock.time_us()) - CLOCK_SKEW_MAX, self._fetch_end_offsets()
         watermark, ends = self._candidate
         consumed = {
             key: position.offset

@@ -19,8 +19,8 @@ import pyarrow as pa
 
 from edgewater.errors import LimitError, RejectError, quote_value
 from edgewater.limits import KIB, MIB
+from edgewater.protocol.time_units import us_to_datetime
 
-from .row_dicts import datetime_from_us
 from .step_watchdog import call_with_watchdog
 
 __all__ = [
@@ -78,7 +78,7 @@ class StatefulStep:
         function = self.on_idle if is_idle and self.on_idle is not None else self.function
         try:
             result = call_with_watchdog(function, {**row}, state)
-            results = {} if result is None else self._normalize_result(result, row, datetime_from_us(time_us), key)
+            results = {} if result is None else self._normalize_result(result, row, us_to_datetime(time_us), key)
             return self._normalize_state(state) if self.codec is None else state, results
         except (Exception, SystemExit) as error:  # noqa: BLE001 - a user's function may raise anything
             raise RejectError(_format_step_error(self, error)) from None

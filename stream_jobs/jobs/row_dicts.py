@@ -3,21 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pyarrow as pa
 
 from edgewater.limits import TIME_US_MAX, TIME_US_MIN
+from edgewater.protocol.time_units import us_to_datetime
 
-__all__ = ["datetime_from_us", "iter_row_dicts"]
-
-_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
-
-
-def datetime_from_us(time_us: int) -> datetime:
-    """Convert microseconds since 1970 to a UTC datetime."""
-    return _EPOCH + timedelta(0, 0, time_us)
+__all__ = ["iter_row_dicts"]
 
 
 def iter_row_dicts(batch: pa.RecordBatch) -> Iterable[dict[str, Any]]:
@@ -30,9 +23,7 @@ def iter_row_dicts(batch: pa.RecordBatch) -> Iterable[dict[str, Any]]:
     for column in batch.columns:
         if pa.types.is_timestamp(column.type) and column.type.unit == "us":
             numbers = column.cast(pa.int64()).to_pylist()
-            times = {
-                us: datetime_from_us(us) for us in {*numbers} if us is not None and TIME_US_MIN <= us <= TIME_US_MAX
-            }
+            times = {us: us_to_datetime(us) for us in {*numbers} if us is not None and TIME_US_MIN <= us <= TIME_US_MAX}
             columns.append([*map(times.get, numbers)])
         else:
             columns.append(column.to_pylist())

@@ -13,12 +13,12 @@ from typing import Any
 import msgspec
 import pyarrow as pa
 
+from edgewater.protocol.time_units import datetime_to_us
 from lake.derived.horizons import find_keep_from, find_lost_horizon, read_retentions
 from lake.derived.progress import SLOTS, Progress, Retention
 from lake.derived.slicing import find_uncommitted_region
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits
-from lake.tables.row_regions import to_microseconds
 from lake.tables.sql_quoting import quote_identifier
 from lake.tables.staging import PositionUpdate
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, EVERYTHING, Span, merge_spans
@@ -101,7 +101,7 @@ def _convert_states(source: StepInput, states: StateEntries) -> dict[str, Checkp
     for name, value in zip(source.query(sql, keys=old)[0].to_pylist(), states.values(), strict=True):
         position, state = msgspec.msgpack.decode(value, type=tuple[list[Any], msgspec.Raw])
         time: datetime = position[0]
-        checkpoints[name] = Checkpoint(BEFORE_ALL, to_microseconds(time), to_microseconds(time), 0, 0, bytes(state))
+        checkpoints[name] = Checkpoint(BEFORE_ALL, datetime_to_us(time), datetime_to_us(time), 0, 0, bytes(state))
     return checkpoints
 
 

@@ -11,9 +11,10 @@ from typing import Any
 import pyarrow as pa
 
 from edgewater.errors import RejectError
+from edgewater.protocol.time_units import us_to_datetime
 from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.keyed_state import Results, Row, StatefulStep, build_results_table
-from stream_jobs.jobs.row_dicts import datetime_from_us, iter_row_dicts
+from stream_jobs.jobs.row_dicts import iter_row_dicts
 
 from .failures import CONVERSION_ERRORS, describe_failed_row, describe_rejected_result
 from .protocol import (
@@ -153,7 +154,7 @@ class _KeyLoop:
             name: pa.scalar(value).cast(self._schema.field(name).type).as_py()
             for name, value in zip(self._step.key, json.loads(self.run.key), strict=True)
         }
-        self._call({"ts": datetime_from_us(time_us), **key}, time_us, is_idle=True)
+        self._call({"ts": us_to_datetime(time_us), **key}, time_us, is_idle=True)
 
     def _call(self, row: Row, time_us: int, *, is_idle: bool) -> None:
         step = self._step

@@ -23,6 +23,7 @@ import pyarrow.compute as pc
 from msgspec.structs import replace
 
 from edgewater.errors import FencedError, RejectError, RetryError
+from edgewater.protocol.time_units import datetime_to_us, us_to_datetime
 from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock, SystemClock
 from lake.commits import Commits
@@ -34,7 +35,6 @@ from lake.derived.replacement import Replacement, commit_replacements
 from lake.derived.slicing import find_uncommitted_region
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits
-from lake.tables.row_regions import to_datetime, to_microseconds
 from lake.tables.schema import JOB_MEMORY
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, EVERYTHING, Span, clip_region, merge_spans
 from stream_jobs.jobs.job import Job
@@ -85,7 +85,7 @@ class Rerun:
         self._runner = LocalRunner(job)
         self._job = self._runner.describe()
         self._journal = journal
-        self._since = BEFORE_ALL if since is None else to_microseconds(since)
+        self._since = BEFORE_ALL if since is None else datetime_to_us(since)
         snapshot = self._take_snapshot()
         self._job_id = find_job_id(snapshot.catalog, job.name) or job.name
         self._identity = f"{lake.lake_id} {version} {self._describe_origin(snapshot)}"
@@ -263,7 +263,7 @@ class Rerun:
         if table not in self._results:
             return None
         rows = pa.concat_tables(self._results[table], promote_options="permissive")
-        return self._lake.check(table, rows.filter(pc.field(ROW_TS_COLUMN) >= to_datetime(self._since)))
+        return self._lake.check(table, rows.filter(pc.field(ROW_TS_COLUMN) >= us_to_datetime(self._since)))
 
     def _commit_once(self, snapshot: InternalSnapshot) -> int:
         changes: dict[str, Replacement] = {}

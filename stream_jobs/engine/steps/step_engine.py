@@ -15,6 +15,7 @@ import pyarrow as pa
 from msgspec.structs import replace
 
 from edgewater.errors import EdgewaterError, FencedError, RejectError, RetryError
+from edgewater.protocol.time_units import datetime_to_us
 from edgewater.system.clock import Clock
 from lake.commits import Commits
 from lake.derived.catalog import find_owners
@@ -25,7 +26,6 @@ from lake.derived.replacement import commit_replacements
 from lake.derived.stored_tables import ERROR_CHARACTERS_MAX
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits
-from lake.tables.row_regions import to_microseconds
 from stream_jobs.engine.sql_engine import DEFAULT_LIMITS
 from stream_jobs.jobs.failing_steps import FailingSteps
 
@@ -182,7 +182,7 @@ class StepEngine:
             _log.debug("idle keys wait for the log: %s", error)
             return
         if watermark is not None:
-            self._watermark_us = max(to_microseconds(watermark), self._watermark_us or 0)
+            self._watermark_us = max(datetime_to_us(watermark), self._watermark_us or 0)
 
     def _stop(self, snapshot: InternalSnapshot, step: StepDescription, error: str) -> None:
         """Record why the step cannot go on, and try again later."""

@@ -13,12 +13,12 @@ from typing import Any
 import pyarrow as pa
 
 from edgewater import Job
+from edgewater.protocol.time_units import datetime_to_us
 from edgewater.system.clock import Clock, ManualClock, SystemClock
 from lake.commits import Commits, open_commits
 from lake.derived.status import TableStatus
 from lake.maintenance.scheduler import Maintenance
 from lake.stores import paths
-from lake.tables.row_regions import to_microseconds
 from lake.tables.schema import READINGS
 from lake.tables.staging import PositionUpdate
 from lake.user_transactions.transaction import transact
@@ -128,7 +128,7 @@ class StepWorld:
     """A lake with a manual clock, in which tests send, hold and delete readings. Times are minutes after FIRST."""
 
     def __init__(self, folder: Path, now: float = 0) -> None:
-        self.clock = ManualClock(to_microseconds(FIRST + timedelta(minutes=now)))
+        self.clock = ManualClock(datetime_to_us(FIRST + timedelta(minutes=now)))
         self.lake = open_commits(folder, create=True, clock=self.clock)
         self.held: list[dict[str, Any]] = []
         self._folder = folder

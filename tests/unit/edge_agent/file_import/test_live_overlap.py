@@ -11,9 +11,9 @@ import pytest
 import lake
 from edge_agent.file_import.imports import row_store
 from edgewater.errors import RetryError
+from edgewater.protocol.time_units import datetime_to_us
 from edgewater.system.import_folders import DeletionNote, noting_deletion
 from lake.devices.period_deletion import DevicePeriod, delete_period
-from lake.tables.row_regions import to_microseconds
 from tests.support.data.level_files import MINUTE_US, START_US, ask, levels, run, write
 from tests.support.fakes.import_world import ImportWorld, MemoryImportWorld
 
@@ -60,7 +60,7 @@ def test_lake_skips_equal_readings_warns_of_others_and_the_named_remedy_works(tm
     *command, _, start, _, end = shlex.split(counts.live.format_warnings(1)[-1])
     assert command == ["edgewater", "devices", "delete-readings", "pump"]
     period = DevicePeriod("pump", datetime.fromisoformat(start), datetime.fromisoformat(end))
-    with noting_deletion(tmp_path, DeletionNote("pump", (to_microseconds(period.start), to_microseconds(period.end)))):
+    with noting_deletion(tmp_path, DeletionNote("pump", (datetime_to_us(period.start), datetime_to_us(period.end)))):
         delete_period(world.lake, period)
     assert run(world, path).live.format_warnings(2) == []
     assert world.query("SELECT value FROM readings WHERE device = 'pump' ORDER BY ts") == [(9,), (1,), (2,), (4,)]

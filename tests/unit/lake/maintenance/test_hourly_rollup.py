@@ -16,6 +16,7 @@ import pytest
 
 import lake
 from edgewater.errors import RejectError
+from edgewater.protocol.time_units import us_to_datetime
 from edgewater.system.clock import ManualClock
 from edgewater_server.console.device_history import query_series
 from lake.commits import open_commits
@@ -27,7 +28,6 @@ from lake.maintenance.scheduler import Maintenance
 from lake.names.checker import check_names
 from lake.names.references import list_query_references, list_retention_references
 from lake.tables.aggregate import partials_from
-from lake.tables.row_regions import to_datetime
 from lake.tables.schema import STORED_HOURS
 from lake.tables.staging import PositionUpdate
 from lake.user_transactions.minute_switch import MinuteSwitch
@@ -148,8 +148,8 @@ def test_readers_merge_changes_until_the_hourly_refresh(world: World) -> None:
     world.send(-13, -12)  # This hour is deleted before it is stored.
     earlier, expected = world.commits.snapshot().transaction, world.expect()
     with world.lake.transaction() as change:
-        change.delete("readings", "ts < ?", [to_datetime(NOW_US - 9 * HOUR_US)])
-        change.delete("readings", "ts = ?", [to_datetime(NOW_US - 5 * HOUR_US)])
+        change.delete("readings", "ts < ?", [us_to_datetime(NOW_US - 9 * HOUR_US)])
+        change.delete("readings", "ts = ?", [us_to_datetime(NOW_US - 5 * HOUR_US)])
     world.forget("pump", 0, NOW_US - 9 * HOUR_US)
     world.forget("pump", NOW_US - 5 * HOUR_US, NOW_US - 5 * HOUR_US + 1)
     world.clock.advance(hourly_rollup.CHECK_INTERVAL_S)
@@ -251,7 +251,7 @@ def test_hours_with_a_longer_age_are_stored_before_their_minutes_expire(
     world.sent.pop()
     world.check()
 
-    start = to_datetime(NOW_US - 80 * HOUR_US)
+    start = us_to_datetime(NOW_US - 80 * HOUR_US)
     delete_period(world.commits, DevicePeriod("pump", start, start + timedelta(hours=70)))
     world.forget("pump", NOW_US - 80 * HOUR_US, NOW_US - 10 * HOUR_US)
     world.check()
@@ -417,7 +417,7 @@ def test_hours_equal_a_recomputation_after_random_operations(
                 world.commits.write(world.build([(ts, device, rng.choice("ab"), rng.choice(values)) for ts in times]))
             case 2:
                 end_us = start_us + rng.randrange(5 * HOUR_US)
-                delete_period(world.commits, DevicePeriod(device, to_datetime(start_us), to_datetime(end_us)))
+                delete_period(world.commits, DevicePeriod(device, us_to_datetime(start_us), us_to_datetime(end_us)))
                 world.forget(device, start_us, end_us)
             case 3:
                 world.restart()

@@ -15,13 +15,13 @@ import lake
 from edgewater import Job
 from edgewater.cli.main import main
 from edgewater.errors import RejectError
+from edgewater.protocol.time_units import us_to_datetime
 from edgewater.system.clock import ManualClock
 from lake.commits import open_commits
 from lake.devices.period_deletion import DevicePeriod, delete_period
 from lake.doctor.minute_advice import advise_on_minutes
 from lake.maintenance.scheduler import Maintenance
 from lake.tables.aggregate import partials_from
-from lake.tables.row_regions import to_datetime
 from lake.tables.staging import PreparedTransaction
 from lake.user_transactions.minute_rebuild import MinuteRebuild
 from lake.user_transactions.minute_switch import MinuteSwitch
@@ -109,7 +109,7 @@ def test_filters_on_the_view_skip_the_files_of_other_times_and_devices(here: lak
         content = path.read_bytes()
         footer = len(content) - 8 - int.from_bytes(content[-8:-4], "little")
         path.write_bytes(content[:4] + b"\xff" * (footer - 4) + content[footer:])
-    end = to_datetime(START_US + 60 * MINUTE_US)
+    end = us_to_datetime(START_US + 60 * MINUTE_US)
     sql = "SELECT sum(sum) AS total FROM readings_1m WHERE device = 'pi4'"
     assert here.query(f"{sql} AND minute < ?", [end]).dicts() == [{"total": 45}]
     assert len(here.snapshot().relation("readings_1m", [("device", "=", "pi4"), ("minute", "<", end)]).files) == 1
@@ -120,7 +120,7 @@ def test_filters_on_the_view_skip_the_files_of_other_times_and_devices(here: lak
 def test_earlier_snapshots_are_read_as_they_were(here: lake.Lake) -> None:
     lone = here.commit({"readings_1m": partials_from(at_times(START_US - DAY_US))})
     with here.transaction() as transaction:
-        transaction.delete("readings_1m", "minute < ?", [to_datetime(START_US - MINUTE_US)])
+        transaction.delete("readings_1m", "minute < ?", [us_to_datetime(START_US - MINUTE_US)])
     numbers = [lone, switch(here, "view"), switch(here, "table"), switch(here, "view")]
     snapshots = [here.snapshot(number) for number in numbers]
     assert [snapshot.minutes_are_view for snapshot in snapshots] == [False, True, False, True]
@@ -245,7 +245,7 @@ class TestOtherWriters:
 
     def test_period_deletion_and_erasure_reach_the_view(self, here: lake.Lake, clock: ManualClock) -> None:
         switch(here, "view")
-        start = to_datetime(START_US)
+        start = us_to_datetime(START_US)
         delete_period(here._commits, DevicePeriod("pi4", start, start + timedelta(seconds=90)))
         write_as_older_release(here, readings(1, device="old"))
         erase_device(here._commits, "old", clock)

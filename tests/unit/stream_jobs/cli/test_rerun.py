@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from edgewater.cli.main import main
+from edgewater.protocol.time_units import datetime_to_us
 from edgewater.system.clock import ManualClock
 from lake.commits import open_commits
-from lake.tables.row_regions import to_microseconds
 from stream_jobs.engine.steps import feeding, rerun
 from stream_jobs.engine.steps.rerun import Rerun
 from stream_jobs.jobs.loader import load_job
@@ -31,7 +31,7 @@ class World:
 
     def __init__(self, folder: Path) -> None:
         self.folder, self.file, self.seq = folder, folder / "sums.py", 0
-        self.clock = ManualClock(to_microseconds(FIRST + timedelta(5)))
+        self.clock = ManualClock(datetime_to_us(FIRST + timedelta(5)))
         self.lake = open_commits(folder, create=True, clock=self.clock)
         self.change(1)
         self.send(0)

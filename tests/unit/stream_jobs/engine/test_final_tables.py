@@ -12,12 +12,12 @@ import pytest
 
 from edgewater import Job
 from edgewater.errors import RetryError, StopError
+from edgewater.protocol.time_units import datetime_to_us, us_to_datetime
 from edgewater.system.clock import ManualClock
 from lake.commits import open_commits
 from lake.derived import evaluation
 from lake.derived.progress import Retention
 from lake.derived.status import list_warnings
-from lake.tables.row_regions import to_datetime, to_microseconds
 from lake.tables.schema import READINGS
 from lake.user_transactions.transaction import transact
 from stream_jobs.engine import final_tables
@@ -41,14 +41,14 @@ class World:
     """A lake whose log has received everything up to the time of its clock."""
 
     def __init__(self, lake):
-        self.lake, self.clock = lake, ManualClock(to_microseconds(NEW_YEAR))
+        self.lake, self.clock = lake, ManualClock(datetime_to_us(NEW_YEAR))
         self.rows = defaultdict(list)
         self.retention_s = {}
         self.restart()
 
     @property
     def now(self):
-        return to_datetime(self.clock.time_us())
+        return us_to_datetime(self.clock.time_us())
 
     def restart(self):
         self.engine = SqlEngine(self.lake, self.clock, lambda _: self.now, self.retention_s, self_check=False)
@@ -267,7 +267,7 @@ def test_changed_grace_applies_from_the_first_open_window(world, seed) -> None:
     chance, rows, periods = random.Random(seed), [], []
     for grace in (GRACE, 3 * HOUR, MINUTE, HOUR):
         world.define(HOURLY, grace)
-        periods.append((to_datetime(world.status().progress.horizon), grace))
+        periods.append((us_to_datetime(world.status().progress.horizon), grace))
         for _ in range(40):
             rows.append(world.receive(age=chance.choice((0, 5, 50, 150)) * MINUTE))
             world.wait(7 * MINUTE)
@@ -306,7 +306,7 @@ def test_window_that_retention_would_cut_is_refused(world, window, grace, why) -
 def expire(world, table, before):
     """Delete rows as retention does."""
     transact(world.lake, lambda change: change.delete(table, "ts < ?", [before]), 10)
-    retention = Retention(world.retention_s[table], to_microseconds(before))
+    retention = Retention(world.retention_s[table], datetime_to_us(before))
     world.lake.write({}, [world.lake.snapshot().progress.update_retention(table, retention)])
 
 
@@ -316,7 +316,7 @@ def test_range_is_marked_incomplete_if_retention_overtakes_a_stopped_job(world) 
     world.wait(GRACE)
     world.receive()
     world.run()
-    assert world.status().progress.keep_from == {"readings": to_microseconds(NEW_YEAR)}
+    assert world.status().progress.keep_from == {"readings": datetime_to_us(NEW_YEAR)}
     world.wait(2 * DAY)
     expire(world, "readings", NEW_YEAR + 18 * HOUR)
     world.run()
@@ -331,7 +331,7 @@ def test_asof_join_keeps_the_last_row_that_retention_deletes(world) -> None:
     world.define(BILL.format(ASOF))
     world.wait(2 * DAY)
     world.run()
-    kept_from = to_datetime(world.status().progress.keep_from["orders"])
+    kept_from = us_to_datetime(world.status().progress.keep_from["orders"])
     assert kept_from >= world.now - DAY
     expire(world, "orders", kept_from)
     world.receive(value=5.0)

@@ -11,11 +11,11 @@ import pyarrow as pa
 import pytest
 
 from edgewater.errors import RetryError, StopError
+from edgewater.protocol.time_units import datetime_to_us
 from edgewater.system.clock import ManualClock
 from lake.commits import Commits, open_commits
 from lake.derived.horizons import find_keep_from
 from lake.derived.planner import plan_in_snapshot
-from lake.tables.row_regions import to_microseconds
 from lake.tables.schema import READINGS
 from lake.transaction_log.regions import BEFORE_ALL
 from lake.user_transactions.transaction import transact
@@ -33,7 +33,7 @@ def at(day: int, hour: int = 0) -> datetime:
     return datetime(2026, 1, day, hour, tzinfo=UTC)
 
 
-NOW_US = to_microseconds(at(20, 12))
+NOW_US = datetime_to_us(at(20, 12))
 
 
 @pytest.fixture
@@ -104,11 +104,11 @@ def test_window_that_retention_has_begun_to_delete_is_frozen(lake: Commits) -> N
     snapshot = lake.snapshot()
     progress = snapshot.progress.read_progress("sums")
     assert progress is not None
-    assert progress.horizon == to_microseconds(at(12, 12))
+    assert progress.horizon == datetime_to_us(at(12, 12))
     assert progress.keep_from == find_keep_from(
         plan_in_snapshot(snapshot, "sums", DAILY), progress.horizon, ["readings"]
     )
-    assert [span.start for span in progress.incomplete] == [to_microseconds(at(11))]
+    assert [span.start for span in progress.incomplete] == [datetime_to_us(at(11))]
     assert migrate(lake, DAILY, 8) == [2, 2]
 
 
@@ -120,7 +120,7 @@ def test_window_longer_than_retention_is_paused_and_stays_open(lake: Commits) ->
     assert migrate(lake, monthly, 8) == [2]
     (table,) = describe_tables(lake.snapshot())
     assert table.status.problem.startswith("paused: retention deletes rows of readings")
-    assert BEFORE_ALL <= table.status.progress.horizon <= to_microseconds(at(1))
+    assert BEFORE_ALL <= table.status.progress.horizon <= datetime_to_us(at(1))
 
 
 def test_query_that_changed_with_the_upgrade_keeps_its_frozen_windows(lake: Commits) -> None:

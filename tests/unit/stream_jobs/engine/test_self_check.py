@@ -9,13 +9,13 @@ from datetime import UTC, datetime, timedelta
 import pyarrow as pa
 import pytest
 
+from edgewater.protocol.time_units import datetime_to_us
 from edgewater.system.clock import ManualClock
 from lake.commits import open_commits
 from lake.derived import merging
 from lake.derived.plan import Shift
 from lake.derived.progress import Retention
 from lake.derived.status import list_warnings, read_stored_status
-from lake.tables.row_regions import to_microseconds
 from lake.tables.schema import READINGS
 from stream_jobs.engine import self_check
 from stream_jobs.engine.registration import register_job
@@ -29,7 +29,7 @@ class World:
     """A lake with one stored table `t`, and its engine."""
 
     def __init__(self, lake, sql, **options):
-        self.lake, self.clock = lake, ManualClock(to_microseconds(NOON + timedelta(hours=1)))
+        self.lake, self.clock = lake, ManualClock(datetime_to_us(NOON + timedelta(hours=1)))
         register_job(lake, build_job(t=sql))
         self.engine = SqlEngine(lake, self.clock, **options)
 

@@ -14,9 +14,9 @@ import pytest
 
 from edgewater import Job
 from edgewater.errors import RejectError
+from edgewater.protocol.time_units import datetime_to_us
 from edgewater.testing import JobKit
 from edgewater.text.durations import parse_duration_seconds
-from lake.tables.row_regions import to_microseconds
 from stream_jobs.engine.steps.local_runner import LocalRunner
 from stream_jobs.engine.steps.protocol import KeyRun, RunReply, RunRequest, decode_rows, encode_rows
 
@@ -132,7 +132,7 @@ class TestResults:
 
 def run(made: Job, given: list[dict[str, Any]], state: bytes | None = None) -> tuple[list[dict[str, Any]], Any]:
     """Give rows of one key to the step of `made`. Return its results and its encoded state."""
-    times = [to_microseconds(row["ts"]) for row in given]
+    times = [datetime_to_us(row["ts"]) for row in given]
     request = RunRequest("peaks", encode_rows(pa.Table.from_pylist(given)), [KeyRun('["d"]', times, state)])
     reply = LocalRunner(made).run(msgspec.msgpack.decode(msgspec.msgpack.encode(request), type=RunRequest))
     reply = msgspec.msgpack.decode(msgspec.msgpack.encode(reply), type=RunReply)

@@ -12,8 +12,8 @@ import pytest
 
 from edgewater import Job
 from edgewater.errors import RejectError, RetryError
+from edgewater.protocol.time_units import datetime_to_us
 from lake.derived.progress import Retention, find_slot
-from lake.tables.row_regions import to_microseconds
 from lake.user_transactions.commit import commit
 from stream_jobs.engine.steps import feeding, step_share
 from stream_jobs.engine.steps.erasure import plan_device_erasure
@@ -340,7 +340,7 @@ def test_total_survives_retention_and_older_rows_are_reported(world: StepWorld, 
     catch_up(engine)
     assert world.column(TOTALS) == [1, 2, 3, 4, 5, 6]
     (span,) = read_status(world).progress.ignored
-    assert span.start == to_microseconds(FIRST - timedelta(days=1000))
+    assert span.start == datetime_to_us(FIRST - timedelta(days=1000))
 
 
 def test_retention_waits_for_a_stopped_step_and_then_leaves_its_total_alone(world: StepWorld) -> None:
