@@ -189,7 +189,7 @@ SABOTAGES = {
     ),
     "import-hides-silence-in-a-cluster": (
         "cluster",
-        Edit(f"{_STATUS}remote_devices:RemoteDevices.add_list", "not device.indirect", "not known.indirect"),
+        Edit(f"{_STATUS}remote_devices:RemoteDevices.add_list", "not device.indirect", "not previous.indirect"),
     ),
     "long-stop-forgets-devices": (
         "cluster",
