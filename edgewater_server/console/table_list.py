@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from lake.internal_snapshot import InternalSnapshot
-from lake.query.engine import list_reserved_words
 from lake.query.limits import QueryLimits
+from lake.query.sql_parser import list_reserved_words
 from lake.query.table_listing import list_tables
 
 from .query_api import MEMORY_BYTES, TIMEOUT_S

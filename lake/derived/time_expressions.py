@@ -10,7 +10,8 @@ import msgspec
 
 from edgewater.errors import RejectError
 from lake.derived.plan import DAY_US, HOUR_US, Shift
-from lake.query.engine import evaluate_interval, open_in_memory_session
+from lake.query.engine import open_in_memory_session
+from lake.query.sql_parser import evaluate_interval
 from lake.query.syntax_tree import Node, format_query, parse_template, walk_syntax_tree
 
 __all__ = [

@@ -162,7 +162,7 @@ def _list_table_names(item: Any, ctes: frozenset[str]) -> Iterator[str]:
 @lru_cache(_CACHED_TREES_MAX)
 def parse_query(table: str, query: str) -> Any:
     """Return DuckDB's syntax tree of `query`. Raise RejectError if it is not one SELECT."""
-    from lake.query.engine import parse_sql_to_json
+    from lake.query.sql_parser import parse_sql_to_json
 
     tree = json.loads(parse_sql_to_json(query))
     if tree["error"]:

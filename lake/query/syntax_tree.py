@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from functools import cache
 from typing import Any
 
-from lake.query.engine import format_sql_from_json, parse_sql_to_json
 from lake.query.macros import WINDOW_MACROS
+from lake.query.sql_parser import format_sql_from_json, parse_sql_to_json
 
 __all__ = [
     "Node",

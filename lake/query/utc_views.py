@@ -18,8 +18,9 @@ from dataclasses import replace
 from functools import lru_cache
 
 from edgewater.errors import RejectError
-from lake.query.engine import QueryLimits, parse_sql_to_json, run_query
+from lake.query.engine import QueryLimits, run_query
 from lake.query.relations import Relation
+from lake.query.sql_parser import parse_sql_to_json
 from lake.query.syntax_tree import Node, walk_syntax_tree
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.records import Column

@@ -16,7 +16,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from lake.derived.determinism import is_deterministic
-from lake.query.engine import QueryParameters, parse_sql_to_json
+from lake.query.engine import QueryParameters
+from lake.query.sql_parser import parse_sql_to_json
 from lake.query.syntax_tree import Node, format_query, parse_template, walk_syntax_tree
 from lake.query.wide_view import WIDE
 

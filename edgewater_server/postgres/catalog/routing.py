@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 import re
 
-from lake.query.engine import parse_sql_to_json
+from lake.query.sql_parser import parse_sql_to_json
 from lake.query.syntax_tree import Node, walk_syntax_tree
 
 from .functions import OBJECT_TYPES, SERVER_FUNCTIONS, USER_KEYWORDS

@@ -17,8 +17,9 @@ import pytest
 import lake
 from edgewater.errors import LimitError, RejectError
 from edgewater.limits import MIB
-from lake.query.engine import QueryLimits, Relation, _create_views_and_lock_down, run_query
+from lake.query.engine import QueryLimits, Relation, run_query
 from lake.query.errors import QueryCancelledError, QueryTimeoutError
+from lake.query.instance_setup import create_views_and_lock_down
 from lake.tables.aggregate import partials_from
 from lake.tables.schema import BUILTIN_TABLES
 from lake.transaction_log.records import Column
@@ -246,7 +247,7 @@ def test_query_sees_no_secrets_and_a_locked_configuration(snapshot: lake.Snapsho
 def test_progress_bar_is_disabled(tmp_path: Path) -> None:
     """It would appear in workers' logs and between the rows of a result."""
     with duckdb.connect(":memory:") as connection:
-        _create_views_and_lock_down(connection, [], str(tmp_path), QueryLimits())
+        create_views_and_lock_down(connection, [], str(tmp_path), QueryLimits())
         assert connection.execute("SELECT current_setting('enable_progress_bar')").fetchone() == (False,)
 
 
@@ -374,7 +375,7 @@ def test_scan_rejects_unknown_names_and_times_without_a_zone(
 def test_temporary_disk_space_is_limited(tmp_path: Path) -> None:
     """DuckDB's default is 90 % of the free disk space."""
     with duckdb.connect(":memory:") as connection:
-        _create_views_and_lock_down(connection, [], str(tmp_path), QueryLimits())
+        create_views_and_lock_down(connection, [], str(tmp_path), QueryLimits())
         assert connection.execute("SELECT current_setting('max_temp_directory_size')").fetchone() == ("14.9 GiB",)
 
 

@@ -1,0 +1,149 @@
+"""Prepare a DuckDB instance for a query: apply its settings, create the views, and then lock it down."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+
+from edgewater.errors import RejectError
+from edgewater.limits import MIB
+from lake.query.connection_cache import BorrowedDatabase
+from lake.query.duckdb_library import duckdb
+from lake.query.limits import QueryLimits
+from lake.query.local_buckets import CREATE_LOCAL_BUCKETS, USE_LOCAL_BUCKETS, needs_local_buckets
+from lake.query.macros import MACROS, uses_macros
+from lake.query.relations import Relation, build_view_definitions, dataset_name, escape_glob, rows_name
+from lake.query.statement import describe_statements
+from lake.tables.sql_quoting import quote_identifier, quote_literal
+
+__all__ = [
+    "SPILL_MAX",
+    "configure_instance",
+    "create_temporary_views",
+    "create_views",
+    "create_views_and_lock_down",
+    "list_table_roots",
+    "register_arrow_sources",
+    "set_timezone",
+]
+
+SPILL_MAX = "16GB"
+
+
+def set_timezone(instance: BorrowedDatabase, sql: str, timezone: str) -> None:
+    """Give this query's connection the reader's zone. The instance, and so its next connection, stays in UTC."""
+    if timezone != "UTC":
+        instance.connection.execute(f"SET SESSION TimeZone = {quote_literal(timezone)}")
+    if needs_local_buckets(sql, timezone):
+        if instance.is_new:
+            instance.connection.execute(CREATE_LOCAL_BUCKETS)
+        instance.connection.execute(USE_LOCAL_BUCKETS)
+
+
+def list_table_roots(relations: Sequence[Relation]) -> tuple[str, ...]:
+    """Return the folders that contain the folders of the relations' local files."""
+    files = [relation.files[0] for relation in relations if relation.files and relation.filesystem is None]
+    return tuple(sorted({os.path.dirname(os.path.dirname(file)) for file in files}))
+
+
+def create_temporary_views(instance: BorrowedDatabase, relations: Sequence[Relation], limits: QueryLimits) -> None:
+    """Create views that only this query's connection sees. A new instance is locked down first."""
+    connection = instance.connection
+    if instance.is_new:
+        roots = list_table_roots(relations)
+        allowed = dict.fromkeys([*roots, *map(escape_glob, roots)])
+        connection.execute(f"SET allowed_directories = [{', '.join(map(quote_literal, allowed))}]")
+        # The instance outlives the files that it reads.
+        connection.execute("SET enable_external_file_cache = false")
+        create_views_and_lock_down(connection, [], str(instance.spill), limits, windows=True)
+    readable = [item for item in relations if item.files is not None or item.rows is not None or item.select]
+    create_views(connection, readable, "TEMPORARY VIEW")
+
+
+def register_arrow_sources(connection: duckdb.DuckDBPyConnection, relations: Sequence[Relation]) -> None:
+    """Register in-memory rows and object store files, which DuckDB cannot open itself, on this connection only."""
+    for relation in relations:
+        if relation.files and relation.filesystem is not None:
+            from lake.query.object_store_dataset import open_dataset
+
+            columns = relation.reading_columns or relation.columns
+            connection.register(dataset_name(relation), open_dataset(relation.files, columns, relation.filesystem))
+        if relation.rows is not None:
+            connection.register(rows_name(relation), relation.rows)
+
+
+def configure_instance(connection: duckdb.DuckDBPyConnection, spill: str, limits: QueryLimits) -> None:
+    """Apply the settings that every instance has. `spill` is the folder for temporary files, or empty for none."""
+    # Use GLOBAL where possible, so that later connections inherit the setting.
+    connection.execute("SET GLOBAL TimeZone = 'UTC'")
+    # Queries that take over 2 s would draw a progress bar into workers' logs and between the rows of a result.
+    connection.execute("SET enable_progress_bar = false")
+    connection.execute("SET autoinstall_known_extensions = false")
+    connection.execute("SET autoload_known_extensions = false")
+    connection.execute("SET allow_persistent_secrets = false")
+    connection.execute("SET GLOBAL python_enable_replacements = false")
+    if limits.memory_bytes is not None:
+        connection.execute(f"SET memory_limit = '{limits.memory_bytes // MIB}MiB'")
+    if limits.threads is not None:
+        connection.execute(f"SET threads = {limits.threads}")
+    connection.execute(f"SET temp_directory = {quote_literal(spill)}")
+    connection.execute(f"SET max_temp_directory_size = {quote_literal(SPILL_MAX)}")
+    # DuckDB estimates a table's size from one file. If that is tiny, an ASOF join would compare all pairs of rows.
+    connection.execute("SET GLOBAL asof_loop_join_threshold = 0")
+    # A lake's files never change.
+    connection.execute("SET GLOBAL parquet_metadata_cache = true")
+
+
+def create_views_and_lock_down(
+    connection: duckdb.DuckDBPyConnection,
+    relations: Sequence[Relation],
+    spill: str,
+    limits: QueryLimits,
+    *,
+    windows: bool = False,
+) -> None:
+    """Create views over the relations' files, and then forbid access to everything else.
+
+    `windows` says whether the query itself uses Edgewater's macros. They are also created if a job's view uses them.
+    """
+    configure_instance(connection, spill, limits)
+    files = [file for relation in relations if relation.filesystem is None for file in relation.files or []]
+    # DuckDB checks both the glob pattern and the file that it matches.
+    allowed = dict.fromkeys([*files, *map(escape_glob, files)])
+    connection.execute(f"SET allowed_paths = [{', '.join(map(quote_literal, allowed))}]")
+    builtin = [relation for relation in relations if not relation.job]
+    create_views(connection, builtin, "VIEW")
+    texts = [relation.select or "" for relation in relations if relation.job]
+    if windows or uses_macros(texts):
+        for macro in MACROS:
+            connection.execute(macro)
+    connection.execute("SET enable_external_access = false")
+    connection.execute("SET allowed_configs = ['TimeZone', 'search_path']")  # See set_timezone().
+    connection.execute("SET lock_configuration = true")
+    # Users' SQL runs only now, so it has no more rights than the query that reads it.
+    _create_saved_views(connection, [relation for relation in relations if relation.job])
+
+
+def _create_saved_views(connection: duckdb.DuckDBPyConnection, relations: Sequence[Relation]) -> None:
+    for relation in relations:
+        query = relation.select or ""
+        try:
+            statements = connection.extract_statements(query)
+            if len(statements) != 1 or statements[0].type != duckdb.StatementType.SELECT:
+                raise RejectError(
+                    f"table {relation.name} of job {relation.job} is {describe_statements(statements)}, no SELECT"
+                )
+            kind = "TABLE" if relation.is_materialized else "VIEW"
+            connection.execute(f"CREATE {kind} {quote_identifier(relation.name)} AS {query}")
+        except (duckdb.InterruptException, duckdb.OutOfMemoryException):
+            raise  # These are the limits of the query.
+        except duckdb.Error as error:
+            raise RejectError(f"table {relation.name} of job {relation.job} cannot be read: {error}") from None
+
+
+def create_views(connection: duckdb.DuckDBPyConnection, relations: Sequence[Relation], kind: str) -> None:
+    for relation in relations:
+        for name, select in build_view_definitions(relation).items():
+            connection.execute(f"CREATE {kind} {quote_identifier(name)} AS {select}")
+        for macro in relation.macros:
+            connection.execute(macro)

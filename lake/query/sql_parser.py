@@ -1,0 +1,50 @@
+"""Ask DuckDB's parser about SQL text. Nothing here reads a table."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from edgewater.errors import RejectError
+from lake.query.connection_cache import open_shared_cursor
+from lake.query.duckdb_library import duckdb
+
+__all__ = ["evaluate_interval", "format_sql_from_json", "list_reserved_words", "parse_sql_to_json"]
+
+
+def parse_sql_to_json(sql: str) -> str:
+    """Return DuckDB's syntax tree of the SELECTs in `sql` as JSON. For other statements, its member `error` is true."""
+    return str(_ask_parser("SELECT json_serialize_sql(?)", [sql])[0])
+
+
+def list_reserved_words() -> list[str]:
+    """Return the words, in lower case, that need quotes to be the name of a table or a column."""
+    sql = "SELECT list(keyword_name) FROM duckdb_keywords() WHERE keyword_category IN ('reserved', 'type_function')"
+    return list(_ask_parser(sql, [])[0])
+
+
+def format_sql_from_json(tree: str) -> str:
+    """Return the SQL of a syntax tree from `parse_sql_to_json()`. Raise RejectError if it is not valid."""
+    try:
+        return str(_ask_parser("SELECT json_deserialize_sql(?)", [tree])[0])
+    except duckdb.Error as error:
+        raise RejectError(f"the query cannot be rewritten: {error}") from None
+
+
+def evaluate_interval(select: str) -> tuple[int, int, int] | None:
+    """Return the months, days and microseconds of a SELECT of one constant interval, or None if it gives none.
+
+    The caller must have checked that it only does arithmetic, because it runs without restrictions.
+    """
+    microseconds = "(hour(i) * 60 + minute(i)) * 60000000 + microsecond(i)"
+    try:
+        row = _ask_parser(f"SELECT year(i) * 12 + month(i), day(i), {microseconds} FROM ({select}) t(i)", [])  # noqa: S608
+    except duckdb.Error:
+        return None
+    return None if row[0] is None else (row[0], row[1], row[2])
+
+
+def _ask_parser(sql: str, parameters: list[str]) -> tuple[Any, ...]:
+    with open_shared_cursor("parser", lambda: duckdb.connect(":memory:")) as connection:
+        row: tuple[Any, ...] | None = connection.execute(sql, parameters).fetchone()
+    assert row is not None, "a SELECT without FROM has a row"
+    return row

@@ -1,0 +1,138 @@
+"""Start one SELECT on a DuckDB connection, and translate DuckDB's errors into Edgewater's."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import Any
+
+import pyarrow as pa
+
+from edgewater.errors import RejectError, quote_value
+from lake.query.deadline import QueryDeadline
+from lake.query.duckdb_library import duckdb
+from lake.query.exact_types import build_exact_projection
+from lake.query.limits import QueryLimits
+from lake.query.relations import Relation, build_view_definitions
+
+__all__ = ["BATCH_ROWS", "QueryParameters", "Statement", "describe_statements"]
+
+BATCH_ROWS = 1_000_000
+
+QueryParameters = Sequence[object] | Mapping[str, object]
+"""A value for each `?`, or values by name or number for `$` parameters."""
+
+
+class Statement:
+    """One SELECT on its connection. Translates DuckDB's errors into Edgewater's."""
+
+    def __init__(
+        self,
+        connection: duckdb.DuckDBPyConnection,
+        relations: Sequence[Relation],
+        sql: str,
+        parameters: QueryParameters | None,
+        limits: QueryLimits,
+    ) -> None:
+        self.deadline = QueryDeadline(connection, None)
+        self._connection = connection
+        self._relations = relations
+        self._sql = sql
+        self._parameters: dict[str, object] | list[object] | None = None
+        if parameters:
+            self._parameters = dict(parameters) if isinstance(parameters, Mapping) else list(parameters)
+        self._limits = limits
+
+    def start(self, batch_rows: int = BATCH_ROWS, *, schema_only: bool = False) -> pa.RecordBatchReader:
+        """Start the query and return a reader of its result. Raise RejectError unless the SQL is exactly one SELECT."""
+        statements = self._connection.extract_statements(self._sql)
+        if len(statements) != 1 or statements[0].type != duckdb.StatementType.SELECT:
+            raise RejectError(
+                f"a query is one SELECT statement, this is {describe_statements(statements)}: {quote_value(self._sql)}"
+            )
+        sql = _remove_semicolons(self._sql) if schema_only else self._sql
+        relation: Any = self._connection.sql(sql, params=self._parameters)
+        if projection := build_exact_projection(relation.columns, [str(sql_type) for sql_type in relation.types]):
+            relation = self._connection.sql(_remove_semicolons(sql), params=self._parameters).project(projection)
+        if not schema_only:
+            return relation.to_arrow_reader(batch_rows)
+        # LIMIT 0 renames columns that have the same name.
+        fields = zip(relation.limit(0).to_arrow_table().schema, relation.columns, strict=True)
+        return pa.RecordBatchReader.from_batches(pa.schema(field.with_name(name) for field, name in fields), [])
+
+    @contextmanager
+    def translate_errors(self) -> Iterator[None]:
+        """Turn DuckDB's errors inside the context into RejectError or KeyboardInterrupt."""
+        try:
+            yield
+        except (duckdb.Error, OSError) as error:
+            if self.deadline.interrupted_by_user:
+                raise KeyboardInterrupt from None
+            # After the first batch, errors pass through Arrow, which turns them into OSError.
+            raise self._build_error(self._add_error_position(error)) from error
+        except RuntimeError as error:
+            if "Query interrupted" in str(error):
+                raise KeyboardInterrupt from None  # This is how DuckDB reports a signal.
+            raise
+        if self.deadline.interrupted_by_user:
+            raise KeyboardInterrupt
+        if self.deadline.timed_out or self.deadline.is_cancelled:
+            raise self._build_error("")
+
+    def _add_error_position(self, error: Exception) -> str:
+        """Return the error's text with its position in the SQL. DuckDB omits that for a relation, but reports it for
+        EXPLAIN.
+        """
+        reason = str(error)
+        if "\nLINE " in reason or not isinstance(error, duckdb.BinderException | duckdb.CatalogException):
+            return reason
+        try:
+            self._connection.execute(f"EXPLAIN\n{self._sql}", self._parameters)
+        except duckdb.Error as explain_error:
+            head, separator, position = str(explain_error).partition("\nLINE ")
+            number, _, rest = position.partition(":")
+            if separator and number.isdecimal() and head.splitlines()[0] == reason.splitlines()[0]:
+                return f"{reason}\n\nLINE {int(number) - 1}:{rest}"
+        return reason
+
+    def _build_error(self, reason: str) -> RejectError:
+        # imported late, since most queries succeed
+        from lake.query.errors import (
+            QueryCancelledError,
+            QueryTimeoutError,
+            QueryTooLargeError,
+            explain_query_error,
+            is_out_of_memory,
+        )
+
+        if self.deadline.is_cancelled:
+            return QueryCancelledError("the query was cancelled")
+        if self.deadline.timed_out:
+            return QueryTimeoutError(
+                f"the query took longer than {self._limits.timeout_s:g} s; filter by device and time, aggregate, "
+                f"or allow more ({self._limits.timeout_option})"
+            )
+        columns: dict[str, list[str]] = {}
+        for relation in self._relations:
+            columns |= {name: [column.name for column in relation.columns] for name in build_view_definitions(relation)}
+        kind = QueryTooLargeError if is_out_of_memory(reason) else RejectError
+        names = next((relation.names for relation in self._relations if relation.names is not None), tuple)
+        return kind(explain_query_error(reason, self._sql, columns, names, self._limits.memory_option))
+
+
+def _remove_semicolons(statement: str) -> str:
+    """Replace the semicolons around one statement by spaces, so that it can be a subquery."""
+    text = bytearray(statement.encode())
+    for offset, _ in duckdb.tokenize(statement):
+        if text[offset] == ord(";"):
+            text[offset] = ord(" ")
+    return text.decode()
+
+
+def describe_statements(statements: Sequence[duckdb.Statement]) -> str:
+    if len(statements) == 1:
+        kind = statements[0].type.name
+        if kind == "MULTI":
+            return "more than one (a PIVOT needs its values: PIVOT ... ON name IN ('a', 'b'))"
+        return f"a statement of type {kind}"
+    return f"{len(statements)} statements" if statements else "empty"
