@@ -15,9 +15,9 @@ from __future__ import annotations
 
 import os
 import socket
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import datetime
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
@@ -26,36 +26,30 @@ import pyarrow as pa
 
 from edgewater.errors import FencedError, RejectError, RetryError, StopError
 from edgewater.protocol.state_deltas import pack_chunks
-from edgewater.protocol.streams import READINGS
 from edgewater.system.clock import Clock, SystemClock
 from lake.identity import find_lake
 from lake.internal_snapshot import InternalSnapshot
-from lake.polled_rows import PolledRows
-from lake.query.snapshot_planner import SnapshotPlanner
-from lake.snapshot_files import ChangeTracking, TableVersionCache
+from lake.snapshot_reader import SnapshotReader
 from lake.stores import paths
 from lake.stores.small_files import cache_small_files
 from lake.stores.storage import Storage
-from lake.tables.minute_view import MINUTES, forbid_switch_after, is_view
-from lake.tables.schema import conform_rows, extend_columns, find_wider_types
-from lake.time_travel import parse_snapshot_selector, resolve_snapshot
+from lake.tables.minute_view import is_view
 from lake.transaction_log.background_publisher import NEAR, REMOTE
-from lake.transaction_log.coordinator import PENDING_MAX, AbortedError, Coordinator
-from lake.transaction_log.log_state import LakeParameters, LogState, PositionState
+from lake.transaction_log.coordinator import AbortedError, Coordinator
+from lake.transaction_log.log_state import LakeParameters, PositionState
 from lake.transaction_log.object_store_log import open_transaction_log
 from lake.transaction_log.progress import LakeProgress, summarize_progress
-from lake.transaction_log.records import Column, JobState, Record, decode_record
+from lake.transaction_log.records import Record, decode_record
+from lake.transaction_stager import TransactionStager
+from lake.uncommitted_access import UncommittedAccess
 
 if TYPE_CHECKING:
     from lake.backup import PinnedLake
     from lake.doctor.log_checks import DoctorReport
     from lake.tables.delta import DeltaLog
     from lake.tables.staging import PositionUpdate, PreparedTransaction, Removal
-    from lake.uncommitted_rows import UncommittedBatch, UncommittedRowStore
 
 __all__ = ["Commits", "ConsumerPosition", "open_commits"]
-
-_CACHED_REJECTIONS_MAX = 64
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,17 +103,13 @@ class Commits:
             return DeltaLog(storage, paths.table_folder(name), lake_id, parameters.snapshots_kept_s)
 
         self.clock = clock
-        self._newest_files: dict[str, TableVersionCache] = {}
-        self._widening_rejections: dict[tuple[str, int | None, tuple[tuple[str, str], ...]], str] = {}
         self.coordinator = Coordinator(
             log, open_delta_log, clock, holder, NEAR if storage.options() is None else REMOTE
         )
-        self._holder = holder
-        self._uncommitted_store: UncommittedRowStore | None = None
-        self._remote_rows = None if storage.options() is None else PolledRows(storage, self.coordinator, clock)
-        self._polled_rows = self._remote_rows if polls else None
-        self._expected_offsets: Mapping[int, float] = {}
-        if self._polled_rows is not None:
+        self._uncommitted = UncommittedAccess(storage, self.coordinator, clock, holder, polls=polls)
+        self._snapshots = SnapshotReader(storage, self.coordinator, clock, self._uncommitted)
+        self._stager = TransactionStager(storage, self.coordinator, self._snapshots)
+        if self._uncommitted.is_polled:
             cache_small_files(self.location)
 
     def __enter__(self) -> Self:
@@ -161,20 +151,7 @@ class Commits:
 
     def expect_offsets(self, job: str, offsets: Mapping[int, float]) -> None:
         """Make a handle that polls show the rows up to the offsets, by partition, that the job's workers report."""
-        if self._polled_rows is None or offsets == self._expected_offsets:
-            return
-
-        def lacks_rows() -> bool:
-            snapshot = self.snapshot()
-            known = {key: position.offset for key, position in snapshot.positions.items()}
-            known |= snapshot.uncommitted_offsets
-            return any(known.get((job, number), 0) < offset for number, offset in offsets.items())
-
-        if lacks_rows():
-            self._polled_rows.poll(self._get_uncommitted_store, at_once=True)
-        if lacks_rows():
-            self.catch_up()
-        self._expected_offsets = offsets
+        self._snapshots.expect_offsets(job, offsets)
 
     def pin_for_backup(self) -> PinnedLake:
         """Capture the lake's current state, so that it can be copied.
@@ -193,34 +170,7 @@ class Commits:
 
     def check(self, table: str, rows: pa.Table) -> pa.Table:
         """Return `rows` as `table` would store them. See `Lake.check()`."""
-        from lake.tables.staging import validate_rows
-
-        schemas = self.coordinator.poll_state(_columns_by_table)
-        wider = find_wider_types(schemas.get(table, ()), rows.schema, table)
-        conformed = validate_rows(table, rows, schemas)
-        if wider:
-            self._check_widening(table, wider)
-        return conformed
-
-    def _check_widening(self, table: str, wider: Mapping[str, str]) -> None:
-        """Raise RejectError if the columns cannot be widened (see `user_transactions/schema_evolution.py`).
-
-        A rejected type comes again with every batch, so the rejection is cached until the table changes.
-        """
-        from lake.user_transactions.schema_evolution import check_widening
-
-        snapshot = self.snapshot(held=False)
-        cache_key = table, snapshot.versions.get(table), tuple(wider.items())
-        if cache_key not in self._widening_rejections:
-            try:
-                check_widening(snapshot, table, wider)
-            except RejectError as error:
-                if len(self._widening_rejections) >= _CACHED_REJECTIONS_MAX:
-                    self._widening_rejections.clear()
-                self._widening_rejections[cache_key] = str(error)
-            else:
-                return
-        raise RejectError(self._widening_rejections[cache_key])
+        return self._stager.check(table, rows)
 
     def prepare(
         self,
@@ -239,62 +189,7 @@ class Commits:
             RejectError: The rows do not conform to a table's schema.
             RetryError: The storage failed, or too many commits are waiting to be applied.
         """
-        if {READINGS, MINUTES}.isdisjoint({*appends, *(removals or ())}):
-            return self._stage(appends, links, removals)
-        number, has_view = self.coordinator.poll_state(lambda log_state: (log_state.number, is_view(log_state.chains)))
-        kept = {table: rows for table, rows in appends.items() if table != MINUTES or not has_view}
-        prepared = self._stage(kept, links, removals)
-        prepared.find_conflict = forbid_switch_after(number)
-        return prepared
-
-    def _stage(
-        self, appends: Mapping[str, pa.Table], links: Sequence[PositionUpdate], removals: Mapping[str, Removal] | None
-    ) -> PreparedTransaction:
-        from lake.tables.staging import stage
-
-        def read_state(
-            log_state: LogState,
-        ) -> tuple[str, dict[str, tuple[Column, ...]], dict[tuple[str, int], JobState]]:
-            if len(log_state.pending) >= PENDING_MAX:
-                raise RetryError(
-                    f"{len(log_state.pending)} committed transactions are waiting to be applied (limit {PENDING_MAX}); "
-                    "is a process applying them?"
-                )
-            changed = [(link.job, link.partition) for link in links if link.is_change]
-            states = {key: log_state.chains[key].state for key in changed}
-            return paths.new_staging(log_state.number), _columns_by_table(log_state), states
-
-        staging, schemas, states = self.coordinator.poll_state(read_state)
-        removed = dict(removals or {})
-        wider = _find_widened_columns(schemas, appends)
-        if not wider:
-            return stage(self.storage, staging, schemas, appends, links, removed, states)
-        from lake.user_transactions.schema_evolution import check_widening
-        from lake.user_transactions.table_migration import WideningTransaction, get_live_tables
-
-        self.catch_up()
-        self.publish()
-        snapshot = self.snapshot(held=False)
-        for table, types in wider.items():
-            check_widening(snapshot, table, types, _get_removed_paths(removed.get(table)))
-            if table in removed:
-                columns = extend_columns(schemas[table], appends[table].schema, table)
-                removed[table] = replace(removed[table], rest=_conform_parts(removed[table].rest, columns, table))
-        staged = stage(self.storage, staging, schemas, appends, links, removed, states)
-        old_schemas = {table: schemas[table] for table in wider}
-        prepared = WideningTransaction(
-            self.storage,
-            staged,
-            old_schemas,
-            lambda: self.coordinator.read_state(lambda log_state: get_live_tables(log_state, wider)),
-        )
-        try:
-            prepared.catch_up()
-        except BaseException:
-            # Only this call knows the staging id, so it can never be committed.
-            self._delete_staged_files(prepared)
-            raise
-        return prepared
+        return self._stager.prepare(appends, links, removals=removals)
 
     def commit(self, prepared: PreparedTransaction) -> int:
         """Commit a prepared transaction and return its number. Committing it again returns the same number.
@@ -325,10 +220,6 @@ class Commits:
             with suppress(RetryError, StopError):
                 self.abort(prepared)
 
-    def _delete_staged_files(self, prepared: PreparedTransaction) -> None:
-        for path in prepared.paths():
-            self.storage.delete(path)
-
     def publish(self) -> int:
         """Apply all pending commits to the tables, publish the snapshot, and return the last published transaction.
 
@@ -353,7 +244,7 @@ class Commits:
         """
         staging = prepared.decision.staging
         if self.coordinator.give_up(staging):
-            self._delete_staged_files(prepared)
+            self._stager.delete_staged_files(prepared)
             return None
         number = self.coordinator.read_state(lambda log_state: log_state.decided.get(staging))
         if number is None:
@@ -370,31 +261,7 @@ class Commits:
             FencedError: Another process has advanced one of the consumer positions.
             RetryError: The storage failed.
         """
-        from lake.tables.staging import is_new_schema, validate_rows
-        from lake.uncommitted_rows import UNCOMMITTED_BYTES_MAX
-
-        def read_state(log_state: LogState) -> tuple[dict[str, tuple[Column, ...]], set[str], list[int], int]:
-            chains = [log_state.chains.get((link.job, link.partition)) for link in links]
-            tables = set(log_state.published.versions) if log_state.published else set[str]()
-            numbers = [chain.transaction if chain else 0 for chain in chains]
-            return _columns_by_table(log_state), tables, numbers, log_state.published_through
-
-        schemas, tables, numbers, published = self.coordinator.poll_state(read_state)
-        if numbers != [link.origin_transaction for link in links]:
-            raise FencedError("another process has advanced these partitions; reload their consumer positions")
-        # Rows that continue from an unpublished transaction would hide the rows that were exposed before it.
-        if max(numbers, default=0) > published or not appends.keys() <= tables:
-            return False
-        if any(is_new_schema(name, rows, schemas) for name, rows in appends.items()):
-            return False
-        conformed = {name: validate_rows(name, rows, schemas) for name, rows in appends.items()}
-        size = sum(rows.nbytes for rows in conformed.values()) + sum(len(link.state) for link in links)
-        if size > UNCOMMITTED_BYTES_MAX:
-            return False
-        self._get_uncommitted_store().write(conformed, links, self.clock.time_us())
-        if self._remote_rows is not None:
-            self._remote_rows.announce()
-        return True
+        return self._uncommitted.expose(appends, links)
 
     def flush_uncommitted(self, chains: Collection[tuple[str, int]] | None = None) -> int:
         """Commit the uncommitted rows of all workers, or only those that advance a (job, partition) in `chains`.
@@ -406,24 +273,17 @@ class Commits:
         if not names:
             return 0
         number = 0
-        held_rows = self._get_uncommitted_store()
-        for held in held_rows.read(names):
-            if chains is not None and held.position_keys.isdisjoint(chains):
+        store = self._uncommitted.get_store()
+        for batch in store.read(names):
+            if chains is not None and batch.position_keys.isdisjoint(chains):
                 continue
             # A rejection means that the position has advanced or the table has changed. The rows are still in the
             # message log.
             with suppress(FencedError, RejectError):
-                if self.coordinator.read_state(lambda log_state: held_rows.can_commit(held, log_state)):  # noqa: B023
-                    number = self.commit(self.prepare(held.tables, held.links))
-        self.coordinator.read_state(lambda log_state: held_rows.delete_obsolete(log_state, self.clock.time_us()))
+                if self.coordinator.read_state(lambda log_state: store.can_commit(batch, log_state)):  # noqa: B023
+                    number = self.commit(self.prepare(batch.tables, batch.links))
+        self.coordinator.read_state(lambda log_state: store.delete_obsolete(log_state, self.clock.time_us()))
         return number
-
-    def _get_uncommitted_store(self) -> UncommittedRowStore:
-        if self._uncommitted_store is None:
-            from lake.uncommitted_rows import UncommittedRowStore
-
-            self._uncommitted_store = UncommittedRowStore(self.storage, self._holder)
-        return self._uncommitted_store
 
     def snapshot(
         self, at: int | str | datetime | None = None, *, held: bool = True, merged: bool = True
@@ -433,27 +293,7 @@ class Commits:
         With `held`, the latest snapshot also includes the workers' uncommitted rows. If `merged` is True as well, it
         shows the stored tables of jobs as they will be after their next refresh.
         """
-        now_us = self.clock.time_us()
-        target = parse_snapshot_selector(at, now_us) if isinstance(at, str) else at
-        # Read the uncommitted rows before the transaction log. If they are committed in between, the published snapshot
-        # has them instead.
-        uncommitted = self._read_uncommitted() if held and at is None else []
-
-        def read_state(log_state: LogState) -> InternalSnapshot:
-            transaction, tables = resolve_snapshot(log_state, target, now_us)
-            visible = self._get_uncommitted_store().select_visible(uncommitted, log_state) if uncommitted else []
-            tracking = ChangeTracking(log_state.journal.copy(), dict(log_state.chains), merged and held and at is None)
-            return InternalSnapshot(
-                self.storage, transaction, tables, self._newest_files, visible, tracking, planner=SnapshotPlanner()
-            )
-
-        return (self.coordinator.poll_state if at is None else self.coordinator.read_state)(read_state)
-
-    def _read_uncommitted(self) -> list[UncommittedBatch]:
-        if self._polled_rows is not None:
-            return self._polled_rows.poll(self._get_uncommitted_store)
-        names = self.storage.list(paths.HELD)
-        return self._get_uncommitted_store().read(names) if names else []
+        return self._snapshots.snapshot(at, held=held, merged=merged)
 
     def check_retention(self, retention_s: Mapping[str, int]) -> None:
         """Raise RejectError if `readings_1m` is a view, and these ages would keep minutes longer than readings."""
@@ -479,26 +319,3 @@ class Commits:
     def records(self) -> list[tuple[Record, str | None]]:
         """Return the records still in the transaction log, oldest first, each with the reason if it was rejected."""
         return self.coordinator.records()
-
-
-def _find_widened_columns(
-    schemas: Mapping[str, tuple[Column, ...]], appends: Mapping[str, pa.Table]
-) -> dict[str, dict[str, str]]:
-    """Return table -> column -> type for the columns where `appends` has a wider type than the table."""
-    types_by_table = {
-        table: find_wider_types(schemas.get(table, ()), rows.schema, table) for table, rows in appends.items()
-    }
-    return {table: types for table, types in types_by_table.items() if types}
-
-
-def _columns_by_table(log_state: LogState) -> dict[str, tuple[Column, ...]]:
-    return {name: table.schema for name, table in log_state.tables.items()}
-
-
-def _get_removed_paths(removal: Removal | None) -> set[str]:
-    return {file.path for file in removal.files} if removal is not None else set()
-
-
-def _conform_parts(parts: Iterable[pa.Table], columns: tuple[Column, ...], table: str) -> Iterator[pa.Table]:
-    for rows in parts:
-        yield conform_rows(rows, columns, table)

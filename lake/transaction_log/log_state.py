@@ -49,6 +49,7 @@ __all__ = [
     "PositionState",
     "PublishedSnapshot",
     "TableState",
+    "get_columns_by_table",
     "merge_schemas",
 ]
 
@@ -352,3 +353,7 @@ class LogState:
                 del paths[path]
             if not paths:
                 del self.removed[name]
+
+
+def get_columns_by_table(log_state: LogState) -> dict[str, tuple[Column, ...]]:
+    return {name: table.schema for name, table in log_state.tables.items()}

@@ -71,7 +71,7 @@ def count_plain_rows(here: lake.Lake) -> int:
 
 def write_as_older_release(here: lake.Lake, rows: pa.Table) -> None:
     commits = here._commits
-    commits.commit(commits._stage({"readings": rows, "readings_1m": partials_from(rows)}, (), None))
+    commits.commit(commits._stager._stage({"readings": rows, "readings_1m": partials_from(rows)}, (), None))
     commits.publish()
 
 

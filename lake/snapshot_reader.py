@@ -1,0 +1,69 @@
+"""Take snapshots from the transaction log and the workers' uncommitted rows."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from datetime import datetime
+
+from edgewater.system.clock import Clock
+from lake.internal_snapshot import InternalSnapshot
+from lake.query.snapshot_planner import SnapshotPlanner
+from lake.snapshot_files import ChangeTracking, TableVersionCache
+from lake.stores.storage import Storage
+from lake.time_travel import parse_snapshot_selector, resolve_snapshot
+from lake.transaction_log.coordinator import Coordinator
+from lake.transaction_log.log_state import LogState
+from lake.uncommitted_access import UncommittedAccess
+
+__all__ = ["SnapshotReader"]
+
+
+class SnapshotReader:
+    """Takes the snapshots of one handle, which share a cache of file lists."""
+
+    def __init__(
+        self, storage: Storage, coordinator: Coordinator, clock: Clock, uncommitted: UncommittedAccess
+    ) -> None:
+        self._storage = storage
+        self._coordinator = coordinator
+        self._clock = clock
+        self._uncommitted = uncommitted
+        self._newest_files: dict[str, TableVersionCache] = {}
+        self._expected_offsets: Mapping[int, float] = {}
+
+    def snapshot(
+        self, at: int | str | datetime | None = None, *, held: bool = True, merged: bool = True
+    ) -> InternalSnapshot:
+        """See `Commits.snapshot()`."""
+        now_us = self._clock.time_us()
+        target = parse_snapshot_selector(at, now_us) if isinstance(at, str) else at
+        # Read the uncommitted rows before the transaction log. If they are committed in between, the published snapshot
+        # has them instead.
+        uncommitted = self._uncommitted.read() if held and at is None else []
+
+        def read_state(log_state: LogState) -> InternalSnapshot:
+            transaction, tables = resolve_snapshot(log_state, target, now_us)
+            visible = self._uncommitted.get_store().select_visible(uncommitted, log_state) if uncommitted else []
+            tracking = ChangeTracking(log_state.journal.copy(), dict(log_state.chains), merged and held and at is None)
+            return InternalSnapshot(
+                self._storage, transaction, tables, self._newest_files, visible, tracking, planner=SnapshotPlanner()
+            )
+
+        return (self._coordinator.poll_state if at is None else self._coordinator.read_state)(read_state)
+
+    def expect_offsets(self, job: str, offsets: Mapping[int, float]) -> None:
+        """See `Commits.expect_offsets()`."""
+        if not self._uncommitted.is_polled or offsets == self._expected_offsets:
+            return
+
+        def lacks_rows() -> bool:
+            snapshot = self.snapshot()
+            reached = {key: position.offset for key, position in snapshot.positions.items()}
+            reached |= snapshot.uncommitted_offsets
+            return any(reached.get((job, number), 0) < offset for number, offset in offsets.items())
+
+        if lacks_rows():
+            self._uncommitted.poll_now()
+        if lacks_rows():
+            self._coordinator.read_state(lambda _: None)  # This reads the transaction log to its end.
+        self._expected_offsets = offsets
