@@ -11,10 +11,7 @@ MINUTES ?= 5
 SEED ?=
 SERVICES ?= embedded
 SEEDS ?= 2000
-ARGUMENTS ?=
-# Each test file runs on one worker, because its tests may share servers. The hash seed fixes the order of sets.
-PYTEST := PYTHONHASHSEED=0 $(BIN)/python -m pytest -q --dist loadfile --no-loadscope-reorder
-QUICK_FOLDERS := tests/unit tests/property tests/compatibility/golden tests/simulation tests/repository tests/compatibility/releases tests/e2e
+PARTS ?=
 BENCHMARKS := device functions mqtt_broker mapping table_files lake_speed queries lake_store log_beside_kafka devices end_to_end guarantee
 
 # Do not depend on a terminal, a home directory or the user's pip settings.
@@ -26,7 +23,7 @@ unexport PYTHONPATH PYTHONHOME
 # The tests start thousands of processes; without the bytecode cache, each would recompile Edgewater.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help install demo test test-stories test-crash-points test-released test-all chaos simulate fuzz lint format types imports audit build light-install bench reference lock clean
+.PHONY: help install demo test test-ci test-all explore chaos simulate fuzz lint format types imports audit build light-install bench reference lock clean
 
 help:  ## list the targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## */\1\t/' | expand -t 20
@@ -57,7 +54,7 @@ $(STAMP): $(LOCK) pyproject.toml
 	  rm -rf $(VENV); "$$python" -m venv $(VENV); \
 	fi; \
 	echo "installing the locked requirements into $(VENV) (once; about a minute)"; \
-	$(BIN)/python -m pip install --quiet --no-deps --require-hashes -r $(LOCK); \
+	$(BIN)/python -m pip install --quiet --no-compile --no-deps --require-hashes -r $(LOCK); \
 	$(BIN)/python -m pip install --quiet --no-deps --no-build-isolation --editable .; \
 	touch $(STAMP)
 
@@ -65,23 +62,16 @@ demo: $(STAMP)  ## run the whole pipeline on this computer's readings, in about 
 	@$(BIN)/edgewater demo
 
 test: $(STAMP)  ## the quick tests, with fixed seeds; needs only Python and takes about two minutes
-	@EDGEWATER_REQUIRE=embedded $(PYTEST) -n 3 -m "not (slow or long or real)" $(ARGUMENTS) $(QUICK_FOLDERS)
+	@$(BIN)/python -m tools.run_suites --quick
 
-# These folders have no stories, and CI has no time for their slow tests. `make test-all` runs them.
-NOT_IN_STORIES := property unit/examples unit/lake unit/stream_jobs
+test-ci: $(STAMP)  ## the other tests that are not marked `extended`; needs the programs that `.ci/install` installs
+	@$(BIN)/python -m tools.run_suites --ci $(PARTS)
 
-test-stories: $(STAMP)  ## one story for each feature, on real Mosquitto, Kafka, S3, PostgreSQL and Chromium; and some slow tests
-	@$(BIN)/python -m tools.prepare_kafka
-	@$(PYTEST) -n 3 -x -m "story or slow" $(addprefix --ignore=tests/,$(NOT_IN_STORIES)) $(ARGUMENTS) tests
+test-all: $(STAMP)  ## every test and check, or PARTS="words"; resumes; needs the programs that `.ci/install all` installs
+	@$(if $(SEED),EDGEWATER_SEED=$(SEED)) $(BIN)/python -m tools.run_suites $(PARTS)
 
-test-crash-points: $(STAMP)  ## kill -9 at the core crash points, from the spool to the lake
-	@$(PYTEST) -x -m core $(ARGUMENTS) tests/faults/test_crash_points.py
-
-test-released: $(STAMP)  ## the compatibility tests for earlier releases that `make test` skips
-	@$(PYTEST) -n 2 -x -m "long or real" $(ARGUMENTS) tests/compatibility/releases
-
-test-all: $(STAMP)  ## every suite, with a new seed (or SEED=s); needs the programs that `.ci/install all` installs
-	@$(if $(SEED),EDGEWATER_SEED=$(SEED)) $(BIN)/python -m tools.run_suites
+explore: $(STAMP)  ## search for faults with new seeds, chaos and fuzzing for about MINUTES=n
+	@$(BIN)/python -m tools.explore --minutes "$(MINUTES)"
 
 chaos: $(STAMP)  ## random faults for MINUTES=n with SEED=s on SERVICES=embedded or real, checked against the ledgers
 	@$(BIN)/python -m tests.faults.chaos_run --minutes "$(MINUTES)" --services "$(SERVICES)" $(if $(SEED),--seed "$(SEED)")

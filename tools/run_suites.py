@@ -1,115 +1,152 @@
-"""Run every check of the project with a new seed, one suite at a time, and print a table of the results.
+"""Run the tests with fixed seeds, in parts, and print a table of the results.
 
-    python -m tools.run_suites                 (or: make test-all)
-    python -m tools.run_suites lint faults     only the suites whose names contain these words
+    python -m tools.run_suites --quick         make test: what needs only Python
+    python -m tools.run_suites --ci            make test-ci: the other tests that are not marked `extended`
+    python -m tools.run_suites                 make test-all: every test and check
+    python -m tools.run_suites deploy faults   only the parts whose names contain these words
 
-A failed suite does not stop the others, so that one run shows every failure. The exit status is 0 if all passed.
-`EDGEWATER_SEED` repeats an earlier run.
+A failed part does not stop the others, and no test is tried twice. Results are kept in .cache/test-results under a hash
+of the project's files and the seed, so a second run does only what failed or is missing.
 """
 
 from __future__ import annotations
 
+import argparse
 import os
-import secrets
 import subprocess
 import sys
-import tempfile
 import time
-from dataclasses import dataclass
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
-from tests.support.processes import ROOT
-from tests.support.seeds import SEED_VARIABLE
+from tests.repository.sources import ROOT, project_files
+from tests.support.seeds import SEED_VARIABLE, current_seed
+from tools.suite_parts import PYTEST, QUICK_FOLDERS, Part, list_test_parts
+from tools.suite_results import Results, hash_files
 
 KILLS_VARIABLE = "CHAOS_KILLS"
 """Names the folder in which a process records the crash point at which it kills itself."""
 ALL_KILLS_VARIABLE = "CHAOS_ALL_KILLS"
-"""Names the same folder once every suite has run."""
+"""Names the same folder once every part has passed."""
+_NO_TESTS_COLLECTED = 5
+_MAKE = ("make", "--no-print-directory")
 
-
-@dataclass(frozen=True)
-class Suite:
-    """A named command. If `records_kills` is set, its processes record the crash points at which they die."""
-
-    name: str
-    command: tuple[str, ...]
-    records_kills: bool = False
-
-
-def _make(*targets: str) -> tuple[str, ...]:
-    return ("make", "--no-print-directory", *targets)
-
-
-def _pytest(workers: int, *arguments: str) -> tuple[str, ...]:
-    """Return the command for pytest. A file stays on one worker, because its tests may share servers."""
-    distribution = ("-n", str(workers), "--dist", "loadfile", "--no-loadscope-reorder")
-    return (sys.executable, "-m", "pytest", "-q", *distribution, *arguments)
-
-
-_KAFKA_CLUSTER = "tests/e2e/kafka/test_kafka_cluster.py"
-# Suites that compute get one worker for each core of a small machine. Suites that mostly wait for processes get more.
-SUITES = (
-    Suite("lint, types, imports", _make("lint", "types", "imports")),
-    Suite("Kafka's jars", (sys.executable, "-m", "tools.prepare_kafka")),
-    Suite("Spark's jars", (sys.executable, "-m", "tests.support.services.spark")),
-    Suite(
-        "unit, property, fuzz",
-        _pytest(
-            3,
-            "tests/unit",
-            "tests/property",
-            "tests/compatibility/golden",
-            "tests/faults/fuzz",
-            "tests/repository",
-            "tests/compatibility/releases",
-        ),
-    ),
-    Suite("simulation", (*_pytest(2, "tests/simulation"), "--dist", "worksteal")),
-    Suite(
-        "integration, faults, power",
-        _pytest(4, "tests/faults", "tests/e2e", "tests/faults/power", "--ignore", _KAFKA_CLUSTER),
-        records_kills=True,
-    ),
-    Suite("three Kafka nodes, conformance", _pytest(2, _KAFKA_CLUSTER, "tests/compatibility/kafka")),
-    Suite("containers", _pytest(2, "tests/e2e/containers")),
-    Suite("audit", _make("audit")),
-    Suite("light install, build", _make("light-install", "build")),
+_CHECKS = (
+    Part("lint types imports", (*_MAKE, "lint", "types", "imports")),
+    Part("audit", (*_MAKE, "audit")),
+    Part("light-install build", (*_MAKE, "light-install", "build")),
 )
-EVERY_CRASH_POINT = Suite(
-    "every crash point was hit", _pytest(0, "tests/faults/test_crash_points.py", "-k", "another_test")
-)
-"""Checks the kills that the other suites have recorded, so it runs last and only if all of them ran."""
+_EVERY_CRASH_POINT = Part("every crash point", (*PYTEST, "tests/faults/test_crash_points.py", "-k", "another_test"))
+"""Checks the kills that the other parts have recorded, so it runs last and only if all of them passed."""
 
 
-def run_suite(suite: Suite, environment: dict[str, str], kills_folder: str) -> tuple[bool, float]:
-    """Run `suite`, and return whether it passed and how many minutes it took."""
-    if suite.records_kills:
+def _build_environment(part: Part, results: Results) -> dict[str, str]:
+    # The hash seed fixes the order of sets.
+    environment = {"EDGEWATER_REQUIRE": "all", **os.environ, "PYTHONHASHSEED": "0"}
+    if part.records_kills:
         paths = (str(ROOT / "tests" / "support" / "faults" / "chaos_clock"), environment.get("PYTHONPATH", ""))
-        environment = environment | {KILLS_VARIABLE: kills_folder, "PYTHONPATH": os.pathsep.join(filter(None, paths))}
-    if suite is EVERY_CRASH_POINT:
-        environment = environment | {ALL_KILLS_VARIABLE: kills_folder}
-    print(f"\n===== {suite.name}: {' '.join(suite.command)}", flush=True)
+        environment["PYTHONPATH"] = os.pathsep.join(filter(None, paths))
+        environment[KILLS_VARIABLE] = str(results.kills)
+    if part is _EVERY_CRASH_POINT:
+        environment[ALL_KILLS_VARIABLE] = str(results.kills)
+    return environment
+
+
+def _run_part(part: Part, results: Results) -> None:
+    """Run a part and record its result. Print its last line, or all of its output if it fails."""
+    command = list(part.command)
+    is_pytest = part.command[: len(PYTEST)] == PYTEST
+    if is_pytest:
+        timings = results.path(part.name, ".tsv")
+        timings.unlink(missing_ok=True)
+        command.append(f"--timings={timings}")
+    log = results.path(part.name, ".log")
     started_s = time.monotonic()
-    process = subprocess.run(suite.command, cwd=ROOT, env=environment, stdin=subprocess.DEVNULL, check=False)
-    return process.returncode == 0, (time.monotonic() - started_s) / 60
+    with log.open("wb") as output:
+        status = subprocess.call(
+            command,
+            cwd=ROOT,
+            env=_build_environment(part, results),
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=subprocess.STDOUT,
+        )
+    # A folder may have no test on one side of the marker.
+    passed = status == 0 or (is_pytest and status == _NO_TESTS_COLLECTED)
+    results.record(part.name, passed, time.monotonic() - started_s)
+    text = log.read_text("utf-8", "replace").strip()
+    if passed:
+        last_line = text.rpartition("\n")[2]
+        print(f"{part.name}: {last_line}", flush=True)
+    else:
+        print(f"\n===== {part.name} FAILED: {' '.join(part.command)}\n{text}\n", flush=True)
 
 
-def main(words: list[str]) -> int:
-    """Run the suites whose names contain one of `words`, or all of them."""
-    suites = [suite for suite in SUITES if any(word in suite.name for word in words)]
-    if words and not suites:
-        print(f"no suite matches; the suites are: {'; '.join(suite.name for suite in SUITES)}", file=sys.stderr)
-        return 2
-    seed = os.environ.get(SEED_VARIABLE) or str(secrets.randbelow(2**32))
-    environment = {**os.environ, SEED_VARIABLE: seed}
-    suites = suites or [*SUITES, EVERY_CRASH_POINT]
-    with tempfile.TemporaryDirectory(prefix="edgewater-kills-") as kills_folder:
-        results = {suite: run_suite(suite, environment, kills_folder) for suite in suites}
-    print(f"\n{'suite':<35} {'minutes':>7}")
-    for suite, (passed, minutes) in results.items():
-        print(f"{suite.name:<35} {minutes:7.2f}{'' if passed else '   FAILED'}")
-    print(f"{'total':<35} {sum(minutes for _, minutes in results.values()):7.2f}   {SEED_VARIABLE}={seed}")
-    return 0 if all(passed for passed, _ in results.values()) else 1
+def run_parts(parts: Sequence[Part], results: Results, jobs: int) -> bool:
+    """Run the parts that have not passed yet, those that failed last time first. Return True if all have passed."""
+    missing = [part for part in parts if results.read_pass(part.name) is None]
+    missing.sort(key=lambda part: not results.failed_last_time(part.name))
+    pool = ThreadPoolExecutor(jobs)
+    try:
+        for future in [pool.submit(_run_part, part, results) for part in missing]:
+            future.result()
+    finally:
+        # After Ctrl-C, which the running parts receive too, no further part starts.
+        pool.shutdown(cancel_futures=True)
+    return all(results.read_pass(part.name) is not None for part in parts)
+
+
+def _print_table(parts: Sequence[Part], results: Results, total_s: float) -> None:
+    print(f"\n{'part':<55} {'seconds':>7}")
+    for part in sorted(parts, key=lambda part: part.name):
+        seconds = results.read_pass(part.name)
+        print(f"{part.name:<55} {'FAILED' if seconds is None else round(seconds):>7}")
+    print(f"{'this run':<55} {total_s:7.0f}   {SEED_VARIABLE}={current_seed()}")
+    print(f"Output and times of each test: {results.folder.relative_to(ROOT)}")
+
+
+def _run_quick_tests() -> int:
+    # A file stays on one worker, because its tests may share fixtures that are slow to build.
+    workers = ("-n", "auto", "--maxprocesses", "8", "--dist", "loadfile", "--no-loadscope-reorder")
+    folders = [str(Path("tests", folder)) for folder in reversed(QUICK_FOLDERS)]
+    environment = {**os.environ, "EDGEWATER_REQUIRE": "python", "PYTHONHASHSEED": "0"}
+    return subprocess.call([*PYTEST, *workers, "-m", "not extended", *folders], cwd=ROOT, env=environment)
+
+
+def _download_jars(parts: Sequence[Part]) -> None:
+    """Download what the tests need, so that this does not count against a test's time limit."""
+    subprocess.run([sys.executable, "-m", "tools.prepare_kafka"], cwd=ROOT, check=True)
+    if any(part.name == "e2e/lake extended" for part in parts):
+        subprocess.run([sys.executable, "-m", "tests.support.services.spark"], cwd=ROOT, check=True)
+
+
+def main() -> int:
+    """Run the parts that the command line selects, and return 0 if all passed."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("words", nargs="*", help="run only the parts whose names contain one of these")
+    parser.add_argument("--quick", action="store_true", help="run the tests that need only Python")
+    parser.add_argument("--ci", action="store_true", help="run the other tests that are not marked `extended`")
+    # Most parts wait for processes much of the time.
+    parser.add_argument("--jobs", type=int, default=(os.cpu_count() or 1) + 1, help="parts that run at the same time")
+    options = parser.parse_args()
+    if options.quick:
+        return _run_quick_tests()
+
+    available = [part for part in [*list_test_parts(ROOT), *_CHECKS] if part.in_ci or not options.ci]
+    parts = [part for part in available if not options.words or any(word in part.name for word in options.words)]
+    if not parts:
+        parser.error(f"no part matches; the parts are: {'; '.join(part.name for part in available)}")
+    started_s = time.monotonic()
+    results = Results(ROOT / ".cache" / "test-results", hash_files(ROOT, project_files()), current_seed())
+    _download_jars(parts)
+    passed = run_parts(parts, results, options.jobs)
+    if passed and not options.ci and not options.words:
+        parts.append(_EVERY_CRASH_POINT)
+        passed = run_parts([_EVERY_CRASH_POINT], results, jobs=1)
+    _print_table(parts, results, time.monotonic() - started_s)
+    return 0 if passed else 1
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))
+    sys.exit(main())

@@ -13,6 +13,7 @@ from tests.support.services.servers import embedded_services
 STAND_STILL_S = 20.0
 
 
+@pytest.mark.extended
 @pytest.mark.timeout(600)
 @pytest.mark.usefixtures("executed")
 def test_worker_buffer_stays_bounded_and_all_rows_land_after_the_lake_refuses_writes(

@@ -18,12 +18,14 @@ def _tell(result: ChaosResult) -> None:
     print(f"figure: {result.text}\ncount: {result.faults} faults injected\ncount: {result.snapshots} snapshots checked")
 
 
+@pytest.mark.extended
 @pytest.mark.timeout(900)
 def test_each_row_lands_once_under_random_faults_on_embedded_services(tmp_path: Path, seed: int) -> None:
     with embedded_services(tmp_path) as services:
         _tell(chaos(services, tmp_path, seed, faults=FAULTS["embedded"], snapshots=SNAPSHOTS["embedded"]))
 
 
+@pytest.mark.extended
 @pytest.mark.timeout(900)
 def test_each_row_lands_once_under_random_faults_on_mosquitto_and_kafka(tmp_path: Path, seed: int) -> None:
     with real_services(tmp_path) as services:

@@ -64,6 +64,16 @@ POINTS = [
     "lake.delta_checkpoint.before_clean",
 ]
 
+CI_POINTS = {
+    "lake.create.after_link",
+    "lake.prepare.after_write",
+    "lake.decide.after_link",
+    "lake.apply.after_commit",
+    "lake.publish.before_link",
+    "lake.checkpoint.after_link",
+}
+"""One point in each phase of a transaction."""
+
 COUNTS = Counts()
 
 
@@ -94,7 +104,9 @@ def _killed(server: Forks, directory: Path, point: str) -> None:
     killed(process, str(directory), _whole, COUNTS, point)
 
 
-@pytest.mark.parametrize("point", POINTS)
+@pytest.mark.parametrize(
+    "point", [pytest.param(point, marks=() if point in CI_POINTS else pytest.mark.extended) for point in POINTS]
+)
 def test_writer_killed_at_crash_point_leaves_atomic_snapshots_and_resumes_without_duplicates(
     point: str, tmp_path: Path, server: Forks
 ) -> None:

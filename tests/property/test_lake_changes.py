@@ -110,7 +110,6 @@ def _seen(here: lake.Lake, at: int | None = None) -> Model:
     }
 
 
-@pytest.mark.extended
 @pytest.mark.timeout(600)
 @settings(max_examples=10, deadline=None, phases=_PHASES)
 @given(transactions=_TRANSACTIONS)

@@ -234,7 +234,6 @@ def small_and_repeatable(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(coordinator, "ThreadPoolExecutor", _InTurn)
 
 
-@pytest.mark.extended
 @settings(max_examples=300)
 @given(seed=st.integers(0, 1 << 32))
 def test_interleaved_transactions_are_atomic_and_never_lost_or_duplicated(seed: int) -> None:

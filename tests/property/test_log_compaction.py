@@ -149,7 +149,6 @@ def step(history: History, chance: random.Random) -> None:
             history.repeat()
 
 
-@pytest.mark.extended
 @settings(max_examples=25, deadline=None)
 @given(st.integers(0, 1 << 32))
 def test_compaction_keeps_offsets_and_latest_values_in_any_history(seed: int) -> None:

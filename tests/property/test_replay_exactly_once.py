@@ -64,7 +64,6 @@ def by_device(readings: list[Reading]) -> dict[str, list[Reading]]:
     return {device: [each for each in readings if each[0] == device] for device in {each[0] for each in readings}}
 
 
-@pytest.mark.extended
 @settings(max_examples=30)
 @given(rows=ROWS, deaths=DEATHS, with_device=st.booleans(), cut=st.integers(0, 40), again=st.booleans())
 def test_replay_spools_each_row_once_despite_kills_and_a_growing_file(

@@ -52,7 +52,6 @@ def batches(draw: Any) -> tuple[str, list[Column], Rows]:
     return draw(st.sampled_from(["things", "Things", "_x", "a_partials"])), draw(st.permutations(columns)), values
 
 
-@pytest.mark.extended
 @settings(max_examples=25)
 @given(sent=st.lists(batches(), min_size=1, max_size=8), cuts=st.sets(st.integers(1, 7)))
 def test_undeclared_stream_batch_is_written_unchanged_or_dead_lettered(

@@ -1,6 +1,6 @@
 """Choose the seed of all random tests, so that a run can be repeated exactly.
 
-The seed is `DEFAULT_SEED` unless `EDGEWATER_SEED` names another one. `make test-all` draws a new one for each run.
+The seed is `DEFAULT_SEED` unless `EDGEWATER_SEED` names another one. `make explore` draws new ones.
 """
 
 from __future__ import annotations

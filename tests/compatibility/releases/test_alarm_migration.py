@@ -122,7 +122,6 @@ def list_events(messages: list[dict[str, str]]) -> list[tuple[str, str]]:
     return [(message["alarm"], message["event"]) for message in messages]
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("pause", [timedelta(minutes=1), timedelta(days=400)], ids=["at once", "a year later"])
 def test_unsent_messages_and_the_ends_of_open_alarms_are_delivered_once(stack: UpgradedStack, pause: timedelta) -> None:
     unsent = stack.query("SELECT DISTINCT message FROM edgewater_messages WHERE sent_at IS NULL")

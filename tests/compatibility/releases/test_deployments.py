@@ -17,7 +17,6 @@ from tests.support.required import requires
 from tests.support.wait import DEADLINE_S, until
 
 
-@pytest.mark.extended
 @pytest.mark.timeout(5 * DEADLINE_S)
 @pytest.mark.parametrize("release", releases_with("deployments.tar.xz"), ids=lambda release: release.name)
 def test_interrupted_rollout_completes_with_its_values_and_can_be_rolled_back(release, tmp_path, monkeypatch):

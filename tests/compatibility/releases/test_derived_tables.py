@@ -29,7 +29,6 @@ def test_frozen_results_are_read_although_their_readings_are_gone(folder):
             assert rows_of(lake, sql) == [tuple(row)], sql
 
 
-@pytest.mark.extended
 def test_jobs_read_waiting_rows_before_retention_deletes_them_and_keep_frozen_results(folder):
     """All readings of the sample have passed the retention age by now, including the one that no job has read."""
     with edgewater.open(folder / "data") as lake:
@@ -41,7 +40,6 @@ def test_jobs_read_waiting_rows_before_retention_deletes_them_and_keep_frozen_re
         assert [rows_of(lake, sql)[0] for sql in RESULTS] == ONE_DAY_MORE
 
 
-@pytest.mark.extended
 def test_dashboard_opens_with_its_panels_and_can_be_saved_again(folder):
     with running(folder, "console", "--port", "0") as console:
         url = until(lambda: re.search(r"http://127\.0\.0\.1:\d+", console.tail()), what="the console's address")[0]

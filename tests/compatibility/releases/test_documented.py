@@ -168,7 +168,6 @@ def _routes(service: str) -> list[str]:
     return paths
 
 
-@pytest.mark.extended
 def test_console_answers_every_documented_route(tmp_path: Path) -> None:
     data = unpacked(releases_with("plant.tar.xz")[0], "plant", tmp_path) / "data"
     (data / "console-users").unlink()
@@ -184,7 +183,6 @@ def test_console_answers_every_documented_route(tmp_path: Path) -> None:
                 assert answer.status_code == 200, f"{path}: {answer.text}"
 
 
-@pytest.mark.extended
 def test_gateway_calls_a_function_by_every_documented_route(tmp_path: Path) -> None:
     files = {tmp_path / "calculator.py": CALCULATOR, tmp_path / "boiler.py": BOILER}
     for file, text in files.items():

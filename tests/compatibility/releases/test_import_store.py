@@ -12,7 +12,6 @@ from tests.support.wait import until
 VALUES = "SELECT list(value ORDER BY ts) FROM readings"
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("release", releases_with("imports.tar.xz"), ids=lambda release: release.name)
 def test_released_imports_are_recognized_continued_and_undone(release, tmp_path):
     folder = unpacked(release, "imports", tmp_path)

@@ -19,18 +19,20 @@ import pytest
 from tests.faults.chain import Chain
 from tests.support.processes import Product
 from tests.support.services.released import released_program, run_by, runs_release
-from tests.support.services.released_wheels import RELEASES
+from tests.support.services.released_wheels import LATEST_RELEASE, RELEASES
 from tests.support.services.servers import Services, embedded_services
 from tests.support.wait import until
 
-pytestmark = [pytest.mark.extended, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 DEVICES = ["dev-0", "dev-1"]
 ROWS_BETWEEN = 200
 """Accepted between two kills, so that each finds work under way."""
 
 
-@pytest.fixture(params=RELEASES)
+@pytest.fixture(
+    params=[pytest.param(commit, marks=() if commit == LATEST_RELEASE else pytest.mark.extended) for commit in RELEASES]
+)
 def old(request: pytest.FixtureRequest) -> Path:
     """Provide the code of each release in turn."""
     return released_program(request.param)

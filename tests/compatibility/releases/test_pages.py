@@ -36,7 +36,6 @@ CHECKS = {
 }
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("page", CHECKS)
 def test_files_of_a_released_page_pass_their_checks(page, tmp_path):
     requires("released-wheels")

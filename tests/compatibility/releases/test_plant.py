@@ -159,7 +159,6 @@ def assert_jobs_continued(here: Lake) -> None:
     assert rows_of(here, "SELECT device, value FROM bills_late") == [("boiler-1", 98)]
 
 
-@pytest.mark.extended
 def test_jobs_continue_from_their_stored_state(plant: Path, here: Lake) -> None:
     add_reading(plant, "boiler-1", 98, hour=13)
     with (
@@ -170,7 +169,6 @@ def test_jobs_continue_from_their_stored_state(plant: Path, here: Lake) -> None:
     assert_jobs_continued(here)
 
 
-@pytest.mark.extended
 def test_alarms_stay_open_and_the_unsent_message_is_sent_once(plant: Path, here: Lake) -> None:
     assert rows_of(here, ALARMS) == STORED_ALARMS
     assert rows_of(here, UNSENT) == [("5", "raised")]
@@ -264,7 +262,6 @@ def test_console_users_sign_in_with_their_passwords_and_roles(plant: Path) -> No
                 assert browser.get("/api/overview").status_code == 200
 
 
-@pytest.mark.extended
 def test_up_continues_everything_in_the_folder_of_a_killed_release(plant: Path, here: Lake) -> None:
     (plant / "pager").mkdir()
     up = ("up", "hot.py", "means.sql", "totals.py", "--config", "edgewater.toml", "--mqtt-port", "0")

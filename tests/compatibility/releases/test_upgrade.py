@@ -37,7 +37,6 @@ def boiler():
 """
 
 
-@pytest.mark.extended
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("commit", RELEASES)
 def test_installed_device_upgrades_and_downgrades_without_losing_rows(commit: str, tmp_path: Path) -> None:

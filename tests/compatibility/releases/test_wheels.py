@@ -18,7 +18,6 @@ def git(folder: Path, *words: str) -> str:
     return done.stdout.strip()
 
 
-@pytest.mark.extended
 def test_shallow_clone_is_told_to_fetch_the_history_and_source_archive_to_clone(tmp_path: Path) -> None:
     requires("released-wheels")
     origin, clone = tmp_path / "origin", tmp_path / "clone"

@@ -232,7 +232,6 @@ def test_busy_function_process_ends_when_the_agent_is_killed(tmp_path: Path, emb
     until(gone, what="the function's process to end")
 
 
-@pytest.mark.extended
 def test_agent_fails_over_when_one_of_two_brokers_is_down(tmp_path: Path, embedded_mqtt: Any) -> None:
     urls = f"mqtt://127.0.0.1:{free_port()};weight=100,{url(embedded_mqtt)};weight=1"
     with Acknowledger(embedded_mqtt.port) as responder:
@@ -273,7 +272,6 @@ def test_full_spool_with_reject_policy_blocks_functions_and_drops_nothing(tmp_pa
         assert agent.terminate() == 0
 
 
-@pytest.mark.extended
 def test_agent_connects_over_tls_only_if_it_trusts_the_broker_certificate(tmp_path: Path) -> None:
     requires("mosquitto")
     requires("openssl")
@@ -320,7 +318,6 @@ def test_agent_connects_to_the_url_printed_by_an_ipv6_broker(tmp_path: Path) -> 
             agent.kill()
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     ("options", "message"),
     [
@@ -343,7 +340,6 @@ def test_agent_with_an_invalid_setting_prints_one_line_and_exits_1(
     assert agent.tail().count("\n") == 1
 
 
-@pytest.mark.extended
 def test_second_agent_on_the_same_spool_exits_with_an_error(tmp_path: Path, embedded_mqtt: Any) -> None:
     with Agent(tmp_path, url(embedded_mqtt), "--drain-timeout-s", "0") as agent:
         agent.ready()
@@ -353,7 +349,6 @@ def test_second_agent_on_the_same_spool_exits_with_an_error(tmp_path: Path, embe
         assert "in use by another process" in second.tail()
 
 
-@pytest.mark.extended
 @pytest.mark.usefixtures("executed")
 def test_connected_agent_with_tls_loads_no_native_package_except_msgspec(
     tmp_path: Path, embedded_mqtt: Any, record_property

@@ -122,7 +122,6 @@ def _plant(directory: Path) -> Iterator[Plant]:
         yield Plant(services, directory, stack)
 
 
-@pytest.mark.extended
 def test_old_and_new_function_versions_share_a_table_and_conflicts_become_dead_letters(tmp_path: Path) -> None:
     old, new = FUNCTION.format(rows=OLD_ROWS, row=OLD), FUNCTION.format(rows=NEW_ROWS, row=NEW)
     with _plant(tmp_path) as plant:

@@ -82,7 +82,6 @@ def _deleted(admin: KafkaAdminClient, group: str) -> bool:
     return True
 
 
-@pytest.mark.extended
 def test_bridge_joining_or_leaving_moves_only_its_share_of_shards(services: Services, tmp_path: Path) -> None:
     with ShardsChain(services, tmp_path, devices=20, options=OPTIONS) as chain:
         bridges = [chain.bridge]
@@ -111,7 +110,6 @@ def test_bridge_joining_or_leaving_moves_only_its_share_of_shards(services: Serv
 
 
 @pytest.mark.parametrize("services", ["embedded"], indirect=True)
-@pytest.mark.extended
 def test_bridges_get_shards_in_proportion_to_their_weights(services: Services, tmp_path: Path) -> None:
     with ShardsChain(services, tmp_path, devices=20, options=(*OPTIONS, "--weight", "3")) as chain:
         others = [chain.beside(chain.bridge_named(f"light-{n}", *OPTIONS, "--weight", "1")) for n in range(2)]

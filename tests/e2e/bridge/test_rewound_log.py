@@ -99,7 +99,6 @@ def _check(chain: ShardsChain, lost: Seqs) -> int:
     return len(wanted)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("stopped", [True, False], ids=["processes-stopped", "processes-running"])
 def test_rewound_log_that_regrew_is_detected_and_missing_batches_are_recorded_as_lost(
     stopped: bool, tmp_path: Path

@@ -101,7 +101,6 @@ def test_gateway_passes_flask_responses_through_unchanged_on_every_route(up) -> 
     assert ask(up.port, "/f/echo/a?times=1", body + b"x")[0] == 413
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     ("path", "headers", "status", "words"),
     [
@@ -137,7 +136,6 @@ def test_expired_call_is_not_run_and_a_crashed_call_has_an_unknown_outcome(up) -
     until(lambda: ask(up.port, "/f/valve", "again")[0] == 200, what="the next process")
 
 
-@pytest.mark.extended
 def test_trace_follows_the_callers_trace_id_from_the_request_to_the_row(up) -> None:
     trace = "4bf92f3577b34da6a3ce929d0e0e4736"
     _, headers, body = ask(up.port, "/f/valve", "x", {"traceparent": f"00-{trace}-00f067aa0ba902b7-01"})
@@ -147,7 +145,6 @@ def test_trace_follows_the_callers_trace_id_from_the_request_to_the_row(up) -> N
     assert up.do("trace", "1" * 32).returncode == 1
 
 
-@pytest.mark.extended
 def test_followed_logs_repeat_no_line_and_logs_and_support_bundle_hide_secrets(up, tmp_path) -> None:
     with Product(tmp_path, "logs", edgewater("logs", "boiler-7", "-f", "--dir", up.directory)) as following:
         until(lambda: "function valve" in following.tail(), what="the lines so far")

@@ -22,7 +22,6 @@ from tests.support.processes import Product, edgewater
 from tests.support.required import mosquitto_binary, requires
 from tests.support.wait import DEADLINE_S, until
 
-pytestmark = pytest.mark.extended
 
 LIFE_S = 20
 """The certificate lifetime. Renewal starts after 13 s, which leaves 7 s for a slow machine."""
@@ -87,7 +86,6 @@ def let_in(identity: Path, port: int) -> bool:
             return False
 
 
-@pytest.mark.extended
 def test_agent_stays_connected_through_renewal_and_ca_rotation_and_a_revoked_device_is_refused(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -22,7 +22,6 @@ from tests.support.services.servers import EmbeddedLog, EmbeddedMqtt
 from tests.support.services.tls_chain import identities, join_step_group, landed
 from tests.support.wait import DEADLINE_S, until
 
-pytestmark = pytest.mark.extended
 
 IDLE = 200
 
@@ -78,6 +77,7 @@ def refusal(servers: str, identity: str) -> str:
     return str(found.value)
 
 
+@pytest.mark.extended
 def test_rejected_tls_client_and_log_both_report_the_reason(
     ca: Authority, own: dict[str, str], log: EmbeddedLog, tmp_path: Path
 ) -> None:
@@ -96,6 +96,7 @@ def test_rejected_tls_client_and_log_both_report_the_reason(
         assert reason in words
 
 
+@pytest.mark.extended
 def test_many_tls_connections_stay_open_and_are_served(own: dict[str, str], log: EmbeddedLog, record_property) -> None:
     context = client_context(Path(own["worker"]))
     process = psutil.Process(log.pid)
@@ -112,6 +113,7 @@ def test_many_tls_connections_stay_open_and_are_served(own: dict[str, str], log:
         client.close()
 
 
+@pytest.mark.extended
 def test_log_without_certificate_rejects_tls_clients_and_a_public_host(own: dict[str, str], tmp_path: Path) -> None:
     with EmbeddedLog(tmp_path / "log", tmp_path / "run") as plain:
         assert "it speaks no TLS on this port; check the port, and" in refusal(plain.bootstrap_servers, own["worker"])

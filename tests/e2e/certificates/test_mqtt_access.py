@@ -214,7 +214,6 @@ def reported_and_apart(site: Site, broker: EmbeddedMqtt, boiler: MqttClient, pum
         assert pump.disconnects == 0
 
 
-@pytest.mark.extended
 def test_broker_rejects_missing_foreign_and_revoked_certificates(site: Site, tmp_path: Path) -> None:
     nobody = ssl.create_default_context(cafile=str(site.server / "authorities.pem"))
     other = Authority("another").identity(tmp_path / "boiler", "boiler", trusts=site.authority)
@@ -223,7 +222,6 @@ def test_broker_rejects_missing_foreign_and_revoked_certificates(site: Site, tmp
     assert comes_in(site, client_context(site.identities["boiler"]))
 
 
-@pytest.mark.extended
 def test_user_certificate_reaches_no_topic_of_a_device(site: Site) -> None:
     if site.kind == "embedded":
         assert not comes_in(site, client_context(site.identities["user:anna"]))
@@ -254,7 +252,6 @@ def comes_in(site: Site, tls: ssl.SSLContext) -> bool:
             return False
 
 
-@pytest.mark.extended
 def test_running_broker_rejects_a_newly_revoked_certificate(site: Site) -> None:
     """Mosquitto needs SIGHUP and keeps existing connections. The embedded broker reloads by itself and closes them."""
     with site.client("retired") as retired:

@@ -19,7 +19,6 @@ from tests.support.services.mqtt_client import MqttClient
 from tests.support.services.servers import EmbeddedMqtt
 from tests.support.wait import DEADLINE_S, until
 
-pytestmark = pytest.mark.extended
 
 
 class Place:
@@ -99,6 +98,7 @@ def test_invalid_certificate_is_explained_on_the_device_and_at_the_broker(
         place.told(at_the_broker)
 
 
+@pytest.mark.extended
 def test_tls_mismatch_with_the_port_is_explained_on_both_sides(place: Place) -> None:
     assert "(with TLS: mqtts://)" in place.comes(f"mqtt://127.0.0.1:{place.broker.port}")
     place.told("it does not use TLS, which this port requires; write mqtts:// there")
@@ -107,6 +107,7 @@ def test_tls_mismatch_with_the_port_is_explained_on_both_sides(place: Place) -> 
     place.told(f"uses TLS on a plain-text port; use port {place.broker.port}")
 
 
+@pytest.mark.extended
 def test_missing_or_wrong_login_is_explained_on_both_sides(place: Place) -> None:
     add_sensor(place.passwords, "esp")
     until(lambda: "wrong password" in _told_of(place, "esp"), what="the new user")
@@ -124,6 +125,7 @@ def _told_of(place: Place, user: str) -> str:
     return " ".join(one["text"] for one in place.broker.status()["alarms"])
 
 
+@pytest.mark.extended
 def test_broker_accepts_a_changed_password_immediately(place: Place) -> None:
     for _ in range(4):
         login = f"new:{add_sensor(place.passwords, 'new')}"

@@ -69,7 +69,6 @@ def _read(url: str) -> Any:
         return json.load(answer)
 
 
-@pytest.mark.extended
 def test_console_api_and_event_stream_report_running_services_and_readings(console: str) -> None:
     found = until(lambda: (now := _read(f"{console}/api/overview"))["lake"]["rows_per_s"] and now, what="a rate")
     assert found["needs"] == []

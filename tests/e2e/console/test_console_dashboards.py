@@ -262,7 +262,6 @@ def test_list_imports_an_exported_file_duplicates_and_deletes(
     assert list_texts(browser, "h1") == [MARKUP]
 
 
-@pytest.mark.extended
 def test_viewer_can_look_but_gets_no_controls_that_change_anything(browser: Browser, stack: FakeStack) -> None:
     create(stack, value_panel("a"))
     users.set_password(stack.directory, "anna", "three plain words", "look")
@@ -276,7 +275,6 @@ def test_viewer_can_look_but_gets_no_controls_that_change_anything(browser: Brow
     assert browser.value("$('#viewing').innerText.split('\\n')") == ["Wall display", "Share"]
 
 
-@pytest.mark.extended
 def test_text_stays_text_and_a_failing_panel_leaves_the_others_on_every_screen(
     browser: Browser, stack: FakeStack
 ) -> None:
@@ -301,7 +299,6 @@ def test_text_stays_text_and_a_failing_panel_leaves_the_others_on_every_screen(
         assert browser.errors == []
 
 
-@pytest.mark.extended
 def test_wall_display_fills_the_screen_follows_edits_and_says_when_it_is_stale(
     browser: Browser, stack: FakeStack
 ) -> None:

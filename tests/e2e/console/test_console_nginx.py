@@ -26,7 +26,6 @@ from tests.support.services.browser import Browser
 from tests.support.services.running_stack import Running
 from tests.support.wait import DEADLINE_S, until
 
-pytestmark = pytest.mark.extended
 
 WORDS = "plum kettle north"
 SNIPPET = Path(__file__).parents[3] / "deploy" / "nginx" / "edgewater.conf"
@@ -112,6 +111,7 @@ def test_checks_of_host_and_origin_and_the_sign_in_limit_work_through_nginx(tmp_
         assert sign_in(port, context, "127.0.0.3", WORDS, **own) == 200
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "snippet", ["", "location /edgewater/ { proxy_pass http://127.0.0.1:8088/; }"], ids=["shipped", "bare"]
 )
@@ -126,6 +126,7 @@ def test_console_without_users_refuses_what_nginx_forwards(tmp_path: Path, snipp
             assert (response.status, b"through a proxy" in response.read()) == (403, True)
 
 
+@pytest.mark.extended
 def test_remote_lake_streams_results_and_errors_below_a_sub_path(tmp_path: Path) -> None:
     requires("nginx")
     set_password(tmp_path, "anna", WORDS, "look")

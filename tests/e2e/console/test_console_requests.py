@@ -20,7 +20,6 @@ from tests.support.required import requires
 from tests.support.services.browser import Browser
 from tests.support.wait import until
 
-pytestmark = pytest.mark.extended
 
 PAGES = ["", "devices", "device", "alarms", "charts", "ask", "deployments", "jobs", "calls", "import"]
 ALARM = {"alarm": 1, "changed_at": datetime(2026, 1, 1, tzinfo=UTC), "state": "raised", "device": "cellar"}
@@ -92,6 +91,7 @@ def test_page_shows_that_it_is_loading_and_then_that_its_requests_failed(browser
     browser.until(f"{LOADING} === ''")
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("page", "failing", "content"),
     [("alarms", "me", "is not running"), ("import", "me", "Choose a file"), ("charts", "devices", "Each point is")],
@@ -105,6 +105,7 @@ def test_page_recovers_when_its_first_request_is_tried_again(browser, stack, gat
     browser.until(f"{shows(content)} && !{shows(FAILURE)}")
 
 
+@pytest.mark.extended
 def test_sign_in_page_shows_that_it_is_waiting_and_that_requests_failed(browser, stack, gate):
     gate.held = gate.failing = ("/api/",)
     open_page(browser, stack, "signin")
@@ -118,6 +119,7 @@ def test_sign_in_page_shows_that_it_is_waiting_and_that_requests_failed(browser,
     browser.until(f"{shows(FAILURE)} && !{shows('Signing in')}")
 
 
+@pytest.mark.extended
 def test_failed_sign_out_says_that_the_user_is_still_signed_in(browser, stack, gate):
     gate.answers, gate.failing = {"/api/me": {"user": "anna", "role": "look"}}, ("/api/session",)
     open_page(browser, stack, "signin")
@@ -126,6 +128,7 @@ def test_failed_sign_out_says_that_the_user_is_still_signed_in(browser, stack, g
     browser.until(shows(f"You are still signed in. {FAILURE}"))
 
 
+@pytest.mark.extended
 def test_page_shows_that_a_script_is_loading_and_then_that_it_failed(browser, stack, gate):
     gate.held = gate.failing = ("/console.js",)
     open_page(browser, stack, "jobs")
@@ -135,6 +138,7 @@ def test_page_shows_that_a_script_is_loading_and_then_that_it_failed(browser, st
     browser.until(f"({note}).includes('did not load')")
 
 
+@pytest.mark.extended
 def test_slow_request_is_explained_and_a_failed_one_can_be_tried_again(browser, stack, gate):
     gate.held = gate.failing = ("/api/tables",)
     open_page(browser, stack, "ask")
@@ -146,6 +150,7 @@ def test_slow_request_is_explained_and_a_failed_one_can_be_tried_again(browser, 
     browser.until(f"{shows('readings_1m')} && !{shows(FAILURE)} && {LOADING} === ''")
 
 
+@pytest.mark.extended
 def test_failed_refresh_keeps_the_list_and_says_that_it_is_old_until_one_succeeds(browser, stack, gate):
     open_page(browser, stack, "devices")
     browser.until(shows("cellar"))
@@ -156,6 +161,7 @@ def test_failed_refresh_keeps_the_list_and_says_that_it_is_old_until_one_succeed
     browser.until(f"!{shows(FAILURE)}")
 
 
+@pytest.mark.extended
 def test_pages_and_chart_axes_use_the_configured_zone_and_otherwise_that_of_the_browser(
     browser, stack, gate, monkeypatch
 ):
@@ -198,6 +204,7 @@ def test_sql_page_inserts_names_folds_internal_tables_and_downloads_the_shown_re
     browser.until(f"{shows(FAILURE)} && $('#answer .bar') !== null")
 
 
+@pytest.mark.extended
 def test_overview_counts_a_device_with_an_open_alarm_as_needing_attention(browser, tmp_path):
     lake.open(tmp_path / "lake", create=True).close()
     with open_commits(tmp_path / "lake") as commits:

@@ -31,7 +31,6 @@ from tests.support.fakes.fake_stack import FakeStack
 from tests.support.required import requires
 from tests.support.services.browser import Browser
 
-pytestmark = pytest.mark.extended
 
 DESK, PHONE = (1440, 900), (390, 844)
 UGLY = [
@@ -62,6 +61,7 @@ def shown(browser: Browser, url: str, selector: str, words: str, size: tuple[int
     assert browser.errors == []
 
 
+@pytest.mark.extended
 def test_pages_show_the_next_step_when_no_device_has_sent_anything(browser: Browser, tmp_path: Path) -> None:
     lake.open(tmp_path / "lake", create=True).close()
     with FakeStack(tmp_path) as stack:
@@ -71,6 +71,7 @@ def test_pages_show_the_next_step_when_no_device_has_sent_anything(browser: Brow
                 shown(browser, f"{stack.url}/{page}.html", selector, "No device has sent anything yet", size, theme)
 
 
+@pytest.mark.extended
 def test_overview_shows_a_warning_until_it_clears(browser: Browser, tmp_path: Path) -> None:
     warning = UnmatchedName("alarm 'too hot'", "reading", UGLY[4] + UGLY[0], "no device has sent yet", "temperature")
     with FakeStack(tmp_path) as stack:
@@ -147,6 +148,7 @@ def test_jobs_page_shows_the_plan_lag_and_problem_of_each_table_as_text(browser:
     ]
 
 
+@pytest.mark.extended
 def test_import_page_shows_a_read_only_user_the_command_instead_of_the_upload_button(
     browser: Browser, tmp_path: Path
 ) -> None:
@@ -170,6 +172,7 @@ def wait_for_text(browser: Browser, selector: str, text: str) -> None:
     browser.until(f"document.querySelector({selector!r})?.innerText.includes({text!r})")
 
 
+@pytest.mark.extended
 def test_deployments_page_shows_the_next_step_without_a_controller_or_a_deployment(
     browser: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -182,6 +185,7 @@ def test_deployments_page_shows_the_next_step_without_a_controller_or_a_deployme
         assert "edgewater up" not in browser.value("document.querySelector('#start').innerText")
 
 
+@pytest.mark.extended
 def test_deployments_page_and_device_page_show_states_and_text_from_devices_as_text(
     browser: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -232,6 +236,7 @@ def test_deployments_page_asks_before_a_rollback_and_explains_failed_requests(
         browser.until("document.querySelector('#failed').hidden")
 
 
+@pytest.mark.extended
 def test_deployments_page_shows_a_viewer_no_buttons(
     browser: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -270,6 +275,7 @@ def _many(directory: Path, names: list[str]) -> None:
         here.commit({"readings": rows, "readings_1m": partials_from(rows)})
 
 
+@pytest.mark.extended
 def test_pages_fit_and_work_by_keyboard_with_ten_thousand_devices_and_unusual_names(
     browser: Browser, tmp_path: Path
 ) -> None:

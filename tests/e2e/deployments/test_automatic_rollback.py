@@ -15,7 +15,7 @@ from tests.support.ports import free_port
 from tests.support.services.fleet import Fleet, fleet_under_up
 from tests.support.wait import DEADLINE_S
 
-pytestmark = [pytest.mark.extended, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 DEVICES = ("pump-7", "pump-8")
 FUNCTION = """\

@@ -11,7 +11,7 @@ import pytest
 from tests.support.data.wheels import build_wheel
 from tests.support.services.fleet import fleet_on_mosquitto
 
-pytestmark = [pytest.mark.extended, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 BOILER = """\
 # /// script

@@ -19,7 +19,6 @@ from tests.support.services.fleet import Fleet, fleet_under_up
 from tests.support.services.running_stack import Running
 from tests.support.wait import DEADLINE_S, until
 
-pytestmark = pytest.mark.extended
 
 API_KEY = "correct-horse-battery"
 SOURCE = """\
@@ -76,6 +75,7 @@ def test_secret_reaches_the_function_but_not_the_broker_the_logs_or_the_lake(tmp
         assert stat.S_IMODE((fleet.data_dir / "controller").stat().st_mode) == 0o700
 
 
+@pytest.mark.extended
 def test_laptop_reads_logs_through_the_controller_until_its_user_is_revoked(tmp_path):
     with fleet_under_up(tmp_path) as fleet:
         fleet.add_device("pump-7")
@@ -95,6 +95,7 @@ def test_laptop_reads_logs_through_the_controller_until_its_user_is_revoked(tmp_
             client.list_deployments()
 
 
+@pytest.mark.extended
 def test_restored_backup_keeps_newer_revisions_until_the_next_deploy(tmp_path):
     with fleet_under_up(tmp_path) as fleet:
         fleet.add_device("pump-7")
@@ -119,6 +120,7 @@ def test_restored_backup_keeps_newer_revisions_until_the_next_deploy(tmp_path):
         until(lambda: client.get_deployment("boiler").states == {"running": 1}, what="revision 3")
 
 
+@pytest.mark.extended
 def test_controller_signs_with_its_new_certificate_after_a_ca_rotation(tmp_path):
     with fleet_under_up(tmp_path) as fleet:
         first_certificate = (fleet.data_dir / "identities/controller/certificate.pem").read_bytes()
@@ -136,6 +138,7 @@ def test_controller_signs_with_its_new_certificate_after_a_ca_rotation(tmp_path)
         assert len(find_console_client(fleet.data_dir).list_deployments()) == 1
 
 
+@pytest.mark.extended
 def test_killed_controller_rolls_back_when_it_returns_and_up_prints_the_alert(tmp_path):
     with fleet_under_up(tmp_path) as fleet:
         agent = fleet.add_device("pump-7")
@@ -154,6 +157,7 @@ def test_killed_controller_rolls_back_when_it_returns_and_up_prints_the_alert(tm
         assert [line.state for line in client.get_history("boiler")] == ["rolled back", "complete"]
 
 
+@pytest.mark.extended
 def test_up_moves_the_controller_when_its_port_is_taken(tmp_path, monkeypatch):
     monkeypatch.delenv("EDGEWATER_CONTROLLER__PORT")
     monkeypatch.setenv("EDGEWATER_CA__PORT", str(free_port()))

@@ -17,7 +17,7 @@ from tests.support.processes import ROOT
 from tests.support.services.fleet import Fleet, fleet_under_up
 from tests.support.services.http import call
 
-pytestmark = [pytest.mark.extended, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 
 SECRET = "plum-kettle-4711-north"  # noqa: S105 - test data
 LEAKING = """\
@@ -77,6 +77,7 @@ def test_unmodified_flask_application_is_served_on_the_device_and_through_the_ga
     assert call(get_port(fleet, "gateway"), "GET", "/d/pump-7/f/hello_flask/").body == b"Hello, World!"
 
 
+@pytest.mark.extended
 def test_secret_reaches_only_its_device_and_is_not_in_broker_traffic_logs_output_or_the_lake(fleet: Fleet) -> None:
     observer = fleet.observe_broker()
     fleet.write("meter.py", LEAKING)
@@ -116,6 +117,7 @@ def test_secret_reaches_only_its_device_and_is_not_in_broker_traffic_logs_output
     assert [place for place, content in places.items() if SECRET.encode() in content] == []
 
 
+@pytest.mark.extended
 def test_console_pauses_resumes_and_rolls_back_with_its_own_certificate(fleet: Fleet) -> None:
     port = get_port(fleet, "console")
     fleet.write("door.py", "from edgewater import every\n\n@every(0.1)\ndef door():\n    return 1\n")

@@ -19,7 +19,6 @@ from tests.support.processes import Product, edgewater
 from tests.support.services.fleet import Fleet, fleet_under_up
 from tests.support.wait import DEADLINE_S, until
 
-pytestmark = pytest.mark.extended
 
 COUNTER = """
 import itertools
@@ -49,6 +48,7 @@ def read_status(fleet: Fleet) -> dict[str, Any]:
     return dict(build_status_report(observe_stack(fleet.data_dir), None))
 
 
+@pytest.mark.extended
 @pytest.mark.timeout(600)
 def test_installed_device_runs_its_own_module_and_accepts_deployments_after_the_opt_in(tmp_path: Path) -> None:
     layout = user_layout({"HOME": str(tmp_path / "home")}, os.getuid())
@@ -126,6 +126,7 @@ def test_new_hardware_continues_the_device_until_it_is_retired(tmp_path: Path) -
         assert spools_with_secret() == 2
 
 
+@pytest.mark.extended
 def test_silent_device_is_no_problem_once_it_is_not_expected(tmp_path: Path) -> None:
     with fleet_under_up(tmp_path) as fleet:
 

@@ -19,7 +19,6 @@ from tests.support.required import requires
 from tests.support.services.mosquitto import Mosquitto
 from tests.support.wait import until
 
-pytestmark = pytest.mark.extended
 
 USERS = ("service/bridge", "service/gateway", "service/controller", "service/mapping", "guest")
 WORDS = "plum-kettle"
@@ -52,6 +51,7 @@ def check_bridge(folder: Path, url: str, more: str = "") -> str:
     return f"{finding.status} {finding.evidence} -> {finding.fix}"
 
 
+@pytest.mark.extended
 def test_no_broker_is_checked_unless_the_settings_name_it(tmp_path: Path) -> None:
     assert check(tmp_path, '[[mappings]]\nname = "sensors"\npreset = "number"\n') == check_mqtt(None) == []
 
@@ -65,6 +65,7 @@ def test_every_service_passes_with_its_own_user(tmp_path: Path, broker: Mosquitt
     ]
 
 
+@pytest.mark.extended
 def test_wrong_address_names_the_setting(tmp_path: Path) -> None:
     url = f"mqtt://127.0.0.1:{free_port()}"
     expected = f"FAIL [bridge]: MQTT broker {url} cannot be reached: Connection refused -> check the setting mqtt"
@@ -82,6 +83,7 @@ def test_wrong_password_and_missing_permission_are_told_apart(tmp_path: Path, br
     assert "(Not authorized) -> allow edgewater/ack/+ to the user in the setting mqtt" in text
 
 
+@pytest.mark.extended
 def test_wrong_ca_names_the_setting_with_and_without_an_identity(tmp_path: Path) -> None:
     requires("mosquitto")
     authority = Authority()
@@ -98,6 +100,7 @@ def test_wrong_ca_names_the_setting_with_and_without_an_identity(tmp_path: Path)
         assert check_bridge(tmp_path, broker.url, f'identity = "{tmp_path}/x"').startswith("FAIL [bridge]: identity")
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("version", ["3.1.1", "5"])
 def test_filter_limit_is_found_before_a_second_bridge_starts(tmp_path: Path, broker: Mosquitto, version: str) -> None:
     with LimitingProxy(broker.port) as proxy:
@@ -110,6 +113,7 @@ def test_filter_limit_is_found_before_a_second_bridge_starts(tmp_path: Path, bro
         assert check_bridge(tmp_path, url, more + "mqtt_connection_filters_max = 50").startswith("ok")
 
 
+@pytest.mark.extended
 def test_gateway_without_its_subscription_says_what_it_waits_for(tmp_path: Path, broker: Mosquitto) -> None:
     with LimitingProxy(broker.port, per_connection=0) as proxy:
         url = add_login(proxy.url, "service/gateway")

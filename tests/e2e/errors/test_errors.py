@@ -26,7 +26,6 @@ from tests.support.processes import Product, edgewater
 from tests.support.services.servers import EmbeddedLog
 from tests.support.wait import DEADLINE_S, until
 
-pytestmark = pytest.mark.extended
 
 CALM = """
 from edge_agent import every

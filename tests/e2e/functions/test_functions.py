@@ -172,7 +172,6 @@ def worker(message):
         assert product.terminate() == 0
 
 
-@pytest.mark.extended
 def test_queue_of_a_stuck_function_is_bounded_and_other_functions_keep_running(
     tmp_path: Path, broker: Any, responder: Acknowledger, client: MqttClient
 ) -> None:
@@ -230,7 +229,6 @@ def test_device_report_includes_a_function_error_and_its_location(
     assert "functions_0.py:4" in responder.reports[-1].problem
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     ("text", "message"),
     [
@@ -254,7 +252,6 @@ def test_agent_exits_1_with_the_cause_when_its_only_file_cannot_be_loaded(
     assert "Traceback" not in product.tail()
 
 
-@pytest.mark.extended
 def test_agent_keeps_running_when_one_of_two_files_cannot_be_loaded(
     tmp_path: Path, broker: Any, responder: Acknowledger
 ) -> None:

@@ -122,14 +122,12 @@ def test_agent_serves_the_flask_example_unmodified_and_counts_requests(hello: Ag
     assert "Traceback" not in hello.tail()
 
 
-@pytest.mark.extended
 def test_request_body_over_the_limit_gets_413(hello: Agent) -> None:
     answer = call(hello.port_of("hello_flask"), "POST", "/add", body=bytes((1 << 20) + 1))
     assert answer.status == 413
     assert "http_body_bytes_max of 1048576" in answer.json["error"]
 
 
-@pytest.mark.extended
 def test_killing_the_app_under_load_cuts_only_requests_in_flight(hello: Agent) -> None:
     port = hello.port_of("hello_flask")
     stop = threading.Event()
@@ -225,7 +223,6 @@ def test_agent_serves_an_app_that_calls_run_without_a_main_guard(tmp_path: Path)
         assert call(agent.port_of("unguarded"), "GET", "/").body == b"unguarded"
 
 
-@pytest.mark.extended
 def test_app_error_returns_500_with_a_logged_id_and_a_crashed_app_restarts(tmp_path: Path) -> None:
     (tmp_path / "bugs.py").write_text(BUGS)
     with Agent(tmp_path, tmp_path / "bugs.py") as agent:

@@ -28,7 +28,6 @@ from tests.support.processes import ROOT, Product, edgewater
 from tests.support.services.servers import Services
 from tests.support.wait import DEADLINE_S, until
 
-pytestmark = pytest.mark.extended
 
 DEVICE = "pump-7"
 START = datetime(2024, 3, 1, tzinfo=UTC)
@@ -178,6 +177,7 @@ def test_replay_killed_at_each_crash_point_sends_each_row_once(
     assert sorted(responder.accepted) == command.ledger()
 
 
+@pytest.mark.extended
 def test_replay_killed_at_random_times_sends_each_row_once_in_order(
     tmp_path: Path, embedded_mqtt: Any, responder: Acknowledger, seed: int
 ) -> None:
@@ -223,6 +223,7 @@ def accepted_in_log(services: Services) -> list[bytes]:
     return [message for message in accepted if decode_header(message)[0].rows]
 
 
+@pytest.mark.extended
 def test_log_has_each_row_once_after_replay_and_broker_are_killed(tmp_path: Path, services: Services) -> None:
     file = tmp_path / "data.csv"
     expected = write_csv(file)
@@ -239,6 +240,7 @@ def test_log_has_each_row_once_after_replay_and_broker_are_killed(tmp_path: Path
     assert sorted(found) == command.ledger()
 
 
+@pytest.mark.extended
 def test_throttled_replay_exits_130_on_ctrl_c_and_resumes_at_another_speed(
     tmp_path: Path, embedded_mqtt: Any, responder: Acknowledger
 ) -> None:
@@ -256,6 +258,7 @@ def test_throttled_replay_exits_130_on_ctrl_c_and_resumes_at_another_speed(
     assert in_order(responder.accepted) == expected
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("which", ["nobody", "no bridge"])
 def test_replay_without_broker_or_bridge_times_out_with_the_reason_and_can_resume(
     tmp_path: Path, embedded_mqtt: Any, which: str
@@ -275,6 +278,7 @@ def test_replay_without_broker_or_bridge_times_out_with_the_reason_and_can_resum
         assert in_order(responder.accepted) == expected
 
 
+@pytest.mark.extended
 def test_second_concurrent_replay_for_a_device_exits_1(tmp_path: Path, embedded_mqtt: Any) -> None:
     file = tmp_path / "data.csv"
     write_csv(file, range(100))
@@ -288,6 +292,7 @@ def test_second_concurrent_replay_for_a_device_exits_1(tmp_path: Path, embedded_
     first.kill()
 
 
+@pytest.mark.extended
 def test_replay_of_more_than_64_devices_succeeds_only_without_speed(
     tmp_path: Path, embedded_mqtt: Any, responder: Acknowledger
 ) -> None:
@@ -307,6 +312,7 @@ def test_replay_of_more_than_64_devices_succeeds_only_without_speed(
     )
 
 
+@pytest.mark.extended
 def test_replay_of_parquet_without_pyarrow_names_the_extra_to_install(tmp_path: Path) -> None:
     (tmp_path / "data.parquet").write_bytes(b"PAR1....PAR1")
     (tmp_path / "pyarrow").mkdir()

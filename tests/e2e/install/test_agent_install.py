@@ -19,7 +19,6 @@ from tests.support.required import requires
 from tests.support.services.servers import EmbeddedMqtt
 from tests.support.wait import DEADLINE_S, until
 
-pytestmark = pytest.mark.extended
 
 PYTHON = str(Path(sys._base_executable).resolve())  # type: ignore[attr-defined]  # of the environment's origin
 FUNCTION = """
@@ -66,6 +65,7 @@ def test_agent_is_installed_below_another_root_with_a_token_and_uninstalled_with
     assert "edgewater" not in (root / "etc" / "passwd").read_text()
 
 
+@pytest.mark.extended
 def test_bundle_installs_a_working_user_agent_offline_with_a_bare_python(tmp_path: Path) -> None:
     bundle = tmp_path / "agent.pyz"
     machine = os.uname().machine

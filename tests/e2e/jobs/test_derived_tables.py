@@ -18,7 +18,7 @@ from edgewater.system.status_file import read_status
 from tests.support.services.running_stack import Running
 from tests.support.wait import DEADLINE_S, until
 
-pytestmark = [pytest.mark.extended, pytest.mark.timeout(400)]
+pytestmark = pytest.mark.timeout(400)
 
 SETTINGS = """
 [worker]
@@ -118,6 +118,7 @@ def test_chain_of_tables_survives_a_late_row_kills_and_a_runaway_query(tmp_path:
         up.product.kill()
 
 
+@pytest.mark.extended
 def test_refused_version_leaves_the_last_good_one_running_and_stops_the_next_start(tmp_path: Path) -> None:
     files = {"chain": JOB, "other": 'from edgewater import Job\njob = Job("other")\njob.sql("one", "SELECT 1 AS n")\n'}
     for name, text in files.items():

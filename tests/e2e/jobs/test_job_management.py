@@ -17,7 +17,6 @@ from tests.support.processes import Product, edgewater
 from tests.support.services.worker_chain import Chain
 from tests.support.wait import DEADLINE_S, until
 
-pytestmark = pytest.mark.extended
 
 BATCH_JOB = """
 from edgewater import Job
@@ -66,6 +65,7 @@ def test_batch_step_sees_each_row_once_across_a_rename(chain: Chain, tmp_path: P
     assert [tuple(row.values()) for row in found] == expected_rows(chain.ledger)
 
 
+@pytest.mark.extended
 def test_supervised_process_of_a_deleted_job_says_so_and_jobs_run_exits(
     chain: Chain, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -15,7 +15,6 @@ from tests.support.ports import free_port
 from tests.support.processes import Product, edgewater
 from tests.support.wait import until
 
-pytestmark = pytest.mark.extended
 
 JOB = """
 from edgewater import Job
@@ -85,6 +84,7 @@ def counts(row, state):
 """
 
 
+@pytest.mark.extended
 def test_row_that_exceeds_the_step_time_or_memory_limit_is_a_dead_letter_and_leaves_state_unchanged(
     tmp_path: Path,
 ) -> None:

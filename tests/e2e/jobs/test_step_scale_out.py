@@ -19,7 +19,6 @@ from tests.support.required import requires
 from tests.support.services.servers import Kafka
 from tests.support.wait import until
 
-pytestmark = pytest.mark.extended
 
 DEVICES = 40
 PARTITIONS = 4

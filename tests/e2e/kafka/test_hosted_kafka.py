@@ -34,7 +34,7 @@ from tests.support.services.secured_kafka import PASSWORD, REQUEST_BYTES_MAX, SE
 from tests.support.services.tls_chain import KEYED_JOB
 from tests.support.wait import DEADLINE_S, until
 
-pytestmark = [pytest.mark.extended, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 PREFIX = "EDGEWATER_KAFKA_CLIENT__"
 WITHHELD = {
@@ -130,6 +130,7 @@ def test_client_and_producer_connect(kafka: SecuredKafka, listener: str, changes
         assert client.ensure_tables(2, producer)[0].number == 1
 
 
+@pytest.mark.extended
 def test_tls_without_ca_file_trusts_the_system(kafka: SecuredKafka) -> None:
     environment = as_environment(login(kafka, ca_file="")) | {"SSL_CERT_FILE": kafka.ca_file}
     done = run(edgewater("doctor"), env=environment)
@@ -164,11 +165,13 @@ def test_wrong_setting_is_named_with_the_cause(
     assert "hush" not in text
 
 
+@pytest.mark.extended
 def test_host_name_is_verified(kafka: SecuredKafka) -> None:
     address = kafka.addresses["SASL_SSL"].replace("127.0.0.1", "localhost")
     assert "its certificate does not name this host" in refusal(login(kafka, bootstrap_servers=address))
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("command", "changes", "message"),
     [
@@ -200,6 +203,7 @@ def test_service_stops_with_one_message_that_doctor_gives_too(
     assert re.search(f"FAIL +kafka .*{message}", doctor.stdout), doctor.stdout + doctor.stderr
 
 
+@pytest.mark.extended
 def test_unreadable_topic_settings_need_consent_and_unsafe_ones_are_refused_despite_it(kafka: SecuredKafka) -> None:
     text = refusal(login(kafka, sasl_username="blind"))
     assert f"not authorized to DescribeConfigs log topic {LOG_BATCHES}" in text
@@ -214,6 +218,7 @@ def test_unreadable_topic_settings_need_consent_and_unsafe_ones_are_refused_desp
         until(lambda: not refusal(consenting), what="the setting to be restored")
 
 
+@pytest.mark.extended
 def test_status_warns_of_accepted_settings_while_the_bridge_runs(kafka: SecuredKafka, tmp_path: Path) -> None:
     environment = as_environment(login(kafka, sasl_username="blind", accept_unreported_settings="all"))
     command = edgewater("bridge", "run", "--mqtt", f"mqtt://{kafka.unused_address}", "--run-dir", tmp_path / "run")
@@ -222,16 +227,19 @@ def test_status_warns_of_accepted_settings_while_the_bridge_runs(kafka: SecuredK
         until(lambda: warning in run(edgewater("status", "--dir", tmp_path)).stdout, what="the warning", poll_s=0.1)
 
 
+@pytest.mark.extended
 def test_doctor_only_warns_of_missing_permissions_on_the_status_topic(kafka: SecuredKafka, tmp_path: Path) -> None:
     done = run(edgewater("doctor"), env=as_environment(login(kafka, sasl_username="mute")), cwd=tmp_path, check=True)
     assert re.search("warn +kafka +worker cannot share its status: not authorized", done.stdout), done.stdout
 
 
+@pytest.mark.extended
 def test_default_cap_is_refused_with_the_value_to_set(kafka: SecuredKafka) -> None:
     text = refusal(login(kafka, message_bytes_max=KafkaConnection.message_bytes_max))
     assert text.endswith("or set [kafka_client] message_bytes_max = 1000000")
 
 
+@pytest.mark.extended
 def test_largest_records_and_a_large_checkpoint_fit_the_cap_and_are_written_once(kafka: SecuredKafka) -> None:
     connection = KafkaConnection(bootstrap_servers=kafka.bootstrap_servers, message_bytes_max=REQUEST_BYTES_MAX)
     checkpoint = b"\x95\x02" + os.urandom(2_500_000)
@@ -254,6 +262,7 @@ def test_largest_records_and_a_large_checkpoint_fit_the_cap_and_are_written_once
         assert isinstance(errors.get(timeout=DEADLINE_S), MessageTooLargeError)
 
 
+@pytest.mark.extended
 def test_receiver_logs_in_over_tls_or_shows_a_certificate(
     kafka: SecuredKafka, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -23,7 +23,7 @@ from tests.support.services.kafka_nodes import KafkaNodes, kafka_nodes
 from tests.support.services.shards_chain import PARTITIONS, ShardsChain
 from tests.support.wait import DEADLINE_S, until
 
-pytestmark = [pytest.mark.extended, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 DEVICES = 12
 KILLS = int(os.environ.get("EDGEWATER_KILLS", "1"))
@@ -60,6 +60,7 @@ def check_replicated(admin: Any, topic: str, replicas: int = 3) -> None:
     assert {len(part["replica_nodes"]) for part in parts} == {replicas}, topic
 
 
+@pytest.mark.extended
 def test_ensure_topics_rejects_a_topic_with_one_replica_on_three_brokers(nodes: KafkaNodes) -> None:
     with closing(nodes.admin()) as admin:
         admin.create_topics({LOG_TABLES: {"num_partitions": 1, "replication_factor": 1}}, wait_for_metadata=True)
@@ -69,6 +70,7 @@ def test_ensure_topics_rejects_a_topic_with_one_replica_on_three_brokers(nodes: 
         until(lambda: not set(TOPICS) & set(admin.list_topics()), what="the topics to be gone")
 
 
+@pytest.mark.extended
 def test_ensure_topics_creates_three_replicas_when_the_broker_default_is_one(nodes: KafkaNodes) -> None:
     with closing(nodes.admin()) as admin, closing(LogClient(nodes.bootstrap_servers)) as client:
         assert described(admin, ConfigResourceType.BROKER, "1")["default.replication.factor"] == "1"
@@ -147,6 +149,7 @@ def test_each_row_lands_once_when_the_quorum_leader_is_killed(nodes: KafkaNodes,
     report("the quorum's leader killed", times, rows)
 
 
+@pytest.mark.extended
 def test_each_row_lands_once_when_a_partition_leader_is_killed(nodes: KafkaNodes, chain: ShardsChain) -> None:
     times, rows = [], 0
     for _ in range(KILLS):
@@ -159,6 +162,7 @@ def test_each_row_lands_once_when_a_partition_leader_is_killed(nodes: KafkaNodes
     report("a partition's leader killed", times, rows)
 
 
+@pytest.mark.extended
 def test_bridge_acknowledges_nothing_with_one_node_and_resumes_with_two(nodes: KafkaNodes, chain: ShardsChain) -> None:
     times, rows = [], 0
     for _ in range(KILLS):
@@ -183,6 +187,7 @@ def stopped(chain: ShardsChain) -> str:
     return "" if status["ready"] else f"{status['log']}: {status['log_error']}"
 
 
+@pytest.mark.extended
 def test_no_acknowledged_row_is_lost_when_all_nodes_are_killed_at_once(nodes: KafkaNodes, chain: ShardsChain) -> None:
     times, rows = [], 0
     for _ in range(KILLS):

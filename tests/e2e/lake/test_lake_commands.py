@@ -72,7 +72,6 @@ def _on_terminal(*words: str, columns: int = 80, **environment: str) -> tuple[st
     return got.decode(errors="replace").replace("\r\n", "\n"), process.wait(DEADLINE_S)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     "words",
     [
@@ -103,7 +102,6 @@ def test_query_on_narrow_terminal_omits_columns_and_names_them(directory: str) -
     assert lines[-1].endswith("; --format csv or json gives all)")
 
 
-@pytest.mark.extended
 def test_query_on_terminal_without_utf_8_prints_only_ascii(directory: str) -> None:
     plain = {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0", "PYTHONIOENCODING": "ascii"}
     text, status = _on_terminal(
@@ -120,7 +118,6 @@ def test_query_on_terminal_without_utf_8_prints_only_ascii(directory: str) -> No
     assert "a~\n" in text
 
 
-@pytest.mark.extended
 def test_csv_and_json_escape_control_characters_on_a_terminal_but_not_in_a_pipe(directory: str) -> None:
     sql = "SELECT E'\\x1b[2J' AS s"
     for form in ("csv", "json"):
@@ -129,7 +126,6 @@ def test_csv_and_json_escape_control_characters_on_a_terminal_but_not_in_a_pipe(
     assert b"\x1b[2J" in _run("lake", "query", sql, "--format", "csv", "--dir", directory).stdout
 
 
-@pytest.mark.extended
 def test_binary_output_is_rejected_on_a_terminal_and_written_to_a_pipe(directory: str) -> None:
     text, status = _on_terminal("lake", "query", "FROM readings", "--format", "parquet", "--dir", directory)
     assert (status, text) == (
@@ -191,7 +187,6 @@ def test_ctrl_c_while_query_writes_rows_exits_130(directory: str) -> None:
     assert (process.returncode, err) == (130, b"")
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("form", ["csv", "parquet"])
 def test_query_exits_0_silently_when_its_pipe_is_closed(directory: str, form: str) -> None:
     command = _command("lake", "query", "FROM range(100000000)", "--format", form, "--dir", directory)
@@ -204,7 +199,6 @@ def test_query_exits_0_silently_when_its_pipe_is_closed(directory: str, form: st
         assert process.wait(DEADLINE_S) == 0
 
 
-@pytest.mark.extended
 def test_lake_command_with_invalid_input_exits_1_without_traceback(directory: str, tmp_path: Path) -> None:
     for words, text in (
         (["lake", "query", "SELECT valeu FROM readings"], "no column valeu; did you mean value?\n\n  LINE 1: "),

@@ -20,7 +20,6 @@ from tests.support.faults.lake_transfers import ACCOUNTS, AMOUNT, APPENDS, accou
 from tests.support.processes import ROOT, python_module
 from tests.support.wait import until
 
-pytestmark = pytest.mark.extended
 
 MOVES = 4
 KILLED_AT = [
@@ -60,6 +59,7 @@ def _whole(here: lake.Lake) -> dict[str, Any]:
     return state
 
 
+@pytest.mark.extended
 def test_concurrent_transfers_with_kills_keep_the_total_constant_in_every_snapshot(tmp_path: Path) -> None:
     directory = tmp_path / "lake"
     here = accounts(str(directory))

@@ -155,7 +155,6 @@ def _expected(made: Made, table: str, at: int | None = None) -> list[dict[str, A
         return rows
 
 
-@pytest.mark.extended
 def test_fixture_lake_contains_every_kind_of_change_and_all_rows(made: Made) -> None:
     with lake.open(made.folder) as here:
         found = here.snapshot()
@@ -193,7 +192,6 @@ def test_delta_reader_returns_the_same_rows_as_edgewater(made: Made, reader: str
     assert found == counted(_expected(made, table))
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("reader", READERS)
 def test_delta_reader_at_snapshot_versions_returns_the_rows_of_that_snapshot(made: Made, reader: str) -> None:
     rows = {

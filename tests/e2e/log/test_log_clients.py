@@ -69,7 +69,6 @@ def read(log: LogServer, topic: str, count: int, start: int | None = None) -> li
         consumer.close()
 
 
-@pytest.mark.extended
 def test_admin_client_creates_lists_describes_grows_and_deletes_topics(log: LogServer, admin: KafkaAdminClient) -> None:
     create(admin, "made", 3, cleanup_policy="compact", max_message_bytes="12345")
     assert "made" in admin.list_topics()
@@ -168,7 +167,6 @@ def test_transactional_producer_fails_to_initialize(log: LogServer) -> None:
     producer.close(timeout=1)
 
 
-@pytest.mark.extended
 def test_aiokafka_produces_consumes_and_commits_offsets(log: LogServer, admin: KafkaAdminClient) -> None:
     create(admin, "aio", 2)
 
@@ -206,7 +204,6 @@ def test_log_closes_and_counts_malformed_connections_and_serves_the_others(
     until(lambda: log.status()["requests_malformed"] >= 3, what="the counter")
 
 
-@pytest.mark.extended
 def test_second_log_on_the_same_directory_exits_and_names_the_owner(log: LogServer) -> None:
     second = LogServer(log.directory)
     second.run_dir = log.directory / "run2"

@@ -155,7 +155,6 @@ def test_delete_records_frees_disk_survives_sigkill_and_rejects_invalid_offsets(
         admin.close()
 
 
-@pytest.mark.extended
 def test_retention_deletes_and_counts_segments_only_in_topics_that_set_it(tmp_path: Path) -> None:
     with LogServer(tmp_path, segment_bytes=65536, upkeep_interval_ms=100) as log:
         make_topic(log, {"retention.bytes": "200000"})

@@ -14,7 +14,6 @@ from tests.support.services.group_members import polled, shares
 from tests.support.services.log_server import LogServer
 from tests.support.wait import DEADLINE_S, until
 
-pytestmark = pytest.mark.extended
 
 PARTITIONS = 4
 MEMBER = """
@@ -73,6 +72,7 @@ def member(log: LogServer, group: str, instance: str = "", session_ms: int = 150
     return subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
 
 
+@pytest.mark.extended
 def test_group_reassigns_partitions_of_a_killed_member(log: LogServer) -> None:
     first = consumer_of(log, "share")
     has(first, PARTITIONS)
@@ -88,6 +88,7 @@ def test_group_reassigns_partitions_of_a_killed_member(log: LogServer) -> None:
     first.close()
 
 
+@pytest.mark.extended
 def test_static_member_restarted_within_its_session_gets_its_partitions_back(log: LogServer) -> None:
     first = consumer_of(log, "static", "one")
     has(first, PARTITIONS)
@@ -114,6 +115,7 @@ def test_static_member_restarted_within_its_session_gets_its_partitions_back(log
         first.close()
 
 
+@pytest.mark.extended
 def test_group_reassigns_partitions_of_a_member_that_leaves(log: LogServer) -> None:
     with polled(consumer_of(log, "leave")) as first:
         with polled(consumer_of(log, "leave")) as second:
@@ -147,6 +149,7 @@ def test_committed_offsets_survive_sigkill_of_the_log(log: LogServer) -> None:
     second.close()
 
 
+@pytest.mark.extended
 def test_group_is_listed_and_can_be_deleted_only_when_empty(log: LogServer) -> None:
     admin = KafkaAdminClient(bootstrap_servers=log.bootstrap)
     consumer = consumer_of(log, "listed")

@@ -28,7 +28,6 @@ def starts(servers: str) -> list[int]:
         return [client.offsets(LOG_BATCHES, n)[0] for n in range(PARTITIONS)]
 
 
-@pytest.mark.extended
 def test_bridge_and_worker_killed_on_a_trimmed_log_write_each_row_once(tmp_path: Path) -> None:
     with embedded_services(tmp_path) as services:
         options = ("--checkpoint-interval-s", "0.1", "--checkpoint-records", "20")

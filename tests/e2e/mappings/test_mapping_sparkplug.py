@@ -20,7 +20,6 @@ from tests.support.services.servers import EmbeddedLog
 from tests.support.services.sparkplug import NODE_SCRIPT, aiospb_folder, encode_metric, encode_payload
 from tests.support.wait import DEADLINE_S, until
 
-pytestmark = pytest.mark.extended
 
 
 def read_rows(log: EmbeddedLog) -> tuple[Counter[tuple[str, str, float]], list[str]]:
@@ -67,6 +66,7 @@ def test_restarted_mapping_asks_aiospb_for_births_and_follows_its_new_aliases(
     assert letters == ["spBv1.0/plant/DDATA/gateway/pump"]
 
 
+@pytest.mark.extended
 def test_kafka_mapping_resolves_aliases_with_the_topic_in_the_key(embedded_log: EmbeddedLog, tmp_path: Path) -> None:
     servers, topic = embedded_log.bootstrap_servers, test_mapping_kafka.TOPIC
     process = test_mapping_kafka.mapping(tmp_path, servers)

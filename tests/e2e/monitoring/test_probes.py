@@ -20,7 +20,7 @@ from tests.support.required import requires
 from tests.support.services.probes import OK, TIMEOUT_S, ProbedService
 from tests.support.wait import DEADLINE_S, until
 
-pytestmark = [pytest.mark.extended, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 FUNCTION = """
 import os
@@ -156,6 +156,7 @@ def test_a_service_whose_main_loop_is_stuck_is_not_alive(services: dict[str, Pro
         service.expect("/livez", 200)
 
 
+@pytest.mark.extended
 def test_without_the_log_and_the_broker_services_stay_alive_and_say_why_they_are_not_ready(
     services: dict[str, ProbedService],
 ) -> None:
@@ -180,6 +181,7 @@ def test_without_the_log_and_the_broker_services_stay_alive_and_say_why_they_are
             server.start()
 
 
+@pytest.mark.extended
 def test_a_worker_whose_engine_is_stuck_is_alive_but_not_ready(services: dict[str, ProbedService]) -> None:
     worker = services["worker"]
     pid = until(lambda: read_status(worker.run_dir.with_name("run"), "engine"))["pid"]
@@ -205,6 +207,7 @@ def test_every_line_of_every_service_is_json(services: dict[str, ProbedService])
         assert names or name in ("alarms", "worker-light", "worker-engine"), name
 
 
+@pytest.mark.extended
 def test_up_answers_for_the_stack_and_forwards_the_logs_of_its_services(tmp_path: Path) -> None:
     (tmp_path / "noisy.py").write_text(FUNCTION)
     arguments = ["up", tmp_path / "noisy.py", "--dir", tmp_path / "data", "--device", "pi", "--mqtt-port", 0]
@@ -226,6 +229,7 @@ def test_up_answers_for_the_stack_and_forwards_the_logs_of_its_services(tmp_path
     assert not (tmp_path / "data" / "run" / "log.log").read_text().startswith("{"), "`edgewater logs` reads text"
 
 
+@pytest.mark.extended
 def test_kafka_run_is_ready_once_its_node_serves(tmp_path: Path) -> None:
     requires("kafka")
     with ProbedService(tmp_path, "kafka", ["kafka", "run", "--dir", tmp_path / "data", "--port", free_port()]) as kafka:

@@ -61,7 +61,6 @@ def test_qos_1_messages_arrive_once_and_intact_in_each_publishers_order(broker: 
         assert all(body[8:] == bytes([at]) * sizes[at % len(sizes)] for at, body in enumerate(mine))
 
 
-@pytest.mark.extended
 def test_second_client_with_the_same_id_takes_over_and_closes_the_first(broker: Broker) -> None:
     with RawClient(broker.host, broker.port, "device") as first:
         first.subscribe("edgewater/ack/device")
@@ -84,7 +83,6 @@ def test_client_reconnecting_with_clean_session_loses_its_subscriptions(broker: 
         assert again.wait_received(1) == [("marker", b"end")]
 
 
-@pytest.mark.extended
 def test_retained_message_reaches_new_matching_subscribers_until_cleared(broker: Broker) -> None:
     with client(broker, "publisher") as publisher, client(broker, "other") as other:
         publisher.publish("home/lamp", b"on", retain=True)
@@ -101,7 +99,6 @@ def test_retained_message_reaches_new_matching_subscribers_until_cleared(broker:
             assert other.wait_received(1) == [("home/door", b"shut")]
 
 
-@pytest.mark.extended
 def test_will_is_published_on_broken_connection_but_not_on_disconnect(broker: Broker) -> None:
     with client(broker, "watcher") as watcher:
         watcher.subscribe("gone/+")
@@ -116,7 +113,6 @@ def test_idle_client_is_closed_after_its_keep_alive(broker: Broker) -> None:
         assert silent.closed()
 
 
-@pytest.mark.extended
 def test_wildcard_subscriptions_receive_only_matching_topics_at_every_qos(broker: Broker) -> None:
     with client(broker, "subscriber") as subscriber, client(broker, "publisher") as publisher:
         subscriber.subscribe("a/+/c")

@@ -34,7 +34,6 @@ from tests.support.ports import free_port
 from tests.support.services.minio_server import Minio
 from tests.support.services.moto_server import KEY_ID, SECRET
 
-pytestmark = pytest.mark.extended
 
 
 @pytest.fixture
@@ -88,6 +87,7 @@ def advance(origin: int, offset: int) -> list[PositionUpdate]:
     ]
 
 
+@pytest.mark.extended
 def test_requests_of_an_idle_worker_and_reader_do_not_grow(
     open_on: Callable[[str], Commits], clock: ManualClock, proxy: FaultProxy
 ) -> None:
@@ -108,6 +108,7 @@ def test_requests_of_an_idle_worker_and_reader_do_not_grow(
     assert count(proxy, lambda: stay_idle(20)) <= 73
 
 
+@pytest.mark.extended
 def test_requests_of_a_transaction_with_its_reader_and_maintenance_do_not_grow(
     open_on: Callable[[str], Commits], clock: ManualClock, proxy: FaultProxy, url: str
 ) -> None:
@@ -136,6 +137,7 @@ def test_requests_of_a_transaction_with_its_reader_and_maintenance_do_not_grow(
     assert writer.examine(deep=True).findings == []
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("refused", "deletes"), [(0.0, 0), (1.0, 3)])
 def test_many_objects_are_deleted_singly_only_if_the_store_refuses_one_request(
     url: str, proxy: FaultProxy, refused: float, deletes: int
@@ -149,6 +151,7 @@ def test_many_objects_are_deleted_singly_only_if_the_store_refuses_one_request(
     assert sum(request.startswith("DELETE") for request in proxy.requests) == deletes
 
 
+@pytest.mark.extended
 def test_requests_for_uncommitted_rows_do_not_grow(open_on: Callable[[str], Commits], proxy: FaultProxy) -> None:
     worker, reader = open_on("a"), open_on("a")
     origin = worker.write({"readings": readings(1)}, advance(0, 1))
@@ -175,6 +178,7 @@ def test_reader_on_another_machine_loses_no_uncommitted_row_when_it_is_committed
     assert reader.snapshot().rows("readings") == 7
 
 
+@pytest.mark.extended
 def test_reported_offsets_make_a_reader_on_another_machine_look_at_once(
     open_on: Callable[[str], Commits], proxy: FaultProxy
 ) -> None:
@@ -191,6 +195,7 @@ def test_reported_offsets_make_a_reader_on_another_machine_look_at_once(
     assert count(proxy, lambda: reader.expect_offsets("job", {0: 99})) == 0
 
 
+@pytest.mark.extended
 def test_open_overview_makes_no_requests_between_polls(url: str, proxy: FaultProxy) -> None:
     with edgewater.open(url, create=True) as lake:
         number = lake.commit({"readings": readings(1)})
@@ -236,6 +241,7 @@ def test_doctor_accepts_a_usable_bucket_and_leaves_no_lake(url: str, monkeypatch
         assert (finding.status, "has no lake yet" in finding.evidence) == ("ok", True)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("variable", "value", "message"),
     [
@@ -257,6 +263,7 @@ def test_doctor_names_the_store_the_cause_and_the_setting(
     assert message in finding.evidence
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("missing", ["s3:GetObject", "s3:PutObject", "s3:DeleteObject", "s3:ListBucket"])
 def test_doctor_names_the_missing_permission(
     minio: Minio, url: str, monkeypatch: pytest.MonkeyPatch, missing: str
@@ -279,6 +286,7 @@ def test_doctor_names_the_missing_permission(
     assert (finding.status, f"allow {missing} " in finding.evidence) == ("FAIL", True), finding.evidence
 
 
+@pytest.mark.extended
 @pytest.mark.usefixtures("proxy")
 def test_up_stops_with_one_message_before_it_starts_a_service(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("EDGEWATER_WORKER__LAKE", "s3://missing/lake")

@@ -67,7 +67,6 @@ def test_sqlalchemy_reflects_tables_and_views_and_queries_them(port: PostgresPor
         assert connection.scalar(sqlalchemy.select(sqlalchemy.func.max(wide.c["Flow Rate"]))) == 3.0
 
 
-@pytest.mark.extended
 def test_open_connection_sees_tables_views_and_columns_come_and_go(tmp_path: Path) -> None:
     sql = "SELECT table_name, list(column_name ORDER BY ordinal_position) FROM information_schema.columns "
     sql += "WHERE table_name IN ('wide', 'orders', 'counts', 'sums') GROUP BY 1"
@@ -116,7 +115,6 @@ def test_names_that_need_quotes_are_listed_unchanged_and_can_be_queried(tmp_path
             assert found.fetchall() == [row]
 
 
-@pytest.mark.extended
 def test_psql_lists_tables_views_schemas_and_databases(port: PostgresPort) -> None:
     requires("psql")
     psql = ["psql", port.uri, "--no-psqlrc", "--no-align", "--tuples-only", "--command"]

@@ -23,7 +23,6 @@ from tests.support.services.postgres import Postgres
 from tests.support.services.postgres_port import PostgresPort, serve_postgres
 from tests.support.wait import DEADLINE_S
 
-pytestmark = pytest.mark.extended
 
 SECTION = (ROOT / "docs" / "remote.md").read_text("utf-8").partition("## BI tools")[2].partition("## Notebooks")[0]
 
@@ -61,12 +60,14 @@ def test_psql_command_prints_the_latest_reading(section: str) -> None:
     assert re.search(r"cellar +\| temperature +\| 2026-09-21 22:13:20\+00 +\| +2 ", done.stdout)
 
 
+@pytest.mark.extended
 def test_script_prints_days_in_berlin(section: str, capsys: pytest.CaptureFixture) -> None:
     Path("daily.py").write_text(next(block.text for block in blocks_of(section) if block.title == "daily.py"))
     runpy.run_path("daily.py")
     assert capsys.readouterr().out == "2026-09-21 00:00:00+02:00 1.0\n2026-09-22 00:00:00+02:00 2.0\n"
 
 
+@pytest.mark.extended
 def test_notes_on_connectorx_and_adbc_hold(port: PostgresPort) -> None:
     import polars as pl
 
@@ -75,6 +76,7 @@ def test_notes_on_connectorx_and_adbc_hold(port: PostgresPort) -> None:
     assert pl.read_database_uri("SELECT sum(seq) FROM readings", port.uri, engine="adbc").rows() == [("3",)]
 
 
+@pytest.mark.extended
 def test_each_difference_is_real_and_its_replacement_gives_postgresqls_result(port: PostgresPort) -> None:
     def select(connection: psycopg.Connection, expression: str) -> tuple[str, str]:
         """Return the value as text, and the column's name."""
@@ -99,6 +101,7 @@ def test_each_difference_is_real_and_its_replacement_gives_postgresqls_result(po
             assert here != expected == select(ours, replacement)[part]
 
 
+@pytest.mark.extended
 def test_times_without_a_zone_in_any_are_utc_unless_they_are_cast(port: PostgresPort) -> None:
     sql = "SELECT TIMESTAMPTZ '2026-03-01 09:00' = ANY([TIMESTAMP '2026-03-01 09:00']{})"
     with psycopg.connect(port.uri, autocommit=True) as connection:

@@ -23,7 +23,6 @@ from tests.support.services import postgres_clients
 from tests.support.services.postgres_port import serve_postgres
 from tests.support.wait import DEADLINE_S
 
-pytestmark = pytest.mark.extended
 
 # Berlin's clocks change between these two times.
 WINTER = datetime(2026, 3, 28, 20, 0, 0, 1, UTC)
@@ -91,12 +90,14 @@ def test_psycopg_reads_every_type_and_finds_each_value_as_a_parameter(port, bina
             assert connection.execute(f"SELECT id FROM plant WHERE {conditions}", row).fetchall() == [row[:1]]
 
 
+@pytest.mark.extended
 def test_psycopg_sends_lists_and_intervals(port) -> None:
     sql = "SELECT id FROM plant WHERE device = ANY(%s) AND id = ANY(%s) AND ts > %s - %s LIMIT %s"
     with psycopg.connect(port.uri) as connection:
         assert connection.execute(sql, (["a,b", "pump"], [1, 2], SUMMER, timedelta(hours=1), 5)).fetchall() == [(2,)]
 
 
+@pytest.mark.extended
 def test_psycopg2_reads_every_type_and_quotes_parameters(port) -> None:
     import psycopg2
 
@@ -109,6 +110,7 @@ def test_psycopg2_reads_every_type_and_quotes_parameters(port) -> None:
         assert cursor.fetchall() == [(1,)]
 
 
+@pytest.mark.extended
 def test_list_after_in_matches_whole_names_and_a_tuple_is_refused(port) -> None:
     sql = "SELECT count(*) FROM plant WHERE device IN %s"
     with psycopg.connect(port.uri, autocommit=True) as connection:
@@ -118,6 +120,7 @@ def test_list_after_in_matches_whole_names_and_a_tuple_is_refused(port) -> None:
             connection.execute(sql, [("pump-2", "valve")])
 
 
+@pytest.mark.extended
 def test_asyncpg_reads_every_type_and_takes_parameter_types_from_casts(port) -> None:
     import asyncpg
 
@@ -145,6 +148,7 @@ def test_asyncpg_reads_every_type_and_takes_parameter_types_from_casts(port) -> 
     asyncio.run(check())
 
 
+@pytest.mark.extended
 def test_adbc_reads_the_same_arrow_table(port) -> None:
     from adbc_driver_postgresql import dbapi
 
@@ -161,6 +165,7 @@ def test_adbc_reads_the_same_arrow_table(port) -> None:
         assert cursor.fetch_arrow_table()[0].to_pylist() == list(range(20_000))
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("engine", "sslmode"), [("connectorx", "require"), ("adbc", "verify-full")])
 def test_polars_reads_every_type(port, engine: str, sslmode: str) -> None:
     import polars as pl
@@ -171,6 +176,7 @@ def test_polars_reads_every_type(port, engine: str, sslmode: str) -> None:
     assert normalize(frame.rows()) == normalize(ROWS)
 
 
+@pytest.mark.extended
 def test_pandas_keeps_either_large_integers_or_nan_exact(port) -> None:
     import pandas as pd
     import sqlalchemy
@@ -187,6 +193,7 @@ def test_pandas_keeps_either_large_integers_or_nan_exact(port) -> None:
     assert arrow["value"].isna().tolist() == [False, True, True]
 
 
+@pytest.mark.extended
 def test_psql_prints_every_type_in_the_sessions_zone(port) -> None:
     requires("psql")
     done = subprocess.run(
@@ -203,6 +210,7 @@ def test_psql_prints_every_type_in_the_sessions_zone(port) -> None:
     ]
 
 
+@pytest.mark.extended
 def test_jdbc_in_berlin_reads_the_same_values_as_text_and_in_binary(port) -> None:
     requires("jdbc")
     java = ["java", "-Duser.timezone=Europe/Berlin", "-Dfile.encoding=UTF-8", "-Dstdout.encoding=UTF-8"]
@@ -221,6 +229,7 @@ def test_jdbc_in_berlin_reads_the_same_values_as_text_and_in_binary(port) -> Non
     assert done.stdout.splitlines() == [f"{row}|{run}|-12.50|6" for run in range(8) for row in rows]
 
 
+@pytest.mark.extended
 def test_odbc_reads_times_without_a_zone_and_booleans_as_text(port) -> None:
     requires("odbc")
     import pyodbc

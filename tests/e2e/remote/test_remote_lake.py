@@ -181,14 +181,12 @@ ERRORS: dict[str, Callable[[Any], Any]] = {
 }
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("case", RESULTS)
 def test_result_is_the_local_one(local: lake.Lake, remote: lake.Lake, case: str) -> None:
     expected = RESULTS[case](local)
     assert observe(lambda: RESULTS[case](remote)) == observe(lambda: expected)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("case", ERRORS)
 def test_error_has_the_local_class_and_message(local: lake.Lake, remote: lake.Lake, case: str) -> None:
     with pytest.raises(EdgewaterError) as expected:
@@ -226,7 +224,6 @@ def test_zone_of_open_applies_to_queries_snapshots_and_scans(console: ServedCons
         assert call(remote) == call(local)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     "options",
     [
@@ -444,7 +441,6 @@ def test_bug_in_the_console_gives_an_error_and_frees_the_slot(
     assert len(remote.query("SELECT 1")) == 1
 
 
-@pytest.mark.extended
 def test_signing_in_needs_a_trusted_certificate_and_a_current_password(console: ServedConsole) -> None:
     with pytest.raises(StopError, match=r"certificate of .* is not trusted.*authorities\.pem"):
         console.open(ca=None)

@@ -13,7 +13,6 @@ from tests.support.processes import Product
 from tests.support.services.running_stack import Running
 from tests.support.wait import until
 
-pytestmark = pytest.mark.extended
 
 _TERMINATED_AT = """\
 import importlib, signal, sys
@@ -37,6 +36,7 @@ def test_service_exits_with_0_on_sigterm_during_its_imports(command: str, tmp_pa
     assert run_until_terminated_at(_IMPORTS, command, tmp_path) == 0
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("function", "command", "status"),
     [
@@ -52,6 +52,7 @@ def test_only_a_command_that_has_left_nothing_undone_exits_with_0(
     assert run_until_terminated_at(function, command, tmp_path) == status
 
 
+@pytest.mark.extended
 def test_up_exits_with_0_on_sigterm_while_its_services_start(tmp_path: Path) -> None:
     up = Running(tmp_path / "data", "--mqtt-port", "0")
     with up.product:

@@ -178,7 +178,6 @@ def test_failing_function_is_reported_by_up_status_and_doctor_until_it_recovers(
     assert up.said.count("boiler fails") == 1
 
 
-@pytest.mark.extended
 def test_up_reloads_saved_files_and_keeps_the_previous_version_on_syntax_error(up: Running, tmp_path: Path) -> None:
     boiler, job = tmp_path / "boiler.py", tmp_path / "hot.py"
     job.write_text(JOB.format(least=100))

@@ -22,7 +22,6 @@ def chain(tmp_path: Path) -> Iterator[Chain]:
     chain.log.stop()
 
 
-@pytest.mark.extended
 def test_worker_compacts_files_under_load_and_keeps_each_row_once(chain: Chain) -> None:
     rng = random.Random(7)
     settings = {

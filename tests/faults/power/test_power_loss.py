@@ -70,7 +70,6 @@ def test_kafka_log_keeps_acknowledged_records_after_power_loss(disks: Path, seed
     print(f"figure: log: {total}")
 
 
-@pytest.mark.extended
 def test_lake_keeps_committed_transactions_after_power_loss(disks: Path, seed: int) -> None:
     total = _runs(LakeWorld, seed, 3, disks, 3, 10)
     print(f"figure: lake: {total}")

@@ -14,11 +14,21 @@ from pathlib import Path
 from edgewater_server.kafka.jars import cache_dir
 from tests.support.processes import ROOT
 
-__all__ = ["RELEASES", "RELEASES_FOLDER", "export_source", "missing_history", "released_wheel", "unpacked_release"]
+__all__ = [
+    "LATEST_RELEASE",
+    "RELEASES",
+    "RELEASES_FOLDER",
+    "export_source",
+    "missing_history",
+    "released_wheel",
+    "unpacked_release",
+]
 
 RELEASES_FOLDER = ROOT / "tests" / "compatibility" / "releases"
 RELEASES = tuple(sorted(path.parent.name for path in RELEASES_FOLDER.glob("*/commands.txt")))
 """The commit of each release, which is also the name of its folder in tests/compatibility/releases."""
+LATEST_RELEASE = "ce631682"
+"""The release whose processes CI mixes with today's. `make test-all` also mixes the earlier ones."""
 
 
 def _run(*command: str | Path, cwd: Path) -> bytes:

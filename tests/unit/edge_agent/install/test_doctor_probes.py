@@ -30,7 +30,6 @@ def test_missing_openssl_is_a_finding_and_no_error(tmp_path: Path, monkeypatch: 
     assert round(certificate_days_left(identity)) == 90
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("is_old", [False, True])
 def test_mosquitto_rules_without_the_topics_of_deployments_are_found(tmp_path: Path, is_old: bool) -> None:
     requires("mosquitto")
@@ -44,7 +43,6 @@ def test_mosquitto_rules_without_the_topics_of_deployments_are_found(tmp_path: P
         assert _refuses_deployment_topics(f"mqtts://127.0.0.1:{broker.port}", "pump-7", context) is is_old
 
 
-@pytest.mark.extended
 def test_embedded_broker_refuses_only_the_topics_of_another_device(tmp_path: Path) -> None:
     ca = TestedAuthority(tmp_path, int(time.time()))
     server = ca.identity(tmp_path / "server", "service:mqtt", "127.0.0.1")

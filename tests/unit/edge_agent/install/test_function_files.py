@@ -138,7 +138,6 @@ def test_file_loads_with_the_devices_configuration_and_a_module_that_was_copied_
     assert device.started() == ["sensor.py"]
 
 
-@pytest.mark.extended
 def test_dependencies_come_from_the_system_or_from_wheels(device: Device, monkeypatch: pytest.MonkeyPatch) -> None:
     with zipfile.ZipFile(device.folder / "gauge-2.0-py3-none-any.whl", "w") as wheel:
         wheel.writestr("gauge/__init__.py", "")

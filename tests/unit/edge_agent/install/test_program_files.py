@@ -60,7 +60,6 @@ def run_on(device: Path, *words: str, cwd: Path) -> subprocess.CompletedProcess[
     return subprocess.run(command, cwd=cwd, capture_output=True, text=True, check=False)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("words", ["--help", "agent install --help", "import --help", "settings", "completion bash"])
 def test_device_commands_work_without_the_server_packages(device: Path, tmp_path: Path, words: str) -> None:
     assert not any((device / package).exists() for package in SERVER_PACKAGES)
@@ -69,7 +68,6 @@ def test_device_commands_work_without_the_server_packages(device: Path, tmp_path
     assert "agent" in result.stdout or "import" in result.stdout
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("words", ["up", "query", "jobs", "settings bridge"])
 def test_server_command_on_a_device_says_what_to_install(device: Path, tmp_path: Path, words: str) -> None:
     (tmp_path / "lake.py").write_text("raise SystemExit('the file of the user ran')")
@@ -79,7 +77,6 @@ def test_server_command_on_a_device_says_what_to_install(device: Path, tmp_path:
     assert "pip install 'edgewater[all]'" in result.stderr
 
 
-@pytest.mark.extended
 def test_wheel_declares_extras_only_if_it_has_the_server_packages(device: Path, tmp_path: Path) -> None:
     whole = zipfile.Path(program_files.write_wheel(program_files.running_program(), "edgewater", tmp_path))
     (dist_info,) = (path for path in whole.iterdir() if path.name.endswith(".dist-info"))

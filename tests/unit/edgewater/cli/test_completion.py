@@ -131,7 +131,6 @@ class InteractiveShell:
         os.close(self._master)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     ("line", "shown"),
     [

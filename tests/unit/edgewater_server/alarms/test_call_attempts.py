@@ -168,7 +168,6 @@ def write_reading(lake: Commits, seq: int, value: float, **columns: Any) -> None
     lake.write({"readings": pa.Table.from_pylist([row | {"value": value} | columns], READINGS)})
 
 
-@pytest.mark.extended
 def test_service_calls_for_live_readings_only_and_tells_the_other_receivers_of_a_failure(
     gateway: FakeGateway, tmp_path: Path
 ) -> None:

@@ -53,7 +53,6 @@ def test_further_devices_wait_until_a_download_ends_or_is_abandoned(fleet, monke
     assert isinstance(request(fleet, "north-2", V1), Chunk)
 
 
-@pytest.mark.extended
 def test_devices_ask_again_later_the_more_of_them_wait(fleet):
     names = [f"pump-{number}" for number in range(downloads.DOWNLOADS_MAX + 300)]
     for name in names:

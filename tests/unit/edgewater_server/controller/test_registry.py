@@ -14,7 +14,6 @@ from lake.devices.registry import update_registry
 from stream_jobs.engine.erasure import erase_device
 
 
-@pytest.mark.extended
 def test_watcher_follows_changes_and_erasures_and_keeps_its_copy_while_the_lake_is_unreadable(tmp_path):
     async def follow() -> None:
         watcher = RegistryWatcher(str(tmp_path / "lake"))

@@ -81,7 +81,6 @@ def test_query_of_both_catalog_and_lake_is_refused(catalog: CatalogDatabase) -> 
     assert refused.value.sqlstate == "0A000"
 
 
-@pytest.mark.extended
 def test_tables_views_and_columns_are_listed_with_postgresql_types(catalog: CatalogDatabase) -> None:
     listed = ask(
         catalog, "SELECT table_type, list(table_name ORDER BY table_name) FROM information_schema.tables GROUP BY 1"
@@ -156,7 +155,6 @@ def test_sessions_that_share_an_instance_see_their_own_user_and_settings(catalog
     assert ask(CatalogDatabase(catalog.snapshot, "bo", {"timezone": "Asia/Kolkata"}), sql) == [("bo", "Asia/Kolkata")]
 
 
-@pytest.mark.extended
 def test_catalog_follows_its_snapshot_and_keeps_oids(tmp_path: Path) -> None:
     sql = "SELECT attrelid, attname FROM pg_attribute WHERE attrelid = 'wide'::regclass ORDER BY attnum"
     with lake.open(tmp_path, create=True) as here:
@@ -174,7 +172,6 @@ def test_tables_whose_names_have_the_same_checksum_get_different_oids() -> None:
     assert len(set(rows["table oid"].to_pylist())) == 2
 
 
-@pytest.mark.extended
 def test_catalog_query_cannot_read_files_or_the_lake_or_change_anything(
     catalog: CatalogDatabase, tmp_path: Path
 ) -> None:
@@ -191,7 +188,6 @@ def test_catalog_query_cannot_read_files_or_the_lake_or_change_anything(
     assert ask(catalog, locks, *dict(expected)) == expected
 
 
-@pytest.mark.extended
 def test_catalog_query_is_stopped_by_time_memory_and_cancel(catalog: CatalogDatabase) -> None:
     with pytest.raises(QueryTimeoutError):
         ask(catalog, ENDLESS, timeout_s=0.3)

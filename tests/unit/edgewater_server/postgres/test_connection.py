@@ -155,7 +155,6 @@ def test_server_answers_a_conversation_as_expected(client, name):
     converse(client, name)
 
 
-@pytest.mark.extended
 def test_real_postgresql_answers_the_conversations_in_the_same_way():
     requires("postgresql")
     with Postgres() as postgres:
@@ -235,7 +234,6 @@ def test_short_result_frees_its_slot_while_its_portal_stays_open(client):
         assert client.ask(bind("s", str(number)), execute(str(number), 1), SYNC) == ["2", "D 1", "s", "Z T"]
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("sql", [LONG, "SELECT if(range = 0, '0', repeat('x', 1000000)) FROM range(3)"])
 def test_idle_cursors_hold_the_slots_only_until_their_time_is_up(port, client, monkeypatch, sql):
     monkeypatch.setattr(queries, "TIMEOUT_S", 4.0)

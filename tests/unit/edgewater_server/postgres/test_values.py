@@ -68,7 +68,6 @@ def encode(batch: pa.RecordBatch, *, binary: bool = False, timezone: str = "UTC"
     return split_rows(encode_rows(batch, [binary] * batch.num_columns, timezone))
 
 
-@pytest.mark.extended
 def test_types_and_bytes_equal_those_of_postgresql(run_duckdb) -> None:
     requires("postgresql")
     with Postgres() as server, psycopg.connect(server.url) as connection:

@@ -171,7 +171,6 @@ def test_platforms_are_merged_to_the_oldest_c_library() -> None:
             parse_platform(text)
 
 
-@pytest.mark.extended
 def test_each_platform_gets_its_own_wheels_and_markers(project: Project) -> None:
     requires = ["arm_only; platform_machine != 'x86_64'", "old_python; python_version < '3.12'", "msgspec", "native"]
     build_wheel(project.wheels, "probe", "1.0", requires=[*requires, "absent; sys_platform == 'win32'"])
@@ -191,7 +190,6 @@ def test_each_platform_gets_its_own_wheels_and_markers(project: Project) -> None
     assert wheel_names(release, OLD_PI) == [arm_only, "native-1.0-cp311-cp311-linux_armv7l", old_python, probe]
 
 
-@pytest.mark.extended
 def test_versions_are_kept_until_an_upgrade(project: Project) -> None:
     build_wheel(project.wheels, "my_probe", "1.0")
     build_wheel(project.wheels, "other", "1.0")
@@ -202,7 +200,6 @@ def test_versions_are_kept_until_an_upgrade(project: Project) -> None:
         assert list_pins(select_wheels(release.manifest, PI)) == [f"my-probe=={version}", "other==1.0"]
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("platform", [PI, OLD_PI], ids=str)
 def test_missing_wheel_names_the_package_the_platform_and_the_remedies(project: Project, platform: Platform) -> None:
     build_wheel(project.wheels, "native", "1.0", "cp311-cp311-manylinux2014_x86_64")

@@ -162,7 +162,6 @@ def test_last_good_version_keeps_the_users_path_neighbours_and_traceback(world: 
     assert (frame.filename, frame.lineno, frame.line) == (str(path), 8, "def fail(): raise KeyError(7)")
 
 
-@pytest.mark.extended
 def test_link_that_is_pointed_elsewhere_counts_as_a_save(world: World) -> None:
     link = world.folder / "saved_link.py"
     link.symlink_to("saved_first.py")
@@ -278,7 +277,6 @@ def test_failing_gateway_does_not_roll_back_settings_saved_later(world: World) -
     assert world.lines == []
 
 
-@pytest.mark.extended
 def test_broken_receiver_or_settings_never_reach_the_alarms_process(world: World) -> None:
     receiver = world.folder / "saved_receiver.py"
     receiver.write_text("def store(rows): return 1\n")

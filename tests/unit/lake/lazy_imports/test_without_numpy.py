@@ -23,7 +23,6 @@ print(sorted({"numpy", "pandas"} & {*sys.modules}))
 """
 
 
-@pytest.mark.extended
 def test_lake_works_without_loading_numpy(tmp_path: Path) -> None:
     done = subprocess.run([sys.executable, "-c", _PROGRAM, tmp_path], capture_output=True, text=True, check=False)
     assert done.stdout.splitlines() == ["[{'n': 7}]", "[]"], done.stderr
@@ -51,7 +50,6 @@ main(["worker", "run", *sys.argv[1:]])
 """
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(("options", "has_numpy"), [([], False), (["--job", "job.py"], True)])
 def test_worker_has_numpy_only_for_a_users_job(options: list[str], has_numpy: bool) -> None:
     done = subprocess.run([sys.executable, "-c", _WORKER, *options], capture_output=True, text=True, check=False)

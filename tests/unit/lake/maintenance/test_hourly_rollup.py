@@ -168,7 +168,6 @@ def test_readers_merge_changes_until_the_hourly_refresh(world: World) -> None:
     world.check()
 
 
-@pytest.mark.extended
 def test_refresh_runs_early_after_an_import_and_never_on_an_unchanged_lake(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -183,7 +182,6 @@ def test_refresh_runs_early_after_an_import_and_never_on_an_unchanged_lake(
     world.maintain()
 
 
-@pytest.mark.extended
 def test_hours_follow_readings_when_the_minutes_are_a_view(world: World) -> None:
     world.send(-10, 0)
     world.maintain()
@@ -223,7 +221,6 @@ def test_hours_expire_with_their_minutes_and_do_not_delay_them(world: World) -> 
     world.check()
 
 
-@pytest.mark.extended
 def test_chart_uses_minutes_where_hours_have_expired(world: World) -> None:
     world.send(-100, 0)
     world.restart(readings_1h=DAY_S)
@@ -257,7 +254,6 @@ def test_hours_with_a_longer_age_are_stored_before_their_minutes_expire(
     world.check()
 
 
-@pytest.mark.extended
 def test_late_row_does_not_replace_an_hour_between_the_expiry_of_its_minutes_and_the_next_refresh(world: World) -> None:
     world.send(-100, -30)
     world.send(-10, 0)
@@ -268,7 +264,6 @@ def test_late_row_does_not_replace_an_hour_between_the_expiry_of_its_minutes_and
     world.check()
 
 
-@pytest.mark.extended
 def test_hours_whose_readings_have_expired_stay_visible_right_after_a_switch_to_the_view(world: World) -> None:
     world.send(-100, -30)
     world.send(-10, 0)
@@ -281,7 +276,6 @@ def test_hours_whose_readings_have_expired_stay_visible_right_after_a_switch_to_
     world.check()
 
 
-@pytest.mark.extended
 def test_switch_to_the_view_waits_until_the_hours_of_expired_minutes_are_stored(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -302,7 +296,6 @@ def test_switch_to_the_view_waits_until_the_hours_of_expired_minutes_are_stored(
     world.check()
 
 
-@pytest.mark.extended
 def test_hours_last_as_long_as_the_readings_when_the_minutes_are_a_view(world: World) -> None:
     world.send(-400, -250)
     world.send(-100, 0)
@@ -315,7 +308,6 @@ def test_hours_last_as_long_as_the_readings_when_the_minutes_are_a_view(world: W
     world.check()
 
 
-@pytest.mark.extended
 def test_stored_query_sees_only_the_hours_that_still_have_their_minutes(world: World) -> None:
     world.send(-100, -30)
     world.send(-10, 0)
@@ -328,7 +320,6 @@ def test_stored_query_sees_only_the_hours_that_still_have_their_minutes(world: W
     assert query(world.commits, "SELECT (SELECT count(*) FROM copied), (SELECT count(*) FROM shown)") == [(10, 80)]
 
 
-@pytest.mark.extended
 def test_failing_refresh_delays_retention_by_a_quarter_of_the_age(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -375,7 +366,6 @@ def test_users_table_takes_the_name(world: World, kind: str) -> None:
     world.check_chart()
 
 
-@pytest.mark.extended
 def test_age_of_a_users_table_does_not_keep_the_hours(world: World) -> None:
     world.send(-100, -50)
     with world.lake.transaction() as change:
@@ -386,7 +376,6 @@ def test_age_of_a_users_table_does_not_keep_the_hours(world: World) -> None:
     assert world.commits.snapshot().rows(STORED_HOURS) == 0
 
 
-@pytest.mark.extended
 def test_jobs_and_settings_can_name_the_view(world: World) -> None:
     daily = "SELECT time_bucket(INTERVAL 24 HOUR, hour) AS day, device, sum(count) AS n FROM readings_1h GROUP BY ALL"
     register_job(world.commits, build_job(daily=daily))
@@ -402,7 +391,6 @@ def test_jobs_and_settings_can_name_the_view(world: World) -> None:
     assert check_names(snapshot, references) == []
 
 
-@pytest.mark.extended
 def test_hours_equal_a_recomputation_after_random_operations(
     world: World, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

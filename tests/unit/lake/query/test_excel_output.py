@@ -141,7 +141,6 @@ def test_full_temporary_directory_is_named(monkeypatch):
         write(pa.table({"a": [1]}))
 
 
-@pytest.mark.extended
 def test_memory_does_not_grow_with_the_rows(monkeypatch):
     monkeypatch.setattr(excel_output, "_BATCH_ROWS", 500)
     table = pa.table({"text": [f"{number:0200}" for number in range(30_000)]})

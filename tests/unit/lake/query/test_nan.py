@@ -118,7 +118,6 @@ def plain() -> Iterator[duckdb.DuckDBPyConnection]:
         yield connection
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("place", ["directory", "store"])
 def test_results_equal_those_of_native_duckdb_tables(
     snapshot: lake.Snapshot, plain: duckdb.DuckDBPyConnection, place: str

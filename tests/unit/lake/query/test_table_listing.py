@@ -19,7 +19,6 @@ from tests.support.data.catalog_lake import TABLES, VIEWS, fill_catalog_lake
 from tests.support.data.lake_rows import readings
 from tests.support.data.registered_jobs import HOURLY, build_job, refresh
 
-pytestmark = pytest.mark.extended
 
 
 @pytest.fixture

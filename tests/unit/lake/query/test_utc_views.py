@@ -86,14 +86,12 @@ def test_a_view_is_in_utc_for_a_reader_in_another_zone(snapshot: lake.Snapshot) 
     assert _list_materialized(snapshot, "FROM buckets b, days d, zone") == ["days", "zone"]
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("view", _SAME_EVERYWHERE | _ZONE_DEPENDENT)
 def test_a_view_has_its_utc_rows_and_is_materialized_only_if_it_must_be(all_views: lake.Snapshot, view: str) -> None:
     _assert_same_as_in_utc(all_views, f"FROM {view}")
     assert _list_materialized(all_views, f"FROM {view}") == [view] * (view in _ZONE_DEPENDENT)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     "sql",
     [
@@ -114,7 +112,6 @@ def test_a_view_is_not_computed_for_a_word_or_a_description(snapshot: lake.Snaps
     assert snapshot.describe("FROM slow", timezone="Europe/Berlin").names == ["hour"]
 
 
-@pytest.mark.extended
 def test_computing_a_view_counts_towards_the_time_limit(snapshot: lake.Snapshot) -> None:
     with pytest.raises(QueryTimeoutError, match=r"took longer than 0\.5 s"):
         snapshot.query("FROM slow", timezone="Europe/Berlin", timeout_s=0.5)

@@ -77,7 +77,6 @@ def test_leaders_and_readers_continue_after_early_versions_are_deleted(
     assert leader.list_files(published) == list_stored_files(tmp_path) == name_files(last + 3)
 
 
-@pytest.mark.extended
 def test_version_that_a_paused_leader_wrote_into_the_cleaned_range_is_never_used(tmp_path: Path) -> None:
     paused, other = Leader(tmp_path), Leader(tmp_path)
     interval = COMMITS_BETWEEN_CHECKPOINTS_REMOTE

@@ -227,7 +227,6 @@ def test_text_readings_and_dead_letters_are_sent_with_the_numbers(site: Site, tm
     assert site.streams() == {"readings": 9, "readings_text": 9, "dead_letters": 1}
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("rooms", [1, 5])
 def test_each_row_arrives_once_despite_crashes_around_every_commit(
     site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int, rooms: int

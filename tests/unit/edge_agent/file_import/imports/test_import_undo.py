@@ -190,7 +190,6 @@ def send_live_reading(world: ImportWorld, at: int, value: float) -> None:
     )
 
 
-@pytest.mark.extended
 def test_undo_reaches_texts_dead_letters_and_derived_tables_but_not_live_readings(tmp_path: Path) -> None:
     world = ImportWorld(tmp_path)
     job = build_job(hourly=HOURLY)
@@ -227,7 +226,6 @@ def test_undo_reaches_texts_dead_letters_and_derived_tables_but_not_live_reading
     assert [warning.split(" are ")[0] for warning in world.warnings] == ["results in bare"]
 
 
-@pytest.mark.extended
 def test_undo_changes_nothing_while_rows_are_still_in_the_log(tmp_path: Path) -> None:
     world = ImportWorld(tmp_path)
     run(world, write(world, "a.csv", {1: 1, 2: 2}))
@@ -240,7 +238,6 @@ def test_undo_changes_nothing_while_rows_are_still_in_the_log(tmp_path: Path) ->
     assert levels(world) == []
 
 
-@pytest.mark.extended
 def test_undo_is_refused_while_minutes_of_expired_readings_remain(tmp_path: Path) -> None:
     world = ImportWorld(tmp_path)
     run(world, write(world, "a.csv", {1: 1, 2: 2}))

@@ -85,7 +85,6 @@ def check(page: TestClient, written: list[dict[str, pa.Table]], timezone: str) -
     assert (value["values"][0]["value"],) == latest
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(("store", "timezone"), [("disk", "Europe/Berlin"), ("s3", "UTC")])
 def test_dashboard_equals_the_raw_readings_after_late_rows_maintenance_restart_and_restore(
     store: str, timezone: str, seed: int, tmp_path: Path, request, monkeypatch, capsys

@@ -179,7 +179,6 @@ def test_sql_panels_need_no_slot_of_the_sql_page(snapshot: InternalSnapshot, mon
     assert query(snapshot, COUNT, device="d01")["panels"][0]["rows"] == [["200"]]
 
 
-@pytest.mark.extended
 def test_slow_sql_panels_share_a_time_limit_and_leave_time_for_later_ones(
     snapshot: InternalSnapshot, monkeypatch
 ) -> None:
@@ -230,7 +229,6 @@ def test_invalid_range_or_selection_is_rejected(snapshot: InternalSnapshot, para
         query(snapshot, **params)
 
 
-@pytest.mark.extended
 def test_panels_follow_renamed_moved_retired_and_erased_devices(lake: Commits) -> None:
     reader, pinned = FleetReader(), {**VALUE, "device": "d13"}
     assert query(lake.snapshot(), reader=reader, device="d01")["label"] == "d01"
@@ -247,7 +245,6 @@ def test_panels_follow_renamed_moved_retired_and_erased_devices(lake: Commits) -
     assert data["note"].startswith("There is no device 'd13'.")
 
 
-@pytest.mark.extended
 def test_values_that_json_lacks_are_null_and_a_users_table_named_latest_is_ignored(lake: Commits) -> None:
     rows = readings(2, device="odd", values=[-math.inf, math.nan])
     lake.write({"readings": rows, "readings_1m": partials_from(rows), "latest": pa.table({"x": [1]})})

@@ -104,7 +104,6 @@ def test_every_route_needs_a_user_and_every_post_an_editor(tmp_path: Path) -> No
         assert get_required_role(method, path) == ("change" if method == "POST" else "look")
 
 
-@pytest.mark.extended
 def test_panels_read_one_snapshot_while_rows_arrive_and_the_next_refresh_has_them(page, tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(pacing, "PAUSE_MAX_S", 0.0)
     write_readings(tmp_path, 10, 1)
@@ -120,7 +119,6 @@ def test_panels_read_one_snapshot_while_rows_arrive_and_the_next_refresh_has_the
     assert get_figures(page, dashboard_id) == (30, 30, 19.0)
 
 
-@pytest.mark.extended
 def test_shared_answer_is_not_used_for_another_revision_or_selection(page: TestClient, tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(pacing, "PAUSE_MIN_S", pacing.PAUSE_MAX_S)
     dashboard_id = save(page, DOCUMENT).json()["id"]

@@ -54,7 +54,6 @@ def read_all(commits: Commits) -> set[StoredDashboard]:
     return set(dashboards.values())
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("rival", ["replaces it", "deletes it", "replaces another"])
 def test_change_that_is_overtaken_after_its_check_never_undoes_the_other(
     commits: Commits, rival: str, monkeypatch
@@ -83,7 +82,6 @@ def test_change_that_is_overtaken_after_its_check_never_undoes_the_other(
     assert read_all(commits) == expected
 
 
-@pytest.mark.extended
 def test_dashboards_are_limited_in_number_and_survive_compaction_and_retention(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr(store, "DASHBOARDS_MAX", 20)
     with open_commits(tmp_path, create=True) as commits:
@@ -100,7 +98,6 @@ def test_dashboards_are_limited_in_number_and_survive_compaction_and_retention(t
         assert read_all(commits) == {replaced, *others}
 
 
-@pytest.mark.extended
 def test_restored_backup_has_the_dashboards(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     with open_commits(make_stack(tmp_path / "old") / "lake") as commits:
         stored = create_dashboard(commits, BOILERS, "anna", NOW)
@@ -111,7 +108,6 @@ def test_restored_backup_has_the_dashboards(tmp_path: Path, capsys: pytest.Captu
         assert replace_dashboard(commits, stored.id, 1, PUMPS, "ben", NOW).revision == 2
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("release", RELEASES)
 def test_earlier_release_maintains_checks_and_queries_a_lake_with_dashboards(tmp_path: Path, release: str) -> None:
     with open_commits(tmp_path, create=True) as commits:
