@@ -59,8 +59,8 @@ def main(picture: Path) -> None:
         up = Running(folder / "data", str(folder / "boiler.py"), "--device", DEVICE, "--mqtt-port", "0")
         try:
             up.start()
-            found = re.search(r"console (http://127\.0\.0\.1:\d+)", up.said)
-            assert found is not None, up.said
+            found = re.search(r"console (http://127\.0\.0\.1:\d+)", up.output)
+            assert found is not None, up.output
             command = edgewater("import", folder / "day.csv", "--device", DEVICE, "--dir", folder / "data")
             subprocess.run(command, check=True, timeout=2 * DEADLINE_S)
             with Browser(folder) as browser:

@@ -71,7 +71,7 @@ def _create_group_member(settings: BridgeSettings, changed: Callable[[], None]) 
             group=BRIDGE_GROUP,
             topic=LOG_SHARDS,
             name=name,
-            said=f"{settings.weight:g}".encode(),
+            user_data=f"{settings.weight:g}".encode(),
             session_timeout_s=settings.session_timeout_s,
         ),
         assign_shards,

@@ -65,14 +65,14 @@ AssignFunction = Callable[[Mapping[str, bytes]], Mapping[str, bytes]]
 
 @dataclass(frozen=True, kw_only=True)
 class MemberSettings:
-    """The group to join and the member's name. `said` is the metadata that the leader's `assign` function receives."""
+    """The group to join and the member's name. The leader's `assign` function receives `user_data`."""
 
     connection: KafkaConnection | str
     client_id: str
     group: str
     topic: str
     name: str
-    said: bytes
+    user_data: bytes
     session_timeout_s: float
 
 
@@ -90,7 +90,7 @@ class _Assignor(AbstractPartitionAssignor):  # type: ignore[misc,unused-ignore]
 
     def metadata(self, topics: Any) -> Any:
         """Return the subscription and metadata that this member sends when it joins."""
-        return ConsumerProtocolSubscription(0, sorted(topics), self._settings.said)
+        return ConsumerProtocolSubscription(0, sorted(topics), self._settings.user_data)
 
     def assign(self, _cluster: Any, members: Any) -> dict[str, Any]:
         """Compute all assignments on the leader. The topic's only partition goes to the first member by name."""

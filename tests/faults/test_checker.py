@@ -171,14 +171,14 @@ def _without_sizes(monkeypatch: pytest.MonkeyPatch) -> SnapshotWatch:
 def test_checker_detects_corrupted_rows_by_sql_by_file_and_at_the_end(
     name: str, landed: Landed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    sabotage, said = SABOTAGES[name]
+    sabotage, expected = SABOTAGES[name]
     sabotage(landed)
     by_sql, _ = snapshot_violations(landed.snapshot())
     watch = _without_sizes(monkeypatch)
     by_files = watch.violations(landed.snapshot())
     assert by_sql
     assert by_files
-    assert any(part in "\n".join(by_sql + by_files) for part in said.split("|")), (by_sql, by_files)
+    assert any(part in "\n".join(by_sql + by_files) for part in expected.split("|")), (by_sql, by_files)
     assert landed.end()
 
 

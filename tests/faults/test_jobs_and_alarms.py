@@ -112,7 +112,7 @@ def equal_afterwards(folder):
         assert max(Counter((one["number"], one["event"]) for one in messages() if "event" in one).values()) == 1
         assert up.interrupt() == 0
     finally:
-        print(differing, up.said)
+        print(differing, up.output)
         up.product.kill()
 
 

@@ -153,16 +153,16 @@ def test_fast_path_for_similar_records_gives_identical_batches_and_counts(rule, 
 
     def chunks(take_alike):
         monkeypatch.setattr(MappingMessageHandler, "handle_uniform", take_alike)
-        clock, said, heard, found, left = ManualClock(), [], [], [], records
+        clock, sent, heard, found, left = ManualClock(), [], [], [], records
         intake = MappingMessageHandler(
-            mapping, 65536, clock, said.append, DeadLetterEncoder(clock, said.append), heard.append
+            mapping, 65536, clock, sent.append, DeadLetterEncoder(clock, sent.append), heard.append
         )
         with closing(kafka_source.KafkaMapping(intake, MappingSettings(batch_rows_max=50), clock, print)) as reading:
             while left:
                 taken, batches, letters = reading._decode_chunk(left, 5, "session")
                 found.append((taken, [(one.stream, one.body, one.bytes) for one in batches], letters))
                 left = left[taken:]
-        return found, intake.counts, heard, {*said}
+        return found, intake.counts, heard, {*sent}
 
     def noted(*what, take_alike=MappingMessageHandler.handle_uniform):
         at_once.append(take_alike(*what))

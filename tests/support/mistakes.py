@@ -32,10 +32,10 @@ class Failed:
 
     def says(self, status: int, *words: str) -> None:
         """Assert the exit status, and that there is one message with these words and no traceback or escape code."""
-        said = [line for line in self.err.splitlines() if line.startswith("edgewater")]
+        output = [line for line in self.err.splitlines() if line.startswith("edgewater")]
         shown = f"{' '.join(self.command)}\nended with {self.status}\n{self.err}"
         assert self.status == status, shown
-        assert len(said) == 1, shown
+        assert len(output) == 1, shown
         assert "Traceback" not in self.err + self.out, shown
         assert "\x1b" not in self.err + self.out, shown
         for word in words:

@@ -41,7 +41,7 @@ def _ask(requirements: Path, ignored: Sequence[str]) -> tuple[list[dict[str, Any
         return [], (done.stderr.strip().splitlines() or [f"pip-audit ended with {done.returncode}"])[-1]
 
 
-def judged(dependencies: Sequence[dict[str, Any]], said: str, accepted: Accepted) -> Verdict:
+def judged(dependencies: Sequence[dict[str, Any]], error_output: str, accepted: Accepted) -> Verdict:
     """Interpret pip-audit's results. A package whose lookup failed does not count as clean."""
     known = [
         f"{one['name']} {one['version']}: {found['id']}, mended in {', '.join(found['fix_versions']) or 'no version'}"
@@ -55,7 +55,7 @@ def judged(dependencies: Sequence[dict[str, Any]], said: str, accepted: Accepted
         return Verdict(False, tuple(lines))
     unanswered = [one for one in dependencies if "skip_reason" in one]
     if unanswered or not dependencies:
-        why = unanswered[0]["skip_reason"] if unanswered else said or "the list is empty"
+        why = unanswered[0]["skip_reason"] if unanswered else error_output or "the list is empty"
         many = f"{len(unanswered)} of {len(dependencies)} packages" if unanswered else "any package"
         return Verdict(None, (f"COULD NOT ASK whether vulnerabilities are known of {many}: {why}",))
     said_accepted = f", {len(accepted.vulnerabilities)} accepted" if accepted.vulnerabilities else ""
@@ -68,7 +68,7 @@ def advisories(lock: Path, accepted: Accepted) -> Verdict:
         one = Path(folder, "one.txt")
         first = next(line for line in lock.read_text("utf-8").splitlines() if line.startswith("msgspec=="))
         one.write_text(first.rstrip(" \\") + "\n", "utf-8")
-        answered, said = _ask(one, accepted.vulnerabilities)
+        answered, error_output = _ask(one, accepted.vulnerabilities)
     if not answered or "skip_reason" in answered[0]:
-        return judged(answered, said, accepted)
+        return judged(answered, error_output, accepted)
     return judged(*_ask(lock, accepted.vulnerabilities), accepted)

@@ -92,14 +92,14 @@ def test_newer_document_stops_reading_and_writing(path: str, root: Path) -> None
     if path == RECORDS[5]:
         (root / CHECKPOINT).unlink()
     (root / path).write_bytes(_golden(path, GOLDEN / "newer"))
-    said = re.escape(NEWER[path]) + ", this Edgewater reads up to 1; upgrade Edgewater wherever it uses this lake"
+    message = re.escape(NEWER[path]) + ", this Edgewater reads up to 1; upgrade Edgewater wherever it uses this lake"
     for use in (
         lambda: _opened(root).snapshot(),
         lambda: _opened(root)._commits.read_position("readings", 0),
         lambda: _opened(root)._commits.prepare({}),
         lambda: _opened(root)._commits.publish(),  # noqa: PLW0108 - opening is what fails
     ):
-        with pytest.raises(StopError, match=said):
+        with pytest.raises(StopError, match=message):
             use()
 
 

@@ -75,5 +75,5 @@ def admin(any_log: Log) -> Iterator[KafkaAdminClient]:
 def outcome(request: pytest.FixtureRequest, any_log: Log) -> str:
     """The outcome that the test's `@shows` expects on this log: `yes`, or the error that the client gets."""
     (row,) = rows_of(request.function)
-    said: str = getattr(row, any_log.kind)
-    return said
+    expected: str = getattr(row, any_log.kind)
+    return expected

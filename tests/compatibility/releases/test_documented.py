@@ -77,10 +77,10 @@ def test_every_documented_command_line_parses(capsys: pytest.CaptureFixture[str]
             else:
                 top_parser().parse_args(words)
         except SystemExit as end:
-            said = capsys.readouterr().err
-            is_only_named = len(words) <= 2 and re.search(_INCOMPLETE, said)
+            output = capsys.readouterr().err
+            is_only_named = len(words) <= 2 and re.search(_INCOMPLETE, output)
             if end.code and not is_only_named:
-                refused.append(f"edgewater {line}: {said}")
+                refused.append(f"edgewater {line}: {output}")
     assert not refused, "\n".join(refused)
 
 
@@ -190,7 +190,7 @@ def test_gateway_calls_a_function_by_every_documented_route(tmp_path: Path) -> N
     up = Running(tmp_path / "data", *map(str, files), "--device", "boiler-7", "--mqtt-port", "0", "--http-port", "0")
     with up.start().product:
         forked.run(edgewater("devices", "set", "boiler-7", "site=north", "--new", "--dir", up.directory), check=True)
-        url = re.search(r"(http://127\.0\.0\.1:\d+)/f/NAME/", up.said)[1]
+        url = re.search(r"(http://127\.0\.0\.1:\d+)/f/NAME/", up.output)[1]
         with httpx2.Client(base_url=url, timeout=DEADLINE_S, trust_env=False) as client:
             for path in _routes("gateway"):
                 expected = "calculated" if "calculator" in path else "71.5"

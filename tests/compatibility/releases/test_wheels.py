@@ -5,8 +5,6 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
-import pytest
-
 from tests.support.required import MAY_SKIP, requires
 from tests.support.services.released_wheels import missing_history
 

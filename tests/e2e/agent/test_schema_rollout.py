@@ -11,8 +11,6 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 import lake
 from lake.stores.paths import table_folder
 from tests.support.data.plain_readers import READERS, counted

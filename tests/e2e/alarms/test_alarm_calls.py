@@ -15,7 +15,6 @@ from tests.support.processes import Product, edgewater
 from tests.support.services.running_stack import Running
 from tests.support.wait import until
 
-
 BOILER = 'from edgewater import every\n\n@every(1)\ndef boiler():\n    return {"temperature": 95.0}\n'
 FUNCTION = """
 from edgewater import on_topic

@@ -73,7 +73,7 @@ def test_backup_of_a_running_stack_restores_each_row_exactly_once(
         before = landed_rows(again / "lake")
         until(lambda: restored.rows() > before, what="new rows")
         until(lambda: not compared(again).missing, what="what the copied buffer had")
-        assert "ALARM" not in restored.said
+        assert "ALARM" not in restored.output
     finally:
         restored.interrupt()
     # A stack that stops sends its last rows only if that is quick. The next start does, here without adding any.

@@ -15,7 +15,7 @@ from tests.support.wait import DEADLINE_S
 
 @pytest.mark.extended
 @pytest.mark.parametrize(
-    ("script", "options", "said"),
+    ("script", "options", "expected"),
     [
         ("log_beside_kafka.py", ["--embedded-only"], "every record was given back as it was appended"),
         ("mapping.py", [], "each value published is in the log exactly once"),
@@ -46,7 +46,7 @@ from tests.support.wait import DEADLINE_S
     ],
 )
 def test_quick_benchmark_exits_0_and_reports_correct_results(
-    script: str, options: list[str], said: str, tmp_path: Path
+    script: str, options: list[str], expected: str, tmp_path: Path
 ) -> None:
     if script in ("gateway.py", "deployments.py"):
         requires("mosquitto")
@@ -57,4 +57,4 @@ def test_quick_benchmark_exits_0_and_reports_correct_results(
     )
     text = done.stdout + done.stderr
     assert done.returncode == 0, text
-    assert said in text
+    assert expected in text

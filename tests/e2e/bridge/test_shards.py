@@ -7,8 +7,6 @@ import signal
 from collections import Counter
 from pathlib import Path
 
-import pytest
-
 import lake
 from edgewater import limits
 from tests.support.fakes.worker_world import COUNTING_JOB

@@ -22,7 +22,6 @@ from tests.support.processes import Product, edgewater
 from tests.support.required import mosquitto_binary, requires
 from tests.support.wait import DEADLINE_S, until
 
-
 LIFE_S = 20
 """The certificate lifetime. Renewal starts after 13 s, which leaves 7 s for a slow machine."""
 CONNECT = b"\x10\x10\x00\x04MQTT\x04\x02\x00\x3c\x00\x04test"
@@ -151,6 +150,6 @@ def test_agent_stays_connected_through_renewal_and_ca_rotation_and_a_revoked_dev
             status = agent.status()
             assert status is not None
             assert responder.rows == status["rows_accepted"] > 0
-        said = authority.tail() + agent.tail() + capsys.readouterr().err
+        output = authority.tail() + agent.tail() + capsys.readouterr().err
         key = (identity / "key.pem").read_text().splitlines()[1]
-        assert not any(secret in said for secret in (*tokens, key)), "a secret is in a log"
+        assert not any(secret in output for secret in (*tokens, key)), "a secret is in a log"

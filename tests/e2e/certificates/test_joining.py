@@ -44,7 +44,7 @@ def test_second_machine_joins_with_the_printed_command_and_bad_credentials_are_e
     up.product.command = [*server.inside, *up.product.command]
     try:
         up.start()
-        (line,) = re.findall(r"edgewater (agent run boiler\.py --join \S+)", up.said)
+        (line,) = re.findall(r"edgewater (agent run boiler\.py --join \S+)", up.output)
         assert f" {server.address}:8883#" in line
         words = [*line.split(), "--dir", str(tmp_path / "spool"), "--run-dir", str(tmp_path / "device")]
 
@@ -107,7 +107,7 @@ def test_enrolled_machine_reconnects_with_the_new_join_command_after_the_server_
                 server.does("ip", "address", "del", f"{server.address}/24", "dev", "cable")
                 server.does("ip", "address", "add", f"{address}/24", "dev", "cable")
             wanted = re.compile(rf"--join ({re.escape(address)}:\d+#\S+)")
-            line = until(lambda: wanted.search(up.said), what="the line")[1]  # noqa: B023
+            line = until(lambda: wanted.search(up.output), what="the line")[1]  # noqa: B023
             words = ["agent", "run", "--join", line, "--dir", tmp_path / "spool", "--run-dir", agent.run_dir]
             agent.command = [*device.inside, *edgewater(*words)]
             with agent:

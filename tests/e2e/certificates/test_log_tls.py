@@ -22,7 +22,6 @@ from tests.support.services.servers import EmbeddedLog, EmbeddedMqtt
 from tests.support.services.tls_chain import identities, join_step_group, landed
 from tests.support.wait import DEADLINE_S, until
 
-
 IDLE = 200
 
 

@@ -20,7 +20,6 @@ from tests.support.services.servers import EmbeddedMqtt
 from tests.support.wait import DEADLINE_S, until
 
 
-
 class Place:
     """A broker that accepts certificates and passwords, and two CAs whose clocks the test controls."""
 
@@ -91,9 +90,9 @@ def place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Place]:
 def test_invalid_certificate_is_explained_on_the_device_and_at_the_broker(
     place: Place, name: str, days: float, theirs: bool, on_the_device: str, at_the_broker: str
 ) -> None:
-    said = place.comes(f"mqtts://127.0.0.1:{place.broker.port}", place.identity(name, days=days, theirs=theirs))
-    assert bool(said) == bool(on_the_device)
-    assert on_the_device in said
+    output = place.comes(f"mqtts://127.0.0.1:{place.broker.port}", place.identity(name, days=days, theirs=theirs))
+    assert bool(output) == bool(on_the_device)
+    assert on_the_device in output
     if at_the_broker:
         place.told(at_the_broker)
 

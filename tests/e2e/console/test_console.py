@@ -54,12 +54,12 @@ def console(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     up = Running(directory / "data", *files, "--device", "cellar", "--mqtt-port", "0")
     try:
         up.start()
-        found = re.search(r"console (http://127\.0\.0\.1:\d+)$", up.said, re.MULTILINE)
-        assert found is not None, up.said
+        found = re.search(r"console (http://127\.0\.0\.1:\d+)$", up.output, re.MULTILINE)
+        assert found is not None, up.output
         until(lambda: up.rows() > 10, what="rows")
         yield found[1]
         assert up.interrupt() == 0
-        assert "did not stop in time" not in up.said
+        assert "did not stop in time" not in up.output
     finally:
         up.product.kill()
 
@@ -148,8 +148,8 @@ def test_alarms_page_shows_a_failing_receiver_until_it_works(tmp_path: Path) -> 
     up = Running(tmp_path / "data", tmp_path / "boiler.py", "--config", tmp_path / "edgewater.toml", "--mqtt-port", "0")
     try:
         up.start()
-        found = re.search(r"console (http://127\.0\.0\.1:\d+)$", up.said, re.MULTILINE)
-        assert found is not None, up.said
+        found = re.search(r"console (http://127\.0\.0\.1:\d+)$", up.output, re.MULTILINE)
+        assert found is not None, up.output
         with Browser(tmp_path) as browser:
             browser.open(f"{found[1]}/alarms.html", width=1440, height=900)
             browser.until("document.querySelector('#failing')?.innerText.includes('[to.log]: No such file')")

@@ -29,9 +29,9 @@ def port(tmp_path: Path) -> Iterator[str]:
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
         assert process.stdout is not None
         try:
-            said = process.stdout.readline()
-            found = re.match(r"console https://.+:(\d+) ", said)
-            assert found is not None, said
+            output = process.stdout.readline()
+            found = re.match(r"console https://.+:(\d+) ", output)
+            assert found is not None, output
             yield found[1]
         finally:
             process.terminate()

@@ -26,7 +26,6 @@ from tests.support.services.browser import Browser
 from tests.support.services.running_stack import Running
 from tests.support.wait import DEADLINE_S, until
 
-
 WORDS = "plum kettle north"
 SNIPPET = Path(__file__).parents[3] / "deploy" / "nginx" / "edgewater.conf"
 FUNCTION = 'from edgewater import every\n\n@every(0.5)\ndef boiler():\n    return {"pressure": 1.8}\n'
@@ -161,8 +160,8 @@ def test_browser_signs_in_gets_live_updates_uploads_and_downloads_below_a_sub_pa
     set_password(tmp_path / "data", "anna", WORDS)
     up = Running(tmp_path / "data", tmp_path / "boiler.py", "--config", tmp_path / "edgewater.toml", "--mqtt-port", "0")
     try:
-        found = re.search(rf"console {re.escape(url)} +\(at port (\d+)\)", up.start().said)
-        assert found is not None, up.said
+        found = re.search(rf"console {re.escape(url)} +\(at port (\d+)\)", up.start().output)
+        assert found is not None, up.output
         until(up.rows, what="rows")
         with run_nginx(tmp_path / "nginx", port, found[1]), Browser(tmp_path) as browser:
             browser.ask("Security.setIgnoreCertificateErrors", ignore=True)

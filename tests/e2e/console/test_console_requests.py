@@ -20,7 +20,6 @@ from tests.support.required import requires
 from tests.support.services.browser import Browser
 from tests.support.wait import until
 
-
 PAGES = ["", "devices", "device", "alarms", "charts", "ask", "deployments", "jobs", "calls", "import"]
 ALARM = {"alarm": 1, "changed_at": datetime(2026, 1, 1, tzinfo=UTC), "state": "raised", "device": "cellar"}
 FAILURE = "The disk has gone"

@@ -31,7 +31,6 @@ from tests.support.fakes.fake_stack import FakeStack
 from tests.support.required import requires
 from tests.support.services.browser import Browser
 
-
 DESK, PHONE = (1440, 900), (390, 844)
 UGLY = [
     "x" * 100, "\u200b", "  ", "\u202egnp.exe", "<b>bold</b><script>alert(1)</script>", "مضخة الطابق السفلي", "=1+1",

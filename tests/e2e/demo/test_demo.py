@@ -54,15 +54,15 @@ def test_demo_exits_130_and_leaves_no_process_when_interrupted_during_startup(tm
     generator = random.Random(seed)
     for number, status in enumerate(["mqtt", "bridge", generator.choice(["log", "worker"]), "agent-"]):
         directory = tmp_path / f"d{number}"
-        said = tmp_path / f"said{number}"
-        process = Forked(_demo(directory, "60"), environment=os.environ, directory=tmp_path, output=said)
+        output = tmp_path / f"output{number}"
+        process = Forked(_demo(directory, "60"), environment=os.environ, directory=tmp_path, output=output)
         try:
             until(lambda d=directory, s=status: list((d / "run").glob(f"{s}*.json")), what=f"status of {status}")  # type: ignore[misc]
             process.send_signal(signal.SIGINT)
             process.wait(DEADLINE_S)
         finally:
             process.send_signal(signal.SIGKILL)
-        error = said.read_text()
+        error = output.read_text()
         assert process.returncode == 130, f"seed {seed}: {process.returncode} {error}"
         assert "Traceback" not in error
         assert _processes_of(directory) == [], f"seed {seed}: interrupted at {status}"

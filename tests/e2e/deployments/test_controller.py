@@ -19,7 +19,6 @@ from tests.support.services.fleet import Fleet, fleet_under_up
 from tests.support.services.running_stack import Running
 from tests.support.wait import DEADLINE_S, until
 
-
 API_KEY = "correct-horse-battery"
 SOURCE = """\
 from edgewater import config, every
@@ -166,6 +165,6 @@ def test_up_moves_the_controller_when_its_port_is_taken(tmp_path, monkeypatch):
         (tmp_path / "ports.json").write_text(json.dumps({"controller": port}), "utf-8")
         up = Running(tmp_path, "--host", "0.0.0.0", "--mqtt-port", "0")
         with up.start().product:
-            assert f"the controller's port {port} is in use" in up.said
+            assert f"the controller's port {port} is in use" in up.output
             assert find_controller(tmp_path).list_deployments() == []
             assert until(lambda: up.status()[1]["ok"])

@@ -19,7 +19,6 @@ from tests.support.processes import Product, edgewater
 from tests.support.services.fleet import Fleet, fleet_under_up
 from tests.support.wait import DEADLINE_S, until
 
-
 COUNTER = """
 import itertools
 from edgewater import config, every

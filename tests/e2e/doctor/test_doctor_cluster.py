@@ -7,13 +7,10 @@ import os
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from tests.support.forked import run
 from tests.support.processes import Product, edgewater
 from tests.support.services.servers import embedded_services
 from tests.support.wait import until
-
 
 
 def test_doctor_passes_before_a_cluster_starts_and_fails_while_it_has_no_worker(tmp_path: Path) -> None:

@@ -19,7 +19,6 @@ from tests.support.required import requires
 from tests.support.services.mosquitto import Mosquitto
 from tests.support.wait import until
 
-
 USERS = ("service/bridge", "service/gateway", "service/controller", "service/mapping", "guest")
 WORDS = "plum-kettle"
 

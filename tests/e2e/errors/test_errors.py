@@ -26,7 +26,6 @@ from tests.support.processes import Product, edgewater
 from tests.support.services.servers import EmbeddedLog
 from tests.support.wait import DEADLINE_S, until
 
-
 CALM = """
 from edge_agent import every
 
@@ -251,12 +250,12 @@ class TestBroker:
             until(tried, what="several attempts")
             until(lambda: (agent.status() or {}).get("rows_accepted", 0) > 0, what="rows in the spool")
             assert agent.terminate() == 3
-            said = agent.tail()
-        assert said.count(words) == 1
-        assert "rows wait in the spool" in said
-        assert "left in the spool s for the next start" in said
-        assert "secret" not in said
-        assert "Traceback" not in said
+            output = agent.tail()
+        assert output.count(words) == 1
+        assert "rows wait in the spool" in output
+        assert "left in the spool s for the next start" in output
+        assert "secret" not in output
+        assert "Traceback" not in output
 
     def test_agent_reports_an_unreachable_broker_once(self, tmp_path: Path) -> None:
         port = free_port()
@@ -278,10 +277,10 @@ class TestBridge:
                 until(lambda: words in bridge.tail(), what=words)
                 until(tried, what="several attempts")
                 assert bridge.terminate() == 0
-                said = bridge.tail()
-        assert said.count(words) == 1
-        assert "secret" not in said
-        assert "Traceback" not in said
+                output = bridge.tail()
+        assert output.count(words) == 1
+        assert "secret" not in output
+        assert "Traceback" not in output
 
     def test_bridge_reports_an_unreachable_broker_once(self, tmp_path: Path) -> None:
         port = free_port()

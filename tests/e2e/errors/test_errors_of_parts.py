@@ -15,7 +15,6 @@ from tests.support.ports import free_port
 from tests.support.processes import Product, edgewater
 from tests.support.wait import until
 
-
 CSV = "time,pressure\n2026-01-01T00:00:00Z,1.5\n2026-01-01T00:00:01Z,1.6\n"
 
 

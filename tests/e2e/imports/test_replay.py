@@ -28,7 +28,6 @@ from tests.support.processes import ROOT, Product, edgewater
 from tests.support.services.servers import Services
 from tests.support.wait import DEADLINE_S, until
 
-
 DEVICE = "pump-7"
 START = datetime(2024, 3, 1, tzinfo=UTC)
 ROWS = 20_000

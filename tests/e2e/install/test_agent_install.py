@@ -19,7 +19,6 @@ from tests.support.required import requires
 from tests.support.services.servers import EmbeddedMqtt
 from tests.support.wait import DEADLINE_S, until
 
-
 PYTHON = str(Path(sys._base_executable).resolve())  # type: ignore[attr-defined]  # of the environment's origin
 FUNCTION = """
 from edge_agent import every

@@ -86,7 +86,7 @@ def test_chain_of_tables_survives_a_late_row_kills_and_a_runaway_query(tmp_path:
         send(up, 10, 1)
         send(up, 20, 2)
         expect(up, minutes=[1, 2], hours=[3], totals=[1, 3])
-        until(lambda: "table hours of job chain is stored: incremental by device and ts" in up.said, what="the plan")
+        until(lambda: "table hours of job chain is stored: incremental by device and ts" in up.output, what="the plan")
         runner = psutil.Process(status(up, "worker-chain")["pid"])
         assert not [area.path for area in runner.memory_maps() if "duckdb" in area.path or "deltalake" in area.path]
         assert not [area for area in psutil.Process(status(up, "engine")["pid"]).memory_maps() if "numpy" in area.path]
@@ -114,7 +114,7 @@ def test_chain_of_tables_survives_a_late_row_kills_and_a_runaway_query(tmp_path:
         assert up.interrupt() == 0
         assert not is_alive(engine["pid"], engine["at"])
     finally:
-        print(up.said, *(path.read_text() for path in (up.directory / "run").glob("worker*.log")))
+        print(up.output, *(path.read_text() for path in (up.directory / "run").glob("worker*.log")))
         up.product.kill()
 
 
@@ -128,14 +128,14 @@ def test_refused_version_leaves_the_last_good_one_running_and_stops_the_next_sta
         up.start()
         first = status(up, "worker-other")["pid"]
         (tmp_path / "other.py").write_text(files["other"] + REFUSED)
-        until(lambda: "the previous version stays active" in up.said, what="the refusal")
-        assert "job other is refused" in up.said
+        until(lambda: "the previous version stays active" in up.output, what="the refusal")
+        assert "job other is refused" in up.output
         until(lambda: status(up, "worker-other")["pid"] != first and up.status()[0] == 0, what="the last good version")
         assert up.interrupt() == 0
-        started = len(up.output)
+        started = len(up.all_output)
         up.product.start()
         assert up.product.wait() == 1
-        assert "job other is refused" in up.output[started:]
+        assert "job other is refused" in up.all_output[started:]
     finally:
-        print(up.output)
+        print(up.all_output)
         up.product.kill()

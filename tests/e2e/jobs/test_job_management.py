@@ -17,7 +17,6 @@ from tests.support.processes import Product, edgewater
 from tests.support.services.worker_chain import Chain
 from tests.support.wait import DEADLINE_S, until
 
-
 BATCH_JOB = """
 from edgewater import Job
 

@@ -194,8 +194,8 @@ def test_undeclared_stream_lands_and_invalid_batches_become_dead_letters(chain: 
         _send(chain, "pi", 7, "doors", [timestamp_column("ts", [1]), string_column("device", ["me"])])
         _send(chain, "pi", 8, "_hidden", [timestamp_column("ts", [1])])
         _send(chain, "pi", 9, "skipped", [timestamp_column("ts", [1])])
-        said = {"payload": "1;x", "reason": "no number", "place": "f.csv:17"}
-        text = [string_column(name, [value]) for name, value in said.items()]
+        fields = {"payload": "1;x", "reason": "no number", "place": "f.csv:17"}
+        text = [string_column(name, [value]) for name, value in fields.items()]
         _send(chain, "pi", 10, "dead_letters", [timestamp_column("ts", [NOW_US]), *text])
         # Append a dead letter as a bridge would.
         partition = chain.table[shard_of("pi")]

@@ -15,7 +15,6 @@ from tests.support.ports import free_port
 from tests.support.processes import Product, edgewater
 from tests.support.wait import until
 
-
 JOB = """
 from edgewater import Job
 

@@ -8,8 +8,6 @@ from contextlib import closing
 from datetime import timedelta
 from pathlib import Path
 
-import pytest
-
 from edgewater.protocol.topics import LOG_BATCHES
 from lake.commits import open_commits
 from stream_jobs.kafka_client import LogClient, LogProducer, ensure_topics
@@ -18,7 +16,6 @@ from tests.support.processes import Product, edgewater
 from tests.support.required import requires
 from tests.support.services.servers import Kafka
 from tests.support.wait import until
-
 
 DEVICES = 40
 PARTITIONS = 4

@@ -244,7 +244,7 @@ def test_group_member_leaks_no_errors_while_the_log_is_paused_and_then_rejoins(
     ensure_topics(embedded_log.bootstrap_servers, 1)
     settings = MemberSettings(
         connection=embedded_log.bootstrap_servers, client_id="still", group="still", topic=LOG_SHARDS,
-        name="one", said=b"", session_timeout_s=2.0,
+        name="one", user_data=b"", session_timeout_s=2.0,
     )  # fmt: skip
     member = GroupMembership(settings, lambda members: dict.fromkeys(members, b"all"), lambda: None)
     member.start()
@@ -280,7 +280,7 @@ def test_group_member_completes_a_join_that_takes_longer_than_a_poll(embedded_lo
     def member(name):
         settings = MemberSettings(
             connection=embedded_log.bootstrap_servers, client_id=name, group="slow", topic=LOG_SHARDS,
-            name=name, said=b"", session_timeout_s=4 * PATIENCE,
+            name=name, user_data=b"", session_timeout_s=4 * PATIENCE,
         )  # fmt: skip
         started = GroupMembership(settings, lambda members: dict.fromkeys(members, b"%d" % len(members)), lambda: None)
         started.start()

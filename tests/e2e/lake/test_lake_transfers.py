@@ -20,7 +20,6 @@ from tests.support.faults.lake_transfers import ACCOUNTS, AMOUNT, APPENDS, accou
 from tests.support.processes import ROOT, python_module
 from tests.support.wait import until
 
-
 MOVES = 4
 KILLED_AT = [
     "lake.prepare.after_rest",

@@ -14,7 +14,6 @@ from tests.support.services.group_members import polled, shares
 from tests.support.services.log_server import LogServer
 from tests.support.wait import DEADLINE_S, until
 
-
 PARTITIONS = 4
 MEMBER = """
 import sys

@@ -21,7 +21,6 @@ from tests.support.services.sparkplug import NODE_SCRIPT, aiospb_folder, encode_
 from tests.support.wait import DEADLINE_S, until
 
 
-
 def read_rows(log: EmbeddedLog) -> tuple[Counter[tuple[str, str, float]], list[str]]:
     """Return the readings as (device, name, value), and the topics of the dead letters."""
     rows, letters, _ = deduplicated(log)

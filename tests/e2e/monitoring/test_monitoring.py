@@ -39,8 +39,8 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     up = Running(folder / "data", str(folder / "boiler.py"), "--device", "cellar", "--mqtt-port", "0")
     try:
         up.start()
-        found = re.search(r"console http://(127\.0\.0\.1:\d+)$", up.said, re.MULTILINE)
-        assert found is not None, up.said
+        found = re.search(r"console http://(127\.0\.0\.1:\d+)$", up.output, re.MULTILINE)
+        assert found is not None, up.output
         until(lambda: up.rows() > 10, what="rows")
         for block in blocks_of(PAGE):
             if block.title:

@@ -52,6 +52,6 @@ def test_sampled_batch_has_ordered_spans_from_agent_to_lake_and_a_derivable_trac
         "SELECT seq, md5(concat_ws('/', device, epoch, seq)) AS trace FROM readings"
     )
     found = {row["trace"]: row["seq"] for row in rows.dicts()}
-    said = {one: spans[0].attributes["edgewater.seq"] for one, spans in receiver.traces.items()}
-    assert said.items() <= found.items()
+    traced_seqs = {one: spans[0].attributes["edgewater.seq"] for one, spans in receiver.traces.items()}
+    assert traced_seqs.items() <= found.items()
     assert 0 < len(receiver.traces) < len(found)

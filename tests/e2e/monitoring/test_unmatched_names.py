@@ -70,7 +70,7 @@ def test_up_and_status_warn_until_each_name_is_corrected_or_appears(tmp_path: Pa
         nearest = {"reading": "readings", "temprature": "temperature", "door": "doors", "Doors": "doors"}
         expected = {**nearest, "pressure": "", "siren": ""}
         until(lambda: has_warnings(expected), what="all warnings")
-        until(lambda: up.said.count("  warning: ") == len(expected), what="the warnings in the output of up")
+        until(lambda: up.output.count("  warning: ") == len(expected), what="the warnings in the output of up")
 
         edit("edgewater.toml", "temprature", "temperature")
         edit("edgewater.toml", '"door"', '"doors"')
@@ -78,7 +78,7 @@ def test_up_and_status_warn_until_each_name_is_corrected_or_appears(tmp_path: Pa
         siren = '\n@every(60, stream="siren")\ndef siren():\n    return None\n'
         edit("boiler.py", "20.0}\n", '20.0, "pressure": 1.0}\n' + siren)
         until(lambda: has_warnings({"reading": "readings"}), what="only the warning about retention")
-        until(lambda: up.said.count("warning cleared: ") == len(expected) - 1, what="the cleared warnings")
-        assert up.said.count("retention names the table") == 1
+        until(lambda: up.output.count("warning cleared: ") == len(expected) - 1, what="the cleared warnings")
+        assert up.output.count("retention names the table") == 1
     finally:
         up.product.kill()

@@ -35,7 +35,6 @@ from tests.support.services.minio_server import Minio
 from tests.support.services.moto_server import KEY_ID, SECRET
 
 
-
 @pytest.fixture
 def proxy(minio: Minio, monkeypatch: pytest.MonkeyPatch) -> Iterator[FaultProxy]:
     with FaultProxy(minio.port, Faults(0)) as server:

@@ -176,7 +176,7 @@ def test_up_opens_the_port_without_a_visit_to_the_console_and_follows_its_users(
     (tmp_path / "edgewater.toml").write_text(f"[console]\npostgres_port = {port.port}\n")
     up = Running(data, tmp_path / "boiler.py", "--config", tmp_path / "edgewater.toml", "--mqtt-port", "0")
     try:
-        assert f"PostgreSQL at port {port.port}   (nobody can sign in yet" in up.start().said
+        assert f"PostgreSQL at port {port.port}   (nobody can sign in yet" in up.start().output
         until(up.rows, what="rows")
         until(port.ca.exists)
         with pytest.raises(psycopg.OperationalError, match="password authentication failed"):

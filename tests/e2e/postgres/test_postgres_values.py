@@ -23,7 +23,6 @@ from tests.support.services import postgres_clients
 from tests.support.services.postgres_port import serve_postgres
 from tests.support.wait import DEADLINE_S
 
-
 # Berlin's clocks change between these two times.
 WINTER = datetime(2026, 3, 28, 20, 0, 0, 1, UTC)
 SUMMER = datetime(2026, 3, 29, 12, 0, 0, tzinfo=UTC)

@@ -78,8 +78,8 @@ def measure(up: Running, value: int, table: str) -> None:
 
 
 def wait_for_line(up: Running, words: str) -> None:
-    until(lambda: words in up.said or not up.product.alive, what=words)
-    assert up.product.alive, up.said
+    until(lambda: words in up.output or not up.product.alive, what=words)
+    assert up.product.alive, up.output
 
 
 def kill(up: Running, *names: str) -> None:
@@ -137,7 +137,7 @@ def test_job_that_keeps_failing_is_a_problem_while_rows_continue_and_then_catche
     kill(up, "worker-copy_job")
 
     def restarts() -> int:
-        assert up.product.alive, up.said
+        assert up.product.alive, up.output
         services = json.loads((up.directory / "run" / "up.json").read_text())["services"]
         return next(int(service["restarts"]) for service in services if service["name"] == "worker-copy_job")
 

@@ -13,7 +13,6 @@ from tests.support.processes import Product
 from tests.support.services.running_stack import Running
 from tests.support.wait import until
 
-
 _TERMINATED_AT = """\
 import importlib, signal, sys
 from edgewater.cli import dispatch
@@ -57,6 +56,6 @@ def test_up_exits_with_0_on_sigterm_while_its_services_start(tmp_path: Path) -> 
     up = Running(tmp_path / "data", "--mqtt-port", "0")
     with up.product:
         until((up.directory / "run" / "up.json").exists, what="the first status")
-        assert up.product.terminate() == 0, up.said
-    assert "during startup" in up.said
+        assert up.product.terminate() == 0, up.output
+    assert "during startup" in up.output
     until(lambda: not up.processes(), what="the end of the services")

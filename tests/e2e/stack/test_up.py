@@ -88,8 +88,8 @@ def test_up_writes_rows_reports_status_stops_on_ctrl_c_and_resumes_on_the_same_p
         with closing(KafkaProducer(bootstrap_servers=log())) as producer:
             for value in values:
                 producer.send("house", key=b"cellar", value=str(value).encode())
-        said.extend(values)
-        until(lambda: rows_of("attic") == rows_of("cellar") == said, what="the house's rows")
+        sent.extend(values)
+        until(lambda: rows_of("attic") == rows_of("cellar") == sent, what="the house's rows")
 
     def rows_of(device: str) -> list[float]:
         sql = "SELECT value FROM readings WHERE device = ? AND name = 'temperature' ORDER BY value"
@@ -98,12 +98,12 @@ def test_up_writes_rows_reports_status_stops_on_ctrl_c_and_resumes_on_the_same_p
     def log() -> str:
         return f"127.0.0.1:{json.loads((up.directory / 'ports.json').read_text())['log']}"
 
-    said: list[float] = []
+    sent: list[float] = []
     up.start()
     with closing(KafkaAdminClient(bootstrap_servers=log())) as admin:
         admin.create_topics({"house": {"num_partitions": 1, "replication_factor": 1}})
-    urls = re.findall(r"mqtt://127\.0\.0\.1:\d+", up.said)
-    assert f"lake    {up.directory / 'lake'}" in up.said
+    urls = re.findall(r"mqtt://127\.0\.0\.1:\d+", up.output)
+    assert f"lake    {up.directory / 'lake'}" in up.output
     report = make_report(
         time_us=1, backlog_batches=3, backlog_bytes=4000, rows_dropped=2, problem="no\x1b[31m network", ended=True
     )
@@ -142,7 +142,7 @@ def test_up_writes_rows_reports_status_stops_on_ctrl_c_and_resumes_on_the_same_p
     assert f"in use by process {up.product.pid}" in second.stderr
 
     started_at = time.monotonic()
-    assert up.interrupt() == 0, up.said
+    assert up.interrupt() == 0, up.output
     record_property("up, Ctrl-C to exit, s", time.monotonic() - started_at)
     assert up.processes() == []
     assert up.status()[0] == 1
@@ -151,7 +151,7 @@ def test_up_writes_rows_reports_status_stops_on_ctrl_c_and_resumes_on_the_same_p
 
     up.product.command = [word for word in up.product.command if word not in ("--mqtt-port", "0")]
     up.start()
-    assert re.findall(r"mqtt://127\.0\.0\.1:\d+", up.said) == urls
+    assert re.findall(r"mqtt://127\.0\.0\.1:\d+", up.output) == urls
     until(lambda: up.rows() > rows, what="more rows")
     measured(4, 5)
     assert up.interrupt() == 0
@@ -165,17 +165,17 @@ def test_failing_function_is_reported_by_up_status_and_doctor_until_it_recovers(
     file.write_text(FUNCTION.replace("    return", f"    assert not open({str(broken)!r}).closed\n    return"))
     broken.unlink()
     up.start()
-    until(lambda: "function boiler fails: FileNotFoundError" in up.said, what="the first error")
-    assert re.search(r"boiler fails: .* \(.*boiler\.py:5\)\n", up.said), up.said
+    until(lambda: "function boiler fails: FileNotFoundError" in up.output, what="the first error")
+    assert re.search(r"boiler fails: .* \(.*boiler\.py:5\)\n", up.output), up.output
     code, document = up.status()
     assert (code, document["ok"]) == (1, False)
     doctor = run(edgewater("doctor", "--dir", up.directory))
     assert doctor.returncode == 1
     assert "function boiler fails: FileNotFoundError" in doctor.stdout
     broken.touch()
-    until(lambda: "function boiler has recovered" in up.said, what="the end of it")
+    until(lambda: "function boiler has recovered" in up.output, what="the end of it")
     until(lambda: up.status()[0] == 0, what="all is well")
-    assert up.said.count("boiler fails") == 1
+    assert up.output.count("boiler fails") == 1
 
 
 def test_up_reloads_saved_files_and_keeps_the_previous_version_on_syntax_error(up: Running, tmp_path: Path) -> None:
@@ -193,7 +193,7 @@ def test_up_reloads_saved_files_and_keeps_the_previous_version_on_syntax_error(u
     until(lambda: rows("readings", 71.5), what="the first version's rows")
     boiler.write_text(FUNCTION.replace("71.5", "1 +"))
     until(
-        lambda: "boiler.py:5: SyntaxError: invalid syntax; the previous version stays active" in up.said,
+        lambda: "boiler.py:5: SyntaxError: invalid syntax; the previous version stays active" in up.output,
         what="the line",
     )
     assert up.status()[0] == 0
@@ -202,7 +202,7 @@ def test_up_reloads_saved_files_and_keeps_the_previous_version_on_syntax_error(u
     until(lambda: rows("readings", 72.5), what="the second version's rows")
     assert [one["pid"] for one in up.status()[1]["processes"]] == pids
     job.write_text(JOB.format(least=50))
-    until(lambda: "hot.py changed; reloading it" in up.said, what="the job")
+    until(lambda: "hot.py changed; reloading it" in up.output, what="the job")
     until(lambda: rows("hot", 72.5), what="the job's rows")
     assert up.interrupt() == 0
 
@@ -213,8 +213,8 @@ def test_up_restarts_a_killed_service_and_can_start_again_with_tls_after_sigkill
     until(lambda: up.status()[0] == 0, what="all is well")
     bridge = next(one["pid"] for one in up.status()[1]["processes"] if one["name"] == "bridge")
     os.kill(bridge, signal.SIGKILL)
-    until(lambda: "bridge was killed by SIGKILL; restarting" in up.said, what="the event")
-    until(lambda: "bridge is running again" in up.said, what="the second event")
+    until(lambda: "bridge was killed by SIGKILL; restarting" in up.output, what="the event")
+    until(lambda: "bridge is running again" in up.output, what="the second event")
 
     def again() -> bool:
         code, document = up.status()
@@ -245,15 +245,15 @@ def test_up_leaves_no_processes_after_ctrl_c_during_startup_or_ctrl_c_twice(up: 
     up.product.start()
     until(lambda: list((up.directory / "run").glob("bridge.json")), what="the bridge's status")
     up.product.signal(signal.SIGINT)
-    until(lambda: "interrupted" in up.said or '"stopped"' in (up.directory / "run" / "up.json").read_text())
-    assert up.product.wait() == 130, up.said
+    until(lambda: "interrupted" in up.output or '"stopped"' in (up.directory / "run" / "up.json").read_text())
+    assert up.product.wait() == 130, up.output
     until(lambda: not up.processes(), what="the end of the parts")
     up.start()
     up.product.signal(signal.SIGINT)
-    until(lambda: "stopping" in up.said, what="the answer to Ctrl-C")
+    until(lambda: "stopping" in up.output, what="the answer to Ctrl-C")
     up.product.signal(signal.SIGINT)
     assert up.product.wait() == 0
-    assert "Traceback" not in up.said
+    assert "Traceback" not in up.output
     until(lambda: not up.processes(), what="the end of the parts")
 
 
@@ -263,8 +263,8 @@ def test_up_with_unloadable_function_file_exits_1_and_names_the_line(up: Running
     file.write_text(FUNCTION + "raise RuntimeError('no sensor')\n")
     up.product.start()
     assert up.product.wait(2 * DEADLINE_S) == 1
-    assert re.search(r"no sensor \(.*boiler\.py:6\)", up.output), up.output
-    assert "Traceback" not in up.output
+    assert re.search(r"no sensor \(.*boiler\.py:6\)", up.all_output), up.all_output
+    assert "Traceback" not in up.all_output
     assert up.processes() == []
     file.write_text(FUNCTION + "def broken(:\n")
     done = run(up.product.command)

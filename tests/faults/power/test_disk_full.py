@@ -68,20 +68,20 @@ def _scenario(chain: Chain, log_disk: Path, lake_disk: Path, spool_disk: Path) -
         until(lambda: count(name) > before + by, what=f"{by} more {name}")
 
     more("rows_durable")
-    said = {}
+    alerts = {}
     with filled(log_disk):
-        said["log"] = _says_full(chain.services.log.status, "the log")  # type: ignore[union-attr]
+        alerts["log"] = _says_full(chain.services.log.status, "the log")  # type: ignore[union-attr]
         more("rows_accepted", 2000)
         assert count("spool_batches") > 0, "with the log's disk full the agent keeps spooling"
     more("rows_durable", 3000)
     with filled(lake_disk):
-        said["worker"] = _says_full(worker.status, "the worker")
+        alerts["worker"] = _says_full(worker.status, "the worker")
         more("rows_durable", 2000)
     with filled(spool_disk):
-        said["agent"] = _says_full(agent.status, "the agent")
+        alerts["agent"] = _says_full(agent.status, "the agent")
     more("rows_durable")
     until(lambda: not (agent.status() or {}).get("last_error"), what="the agent's status to be clear again")
     chain.drain()
     comparison = chain.landed()
     assert comparison.equal, comparison
-    print(f"figure: full disks: {said}; {comparison.accepted} rows accepted, each landed once")
+    print(f"figure: full disks: {alerts}; {comparison.accepted} rows accepted, each landed once")

@@ -34,14 +34,14 @@ class FakeSystemd:
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         self._socket.bind(str(self._address))
         self._socket.setblocking(False)
-        self._said: list[str] = []
+        self._messages: list[str] = []
         self.process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
         """Run ExecStartPre, which must succeed, and start ExecStart."""
         environment = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "HOME": "/", "NOTIFY_SOCKET": str(self._address)}
         self._listen()  # what the one before said, and nobody has waited for
-        self._said = []
+        self._messages = []
         with self.log.open("ab") as log:
             before = shlex.split(self._unit["ExecStartPre"])
             subprocess.run(before, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log, check=True)
@@ -59,15 +59,17 @@ class FakeSystemd:
         def heard() -> bool:
             self._listen()
             assert self.process is not None, "started"
-            assert self.process.poll() is None or text in self._said, f"ended with {self.process.returncode}: {self}"
-            return any(said.startswith(text) for said in self._said)
+            assert self.process.poll() is None or text in self._messages, (
+                f"ended with {self.process.returncode}: {self}"
+            )
+            return any(message.startswith(text) for message in self._messages)
 
-        until(heard, timeout_s, f"{text} from the service, which said {self._said}")
+        until(heard, timeout_s, f"{text} from the service, which said {self._messages}")
 
     def _listen(self) -> None:
         while True:
             try:
-                self._said += self._socket.recv(4096).decode().splitlines()
+                self._messages += self._socket.recv(4096).decode().splitlines()
             except BlockingIOError:
                 return
 

@@ -22,26 +22,26 @@ class Running:
     def __init__(self, directory: Path, *options: str) -> None:
         self.directory = directory
         self.product = Product(directory / "run", "up", edgewater("up", "--dir", directory, *options))
-        self._said = 0
+        self._output_start = 0
 
     def start(self) -> Running:
         """Start, and wait until everything is ready."""
-        self._said = len(self.output)
+        self._output_start = len(self.all_output)
         self.product.start()
-        until(lambda: "Ctrl-C ends" in self.said or not self.product.alive, what="the last line of the start")
-        assert self.product.alive, self.said
+        until(lambda: "Ctrl-C ends" in self.output or not self.product.alive, what="the last line of the start")
+        assert self.product.alive, self.output
         return self
 
     @property
-    def output(self) -> str:
+    def all_output(self) -> str:
         """Return the output of all starts."""
         path = self.product.stderr_path
         return path.read_text("utf-8") if path.exists() else ""
 
     @property
-    def said(self) -> str:
+    def output(self) -> str:
         """Return the output of the latest start."""
-        return self.output[self._said :]
+        return self.all_output[self._output_start :]
 
     def status(self) -> tuple[int, dict[str, Any]]:
         """Return the exit status and the parsed output of `edgewater status --json`."""

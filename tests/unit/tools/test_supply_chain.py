@@ -20,7 +20,7 @@ SKIPPED = {"name": "msgspec", "skip_reason": "Dependency not found on PyPI and c
 
 
 @pytest.mark.parametrize(
-    ("answers", "said", "passed", "words"),
+    ("answers", "error_output", "passed", "words"),
     [
         ([CLEAN], "", True, "no vulnerability known of 1 packages"),
         ([CLEAN, BAD], "", False, "aiohttp 3.0: GHSA-1, mended in 3.1"),
@@ -31,9 +31,9 @@ SKIPPED = {"name": "msgspec", "skip_reason": "Dependency not found on PyPI and c
     ],
 )
 def test_audit_distinguishes_clean_vulnerable_and_unanswered_lookups(
-    answers: list[dict[str, Any]], said: str, passed: bool | None, words: str
+    answers: list[dict[str, Any]], error_output: str, passed: bool | None, words: str
 ) -> None:
-    verdict = judged(answers, said, NOTHING)
+    verdict = judged(answers, error_output, NOTHING)
     assert verdict.passed is passed
     assert words in "\n".join(verdict.lines)
 

@@ -79,8 +79,8 @@ def test_failing_or_slow_device_cools_down_and_is_probed_with_one_call(took_s, f
 
 
 def test_dispatcher_rejects_duplicate_late_foreign_and_excess_calls() -> None:
-    said, given = [], []
-    desk = CallDispatcher("pump", 1, lambda _, payload: said.append(call_messages.decode(payload)))
+    sent, given = [], []
+    desk = CallDispatcher("pump", 1, lambda _, payload: sent.append(call_messages.decode(payload)))
 
     def send(*messages):
         for message in messages:
@@ -88,14 +88,14 @@ def test_dispatcher_rejects_duplicate_late_foreign_and_excess_calls() -> None:
             desk.dispatch({"f": CallTarget(1, 1, given.append)})
 
     send("nonsense", call_messages.Probe("a/#", 0), call_messages.Probe("a", 0))
-    (offer,) = said
+    (offer,) = sent
     call = call_messages.Call("f", session=offer.session, deadline_s=offer.clock_s + 100)
     send(replace(call, id="a" * 48, session="0"), replace(call, id="b" * 48, deadline_s=offer.clock_s), call)
     desk.on_reply(call_messages.json_reply(call.id, 1))
     send(call)
     assert given == [call]
     send(*(replace(call, id=f"{number + 1:048}") for number in range(WAITING_MAX + 2)))
-    assert [(one.outcome, one.status) for one in said[1:]] == [("too-late", 504), ("done", 200), ("refused", 429)]
+    assert [(one.outcome, one.status) for one in sent[1:]] == [("too-late", 504), ("done", 200), ("refused", 429)]
 
 
 def test_rules_select_by_caller_and_errors_name_the_line(tmp_path) -> None:

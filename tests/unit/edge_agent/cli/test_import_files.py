@@ -46,11 +46,11 @@ def test_ambiguous_file_without_a_terminal_fails_with_the_options_and_others_are
     (tmp_path / "a.csv").write_text(AMBIGUOUS)
     (tmp_path / "b.csv").write_text(AMBIGUOUS.replace("/04/", "/14/"))
     assert main(["import", str(tmp_path), "--preview"]) == 1
-    said = capsys.readouterr()
-    assert "--date-order dmy" in said.err
-    assert "--date-order mdy" in said.err
-    assert "2024-04-01" in said.err, "rows as they would be"
-    assert "2024-01-14 08:00:00" in said.out
+    output = capsys.readouterr()
+    assert "--date-order dmy" in output.err
+    assert "--date-order mdy" in output.err
+    assert "2024-04-01" in output.err, "rows as they would be"
+    assert "2024-01-14 08:00:00" in output.out
     assert main(["import", str(tmp_path / "a.csv"), "--date-order", "dmy", "--preview"]) == 0
 
 
@@ -64,11 +64,11 @@ def test_same_question_is_asked_once_for_several_files(tmp_path: Path) -> None:
         timeout=DEADLINE_S, check=False,
     )  # fmt: skip
     os.close(theirs)
-    said = os.read(ours, 65_536).decode()
+    output = os.read(ours, 65_536).decode()
     os.close(ours)
-    assert done.returncode == 0, said
-    assert said.count("Which one?") == 1
-    assert "b.csv: --date-order dmy, as before" in said
+    assert done.returncode == 0, output
+    assert output.count("Which one?") == 1
+    assert "b.csv: --date-order dmy, as before" in output
 
 
 def test_prompt_repeats_until_it_gets_a_valid_answer_and_fails_at_end_of_input(monkeypatch: pytest.MonkeyPatch) -> None:

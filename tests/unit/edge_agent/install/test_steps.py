@@ -58,10 +58,10 @@ def test_dry_run_prints_the_steps_and_changes_nothing(
     root = tmp_path / "root"
     options = ["--device", "pump-7", "--mqtt", "mqtts://broker", "--token", "abc", "--root", str(root), "--dry-run"]
     assert main(["agent", "install", *options]) == 0
-    said = capsys.readouterr().out.splitlines()
-    assert len(said) == 7
-    assert all(line.startswith("would ") for line in said)
-    assert f"would write the settings, {root}/etc/edgewater/agent.toml" in said
+    output = capsys.readouterr().out.splitlines()
+    assert len(output) == 7
+    assert all(line.startswith("would ") for line in output)
+    assert f"would write the settings, {root}/etc/edgewater/agent.toml" in output
     assert not root.exists()
 
 
@@ -212,8 +212,8 @@ class TestProgram:
     def test_missing_wheel_error_explains_the_build_only_for_armv7(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, platform: str, named: bool
     ) -> None:
-        said = subprocess.CompletedProcess((), 1, "", "ERROR: No matching distribution found for msgspec")
-        monkeypatch.setattr(bundle_module.subprocess, "run", lambda *_, **__: said)
+        output = subprocess.CompletedProcess((), 1, "", "ERROR: No matching distribution found for msgspec")
+        monkeypatch.setattr(bundle_module.subprocess, "run", lambda *_, **__: output)
         with pytest.raises(StopError, match="PIP_EXTRA_INDEX_URL") as caught:
             build_bundle(running_program(), platform, ("3.99",), tmp_path)
         assert ("pip wheel msgspec" in str(caught.value)) is named

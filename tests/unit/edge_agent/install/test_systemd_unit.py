@@ -37,8 +37,8 @@ def test_unit_passes_systemd_analyze_verify(layout: InstallLayout, version: int,
         env=environment,
     )
     newer = "'RestartSteps'", "'RestartMaxDelaySec'"
-    said = [line for line in done.stderr.splitlines() if UNIT in line and not any(name in line for name in newer)]
-    assert (done.returncode, said) == (0, []), done.stderr
+    output = [line for line in done.stderr.splitlines() if UNIT in line and not any(name in line for name in newer)]
+    assert (done.returncode, output) == (0, []), done.stderr
 
 
 def test_system_unit_has_a_low_exposure_score(tmp_path: Path) -> None:

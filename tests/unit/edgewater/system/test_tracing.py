@@ -50,8 +50,8 @@ def test_opentelemetry_is_not_imported_if_tracing_is_off(nobody: str) -> None:
 
 def test_missing_extra_logs_one_warning_and_continues(nobody: str) -> None:
     missing = "sys.modules['opentelemetry'] = None\ntracing.record('agent', 'accept', 1, ('cellar', 1, 1))"
-    said, logged = _recorded(missing, OTEL_EXPORTER_OTLP_TRACES_ENDPOINT=nobody)
-    assert said == "True False"
+    output, logged = _recorded(missing, OTEL_EXPORTER_OTLP_TRACES_ENDPOINT=nobody)
+    assert output == "True False"
     assert logged.count("pip install 'edgewater[telemetry]'") == 1
 
 

@@ -83,7 +83,7 @@ def test_existing_context_uses_a_renewed_certificate_once_it_is_complete(ca: Aut
 
 
 @pytest.mark.parametrize(
-    ("make", "host", "said"),
+    ("make", "host", "expected"),
     [
         (
             lambda ca, folder: ca.identity(folder, "service:log", expired=True),
@@ -105,14 +105,14 @@ def test_existing_context_uses_a_renewed_certificate_once_it_is_complete(ca: Aut
     ids=["expired", "another address", "another name", "another authority"],
 )
 def test_invalid_server_certificate_is_explained_to_client_and_server(
-    make: Callable[[Authority, Path], Path], host: str, said: str, ca: Authority, tmp_path: Path
+    make: Callable[[Authority, Path], Path], host: str, expected: str, ca: Authority, tmp_path: Path
 ) -> None:
     log = make(ca, tmp_path / "log")
     context = get_service_context(str(ca.identity(tmp_path / "mine", "service:bridge")), "service:log")
     assert context is not None
     with pytest.raises(ssl.SSLError) as found:
         met(log, context, host)
-    assert explain_tls_error(found.value).startswith(said)
+    assert explain_tls_error(found.value).startswith(expected)
     with pytest.raises(SettingsError, match=f"cannot serve at {host}: its certificate "):
         verify_server_identity(str(log), host)
 

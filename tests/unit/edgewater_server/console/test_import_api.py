@@ -74,8 +74,8 @@ def test_preview_shows_raw_and_imported_values_and_unreadable_lines(page: TestCl
 def test_device_column_option_updates_the_preview_and_the_command(page: TestClient) -> None:
     identifier = upload_file(page, "keller.csv", CELLAR)
     wait_until_idle(page, identifier)
-    said = {"device_column": "Anlage", "timezone": "Europe/Berlin", "columns": ["Temperatur (°C)"]}
-    assert page.post(f"/api/do/plan/{identifier}", json={"options": said}).status_code == 200
+    options = {"device_column": "Anlage", "timezone": "Europe/Berlin", "columns": ["Temperatur (°C)"]}
+    assert page.post(f"/api/do/plan/{identifier}", json={"options": options}).status_code == 200
     now = wait_until_idle(page, identifier)
     assert [one["meaning"] for one in now["found"]["columns"]] == ["time", "device", "reading", "left out", "left out"]
     assert now["found"]["columns"][0]["lands"] == 1792891800.0 - 7200

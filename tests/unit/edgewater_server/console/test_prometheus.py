@@ -73,9 +73,9 @@ def document(**bridge: Any) -> dict[str, Any]:
 
 
 def test_metrics_match_the_status_document() -> None:
-    said = document()
-    found = parse_metrics(format_metrics(said, [DiskUsage("stack", 5, 50)]))
-    assert found["edgewater_problems", frozenset()] == len(said["problems"]) > 0
+    status = document()
+    found = parse_metrics(format_metrics(status, [DiskUsage("stack", 5, 50)]))
+    assert found["edgewater_problems", frozenset()] == len(status["problems"]) > 0
     assert found["edgewater_parts", frozenset({("part", "log"), ("state", "down")})] == 1
     assert found["edgewater_bridge_rows_total", frozenset({("part", "bridge")})] == 100
     fresh = frozenset({("part", "worker"), ("quantile", "0.99")})

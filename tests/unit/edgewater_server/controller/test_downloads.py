@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
-
 from edgewater.protocol.deployments import Chunk, ChunkRefusal, ChunkRequest
 from edgewater.protocol.releases import describe_blob
 from edgewater_server.controller import downloads

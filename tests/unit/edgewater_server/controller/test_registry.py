@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 from datetime import UTC, datetime
 
-import pytest
-
 from edgewater.system.clock import SystemClock
 from edgewater_server.controller.registry import RegistryWatcher
 from lake.commits import open_commits

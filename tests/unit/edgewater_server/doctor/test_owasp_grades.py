@@ -154,12 +154,12 @@ def test_plain_doctor_without_a_stack_fails_and_suggests_next_commands(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["doctor", "--dir", str(tmp_path)]) == 1
-    said = capsys.readouterr().out
-    assert "start one: edgewater up" in said
-    assert "edgewater agent doctor" in said
+    output = capsys.readouterr().out
+    assert "start one: edgewater up" in output
+    assert "edgewater agent doctor" in output
     assert main(["doctor", "--security", "--dir", str(tmp_path)]) == 1
-    said, complaint = capsys.readouterr()
-    assert said == ""
+    output, complaint = capsys.readouterr()
+    assert output == ""
     assert "specify what to check with --mqtt or --identity" in complaint
 
 

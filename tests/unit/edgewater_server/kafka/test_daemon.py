@@ -17,7 +17,7 @@ from edgewater_server.kafka.daemon import read_cluster_status, start_cluster, st
 from edgewater_server.status.data_directory import find_lock_holder
 from tests.support.wait import DEADLINE_S, until
 
-PLAYED = """
+FAKE_DAEMON = """
 import signal, sys, time
 from edgewater_server.status.data_directory import DirectoryLock
 from edgewater.system.status_file import StatusFile
@@ -45,7 +45,7 @@ def test_status_file_with_missing_and_unknown_keys_is_read(tmp_path: Path) -> No
 
 
 def test_up_reuses_a_running_cluster_rejects_other_settings_and_down_stops_it(tmp_path: Path) -> None:
-    command = [sys.executable, "-c", PLAYED, str(tmp_path / "run"), "0.3"]
+    command = [sys.executable, "-c", FAKE_DAEMON, str(tmp_path / "run"), "0.3"]
     assert read_cluster_status(tmp_path) is None
     assert stop_cluster(tmp_path) is False
     found, started = start_cluster(tmp_path, KafkaSettings(), command, {})
@@ -65,7 +65,7 @@ def test_up_reuses_a_running_cluster_rejects_other_settings_and_down_stops_it(tm
 
 
 def test_starting_cluster_is_awaited_by_up_and_stopped_by_down(tmp_path: Path) -> None:
-    command = [sys.executable, "-c", PLAYED, str(tmp_path / "run"), "2"]
+    command = [sys.executable, "-c", FAKE_DAEMON, str(tmp_path / "run"), "2"]
     with subprocess.Popen(command) as process:
         until(lambda: find_lock_holder(tmp_path) == process.pid, what="the lock")
         assert read_cluster_status(tmp_path) is None

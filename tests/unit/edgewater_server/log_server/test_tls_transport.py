@@ -181,7 +181,7 @@ def test_device_certificate_is_rejected_with_its_name(
 
 
 @pytest.mark.parametrize(
-    ("who", "told", "said"),
+    ("who", "told", "expected"),
     [
         ("expired", "CERTIFICATE_EXPIRED", "its certificate has expired; issue a new one"),
         ("stranger", "UNKNOWN_CA", "its certificate was issued by an unknown CA"),
@@ -190,7 +190,13 @@ def test_device_certificate_is_rejected_with_its_name(
     ],
 )
 def test_invalid_certificate_is_logged_and_gets_a_tls_alert(
-    who: str, told: str, said: str, ca: Authority, gate: TlsAdmission, tmp_path: Path, caplog: pytest.LogCaptureFixture
+    who: str,
+    told: str,
+    expected: str,
+    ca: Authority,
+    gate: TlsAdmission,
+    tmp_path: Path,
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
     signer = Authority("other") if who == "stranger" else ca
     identity = signer.identity(tmp_path / who, "service:bridge", expired=who == "expired", trusts=ca)
@@ -205,7 +211,7 @@ def test_invalid_certificate_is_logged_and_gets_a_tls_alert(
     with pytest.raises(ssl.SSLError, match=told):
         client.ask(b"hello")
     assert client.wire.closed
-    assert said in caplog.text
+    assert expected in caplog.text
     assert counted(gate, ViolationKind.UNIDENTIFIED) == 1
 
 

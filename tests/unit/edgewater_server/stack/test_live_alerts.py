@@ -26,15 +26,15 @@ def _document(
 
 def test_function_error_is_printed_immediately_and_repeated_with_backoff() -> None:
     watch = ProblemWatch()
-    said: list[tuple[int, str]] = []
+    printed: list[tuple[int, str]] = []
     for second in range(3600):
         document = _document("ZeroDivisionError (boiler.py:6)", failed=second + 1, calls=second + 1)
-        said += [(second, line) for line in watch.update(document, second)]
-    assert said[0] == (0, "function boiler fails: ZeroDivisionError (boiler.py:6)")
-    assert said[1] == (
+        printed += [(second, line) for line in watch.update(document, second)]
+    assert printed[0] == (0, "function boiler fails: ZeroDivisionError (boiler.py:6)")
+    assert printed[1] == (
         60, "function boiler still fails: ZeroDivisionError (boiler.py:6) (61 of 61 calls failed)"
     )  # fmt: skip
-    assert [second for second, _ in said] == [0, 60, 180, 420, 900, 1860]
+    assert [second for second, _ in printed] == [0, 60, 180, 420, 900, 1860]
 
 
 def test_recovery_is_printed_after_the_quiet_period() -> None:
@@ -48,10 +48,10 @@ def test_recovery_is_printed_after_the_quiet_period() -> None:
 
 def test_flapping_problem_prints_few_lines() -> None:
     watch = ProblemWatch()
-    said = [
+    printed = [
         watch.update(_document("no" if second % 10 == 0 else "", failed=1, calls=9), second) for second in range(3600)
     ]
-    assert 3 < sum(map(len, said)) < 15
+    assert 3 < sum(map(len, printed)) < 15
 
 
 def test_restart_is_not_reported_as_recovery_and_new_errors_print_immediately() -> None:

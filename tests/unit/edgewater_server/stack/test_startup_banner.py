@@ -17,7 +17,7 @@ PLAIN = {
 }  # fmt: skip
 
 
-def _said(**others: object) -> set[str]:
+def _banner_lines(**others: object) -> set[str]:
     text = format_banner(Path("my data"), HERE, StackConfig(), **{**PLAIN, **others})  # type: ignore[arg-type]
     return {" ".join(line.split()) for line in text.splitlines()}
 
@@ -34,6 +34,6 @@ def _said(**others: object) -> set[str]:
     ],
 )
 def test_banner_has_a_line_only_for_services_that_exist(others: dict[str, object], line: str) -> None:
-    assert "status edgewater status --dir 'my data'" in _said()
-    assert line not in _said()
-    assert line in _said(**others)
+    assert "status edgewater status --dir 'my data'" in _banner_lines()
+    assert line not in _banner_lines()
+    assert line in _banner_lines(**others)

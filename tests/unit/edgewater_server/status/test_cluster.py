@@ -38,8 +38,8 @@ def partition(number: int, leader: int = 1, in_sync: tuple[int, ...] = ALL, topi
 
 def bridges(*names: str) -> ConsumerGroupState:
     """Build the bridges' group with these members."""
-    said = assign_shards(dict.fromkeys(names, b"1")) if names else {}
-    members = tuple(GroupMember(name, "10.0.0.1", ((LOG_SHARDS, 0),), said[name]) for name in names)
+    assignments = assign_shards(dict.fromkeys(names, b"1")) if names else {}
+    members = tuple(GroupMember(name, "10.0.0.1", ((LOG_SHARDS, 0),), assignments[name]) for name in names)
     return ConsumerGroupState(BRIDGE_GROUP, "Stable" if names else "Empty", members)
 
 
@@ -82,7 +82,7 @@ def test_healthy_cluster_has_full_details_and_no_problems() -> None:
 
 
 @pytest.mark.parametrize(
-    ("changed", "said"),
+    ("changed", "expected"),
     [
         ({"partitions": [partition(0, in_sync=(1, 2))]}, "1 partition is under-replicated (edgewater.batches/0)"),
         ({"partitions": [partition(0, in_sync=(1,))]}, "1 partition rejects writes"),
@@ -100,9 +100,9 @@ def test_healthy_cluster_has_full_details_and_no_problems() -> None:
         ({"groups": [ConsumerGroupState("edgewater-alarms", "Empty", ())]}, "job alarms has no worker"),
     ],
 )
-def test_each_problem_is_reported_and_printed_first_in_red(changed: dict[str, Any], said: str) -> None:
+def test_each_problem_is_reported_and_printed_first_in_red(changed: dict[str, Any], expected: str) -> None:
     document = found(**changed)
-    assert [text for text in document["problems"] if said in text], document["problems"]
+    assert [text for text in document["problems"] if expected in text], document["problems"]
     shown = format_cluster_report(document, colour=True, now_s=NOW_S)
     assert shown[1].startswith("\x1b[31mproblem: ")
     assert "all is well" not in shown[0]

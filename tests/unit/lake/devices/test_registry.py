@@ -29,8 +29,8 @@ def devices(place: Path, capsys: pytest.CaptureFixture[str]) -> Callable[..., tu
 
     def run(command: str, *arguments: object) -> tuple[int, str]:
         status = main(["devices", command, *map(str, arguments), "--dir", str(place)])
-        said = capsys.readouterr()
-        return status, said.out + said.err
+        output = capsys.readouterr()
+        return status, output.out + output.err
 
     return run
 
@@ -76,9 +76,9 @@ def test_invalid_set_is_rejected_with_a_suggestion(
     devices: Callable[..., tuple[int, str]], arguments: tuple[str, ...], why: str
 ) -> None:
     devices("set", "pump-7", "label.kind=pump")
-    status, said = devices("set", *arguments)
+    status, output = devices("set", *arguments)
     assert status == 1
-    assert why in said
+    assert why in output
     assert devices("set", "new-1", "site=north", "--new")[0] == 0
 
 
@@ -113,9 +113,9 @@ class TestSpreadsheets:
         devices("set", "pump-7", "site=north")
         devices("export", file)
         devices("set", "pump-7", "site=south")
-        status, said = devices("import", file)
+        status, output = devices("import", file)
         assert status == 1
-        assert "devices.csv:3: 'pump-7' was changed at" in said
+        assert "devices.csv:3: 'pump-7' was changed at" in output
         assert devices("show", "pump-7")[1] == "site=south\n"
 
     def test_import_rejects_a_device_name_turned_into_a_date(
@@ -123,9 +123,11 @@ class TestSpreadsheets:
     ) -> None:
         file = tmp_path / "devices.csv"
         file.write_text("device;site\npump-7;north\n07. Mär;south\n", "utf-8")
-        status, said = devices("import", file)
+        status, output = devices("import", file)
         assert status == 1
-        assert "devices.csv:3: '07. Mär' has never sent anything; did a spreadsheet convert its name to a date?" in said
+        assert (
+            "devices.csv:3: '07. Mär' has never sent anything; did a spreadsheet convert its name to a date?" in output
+        )
         assert "nothing is registered" in devices("show", "pump-7")[1]
 
     @pytest.mark.parametrize(
@@ -160,6 +162,6 @@ class TestSpreadsheets:
     )
     def test_import_rejects_ambiguous_values_with_their_line(self, devices, tmp_path, text, why) -> None:
         (tmp_path / "devices.csv").write_text(text)
-        status, said = devices("import", tmp_path / "devices.csv")
-        assert (status, why in said) == (1, True), said
+        status, output = devices("import", tmp_path / "devices.csv")
+        assert (status, why in output) == (1, True), output
         assert "nothing is registered" in devices("show", "pump-7")[1]

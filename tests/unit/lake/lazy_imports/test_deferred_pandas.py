@@ -28,8 +28,8 @@ print(pyarrow.array(frame["v"]).null_count, pyarrow.table(frame).column("v").nul
 
 @pytest.mark.parametrize("way", ["import", "to_pandas"])
 def test_pyarrow_detects_pandas_once_it_is_imported(way):
-    said = subprocess.run([sys.executable, "-c", _PROGRAM, way], capture_output=True, text=True, check=True).stdout
-    assert said.split() == ["False", "1", "1"]
+    output = subprocess.run([sys.executable, "-c", _PROGRAM, way], capture_output=True, text=True, check=True).stdout
+    assert output.split() == ["False", "1", "1"]
 
 
 def test_query_does_not_import_pandas(tmp_path):
@@ -41,5 +41,5 @@ from edgewater.cli.main import main
 assert main(["query", "--dir", {str(tmp_path)!r}, "FROM t"]) == 0
 print("pandas" in sys.modules)
 """
-    said = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout
-    assert said.split()[-1] == "False"
+    output = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout
+    assert output.split()[-1] == "False"

@@ -20,7 +20,6 @@ from tests.support.data.lake_rows import readings
 from tests.support.data.registered_jobs import HOURLY, build_job, refresh
 
 
-
 @pytest.fixture
 def here(tmp_path: Path) -> Iterator[lake.Lake]:
     with lake.open(tmp_path, create=True) as opened:

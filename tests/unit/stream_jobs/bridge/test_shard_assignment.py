@@ -53,10 +53,10 @@ def test_shares_follow_weights_and_are_equal_if_all_are_zero() -> None:
     assert decided(one=b"0.0001", two=b"0")["one"] == ALL
 
 
-@pytest.mark.parametrize("said", [b"", b"many", b"-1", b"nan", b"1e9", b"\xff"])
-def test_invalid_weight_counts_as_one(said: bytes) -> None:
+@pytest.mark.parametrize("user_data", [b"", b"many", b"-1", b"nan", b"1e9", b"\xff"])
+def test_invalid_weight_counts_as_one(user_data: bytes) -> None:
     """A member of another version must not break the group."""
-    assert decided(one=said, two=b"1") == decided(one=b"1", two=b"1")
+    assert decided(one=user_data, two=b"1") == decided(one=b"1", two=b"1")
 
 
 def test_shard_ranges_round_trip_through_text() -> None:

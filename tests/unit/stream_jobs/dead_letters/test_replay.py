@@ -125,8 +125,8 @@ def test_stateful_steps_pick_up_replayed_rows(world: World, capsys: pytest.Captu
         catch_up(start_steps(commits, load_job(file)))
     assert (world.letters(), len(world.rows("counts"))) == (1, 6)
     assert world.replay("--all") == 0
-    said = capsys.readouterr().out
-    assert "not in --jobs" not in said
+    output = capsys.readouterr().out
+    assert "not in --jobs" not in output
     with open_commits(world.folder / "lake") as commits:
         catch_up(start_steps(commits, load_job(file)))
     assert sorted(row["rows"] for row in world.rows("counts")) == [*range(1, 10)]

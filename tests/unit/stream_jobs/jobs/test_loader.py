@@ -116,7 +116,7 @@ def test_sql_file_is_loaded_as_a_job_named_after_it(tmp_path: Path, encoding: st
 
 
 @pytest.mark.parametrize(
-    ("name", "text", "said"),
+    ("name", "text", "expected"),
     [
         ("my query.sql", QUERY, r"my query\.sql: the table is named after the file, and table name 'my query' is not"),
         ("readings.sql", QUERY, "named after the file, and table readings is Edgewater's own"),
@@ -125,6 +125,6 @@ def test_sql_file_is_loaded_as_a_job_named_after_it(tmp_path: Path, encoding: st
         ("typo.sql", "SELECT vale FROM readings", r"typo\.sql:1: typo: .*vale"),
     ],
 )
-def test_invalid_sql_file_is_rejected_with_the_cause(tmp_path: Path, name: str, text: str, said: str) -> None:
-    with pytest.raises(StopError, match=said):
+def test_invalid_sql_file_is_rejected_with_the_cause(tmp_path: Path, name: str, text: str, expected: str) -> None:
+    with pytest.raises(StopError, match=expected):
         load_job(_written(tmp_path, text, name))

@@ -45,7 +45,7 @@ def looking(servers: str) -> ClusterClient:
 def joined(servers: str) -> GroupMembership:
     """Return a group member that has received its assignment."""
     settings = MemberSettings(
-        connection=servers, client_id="m", group="g", topic=LOG_SHARDS, name="one", said=b"",
+        connection=servers, client_id="m", group="g", topic=LOG_SHARDS, name="one", user_data=b"",
         session_timeout_s=10,
     )  # fmt: skip
     there = threading.Event()
