@@ -236,7 +236,8 @@ class JsonErrorMiddleware:
             return
         signal = getattr(sys.modules["flask"], "got_request_exception", None)
         if signal is not None:
-            signal.connect(_on_flask_exception)
+            # The callback of a weak reference prints a traceback when the interpreter exits.
+            signal.connect(_on_flask_exception, weak=False)
             self._flask_seen = True
 
 

@@ -12,38 +12,40 @@ from tests.support.processes import ROOT
 from tests.support.required import requires
 from tests.support.wait import DEADLINE_S
 
+BENCHMARKS = [
+    ("log_beside_kafka.py", ["--embedded-only"], "every record was given back as it was appended"),
+    ("mapping.py", [], "each value published is in the log exactly once"),
+    ("table_files.py", [], "both have the same values"),
+    ("import_overlap.py", [], "each reading is stored once"),
+    ("devices.py", [], "each row of each device once, with its value"),
+    ("small_devices.py", [], "each is there once"),
+    ("job_memory.py", [], "each key has remembered its rows"),
+    ("derived_tables.py", [], "each table equals its query"),
+    ("gateway.py", [], "each answer is the function's"),
+    ("deployments.py", [], "every device runs the last revision"),
+    ("soak.py", [], "the jobs' results are right, and no service restarted"),
+    ("device_state.py", [], "every component has every device"),
+    ("shared_status.py", [], "the reader has every device as the bridge has it"),
+    ("quiet.py", [], "all rows landed"),
+    ("flash_writes.py", [], "every batch accepted is in the spool or durable"),
+    ("lake_speed.py", [], "each row that was landed is there once"),
+    ("lake_soak.py", [], "each row committed is there once, and the aggregates agree"),
+    ("compaction.py", [], "both have the same rows"),
+    ("queries.py", [], "both answer the same"),
+    ("dashboard.py", [], "every chart has the readings that were written"),
+    ("console.py", [], "every chart has the readings that were written"),
+    ("remote_lake.py", [], "each result equals the local lake's"),
+    ("postgres_port.py", [], "both servers gave the same answers"),
+    ("lake_store.py", [], "each row is in both places once"),
+    ("guarantee.py", [], "with the guarantee every row accepted landed, none twice, in each run"),
+    ("end_to_end.py", [], "every row accepted landed, none twice, in each run"),
+]
+CI_SCRIPT = "mapping.py"
 
-@pytest.mark.extended
+
 @pytest.mark.parametrize(
     ("script", "options", "expected"),
-    [
-        ("log_beside_kafka.py", ["--embedded-only"], "every record was given back as it was appended"),
-        ("mapping.py", [], "each value published is in the log exactly once"),
-        ("table_files.py", [], "both have the same values"),
-        ("import_overlap.py", [], "each reading is stored once"),
-        ("devices.py", [], "each row of each device once, with its value"),
-        ("small_devices.py", [], "each is there once"),
-        ("job_memory.py", [], "each key has remembered its rows"),
-        ("derived_tables.py", [], "each table equals its query"),
-        ("gateway.py", [], "each answer is the function's"),
-        ("deployments.py", [], "every device runs the last revision"),
-        ("soak.py", [], "the jobs' results are right, and no service restarted"),
-        ("device_state.py", [], "every component has every device"),
-        ("shared_status.py", [], "the reader has every device as the bridge has it"),
-        ("quiet.py", [], "all rows landed"),
-        ("flash_writes.py", [], "every batch accepted is in the spool or durable"),
-        ("lake_speed.py", [], "each row that was landed is there once"),
-        ("lake_soak.py", [], "each row committed is there once, and the aggregates agree"),
-        ("compaction.py", [], "both have the same rows"),
-        ("queries.py", [], "both answer the same"),
-        ("dashboard.py", [], "every chart has the readings that were written"),
-        ("console.py", [], "every chart has the readings that were written"),
-        ("remote_lake.py", [], "each result equals the local lake's"),
-        ("postgres_port.py", [], "both servers gave the same answers"),
-        ("lake_store.py", [], "each row is in both places once"),
-        ("guarantee.py", [], "with the guarantee every row accepted landed, none twice, in each run"),
-        ("end_to_end.py", [], "every row accepted landed, none twice, in each run"),
-    ],
+    [pytest.param(*row, id=row[0], marks=() if row[0] == CI_SCRIPT else pytest.mark.extended) for row in BENCHMARKS],
 )
 def test_quick_benchmark_exits_0_and_reports_correct_results(
     script: str, options: list[str], expected: str, tmp_path: Path

@@ -68,7 +68,6 @@ def test_demo_exits_130_and_leaves_no_process_when_interrupted_during_startup(tm
         assert _processes_of(directory) == [], f"seed {seed}: interrupted at {status}"
 
 
-@pytest.mark.extended
 def test_demo_child_processes_end_when_the_demo_is_killed(tmp_path: Path) -> None:
     process = Forked(_demo(tmp_path / "d", "60"), environment=os.environ, directory=tmp_path, output=Path(os.devnull))
     try:

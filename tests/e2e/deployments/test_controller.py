@@ -74,7 +74,6 @@ def test_secret_reaches_the_function_but_not_the_broker_the_logs_or_the_lake(tmp
         assert stat.S_IMODE((fleet.data_dir / "controller").stat().st_mode) == 0o700
 
 
-@pytest.mark.extended
 def test_laptop_reads_logs_through_the_controller_until_its_user_is_revoked(tmp_path):
     with fleet_under_up(tmp_path) as fleet:
         fleet.add_device("pump-7")

@@ -79,11 +79,9 @@ def test_import_resumes_after_kills_and_ctrl_c_and_imports_only_appended_rows(up
     bridge_pid = read_status(up.directory / "run", "bridge")["pid"]
     os.kill(bridge_pid, signal.SIGSTOP)
     try:
-        written_bytes = len(product.stderr_path.read_bytes())
+        start = len(product.stderr_path.read_bytes())
         product.start()
-        until(
-            lambda: b"no bridge answers" in product.stderr_path.read_bytes()[written_bytes:], what="the import to wait"
-        )
+        until(lambda: b"no bridge answers" in product.stderr_path.read_bytes()[start:], what="the import to wait")
         product.signal(signal.SIGINT)
         assert product.wait() == 130, product.tail()
     finally:

@@ -484,7 +484,7 @@ SABOTAGES = (
     ),
     Sabotage(
         "files are synced before the decision that names them",
-        (Edit("lake.tables.staging:stage", "storage.sync_files([path])", "pass"),),
+        (Edit("lake.tables.staging:stage", "storage.sync_files([paths.data_path(name, staging, index)])", "pass"),),
         focus=("power_lake",),
     ),
     Sabotage(

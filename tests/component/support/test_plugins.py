@@ -1,0 +1,49 @@
+"""The guard against skipped tests and the record of times, in a run of their own, also with xdist's workers."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.processes import ROOT
+from tests.support.wait import DEADLINE_S
+
+
+def run_pytest(folder, source, *options, require=""):
+    (folder / "test_sample.py").write_text(source)
+    environment = {**os.environ, "EDGEWATER_REQUIRE": require, "PYTHONPATH": str(ROOT)}
+    environment["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
+    plugins = ["-p", "xdist.plugin", "-p", "tests.support.skips", "-p", "tests.support.timings"]
+    command = [sys.executable, "-m", "pytest", *plugins, *options]
+    return subprocess.run(
+        command, cwd=folder, env=environment, capture_output=True, text=True, check=False, timeout=DEADLINE_S
+    )
+
+
+@pytest.mark.parametrize(
+    ("require", "reason", "workers", "status"),
+    [
+        ("all", "not today", "0", 1),
+        ("all", "not today", "1", 1),
+        ("all", "needs root: creating a user needs root", "1", 0),
+        ("python", "needs root: creating a user needs root", "0", 1),
+        ("", "not today", "0", 0),
+    ],
+)
+def test_forbidden_skip_fails_the_run(tmp_path, require, reason, workers, status):
+    source = f"import pytest\ndef test_skipped(): pytest.skip({reason!r})"
+    result = run_pytest(tmp_path, source, "-n", workers, require=require)
+    assert result.returncode == status, result.stdout + result.stderr
+    assert ("which EDGEWATER_REQUIRE forbids" in result.stdout) == bool(status)
+
+
+def test_timings_include_the_cpu_time_of_a_child_process(tmp_path):
+    child = "import time\\nwhile time.process_time() < 0.3: pass"
+    source = f"import subprocess, sys\ndef test_child(): subprocess.run([sys.executable, '-c', '{child}'], check=True)"
+    result = run_pytest(tmp_path, source, "-n", "1", "--timings", "times.tsv")
+    assert result.returncode == 0, result.stdout + result.stderr
+    name, outcome, wall_s, cpu_s = (tmp_path / "times.tsv").read_text().split()
+    assert (name, outcome) == ("test_sample.py::test_child", "passed")
+    assert float(wall_s) >= 0.25
+    assert float(cpu_s) >= 0.25
