@@ -6,7 +6,7 @@
 
 The model stays in memory between rows. `codec=` converts it to bytes only for checkpoints. This codec writes JSON.
 `(pickle.dumps, pickle.loads)` works for any model, but lets everyone who can write to the lake run code in the job.
-Its tests, in tests/unit/examples/test_anomalies.py, need no running service.
+Its tests, in tests/component/examples/test_anomalies.py, need no running service.
 """
 
 from __future__ import annotations

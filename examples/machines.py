@@ -4,7 +4,7 @@
     edgewater up examples/press.py examples/machines.py
     edgewater query "SELECT * FROM means"
 
-Its tests, in tests/unit/examples/test_machines.py, need no running service.
+Its tests, in tests/component/examples/test_machines.py, need no running service.
 """
 
 from edgewater import Job

@@ -4,7 +4,7 @@
     edgewater query "SELECT * FROM visits"
 
 Each visit is written when it has ended, even if the sensor never sends again. A late event corrects it.
-Its tests, in tests/unit/examples/test_visits.py, need no running service.
+Its tests, in tests/component/examples/test_visits.py, need no running service.
 """
 
 from __future__ import annotations

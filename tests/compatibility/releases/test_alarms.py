@@ -5,8 +5,8 @@ from __future__ import annotations
 import tarfile
 from pathlib import Path
 
+from tests.component.edgewater_server.alarms.test_service import HOT, AlarmSetup, readings
 from tests.support.data.keyed_steps import catch_up, made_job, start_steps
-from tests.unit.edgewater_server.alarms.test_service import HOT, AlarmSetup, readings
 
 
 def test_open_alarm_is_not_notified_again_and_step_state_continues(tmp_path: Path) -> None:

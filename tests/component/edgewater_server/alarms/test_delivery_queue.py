@@ -23,10 +23,10 @@ from edgewater_server.alarms.table import mute_alarm
 from lake.devices.registry import update_registry
 from lake.maintenance.scheduler import Maintenance
 from stream_jobs.engine.registration import register_job
+from tests.component.edgewater_server.alarms.test_service import AlarmSetup, readings
 from tests.support.services.mqtt_client import MqttClient
 from tests.support.services.receivers import mail_server, web_server
 from tests.support.wait import DEADLINE_S, until
-from tests.unit.edgewater_server.alarms.test_service import AlarmSetup, readings
 
 HOT = '[[alarms]]\nname = "hot"\nreading = "temperature"\nabove = 80\nto = ["them", "me"]\n'
 FIRE = HOT.replace("hot", "fire").replace("80", "500") + 'severity = "critical"\n'

@@ -10,8 +10,8 @@ from edgewater import Job
 from edgewater.cli.main import main
 from edgewater_server.alarms.rule_names import RuleNameWatch
 from stream_jobs.engine.registration import register_job
+from tests.component.edgewater_server.alarms.test_service import HOT, ME, AlarmSetup
 from tests.support.data.named_rows import readings_named, stream_rows
-from tests.unit.edgewater_server.alarms.test_service import HOT, ME, AlarmSetup
 
 RULE = '[[alarms]]\nname = "rule"\nto = "me"\n'
 RESULT = '[[results]]\nto = "me"\n'

@@ -22,8 +22,7 @@ from lake.devices.registry import update_registry
 from lake.tables.aggregate import partials_from
 from stream_jobs.presence.files import PresenceFiles
 from stream_jobs.presence.tracker import PresenceTracker
-from tests.support.data.keyed_steps import table_of
-from tests.unit.edgewater_server.alarms.test_service import (
+from tests.component.edgewater_server.alarms.test_service import (
     HOT,
     ME,
     SILENT,
@@ -32,6 +31,7 @@ from tests.unit.edgewater_server.alarms.test_service import (
     make_no_data_evaluator,
     readings,
 )
+from tests.support.data.keyed_steps import table_of
 
 RULE = '[[alarms]]\nname = "rule"\nto = "me"\n'
 LIMIT = RULE + 'reading = "temperature"\n'

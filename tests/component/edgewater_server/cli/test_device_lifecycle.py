@@ -17,9 +17,9 @@ from edgewater_server.ca.sensor_passwords import PASSWORDS, add_sensor, read_sen
 from edgewater_server.ca.x509 import generate_key
 from lake.devices.registry import update_registry
 from stream_jobs.presence.expectations import read_expectations
+from tests.component.edgewater_server.alarms import test_service as alarms
 from tests.support.data.lake_rows import readings
 from tests.support.fakes.identities import URL, TestedAuthority, request_for
-from tests.unit.edgewater_server.alarms import test_service as alarms
 
 
 class Site:

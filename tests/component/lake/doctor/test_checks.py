@@ -274,7 +274,7 @@ def test_only_old_temporary_files_are_deleted(here: lake.Lake) -> None:
 def test_doctor_command_exits_1_for_a_problem_and_0_after_repair(
     here: lake.Lake, capsys: pytest.CaptureFixture[str], repair_flag: str
 ) -> None:
-    from tests.unit.lake.cli.test_commands import _run
+    from tests.component.lake.cli.test_commands import _run
 
     assert _run("doctor", "--dir", here.location) == 0
     assert capsys.readouterr().out == "all is well: 2 tables with 4 files at transaction 6\n"
@@ -295,7 +295,7 @@ def test_doctor_command_exits_1_for_a_problem_and_0_after_repair(
 
 
 def test_doctor_help_shows_repair_and_hides_its_former_name(capsys: pytest.CaptureFixture[str]) -> None:
-    from tests.unit.lake.cli.test_commands import _run
+    from tests.component.lake.cli.test_commands import _run
 
     with pytest.raises(SystemExit):
         _run("doctor", "--help")

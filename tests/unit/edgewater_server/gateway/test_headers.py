@@ -13,8 +13,8 @@ from edgewater_server.gateway.app import GatewayApp
 from edgewater_server.gateway.call_rules import CallRule
 from edgewater_server.gateway.router import CallRequest
 from edgewater_server.gateway.sites import SiteDirectory
+from tests.component.edge_agent.functions.test_http_server import served
 from tests.support.services.http import HttpCaller
-from tests.unit.edge_agent.functions.test_http_server import served
 
 Lines = list[tuple[str, str]]
 

@@ -20,8 +20,8 @@ from edgewater_server.status.raw_values import StackObservation
 from edgewater_server.status.report import build_status_report
 from edgewater_server.status.report_text import StatusRenderer
 from stream_jobs.worker import maintenance_thread
+from tests.component.edgewater_server.alarms.test_service import HOT, AlarmSetup, readings
 from tests.support.wait import DEADLINE_S, until
-from tests.unit.edgewater_server.alarms.test_service import HOT, AlarmSetup, readings
 from tests.unit.edgewater_server.status.test_warnings import NOW_S, observed
 
 WAIT = {"kind": "retention", "name": "readings", "text": "retention waits"}

@@ -13,7 +13,7 @@ from edgewater.errors import RejectError
 from lake.tables.staging import PositionUpdate
 from lake.transaction_log import checkpoint
 from lake.transaction_log.coordinator import AbortedError
-from tests.unit.lake.cli.test_commands import _run
+from tests.component.lake.cli.test_commands import _run
 
 
 def _rows(*numbers: int) -> pa.Table:

@@ -26,7 +26,7 @@ from lake.tables.aggregate import partials_from
 from lake.tables.schema import STORED_HOURS
 from lake.tables.staging import PositionUpdate
 from tests.support.data.backups import make_stack, run_command
-from tests.support.data.lake_rows import readings
+from tests.support.data.lake_rows import readings, receive_on_time
 
 DAY_S = 86_400
 END_S = int(time.time()) // 60 * 60
@@ -51,6 +51,7 @@ def make_rows(choices: random.Random, count: int, seq: int, start_s: int, end_s:
     rows = pa.concat_tables(readings(count, seq=seq, device=name, values=values) for name in ("d1", "d2"))
     times = pa.array(choices.sample(range(start_s * 10**6, end_s * 10**6), len(rows)), rows["ts"].type)
     rows = rows.set_column(rows.column_names.index("ts"), rows.field("ts"), times).unify_dictionaries()
+    rows = receive_on_time(rows)
     return {"readings": rows, "readings_1m": partials_from(rows)}
 
 
