@@ -31,7 +31,7 @@ def list_searches(seed: int) -> list[list[str]]:
         ["tests.property.alarms", *first, "--seeds", "5"],
         ["tests.faults.chaos_run", "--seed", str(seed), "--minutes", "1"],
         ["tests.faults.fuzz", "--seed", str(seed), "--minutes", "1"],
-        ["pytest", "-q", "-n", "auto", "-m", "not extended", "tests/property", "tests/component/models"],
+        ["pytest", "-q", "-n", "auto", "-m", "not extended", "tests/property", "tests/component/model_checks"],
     ]
     return [[sys.executable, "-m", *search] for search in searches]
 

@@ -21,7 +21,7 @@ from edgewater.file_formats.reading import arrow_cells, csv_rows
 from edgewater.file_formats.reading.arrow_cells import ArrowCells, split_with_arrow
 from edgewater.file_formats.reading.blocks import blocks
 from edgewater.file_formats.reading.compression import FileType
-from tests.component.models.test_table_files_columns import FORMS, ODD_CELLS, ODD_LINES, START, told
+from tests.component.model_checks.test_table_files_columns import FORMS, ODD_CELLS, ODD_LINES, START, told
 
 TIMES = (*FORMS, "%Y-%m-%d %H:%M", "%Y-%m-%d;%H:%M", "seconds", "nanoseconds")
 CELLS = (*ODD_CELLS, "9007199254740993", "inf", "0x10", "1_0", "+1", "-999.0", "0.250", "\udcff", "\u22121", "é")

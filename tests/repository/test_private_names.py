@@ -95,6 +95,7 @@ OTHER_SLF001_EXEMPTIONS = {
     "edgewater/cli/parser.py",  # argparse
     "edgewater/import_guard.py",  # sys._getframe
     "edgewater/protocol/dedup.py",  # another instance of its own class
+    "lake/snapshot.py",  # the internal snapshot behind its own class
 }
 
 

@@ -24,7 +24,7 @@ from lake.tables.aggregate import partials_from
 from tests.e2e.console.test_console_nginx import run_console, run_nginx
 from tests.e2e.console.test_console_requests import FAILURE, Gate
 from tests.e2e.console.test_console_states import click, sign_in, wait_for_text
-from tests.support.data.lake_rows import readings
+from tests.support.data.lake_rows import readings, receive_on_time
 from tests.support.fakes.fake_stack import FakeStack
 from tests.support.pages import blocks_of
 from tests.support.ports import free_port
@@ -67,7 +67,7 @@ def write_temperatures(directory: Path, device: str, values: list[float]) -> Non
     """Write one value per minute, the last of them now."""
     rows = readings(len(values), device=device, names=["temperature"], values=values, seq=time.time_ns())
     times_us = [int((time.time() - 60 * age) * 1e6) for age in reversed(range(len(values)))]
-    rows = rows.set_column(rows.column_names.index("ts"), "ts", pa.array(times_us, rows["ts"].type))
+    rows = receive_on_time(rows.set_column(rows.column_names.index("ts"), "ts", pa.array(times_us, rows["ts"].type)))
     with lake.open(directory / "lake", create=True) as here:
         here.commit({"readings": rows, "readings_1m": partials_from(rows)})
 

@@ -15,7 +15,7 @@ import pytest
 
 import lake
 from edgewater_server.stack.settings_check import load_sections
-from tests.support.data.lake_rows import readings
+from tests.support.data.lake_rows import readings, receive_on_time
 from tests.support.pages import blocks_of
 from tests.support.processes import ROOT
 from tests.support.required import requires
@@ -31,7 +31,8 @@ def port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[PostgresPort]:
     directory = tmp_path_factory.mktemp("stack")
     with lake.open(directory, create=True) as here:
         # These are at 14:13, 18:13 and 22:13 UTC. The last one belongs to the next day in Berlin.
-        here.commit({"readings": readings(3, device="cellar", names=["temperature"], step_us=4 * 3_600_000_000)})
+        rows = readings(3, device="cellar", names=["temperature"], step_us=4 * 3_600_000_000)
+        here.commit({"readings": receive_on_time(rows)})
     with serve_postgres(directory) as served:
         yield served
 

@@ -89,7 +89,7 @@ def test_up_writes_rows_reports_status_stops_on_ctrl_c_and_resumes_on_the_same_p
             for value in values:
                 producer.send("house", key=b"cellar", value=str(value).encode())
         sent.extend(values)
-        until(lambda: rows_of("attic") == rows_of("cellar") == sent, what="the house's rows")
+        until(lambda: rows_of("attic") == rows_of("cellar") == sent, what="the mapped rows")
 
     def rows_of(device: str) -> list[float]:
         sql = "SELECT value FROM readings WHERE device = ? AND name = 'temperature' ORDER BY value"
@@ -131,7 +131,8 @@ def test_up_writes_rows_reports_status_stops_on_ctrl_c_and_resumes_on_the_same_p
     assert (devices["far-away"]["backlog_batches"], devices["far-away"]["rows_dropped"]) == (3, 2)
     assert devices["pi4"]["rows"] > 0
     shown = run(edgewater("status", "--dir", up.directory))
-    assert "all is well" in shown.stdout, shown.stdout
+    assert "1 warning\n" in shown.stdout, shown.stdout
+    assert "warning: device far-away has dropped 2 rows" in shown.stdout
     assert r"no\x1b[31m network" in shown.stdout
     assert "\x1b" not in shown.stdout
 
