@@ -9,9 +9,11 @@ import signal
 import socket
 import stat
 
+import msgspec
 import pytest
 
 from edgewater.errors import RejectError, RetryError
+from edgewater.protocol import deployments as protocol
 from edgewater_server.controller.api_types import ConfigRequest
 from edgewater_server.controller.client import ControllerClient, find_console_client, find_controller
 from tests.support.ports import free_port
@@ -72,6 +74,29 @@ def test_secret_reaches_the_function_but_not_the_broker_the_logs_or_the_lake(tmp
         shown = repr((relayed, client.get_config("boiler"), client.get_history("boiler"), client.get_device("pump-7")))
         assert (leaks, API_KEY.encode() in traffic, API_KEY in shown) == ([], False, False)
         assert stat.S_IMODE((fleet.data_dir / "controller").stat().st_mode) == 0o700
+
+
+def test_device_refuses_an_old_state_that_the_broker_sends_again_with_the_current_nonce(tmp_path):
+    with fleet_under_up(tmp_path) as fleet:
+        broker = fleet.observe_broker()
+        device = fleet.add_device("pump-7")
+
+        def find_last(topic, decode, kind):
+            messages = [decode(payload) for name, payload in broker.received if name == topic]
+            return [message for message in messages if isinstance(message, kind)][-1]
+
+        desired, reported = protocol.desired_topic("pump-7"), protocol.reported_topic("pump-7")
+        deploy(fleet, 1, "--to", "pump-7", "--trial", "1s")
+        old = find_last(desired, protocol.decode_from_controller, protocol.SignedState)
+        deploy(fleet, 2, "--to", "pump-7", "--trial", "1s")
+
+        def send_and_find_refusal():
+            nonce = find_last(reported, protocol.decode_from_device, protocol.Report).nonce
+            broker.publish(desired, protocol.encode(msgspec.structs.replace(old, nonce=nonce)))
+            return "the desired state is refused: its signature does not match" in json.dumps(device.status())
+
+        until(send_and_find_refusal, what="the refusal", poll_s=0.5)
+        assert fleet.get_states("boiler") == {"pump-7": ("running", 2)}
 
 
 def test_laptop_reads_logs_through_the_controller_until_its_user_is_revoked(tmp_path):
