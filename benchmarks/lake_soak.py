@@ -39,6 +39,7 @@ from edgewater.system.clock import SystemClock
 from lake import identity
 from lake.commits import open_commits
 from lake.maintenance import file_deletion
+from lake.maintenance.scheduler import Maintenance
 from lake.stores.storage import DirectoryStorage
 from lake.tables import delta
 from lake.tables.aggregate import partials_from
@@ -210,7 +211,7 @@ def run(directory: Path, arguments: argparse.Namespace) -> list[Tenth]:
     counted = Operations()
     opened = open_commits(directory, create=True)
     with lake.Lake(opened) as here:
-        upkeep = MaintenanceThread(opened.maintenance, arguments.share, SystemClock(), print)
+        upkeep = MaintenanceThread(lambda: Maintenance(opened), arguments.share, SystemClock(), print)
         if not arguments.without:
             upkeep.start()
         print(row(*Tenth.__dataclass_fields__))

@@ -52,7 +52,6 @@ from benchmarks.support.footprint import count_wakeups, measure_memory_mb, read_
 from benchmarks.support.measure import descendants, group_usage, row
 from edgewater.system.status_file import read_status
 from edgewater_server.status.reader import read_status_files
-from lake.internal_snapshot import InternalSnapshot
 from tests.support.data.lake_rows import landed_rows
 from tests.support.wait import until
 
@@ -164,7 +163,7 @@ def _files(place: Path) -> int:
     return sum(len(names) for _, _, names in os.walk(place))
 
 
-def has_results(snapshot: InternalSnapshot) -> bool:
+def has_results(snapshot: lake.Snapshot) -> bool:
     """Return True if the table of each job has rows."""
     return all(table in snapshot.tables and snapshot.rows(table) for table in JOBS)
 

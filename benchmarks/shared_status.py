@@ -62,7 +62,9 @@ def main() -> int:
     print(f"  publisher's thread, µs    {(encoded_s - listed_s) / count * 1e6:6.1f}")
     print(f"  reader, µs                {(applied_s - encoded_s) / count * 1e6:6.1f}")
     print(f"  reader's memory, bytes    {reader_bytes / count:6.0f}")
-    sent, received = ([{**entry, "last_seq": 0} for entry in side.list_all()] for side in (tracker, reader))
+    # The list omits sequence numbers, and the reader notes which service has sent it.
+    sent = [{**entry, "last_seq": 0, "part": "bridge"} for entry in tracker.list_all()]
+    received = reader.list_all()
     print("the reader has every device as the bridge has it" if sent == received else "the lists differ")
     return int(sent != received)
 

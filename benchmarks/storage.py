@@ -17,23 +17,23 @@ from pathlib import Path
 
 import pyarrow.parquet as pq
 
-from lake.user_transactions.minute_switch import MinuteSwitch
-
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import lake
 from benchmarks.support.reference_lake import ReferenceLake
 from lake.commits import open_commits
 from lake.doctor.minute_advice import count_bytes
+from lake.internal_snapshot import InternalSnapshot
+from lake.user_transactions.minute_switch import MinuteSwitch
 
 
-def _print_tables(label: str, snapshot: lake.Snapshot) -> None:
+def _print_tables(label: str, snapshot: InternalSnapshot) -> None:
     sizes = {table: count_bytes(snapshot, table) / snapshot.rows("readings") for table in snapshot.tables}
     parts = ", ".join(f"{table} {size:.2f}" for table, size in sizes.items())
     print(f"{label}: {sum(sizes.values()):.2f} bytes a reading ({parts})")
 
 
-def _print_columns(snapshot: lake.Snapshot, table: str) -> None:
+def _print_columns(snapshot: InternalSnapshot, table: str) -> None:
     sizes = Counter[str]()
     for file in snapshot.files(table):
         metadata = pq.read_metadata(file)

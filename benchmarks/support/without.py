@@ -31,7 +31,7 @@ class _Unsynced(sqlite3.Connection):
 
 
 def take_out_sync() -> None:
-    """Before any room of the product is imported."""
+    """Call this before the product is imported."""
     connect = sqlite3.connect
     sqlite3.connect = lambda *arguments, **named: connect(*arguments, factory=_Unsynced, **named)
     os.fsync = os.fdatasync = lambda _descriptor: None
@@ -97,18 +97,18 @@ def take_out_transaction() -> None:
             last, decision = waiting.popleft()
             for name, change in decision.changes.items():
                 if change.schema:
-                    log = DeltaLog(self._storage, paths.table_folder(name), self.lake_id, 3600)
+                    log = DeltaLog(self.storage, paths.table_folder(name), self.lake_id, 3600)
                     log.start_from(-1)
                     tables[name] = change.schema, log
                 columns, log = tables[name]
-                log.commit(columns, {last: change}, last, self._clock.time_us() // 1000)
+                log.commit(columns, {last: change}, last, self.clock.time_us() // 1000)
         return last
 
     def prepare(self: Any, appends: Any, links: Any = (), **named: Any) -> Any:
         from lake.tables.staging import stage
 
         known = {name: columns for name, (columns, _) in tables.items()}
-        return stage(self._storage, paths.new_staging(0), known, appends, links, named.get("removals") or {})
+        return stage(self.storage, paths.new_staging(0), known, appends, links, named.get("removals") or {})
 
     Commits.prepare = prepare
     Commits.commit = commit

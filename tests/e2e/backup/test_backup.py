@@ -11,6 +11,7 @@ import pytest
 import lake
 from edgewater.system.status_file import StatusFile
 from edgewater_server.backup.folder import backups_in
+from edgewater_server.console.users import read_users, set_password
 from edgewater_server.demo.verify import LedgerComparison, compare_with_ledgers
 from lake.commits import open_commits
 from tests.support.data.lake_rows import landed_rows, readings
@@ -48,6 +49,7 @@ def test_backup_of_a_running_stack_restores_each_row_exactly_once(
     running = Running(directory, str(tmp_path / "busy.py"))
     try:
         running.start()
+        set_password(directory, "anna", "plum kettle north")
         for count in (1, 2):
             rows = running.rows()
             until(lambda rows=rows: running.rows() > rows + 20, what="more rows")
@@ -67,6 +69,8 @@ def test_backup_of_a_running_stack_restores_each_row_exactly_once(
     run(edgewater("restore", second, "--dir", again), check=True)
     with open_commits(again / "lake") as commits:
         assert not commits.examine(deep=True, patience_s=0).findings
+    assert list(read_users(again)) == ["anna"]
+    assert len(list((again / "agent").glob("*/spool.sqlite"))) == 1
     restored = Running(again, str(tmp_path / "busy.py"), "--mqtt-port", "0", "--http-port", "0")
     try:
         restored.start()

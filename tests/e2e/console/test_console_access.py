@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import http.client
+import json
 import re
 import socket
 import ssl
 import subprocess
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
+import lake
 from edgewater_server.console.users import set_password
 from tests.support.processes import edgewater
 from tests.support.required import requires
@@ -59,6 +62,29 @@ def test_https_console_has_a_certificate_from_the_stack_ca_and_requires_sign_in(
     connection.request("GET", "/api/overview")
     assert connection.getresponse().status == 401
     connection.close()
+
+
+def test_editor_can_save_a_dashboard_and_a_viewer_can_only_list_it(tmp_path: Path, port: str) -> None:
+    lake.open(tmp_path / "lake", create=True).close()
+    set_password(tmp_path, "ben", WORDS, "change")
+    trusted = ssl.create_default_context(cafile=tmp_path / "console" / "authorities.pem")
+
+    def request(method, path, body=None, cookie=""):
+        headers = {"cookie": cookie, "origin": f"https://127.0.0.1:{port}", "content-type": "application/json"}
+        connection = http.client.HTTPSConnection("127.0.0.1", int(port), timeout=DEADLINE_S, context=trusted)
+        with closing(connection):
+            connection.request(method, path, body and json.dumps(body), headers)
+            response = connection.getresponse()
+            return response, response.read().decode()
+
+    statuses = {}
+    for user in ("ben", "anna"):
+        session, _ = request("POST", "/api/session", {"name": user, "password": WORDS})
+        cookie = session.getheader("set-cookie").partition(";")[0]
+        dashboard = {"version": 1, "name": f"Plant of {user}", "panels": []}
+        statuses[user] = request("POST", "/api/do/save-dashboard", {"dashboard": dashboard}, cookie)[0].status
+    assert statuses == {"ben": 200, "anna": 403}
+    assert re.findall(r"Plant of \w+", request("GET", "/api/dashboards", cookie=cookie)[1]) == ["Plant of ben"]
 
 
 def test_sign_in_returns_to_the_requested_page_and_never_redirects_to_another_site(tmp_path: Path, port: str) -> None:
