@@ -190,7 +190,6 @@ def test_readers_follow_services_and_devices_through_a_killed_bridge_and_a_kille
         }
 
 
-@pytest.mark.extended
 @pytest.mark.timeout(600)
 def test_engine_job_mapping_and_gateway_are_listed_and_a_clean_stop_is_no_failure(tmp_path: Path) -> None:
     (tmp_path / "mappings.toml").write_text(MAPPINGS)
@@ -228,7 +227,6 @@ def test_engine_job_mapping_and_gateway_are_listed_and_a_clean_stop_is_no_failur
         until(lambda: get_states() == dict.fromkeys(names, "stopped"))
 
 
-@pytest.mark.extended
 def test_import_warns_about_rows_that_a_worker_on_another_machine_will_expire(tmp_path: Path) -> None:
     (tmp_path / "old.csv").write_text("time,temperature\n2020-01-01T00:00:00Z,21\n")
     with ExitStack() as exits:
