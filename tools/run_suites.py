@@ -138,13 +138,18 @@ def main() -> int:
     if not parts:
         parser.error(f"no part matches; the parts are: {'; '.join(part.name for part in available)}")
     started_s = time.monotonic()
-    results = Results(ROOT / ".cache" / "test-results", hash_files(ROOT, project_files()), current_seed())
+    tree = hash_files(ROOT, project_files())
+    results = Results(ROOT / ".cache" / "test-results", tree, current_seed())
     _download_jars(parts)
     passed = run_parts(parts, results, options.jobs)
     if passed and not options.ci and not options.words:
         parts.append(_EVERY_CRASH_POINT)
         passed = run_parts([_EVERY_CRASH_POINT], results, jobs=1)
     _print_table(parts, results, time.monotonic() - started_s)
+    project_files.cache_clear()
+    if hash_files(ROOT, project_files()) != tree:
+        print("FAILED: the project's files have changed during the run, so its results do not count; see `git status`")
+        return 1
     return 0 if passed else 1
 
 

@@ -205,7 +205,11 @@ def test_mosquitto_with_passwords_and_acl_rejects_bad_logins_and_foreign_topics(
             agent.connection.publish(batch_topic("pump"), b"own")
             run_until(ours, lambda: bool(received), "the batch")
             assert received == [(batch_topic("pump"), b"own")]
-            assert ("Not authorized" in agent.connection.refused) == (version == "5")
+            if version == "5":
+                # The broker may forward the second batch before the agent has read its refusal of the first.
+                until(lambda: "Not authorized" in agent.connection.refused, what="the refusal")
+            else:
+                assert "Not authorized" not in agent.connection.refused
 
 
 @pytest.mark.parametrize("version", VERSIONS)

@@ -8,9 +8,8 @@ import struct
 import pytest
 
 from edgewater.errors import DecodeError
-
-from .__main__ import TARGETS
-from .engine import CORPUS, FuzzFailure, Target, explore, load_corpus, run_input
+from tests.faults.fuzz.__main__ import TARGETS
+from tests.faults.fuzz.engine import CORPUS, FuzzFailure, Target, explore, load_corpus, run_input
 
 SECONDS = 0.6
 CORPUS_BYTES_MAX = 300_000
