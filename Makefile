@@ -23,7 +23,7 @@ unexport PYTHONPATH PYTHONHOME
 # The tests start thousands of processes; without the bytecode cache, each would recompile Edgewater.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help install demo test test-ci test-all explore chaos simulate fuzz lint format types imports audit build light-install bench reference lock clean
+.PHONY: help install demo test test-ci test-all explore chaos simulate fuzz lint format types imports audit build light-install bench reference docs lock clean
 
 help:  ## list the targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## */\1\t/' | expand -t 20
@@ -108,8 +108,12 @@ light-install: $(STAMP)  ## check the base install: size, memory, no server libr
 bench: $(STAMP)  ## run the benchmarks; see benchmarks/
 	@for name in $(BENCHMARKS); do echo "== $$name"; $(BIN)/python "benchmarks/$$name.py" || exit 1; done
 
-reference: $(STAMP)  ## regenerate docs/reference/ after changing settings, commands or columns
+reference: $(STAMP)  ## regenerate docs/reference/ after changing settings, commands, keys, columns or the Python API
 	@$(BIN)/python -m tools.reference
+
+docs: $(STAMP)  ## build the manual's site in build/site; fails on a broken link or a page that the index lacks
+	@$(BIN)/sphinx-build --quiet --fail-on-warning --fresh-env --conf-dir docs --doctree-dir .cache/docs . build/site
+	@echo "open build/site/index.html"
 
 simulate: $(STAMP)  ## simulate the pipeline for SEEDS=n seeds, starting at SEED=s; see docs/internals/tests.md
 	@$(BIN)/python -m tests.simulation.flow --seeds $(SEEDS) --first $(or $(SEED),0)

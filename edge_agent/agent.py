@@ -102,6 +102,10 @@ def resolve_sources(files: Sequence[str], builtins: str, *, accepts_deployments:
             log.warning("%s", error)
     if not (accepts_deployments or files or names):
         names = [BUILTINS[0]]
+        log.warning(
+            "no function file is given, so the built-in function `host` sends this machine's metrics, five times a "
+            "second; give a file, or --accept-deployments"
+        )
     return [FunctionSource(str(Path(file).resolve())) for file in files] + [
         FunctionSource(name, builtin=True) for name in names
     ]

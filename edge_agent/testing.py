@@ -18,10 +18,10 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any, Self
 
-from edge_agent.functions.child_main import format_user_error, locate_error, locate_function
 from edge_agent.functions.cycle_check import describe_cycle
 from edge_agent.functions.invocation import FunctionInvoker
 from edge_agent.functions.ipc_messages import FunctionBatch, StreamInput, TopicInput
+from edge_agent.functions.user_errors import format_user_error, locate_error, locate_function
 from edgewater.errors import RejectError, StopError, quote_value
 from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.system.clock import ManualClock

@@ -47,7 +47,7 @@ def open(  # noqa: A001 - read as `lake.open`, as in the standard library
     ca: str | os.PathLike[str] | None = None,
     clock: Clock | None = None,
 ) -> Lake:
-    """Open a lake. The docstring of `lake.api` has a longer example.
+    """Open a lake, to query it or to change its tables.
 
     Args:
         path: The lake's directory, the data directory of `edgewater up` (wherever its lake is),

@@ -1,4 +1,4 @@
-# Keep the lake in MinIO, where Edgewater 0.2 put it; see docs/containers.md.
+# Keep the lake in MinIO, where Edgewater 0.2 put it; see docs/upgrade.md.
 #
 #   docker compose -f compose.yaml -f compose.minio.yaml up --detach
 services:

@@ -1,4 +1,4 @@
-# Copy the lake from MinIO's volume to that of SeaweedFS, while the stack is down; see docs/containers.md.
+# Copy the lake from MinIO's volume to that of SeaweedFS, while the stack is down; see docs/upgrade.md.
 name: edgewater
 
 x-keys: &keys

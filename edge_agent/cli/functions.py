@@ -103,7 +103,7 @@ def _check_function_file(arguments: argparse.Namespace) -> int:
 
     file: Path = arguments.file
     check_syntax(file)
-    loaded = _load_in_subprocess(file.resolve())
+    loaded = _load_in_subprocess(file.resolve()) if sys.platform == "linux" else _load_in_this_process(file.resolve())
     print(f"{file}, version {loaded.version.hex()}")
     rows = [
         (name, "serves HTTP" if function.http else f"@{function.trigger} -> stream {function.stream}")
@@ -111,6 +111,19 @@ def _check_function_file(arguments: argparse.Namespace) -> int:
     ]
     print(indent("\n".join(align_columns(rows)), "  "))
     return 0
+
+
+def _load_in_this_process(file: Path) -> Loaded:
+    """Load `file` without a time limit, because a function's process needs Linux. Raise StopError if that fails."""
+    from edge_agent.functions.ipc_messages import Loaded
+    from edge_agent.functions.loader import load_file
+    from edge_agent.functions.user_errors import format_user_error, locate_error
+
+    try:
+        program = load_file(file)
+    except (Exception, SystemExit) as error:  # noqa: BLE001 - the user's file may raise anything
+        raise StopError(f"{locate_error(error, str(file), str(file))}: {format_user_error(error)}") from None
+    return Loaded(file.stem, program.declarations, program.version)
 
 
 def _load_in_subprocess(file: Path) -> Loaded:

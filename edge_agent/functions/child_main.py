@@ -25,10 +25,9 @@ import sys
 from collections import deque
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from types import TracebackType
 from typing import Protocol
 
-from edgewater.errors import EdgewaterError, RejectError
+from edgewater.errors import RejectError
 from edgewater.protocol import call_messages
 from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.system.clock import Clock, SystemClock
@@ -55,6 +54,7 @@ from .ipc_messages import (
 )
 from .loader import FunctionModule, load_builtin, load_file
 from .long_calls import LONG_CALL_S, LongCallWatcher
+from .user_errors import format_user_error, locate_error, locate_function
 
 __all__ = [
     "INPUTS_IN_FLIGHT_MAX",
@@ -62,9 +62,6 @@ __all__ = [
     "UNACKED_BATCHES_MAX",
     "FunctionRunner",
     "exit_with_parent",
-    "format_user_error",
-    "locate_error",
-    "locate_function",
     "main",
     "serve",
 ]
@@ -75,40 +72,6 @@ REPORT_INTERVAL_S = 1.0
 _LOAD_POLL_S = 60.0
 _PR_SET_PDEATHSIG = 1
 _prctl = ctypes.CDLL(None).prctl
-
-
-def locate_function(path: str, call: object) -> str:
-    """Return `file:line` of a function defined in `path`, or just the path if the line is unknown."""
-    code = getattr(call, "__code__", None)
-    return path if code is None else f"{path}:{code.co_firstlineno}"
-
-
-def locate_error(error: BaseException, path: str, fallback: str = "") -> str:
-    """Return `file:line` of the last traceback frame in `path`, or else of the last frame.
-
-    An EdgewaterError with no frame in `path` is about a function's return value, so its location is `fallback`.
-    """
-    location = ""
-    reached_user_file = False
-    trace: TracebackType | None = error.__traceback__
-    while trace is not None:
-        filename = trace.tb_frame.f_code.co_filename
-        if filename == path or not reached_user_file:
-            location = f"{filename}:{trace.tb_lineno}"
-            reached_user_file = reached_user_file or filename == path
-        trace = trace.tb_next
-    if isinstance(error, SyntaxError) and error.filename:
-        return f"{error.filename}:{error.lineno}"
-    return fallback if not reached_user_file and isinstance(error, EdgewaterError) else location
-
-
-def format_user_error(error: BaseException) -> str:
-    """Return a one-line description of `error`."""
-    try:
-        text = str(error) if isinstance(error, EdgewaterError) else f"{type(error).__name__}: {error}"
-    except Exception:  # noqa: BLE001 - a user's exception may have a broken __str__
-        text = f"{type(error).__name__} (its message cannot be formatted)"
-    return text.replace("\n", " ")[:TEXT_CHARACTERS_MAX]
 
 
 class FunctionRunner:

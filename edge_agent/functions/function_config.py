@@ -50,7 +50,7 @@ class FileConfig:
 
 
 class FunctionConfig(Mapping[str, Any]):
-    """A view of the values of the file whose code is running.
+    """A read-only mapping with the configuration and the secrets of the file whose code is running.
 
     Example:
         >>> from edgewater import config

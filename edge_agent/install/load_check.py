@@ -11,8 +11,8 @@ import os
 import sys
 from pathlib import Path
 
-from edge_agent.functions.child_main import format_user_error, locate_error
 from edge_agent.functions.loader import load_file
+from edge_agent.functions.user_errors import format_user_error, locate_error
 from edge_agent.settings import parse_function_config
 
 __all__: list[str] = []

@@ -10,7 +10,7 @@ COMMANDS = {
     "query": ("lake.cli.query:add_query_options", "query the tables with SQL"),
     "status": (
         "edgewater_server.cli.status:add_status_command",
-        "show whether the services are running and keeping up",
+        "show problems, devices, jobs, alarms and services",
     ),
     "devices": (
         "edgewater_server.cli.devices:add_devices_command",
@@ -31,7 +31,10 @@ COMMANDS = {
         "back up the data folder, even while the services run",
     ),
     "restore": ("edgewater_server.cli.backup:add_restore_command", "restore a backup"),
-    "demo": ("edgewater_server.cli.demo:add_demo_command", "run a one-minute demonstration"),
+    "demo": (
+        "edgewater_server.cli.demo:add_demo_command",
+        "try it out: a simulated plant (--plant), or a one-minute check",
+    ),
     "functions": ("edge_agent.cli.functions:add_commands", "create and check functions: code that takes readings"),
     "agent": ("edge_agent.cli.agent:add_commands", "run or install the agent, which runs functions on a device"),
     "enroll": ("edgewater_server.cli.ca:add_enroll_command", "create a one-time token for a new device"),
@@ -88,11 +91,16 @@ COMMANDS = {
 }
 """For each command, the `module:function` that adds its options and subcommands, and its one-line description."""
 
-COMMON_COMMANDS = ("up", "import", "query", "status", "devices", "doctor", "functions", "jobs", "agent", "lake")
-"""The commands that `edgewater --help` lists."""
+EVERYDAY_GROUPS = {
+    "get started": ("demo", "up"),
+    "collect": ("functions", "agent", "enroll", "deploy", "mapping", "import"),
+    "use the data": ("query", "jobs", "alarms"),
+    "check": ("status", "devices", "logs", "doctor"),
+}
+"""The headings of `edgewater --help`, with their commands."""
 
 GROUPS = {
-    "get started": ("up", "import", "query", "console", "demo"),
+    "get started": ("demo", "up", "import", "query", "console"),
     "monitor and troubleshoot": ("status", "devices", "alarms", "logs", "doctor", "dead-letters"),
     "connect devices": ("functions", "agent", "enroll", "mapping", "gateway", "trace"),
     "deploy functions": ("deploy", "deployments", "config", "secrets", "login"),
@@ -113,11 +121,7 @@ GROUPS = {
 
 _USAGE = "usage: edgewater COMMAND [options]\n"
 _SHORT_HELP_FOOTER = """
-first steps:
-  edgewater functions new boiler    create an example function, boiler.py
-  edgewater up boiler.py            run it; stop with Ctrl-C
-  edgewater query "FROM readings"   in another terminal: show its readings
-
+First steps: `edgewater demo --plant`, or `edgewater functions new boiler`.
 `edgewater help COMMAND` explains a command; `edgewater help --all` lists all.
 """
 _FULL_HELP_FOOTER = """
@@ -150,13 +154,11 @@ exit status:
 
 def help_text(*, everything: bool = False) -> str:
     """Return the top-level help: one screen by default, or all commands if `everything` is true."""
-    if not everything:
-        return f"{_USAGE}\n{_format_commands(COMMON_COMMANDS)}{_SHORT_HELP_FOOTER}"
-    return (
-        f"{_USAGE}\n"
-        + "\n".join(f"{title}:\n{_format_commands(names)}" for title, names in GROUPS.items())
-        + _FULL_HELP_FOOTER
-    )
+    groups = GROUPS if everything else EVERYDAY_GROUPS
+    sections = [f"{title}:\n{_format_commands(names)}" for title, names in groups.items()]
+    if everything:
+        return f"{_USAGE}\n" + "\n".join(sections) + _FULL_HELP_FOOTER
+    return _USAGE + "".join(sections) + _SHORT_HELP_FOOTER
 
 
 def _format_commands(names: tuple[str, ...]) -> str:

@@ -15,6 +15,7 @@ import sys
 import traceback
 from collections.abc import Callable
 
+from edgewater.errors import StopError
 from edgewater.import_guard import import_own_package
 from edgewater.system.service_environment import apply_log_format, start_health_server
 from edgewater.system.stop_signals import exit_on_sigterm
@@ -22,7 +23,7 @@ from edgewater.text.escaping import escape_lines, log_to_stderr
 from edgewater.text.suggestions import find_closest_name
 
 from .command_list import COMMANDS, help_text
-from .error_messages import EXIT_INTERNAL_ERROR, explain_error, make_printable
+from .error_messages import EXIT_INTERNAL_ERROR, NEEDS_LINUX, explain_error, make_printable
 from .parser import EXIT_USAGE, Parser
 from .stdout import STANDARD_OUTPUT, discard_stdout, label_stdout_errors
 
@@ -45,6 +46,17 @@ SERVICES = (
     "worker run",
 )
 """The long-running commands, which can serve health endpoints and log as JSON."""
+_LINUX_ONLY = (
+    *SERVICES,
+    "agent doctor",
+    "agent install",
+    "agent uninstall",
+    "agent upgrade",
+    "demo",
+    "kafka up",
+    "status",
+)
+"""These are refused before they start. Any other command says the same once it meets something that is missing."""
 _EXIT_INTERRUPTED = 130
 _SYNONYMS = {
     "up": "start run serve server launch begin stack",
@@ -122,7 +134,11 @@ def _configure_logging(debug: bool) -> None:
 def _run_command(name: str, rest: list[str], debug: bool) -> int:
     """Parse the command's options and run it. A service first gets its log format and its health endpoints."""
     subcommand = next((word for word in rest if not word.startswith("-")), "")
-    is_service = name in SERVICES or f"{name} {subcommand}" in SERVICES
+    command_names = {name, f"{name} {subcommand}"}
+    is_service = not command_names.isdisjoint(SERVICES)
+    wants_help = not {"-h", "--help"}.isdisjoint(rest)
+    if sys.platform != "linux" and not command_names.isdisjoint(_LINUX_ONLY) and not wants_help:
+        raise StopError(NEEDS_LINUX)
     status: int
     # A service handles SIGTERM itself only once it has started. Being stopped before that is no failure either.
     with exit_on_sigterm(0) if is_service else contextlib.nullcontext():

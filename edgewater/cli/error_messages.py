@@ -9,17 +9,22 @@ from __future__ import annotations
 
 import errno
 import os
+import sys
 from contextlib import suppress
+from types import ModuleType
 
 from edgewater.errors import EdgewaterError, redact_url
+from edgewater.system.own_user import get_user_id
 from edgewater.text.escaping import escape_text
 from edgewater.text.plurals import count_of
 
-__all__ = ["EXIT_FAILED", "EXIT_INTERNAL_ERROR", "explain_error", "make_printable"]
+__all__ = ["EXIT_FAILED", "EXIT_INTERNAL_ERROR", "NEEDS_LINUX", "explain_error", "make_printable"]
 
 EXIT_FAILED = 1
 EXIT_INTERNAL_ERROR = 70
 """The exit status for a bug in Edgewater: EX_SOFTWARE in sysexits.h."""
+
+NEEDS_LINUX = "this command needs Linux; on this machine, run it in a container as docs/containers.md shows"
 
 _LINES_MAX = 20
 _LINE_CHARACTERS_MAX = 2000
@@ -70,6 +75,8 @@ def explain_error(error: BaseException) -> tuple[str, int] | None:
     """Return the message and exit status for an expected error, or None if the error is a bug in Edgewater."""
     if isinstance(error, EdgewaterError):
         return str(error) or type(error).__name__, EXIT_FAILED
+    if _is_missing_from_platform(error):
+        return NEEDS_LINUX, EXIT_FAILED
     if isinstance(error, ModuleNotFoundError):
         text = _explain_missing_package(error)
     elif isinstance(error, OSError):
@@ -81,6 +88,16 @@ def explain_error(error: BaseException) -> tuple[str, int] | None:
     else:
         text = None
     return None if text is None else (text, EXIT_FAILED)
+
+
+def _is_missing_from_platform(error: BaseException) -> bool:
+    """Return True if this is not Linux, and the error is about a missing module or name of the standard library."""
+    module = None
+    if isinstance(error, ImportError):
+        module = error.name
+    elif isinstance(error, AttributeError) and isinstance(error.obj, ModuleType):
+        module = error.obj.__name__
+    return sys.platform != "linux" and module in sys.stdlib_module_names
 
 
 def _explain_missing_package(error: ModuleNotFoundError) -> str | None:
@@ -99,7 +116,7 @@ def _explain_os_error(error: OSError) -> str | None:
         # Imported here to save memory on devices.
         import getpass
 
-        user = str(os.getuid())
+        user = str(get_user_id())
         with suppress(OSError, KeyError):
             user = getpass.getuser()
         advice = f"user {user} may not do that; check its owner and rights"

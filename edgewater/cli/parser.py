@@ -54,6 +54,8 @@ class Parser(argparse.ArgumentParser):
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
         keywords["allow_abbrev"] = False
         super().__init__(*arguments, **keywords)
+        self.subcommand_hints: dict[str, str] = {}
+        """What to do instead, for subcommands that users expect but that do not exist."""
         self.add_argument(
             "--debug",
             action="store_true",
@@ -136,7 +138,8 @@ class Parser(argparse.ArgumentParser):
             return
         choices = [str(choice) for choice in action.choices]
         if action is self._subcommands_action:
-            text = f"there is no subcommand {quote_value(value)}; {_suggest_choice(str(value), choices)}"
+            hint = self.subcommand_hints.get(str(value)) or _suggest_choice(str(value), choices)
+            text = f"there is no subcommand {quote_value(value)}; {hint}"
         else:
             text = f"{_display_name(action)} is {quote_value(value)}; {_suggest_choice(str(value), choices)}"
         raise _FinalArgumentError(action, text)

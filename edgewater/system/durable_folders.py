@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import errno
 import os
+import sys
 from pathlib import Path
 
 __all__ = ["make_folder", "sync_folder"]
@@ -17,6 +18,8 @@ __all__ = ["make_folder", "sync_folder"]
 
 def sync_folder(folder: Path) -> None:
     """Call fsync on a folder, so that its entries survive a power loss. Raise OSError on failure."""
+    if sys.platform == "win32":
+        return  # Windows cannot open a folder as a file.
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(descriptor)

@@ -2,19 +2,33 @@
 
 from __future__ import annotations
 
-import fcntl
+import errno
+import sys
 
-__all__ = ["try_lock"]
+if sys.platform != "win32":
+    import fcntl
+
+__all__ = ["HAS_LOCKS", "try_lock", "unlock"]
+
+HAS_LOCKS = sys.platform != "win32"
+"""False on Windows, which has no `flock`. Only a laptop's work runs there, and it shares no folder with a service."""
 
 
 def try_lock(descriptor: int) -> bool:
     """Take an exclusive lock without waiting. Return False if somebody else holds it.
 
     The lock is released when the descriptor is closed, and so also when the process is killed. Raise OSError if the
-    file system has no locks.
+    platform or the file system has no locks.
     """
+    if not HAS_LOCKS:
+        raise OSError(errno.ENOLCK, "this needs the file locks of Linux")
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         return False
     return True
+
+
+def unlock(descriptor: int) -> None:
+    """Release the lock now, even if a process that was forked in the meantime shares the descriptor."""
+    fcntl.flock(descriptor, fcntl.LOCK_UN)

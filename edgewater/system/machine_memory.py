@@ -9,12 +9,17 @@ from pathlib import Path, PurePosixPath
 
 __all__ = ["read_memory_bytes"]
 
+_WINDOWS_BYTES = 8 * 1024**3
+"""The memory that a laptop with Windows is assumed to have, because the standard library cannot tell."""
+
 
 @cache
 def read_memory_bytes(root: Path = Path("/")) -> int:
     """Return the smallest of the physical memory and the limits of this process's control groups."""
     texts = [_read_or_empty(path).strip() for path in _list_limit_files(root)]
     limits = [int(text) for text in texts if text.isdecimal()]  # A group without a limit says "max".
+    if not hasattr(os, "sysconf"):
+        return _WINDOWS_BYTES
     return min([*limits, os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")])
 
 

@@ -15,6 +15,7 @@ from pathlib import Path
 
 from edgewater.system.atomic_files import Sync, open_replacement
 from edgewater.system.durable_folders import make_folder, sync_folder
+from edgewater.system.own_user import is_root
 
 __all__ = [
     "ALLOWED_SERVERS",
@@ -54,7 +55,7 @@ def replace_file(
             return False
     mode = 0o600 if private or path.name == KEY else 0o644
     with open_replacement(path, Sync.FILE_AND_FOLDER, mode=mode, before_rename=check) as file:
-        if os.geteuid() == 0:
+        if is_root():
             owner = path.parent.stat()
             os.fchown(file.fileno(), owner.st_uid, owner.st_gid)
         file.write(text.encode())
@@ -68,7 +69,7 @@ def make_staging_folder(directory: Path) -> Path:
     if not staging.is_dir():
         make_folder(staging)
         staging.chmod(0o700)
-        if os.geteuid() == 0:
+        if is_root():
             owner = directory.stat()
             os.chown(staging, owner.st_uid, owner.st_gid)
     return staging

@@ -1,4 +1,4 @@
-"""Parse and validate the alarm rules, receivers and results of a settings file. docs/alarms.md describes the format.
+"""Parse and validate the alarm rules, receivers and results of a settings file. keys.py lists their keys.
 
 Guarantees: a file with any error is rejected completely.
 
@@ -16,26 +16,27 @@ from zoneinfo import ZoneInfo
 
 from edgewater.errors import RejectError, SettingsError, quote_value
 from edgewater.settings.display import load_timezone
+from edgewater.settings.loading import load_settings
 from edgewater.settings.sections import suggest_name
 from edgewater.settings.toml_file import TomlFile
 from edgewater.settings.toml_table import TomlTable
 from edgewater.system.time_zones import resolve_timezone
+from edgewater_server.console.settings import ConsoleSettings
 from edgewater_server.gateway.call_rules import parse_call_rules
 from lake.query.saved_queries import parse_query
 
 from .config_types import FIELD, AlarmRule, DeviceFilter, Receiver, ResultExport, parse_seconds
+from .keys import CONDITION_KEYS, HOME_ASSISTANT_KEYS, RESULT_KEYS, RULE_KEYS
 from .query_rules import build_change_query, build_recent_rows_query
-from .receiver_config import BROKER_KEYS, ReceiverParser
+from .receiver_config import ReceiverParser
 from .schedules import WeeklySchedule
 
-__all__ = ["HOME_ASSISTANT", "AlarmConfig"]
+__all__ = ["HOME_ASSISTANT", "AlarmConfig", "list_conditions"]
 
 ALARMS_MAX = 10_000
 RECEIVERS_MAX = 1000
 HOME_ASSISTANT = "[home_assistant]"
 """The receiver name under which Home Assistant's messages are queued."""
-_DEVICE_FILTER_KEYS = ("device", "site", "label")
-_COMMON_KEYS = ("name", *_DEVICE_FILTER_KEYS, "hours", "severity", "text", "to")
 _FIELDS = ("name", "device", "site", "reading", "value", "unit", "bound", "since")
 _WITHIN_S_MAX = 3600
 _TIMES_MAX = 60
@@ -63,8 +64,12 @@ _CONDITIONS = {
     "table": _Condition.TABLE,
 }
 """The condition that each key selects."""
-_CONDITION_KEYS = [key for condition in _Condition for key in condition.value]
-_KEYS = tuple(dict.fromkeys([*_COMMON_KEYS, *_CONDITION_KEYS]))
+_KEYS = (*RULE_KEYS, *CONDITION_KEYS)
+
+
+def list_conditions(key: str) -> list[str]:
+    """Return the keys that select a condition with which `key` may be used."""
+    return [name for name, condition in _CONDITIONS.items() if key in condition.value]
 
 
 class _Limit(NamedTuple):
@@ -99,7 +104,11 @@ class AlarmConfig:
         self.message_zone = self.zone
         if self.zone is None and display_zone:
             self.message_zone = ZoneInfo(display_zone)
-        receivers = ReceiverParser(top, file.parent, self._parse_schedule)
+        mail_context = {
+            "timezone": self.message_zone.key if self.message_zone else "",
+            "console_url": load_settings(ConsoleSettings, "console", file=file).url,
+        }
+        receivers = ReceiverParser(top, file.parent, self._parse_schedule, mail_context)
         self.receivers = receivers.parse_receivers()
         self.address_errors = receivers.address_errors
         self.calls = receivers.parse_call_receivers()
@@ -111,11 +120,11 @@ class AlarmConfig:
                 table.fail(f"there are two alarms named {quote_value(alarm.name)}; rename one", "name")
             self.alarms[alarm.name] = alarm
         self.results: list[ResultExport] = []
-        for table in top.tables("results", ("table", "to", "where")):
+        for table in top.tables("results", tuple(RESULT_KEYS)):
             self.results += self._parse_results(table)
         self.home_assistant: DeviceFilter | None = None
         if "home_assistant" in top:
-            table = top.table("home_assistant", (*BROKER_KEYS, "prefix", *_DEVICE_FILTER_KEYS))
+            table = top.table("home_assistant", tuple(HOME_ASSISTANT_KEYS))
             self.home_assistant = _parse_device_filter(table)
             prefix = table.text("prefix") or "homeassistant"
             self.receivers[HOME_ASSISTANT] = Receiver(
@@ -195,7 +204,7 @@ def _identify_condition(table: TomlTable) -> _Condition:
         table.fail("an alarm needs exactly one condition: above and below, rises, falls, silent, sql or table")
     condition = conditions.pop()
     for key in table.values:
-        if key not in condition.value and key not in _COMMON_KEYS:
+        if key not in condition.value and key not in RULE_KEYS:
             table.fail(f"{key} cannot be used with {selecting_keys[-1]}", key)
     return condition
 

@@ -110,7 +110,7 @@ class DeviceFilter:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AlarmRule:
-    """An `[[alarms]]` entry, or one of Edgewater's built-in rules. docs/alarms.md explains the settings.
+    """An `[[alarms]]` entry, or one of Edgewater's built-in rules. keys.py explains the settings.
 
     `kind` is a stored value: "limit" is a threshold rule, "silence" a no-data rule, "asked" a query rule, and "own" a
     built-in rule.
@@ -200,7 +200,7 @@ class Receiver:
     """Whether a Kafka receiver uses TLS. The others tell by their URL."""
     sasl: str = ""
     mail: Mapping[str, str] = field(default_factory=dict)
-    """The section `[mail]`, if this is a mail receiver."""
+    """For a mail receiver, the section `[mail]`, and the `timezone` and `console_url` for the mail's text."""
     folder: str = ""
     """For a Python receiver, the folder of the settings file."""
     function: Any = field(default=None, compare=False)

@@ -1,12 +1,12 @@
 """Parse and validate the receivers of a settings file: `[to.NAME]`, `[mail]` and the broker of `[home_assistant]`.
 
-docs/receivers.md describes the format. A value behind `env:` or `file:` is read and checked when a message is sent.
+keys.py lists their keys. A value behind `env:` or `file:` is read and checked when a message is sent.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from email.utils import formataddr, getaddresses
 from pathlib import Path
@@ -18,16 +18,16 @@ from edgewater.settings.sections import suggest_name
 from edgewater.settings.toml_table import TomlTable
 from stream_jobs.jobs.loader import load_module
 
-from .calls.receiver import CALL_KEYS, CallReceiver, parse_call_receiver
+from .calls.receiver import CallReceiver, parse_call_receiver
 from .config_types import FIELD, SECRET_PREFIXES, Receiver, parse_seconds
+from .keys import BROKER_KEYS, CALL_KEYS, MAIL_KEYS, RECEIVER_KINDS, RECEIVER_OPTIONS, RESULT_KEYS
 from .notification import FIELDS
 from .receivers.addresses import parse_mail_server, parse_web_address
 from .schedules import WeeklySchedule
 
-__all__ = ["BROKER_KEYS", "ReceiverParser"]
+__all__ = ["ReceiverParser", "list_kinds"]
 
 _TLS_KEYS = ("ca_file", "identity")
-BROKER_KEYS = ("server", "user", "password", *_TLS_KEYS)
 _KEYS_BY_KIND = {
     "mail": ("quiet",),
     "chat": ("quiet",),
@@ -38,7 +38,7 @@ _KEYS_BY_KIND = {
     "python": ("json",),
 }
 _COMMON_KEYS = ("per_hour", "keep", "secret")
-_KEYS = tuple(dict.fromkeys([*_KEYS_BY_KIND, *_COMMON_KEYS, *(key for keys in _KEYS_BY_KIND.values() for key in keys)]))
+_KEYS = (*RECEIVER_KINDS, *RECEIVER_OPTIONS)
 _URL_FIELDS = ("id", "time", *FIELDS)
 _HEADER_NAME = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
 _SECRET_HEADER = re.compile(r"auth|cookie|key|password|secret|token", re.IGNORECASE)
@@ -46,23 +46,32 @@ _OWN_HEADER = re.compile(r"content-length|transfer-encoding|webhook-(id|timestam
 _PLAIN_TEXT_ERROR = 'is in plain text, but this file gets copied and displayed; use "file:PATH" or "env:NAME"'
 
 
+def list_kinds(option: str) -> list[str]:
+    """Return the kinds of receiver that take `option`, or an empty list if all do."""
+    return [kind for kind, options in _KEYS_BY_KIND.items() if option in options]
+
+
 class ReceiverParser:
     """Parses the receivers of the file whose root table is `top`. Its methods raise SettingsError.
 
     An address that cannot work is only added to `address_errors`, because the other addresses must still get alarms.
+    `mail_context` is added to the `mail` of each mail receiver.
     """
 
     def __init__(
-        self, top: TomlTable, folder: Path, parse_schedule: Callable[[TomlTable, str], WeeklySchedule | None]
+        self,
+        top: TomlTable,
+        folder: Path,
+        parse_schedule: Callable[[TomlTable, str], WeeklySchedule | None],
+        mail_context: Mapping[str, str],
     ) -> None:
         self.address_errors: list[str] = []
         self._top = top
         self._folder = folder
+        self._mail_context = mail_context
         self._parse_schedule = parse_schedule
-        self._exported = {
-            name for table in top.tables("results", ("table", "to", "where")) for name in table.texts("to")
-        }
-        self._mail = top.table("mail", ("server", "from", "user", "password", "ca_file"))
+        self._exported = {name for table in top.tables("results", tuple(RESULT_KEYS)) for name in table.texts("to")}
+        self._mail = top.table("mail", tuple(MAIL_KEYS))
         _parse_secret_reference(self._mail, "password")
 
     def parse_receivers(self) -> dict[str, Receiver]:
@@ -75,7 +84,7 @@ class ReceiverParser:
         """Return the receivers that call a function on a device, by name."""
         tables = self._top.table("to")
         names = [name for name in tables.values if "call" in tables.table(name)]
-        return {name: parse_call_receiver(name, tables.table(name, CALL_KEYS)) for name in names}
+        return {name: parse_call_receiver(name, tables.table(name, tuple(CALL_KEYS))) for name in names}
 
     def parse_broker(self, table: TomlTable) -> dict[str, Any]:
         """Return the fields of a Receiver for the MQTT broker that `table` describes with BROKER_KEYS."""
@@ -142,7 +151,7 @@ class ReceiverParser:
                 _check_mail_server(mail)
         return {
             "places": tuple(address for text in table.texts("mail") for address in _split_mail_addresses(text)),
-            "mail": {key: mail.text(key) for key in mail.values},
+            "mail": {key: mail.text(key) for key in mail.values} | dict(self._mail_context),
             **self._parse_tls(mail),
         }
 

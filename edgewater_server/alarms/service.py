@@ -64,6 +64,8 @@ __all__ = ["AlarmService", "run_alarms"]
 _log = logging.getLogger("edgewater.alarms")
 
 INTERVAL_S = 1.0
+_BRIEF_FAILURE_S = 10.0
+"""On a busy machine, the lake's leader can take several seconds to publish this service's commit."""
 DISCONNECTED_ALARM_DELAY = timedelta(minutes=1)
 """A broker, bridge or mapping that is down for this long raises a built-in alarm."""
 RECEIVER_ALARM_DELAY = timedelta(minutes=5)
@@ -448,22 +450,29 @@ def run_alarms(file: Path, directory: Path, run_dir: Path | None) -> int:
                 service.run_once()
                 failed_s = None
                 fields = service.get_status_fields() | names.fields()
-                # A failing receiver or rule does not keep the service from evaluating the others.
-                status.write(**fields, ready=True, state="waiting" if fields["waiting_for"] else "running")
+                _write_ready_status(status, fields)
                 for _ in range(_POLLS_PER_INTERVAL):
                     if stopping.wait(INTERVAL_S / _POLLS_PER_INTERVAL) or service.has_work():
                         break
             except RetryError as error:
                 # A brief failure is normal while another process publishes this one's commit.
                 failed_s = failed_s or time.monotonic()
-                is_persistent = time.monotonic() > failed_s + 2 * INTERVAL_S
-                if is_persistent and str(error) != fields.get("waiting_for"):
+                is_persistent = time.monotonic() > failed_s + _BRIEF_FAILURE_S
+                waiting_for = f"the lake: {error}"
+                if is_persistent and waiting_for != fields.get("waiting_for"):
                     _log.warning("alarm evaluation is delayed: %s", error)
-                    fields["waiting_for"] = str(error)
+                    fields["waiting_for"] = waiting_for
                 if is_persistent:
                     status.write(**fields, ready=False, state="waiting")
+                elif fields:
+                    _write_ready_status(status, fields)
                 stopping.wait(INTERVAL_S if is_persistent else INTERVAL_S / _POLLS_PER_INTERVAL)
         names.close()
         service.close()
     status.write(state="stopped")
     return 0
+
+
+def _write_ready_status(status: StatusFile, fields: Mapping[str, Any]) -> None:
+    # A failing receiver or rule does not keep the service from evaluating the others.
+    status.write(**fields, ready=True, state="waiting" if fields["waiting_for"] else "running")

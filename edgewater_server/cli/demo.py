@@ -1,4 +1,4 @@
-"""The arguments of `edgewater demo`. The demo itself is in `edgewater_server/demo/run.py`."""
+"""The arguments of `edgewater demo`. The demos themselves are in `edgewater_server/demo/`."""
 
 from __future__ import annotations
 
@@ -24,20 +24,35 @@ def add_demo_command(parser: argparse.ArgumentParser) -> None:
     """Add the options of `edgewater demo` to its parser."""
     parser.description = (
         "Starts the whole embedded stack and an agent on this machine, shows the flow of readings for a while, "
-        "then proves that each accepted row is in the lake exactly once. Needs: pip install 'edgewater[all]'."
+        "then proves that each accepted row is in the lake exactly once. "
+        "With --plant, it runs a simulated plant with a dashboard instead. Needs: pip install 'edgewater[all]'."
     )
     parser.epilog = (
         "examples:\n"
+        "  edgewater demo --plant                         a simulated plant, until Ctrl-C\n"
         "  edgewater demo                                 for 30 seconds, in a temporary directory\n"
         "  edgewater demo --keep-running --dir demo-data  until Ctrl-C; the data stays in demo-data\n"
     )
-    parser.add_argument("--seconds", type=_parse_duration, default=30.0, help="how long to measure (default: 30)")
-    parser.add_argument("--dir", type=Path, default=None, help="data directory (default: a new temporary one)")
+    kind = parser.add_mutually_exclusive_group()
+    kind.add_argument(
+        "--plant", action="store_true", help="run three simulated ovens with a job, an alarm and a dashboard"
+    )
+    kind.add_argument("--seconds", type=_parse_duration, default=30.0, help="how long to measure (default: 30)")
+    parser.add_argument(
+        "--dir",
+        type=Path,
+        default=None,
+        help="data directory (default: a new temporary one); with --plant, a folder (default: edgewater-plant)",
+    )
     parser.add_argument("--keep-running", action="store_true", help="run until Ctrl-C instead of --seconds")
     parser.set_defaults(run=_run)
 
 
 def _run(arguments: argparse.Namespace) -> int:
+    if arguments.plant:
+        from edgewater_server.demo.plant import PLANT_FOLDER, run_plant
+
+        return run_plant(arguments.dir or PLANT_FOLDER)
     from edgewater_server.demo.run import Demo
 
     interrupt_on_stop_signals()

@@ -120,7 +120,7 @@ def _confirm_revocation(
     if live is None and not (
         authority and (authority.store.certificates(device) or device in authority.reserved_names())
     ):
-        check_devices_exist(lake, {device: ""}, new=False, advice="`edgewater devices` lists all")
+        check_devices_exist(arguments.dir, lake, {device: ""}, new=False, advice="`edgewater devices` lists all")
     if live is not None and live["backlog_batches"]:
         batches = count_of(live["backlog_batches"], "batch", "batches")
         print(f"At its last report, {device} had not sent {batches}. It cannot send anything once it is revoked.")

@@ -20,8 +20,9 @@ from edgewater.limits import MIB
 from edgewater.text.escaping import escape_text
 from edgewater.text.plurals import count_of
 from edgewater.text.suggestions import find_closest_name
+from edgewater_server.status.cluster_source import find_cluster, follow_cluster
 from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
-from edgewater_server.status.reader import open_stack_lake
+from edgewater_server.status.reader import observe_stack, open_stack_lake
 
 if TYPE_CHECKING:
     from lake.commits import Commits
@@ -98,16 +99,20 @@ def _set(arguments: argparse.Namespace) -> int:
             raise RejectError(f"{quote_value(text)} has no value; write KEY=VALUE, like site=north")
         changes[key.strip()] = value.strip()
     with open_stack_lake(arguments.dir) as lake:
-        check_devices_exist(lake, {arguments.device: ""}, arguments.new)
+        check_devices_exist(arguments.dir, lake, {arguments.device: ""}, arguments.new)
         change_registry(arguments.dir, lake, {arguments.device: changes})
     print(f"{arguments.device}: {count_of(len(changes), 'change')}")
     return 0
 
 
 def check_devices_exist(
-    lake: Commits, devices: Mapping[str, str], new: bool, advice: str = "To register it in advance, add --new"
+    directory: Path,
+    lake: Commits,
+    devices: Mapping[str, str],
+    new: bool,
+    advice: str = "To register it in advance, add --new",
 ) -> None:
-    """Raise RejectError if a device is neither registered nor has sent data, unless `new` is set.
+    """Raise RejectError if a device is not registered, has sent no data and has not connected, unless `new` is set.
 
     `devices` maps each name to its file position, which is used as the prefix of the error message.
     """
@@ -119,6 +124,8 @@ def check_devices_exist(
     existing = {ALL_DEVICES, *read_registry(snapshot, next(iter(devices)) if len(devices) == 1 else None)}
     if not devices.keys() <= existing:
         existing |= {*snapshot.devices()}
+    if not devices.keys() <= existing:
+        existing |= _list_connected_devices(directory)
     for device, where in devices.items():
         if device in existing:
             continue
@@ -129,6 +136,17 @@ def check_devices_exist(
         raise RejectError(f"{where}{quote_value(device)} has never sent anything{suggestion} {advice}")
 
 
+def _list_connected_devices(directory: Path) -> set[str]:
+    """Return the devices that the stack's services know, which includes those that have sent no row yet."""
+    from edgewater_server.status.device_stats import collect_all_devices
+
+    cluster = find_cluster(directory, None)
+    if cluster is None and not (directory / "run").is_dir():
+        return set()
+    with follow_cluster(directory, cluster, reads_registry=False):
+        return set(collect_all_devices(observe_stack(directory)))
+
+
 def _show(arguments: argparse.Namespace) -> int:
     from edgewater.text.tables import escape_text
     from lake.devices.registry import read_registry
@@ -136,7 +154,7 @@ def _show(arguments: argparse.Namespace) -> int:
     with open_stack_lake(arguments.dir) as lake:
         entry = read_registry(lake.snapshot(), arguments.device).get(arguments.device)
         if entry is None:
-            check_devices_exist(lake, {arguments.device: ""}, new=False)
+            check_devices_exist(arguments.dir, lake, {arguments.device: ""}, new=False)
     lines = [f"{escape_text(key)}={escape_text(value)}" for key, value in (entry.values if entry else {}).items()]
     print("\n".join(lines) or f"nothing is registered for {escape_text(arguments.device)}")
     return 0
@@ -174,7 +192,8 @@ def _import(arguments: argparse.Namespace) -> int:
     lines = _read_rows(path)
     with open_stack_lake(arguments.dir) as lake:
         entries = read_registry(lake.snapshot())
-        check_devices_exist(lake, {row["device"]: f"{path}:{line}: " for line, row in lines}, arguments.new)
+        positions = {row["device"]: f"{path}:{line}: " for line, row in lines}
+        check_devices_exist(arguments.dir, lake, positions, arguments.new)
         for line, row in lines:
             _check_unchanged(f"{path}:{line}: ", row, entries.get(row["device"]))
         changes = {row["device"]: _get_changed_values(row, entries.get(row["device"])) for _, row in lines}

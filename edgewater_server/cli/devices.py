@@ -13,6 +13,7 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from edgewater.cli.parser import Parser
 from edgewater_server.cli.device_lifecycle import add_lifecycle_commands
 from edgewater_server.cli.device_registry import add_registry_commands
 from edgewater_server.cli.device_removal import add_removal_commands
@@ -35,7 +36,7 @@ examples:
 """
 
 
-def add_devices_command(parser: argparse.ArgumentParser) -> None:
+def add_devices_command(parser: Parser) -> None:
     """Add the options of `edgewater devices` to its parser."""
     parser.description = (
         "Lists every device, including those from mappings and imported files, with its last-seen time, row count, "
@@ -51,6 +52,10 @@ def add_devices_command(parser: argparse.ArgumentParser) -> None:
     add_cluster_options(parser)
     parser.set_defaults(run=_run)
     commands = parser.add_subparsers(dest="devices_command", metavar="COMMAND")
+    parser.subcommand_hints = {
+        "list": "`edgewater devices` lists them",
+        "rename": "a device keeps its id, and `edgewater devices set ID name=NAME` changes the name that is shown",
+    }
     add_registry_commands(commands)
     add_lifecycle_commands(commands)
     add_removal_commands(commands)

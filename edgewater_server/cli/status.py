@@ -41,9 +41,8 @@ examples:
 def add_status_command(parser: argparse.ArgumentParser) -> None:
     """Add the options of `edgewater status` to its parser."""
     parser.description = (
-        "Shows the status of `edgewater up` or of a cluster: its processes, rates, lag, last transaction and alarms, "
-        "and each device's last message and backlog. Exit status: 0 if the stack is healthy; 1 if nothing runs or a "
-        "service is down."
+        "Shows the status of `edgewater up` or of a cluster: its problems, devices, functions, jobs and alarms, "
+        "and then its processes and rates. Exit status: 0 if there is no problem; 1 if there is one, or nothing runs."
     )
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
     parser.epilog = _EXAMPLES

@@ -52,6 +52,10 @@ def parse_selector(text: str) -> Selector:
     conditions: dict[str, str] = {}
     for word in words or [""]:
         key, _, value = word.partition("=")
+        if conditions and "=" not in word:
+            last_key, last_value = list(conditions.items())[-1]
+            example = f"{last_key}={shlex.quote(f'{last_value} {word}')}"
+            raise RejectError(f'the targets {quote_value(text)} are invalid; quote a value with spaces: "{example}"')
         if not value or "=" in value or key in conditions:
             raise RejectError(f"the targets {quote_value(text)} are invalid; {_FORMS}")
         if not _KEY.fullmatch(key):

@@ -1,1 +1,1 @@
-"""`edgewater demo`: run a stack and verify that every row arrives exactly once."""
+"""`edgewater demo`: verify that every row arrives exactly once, or run a simulated plant."""

@@ -13,9 +13,7 @@ Limits: measuring takes `seconds`, draining at most DRAIN_TIMEOUT_S and waiting 
 from __future__ import annotations
 
 import math
-import os
 import shlex
-import shutil
 import socket
 import sys
 import tempfile
@@ -29,8 +27,10 @@ from edgewater.protocol.names import sanitize_device_name
 from edgewater.system.status_file import read_status
 from edgewater_server.stack.stack import Stack
 from lake.query.terminal_plots import render_column_chart
+from lake.stores.paths import IDENTITY
 
 from .display import DemoDisplay, DemoProgress
+from .next_steps import format_next_steps
 from .verify import LedgerComparison, compare_with_ledgers
 
 __all__ = ["Demo"]
@@ -38,6 +38,12 @@ __all__ = ["Demo"]
 DRAIN_TIMEOUT_S = 15.0
 COMMIT_TIMEOUT_S = 60.0
 _EXIT_INTERRUPTED = 130
+_NEXT_STEPS = {
+    "demo --plant": "watch a simulated plant with a job, an alarm and a dashboard",
+    "functions new boiler": "write a function of your own",
+    "up boiler.py": "run it, and open the console",
+    'query "FROM wide LIMIT 5"': "in another terminal",
+}
 _QUERY = """\
 SELECT name, count(*) AS readings, round(avg(value), 2) AS mean, round(max(value), 2) AS highest
 FROM readings WHERE name IN ('cpu_percent', 'load_1m', 'memory_used_bytes', 'processes')
@@ -53,6 +59,8 @@ class Demo:
         self.device = sanitize_device_name(socket.gethostname())
         self._display = DemoDisplay()
         self._stack = Stack(self.directory)
+        self._earlier_rows = 0
+        """The rows that earlier runs in this directory have put into the lake."""
 
     def run(self) -> int:
         """Run the demo and return its exit status."""
@@ -66,15 +74,18 @@ class Demo:
 
     def _measure_and_verify(self) -> int:
         started_at = time.monotonic()
+        self._earlier_rows = self._count_lake_rows()
         addresses = self._stack.start()
-        agent = self._stack.start_agent(self.device, ["--ledger", "true"], drain_timeout_s=DRAIN_TIMEOUT_S)
+        agent = self._stack.start_agent(
+            self.device, ["--ledger", "true", "--functions", "host"], drain_timeout_s=DRAIN_TIMEOUT_S
+        )
         print(
             f"broker {addresses.mqtt_url}, log {addresses.bootstrap_servers}, bridge, worker and agent are up "
             f"after {time.monotonic() - started_at:.1f} s\n"
         )
         self._show_progress_until_done(agent)
         comparison = self._drain_and_compare(agent)
-        self._display.show(self._read_progress(agent, "drained"), final=True)
+        self._display.show(self._read_progress(agent, "drained", comparison.landed_once), final=True)
         if not comparison.equal:
             return self._report_mismatch(comparison)
         print(
@@ -95,15 +106,28 @@ class Demo:
             if self.seconds is not None:
                 raise
 
-    def _read_progress(self, agent: str, note: str) -> DemoProgress:
+    def _count_lake_rows(self) -> int:
+        if not Path(self._stack.lake, IDENTITY).exists():
+            return 0
+        with lake.open(self._stack.lake) as opened:
+            snapshot = opened.snapshot()
+            return snapshot.rows("readings") if "readings" in snapshot.tables else 0
+
+    def _read_progress(self, agent: str, note: str, verified_rows: int = 0) -> DemoProgress:
         device: dict[str, Any] = self._read_status(agent)
         worker: dict[str, Any] = self._read_status("worker")
         freshness = worker.get("freshness") or {}
+        # Each service reports at its own pace, but a row that has reached a stage has passed those before it.
+        landed = max(verified_rows, self._earlier_rows + worker.get("rows_landed", 0))
+        durable = max(landed, device.get("rows_durable", 0))
+        # The agent counts a row again when it resends it.
+        accepted = max(durable, device.get("rows_accepted", 0))
+        sent = max(durable, min(accepted, self._earlier_rows + device.get("rows_sent", 0)))
         return DemoProgress(
-            accepted=device.get("rows_accepted", 0),
-            sent=device.get("rows_sent", 0),
-            durable=device.get("rows_durable", 0),
-            landed=worker.get("rows_landed", 0),
+            accepted=accepted,
+            sent=sent,
+            durable=durable,
+            landed=landed,
             freshness_p50_s=freshness.get("p50_s"),
             freshness_p99_s=freshness.get("p99_s"),
             note=note,
@@ -137,29 +161,10 @@ class Demo:
 
     def _show_query(self) -> None:
         snapshot = lake.open(self._stack.lake).snapshot()
-        query = f"{_edgewater_command()} lake query --dir {shlex.quote(str(self._stack.lake))}"
+        query = f"edgewater query --dir {shlex.quote(str(self.directory))}"
         print(f'\n  {query} "{" ".join(_QUERY.split())}"\n')
         print(snapshot.query(_QUERY).render())
         load = snapshot.query("SELECT value FROM readings WHERE name = 'cpu_percent' ORDER BY ts").arrow()
         print("\nCPU of this machine while the demo ran, percent:\n")
         print("\n".join(f"  {line}" for line in render_column_chart(load.column(0).to_pylist(), unit=" %")))
-        print(f"\nThe lake is in {self._stack.lake}. Next:")
-        for arguments in (
-            'query "SELECT * FROM readings_1m ORDER BY minute, name LIMIT 20"',
-            "tables",
-            "log",
-        ):
-            verb, _, rest = arguments.partition(" ")
-            print(f"  {_edgewater_command()} lake {verb} --dir {shlex.quote(str(self._stack.lake))} {rest}".rstrip())
-        print(
-            f"  {_edgewater_command()} demo --dir {shlex.quote(str(self.directory))} --seconds 10   # "
-            "continue this demo"
-        )
-
-
-def _edgewater_command() -> str:
-    """Return the command that runs this same `edgewater` from the current directory."""
-    program = Path(sys.argv[0])
-    if shutil.which("edgewater") or program.name != "edgewater":
-        return "edgewater"
-    return shlex.quote(os.path.relpath(program))
+        print(f"\nThe lake is in {self._stack.lake}. Next:\n{format_next_steps(_NEXT_STEPS)}")

@@ -12,10 +12,32 @@ from edgewater.protocol.load_balancing import CALL_STRATEGIES
 from edgewater.settings.toml_file import TomlFile
 from edgewater.settings.toml_table import TomlTable
 
-__all__ = ["LOCAL", "CallRule", "find_call_rule", "matches_any_pattern", "parse_call_rules", "read_call_rules"]
+__all__ = [
+    "CALL_RULE_KEYS",
+    "LOCAL",
+    "CallRule",
+    "find_call_rule",
+    "matches_any_pattern",
+    "parse_call_rules",
+    "read_call_rules",
+]
 
 LOCAL = "@local"
 """The caller's name when the gateway runs without TLS. No certificate can have this name."""
+
+CALL_RULE_KEYS = {
+    "function": "Required. A function without a rule can be called only by `@local`.",
+    "callers": "The names of certificates. The default, `@local`, is any caller of a gateway that has no `identity`.",
+    "devices": "The devices on which the call may run. The default is all.",
+    "strategy": "Load balancing: `least-busy` (the default) takes the less busy of two random devices. The others are "
+    "`random`, `round-robin`, `weighted` (by `weight` in each `[agent]`) and `hash`.",
+    "key": "The header or parameter for `hash` (`edgewater-key`). The same value reaches the same device while that is "
+    "healthy.",
+    "safe": "`true` if the function is idempotent, so that it may run twice. The default is `false`.",
+    "timeout_s": f"The deadline: 10 by default, and at most {TIMEOUT_MAX_S:g}. The header `Edgewater-Timeout` can "
+    "shorten it. A device counts as offline if it does not respond in half of it (3 to 30 s).",
+}
+"""The keys of a `[[calls]]` table, each with its meaning, which `make reference` prints."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +67,7 @@ def read_call_rules(path: Path | None) -> list[CallRule]:
 
 def parse_call_rules(top: TomlTable) -> list[CallRule]:
     """Return the rules in the root table of a settings file. Raise SettingsError, with the line, if one is invalid."""
-    return [_parse_rule(table) for table in top.tables("calls", CallRule.__slots__)]
+    return [_parse_rule(table) for table in top.tables("calls", tuple(CALL_RULE_KEYS))]
 
 
 def _parse_rule(table: TomlTable) -> CallRule:

@@ -21,6 +21,7 @@ _READ_WRITE_FILTERS = ("{}/#", "shellies/{}/#", "sensors/{}/#")
 _WRITE_FILTERS = ("tele/{}/#", "stat/{}/#")
 _READ_FILTERS = ("cmnd/{}/#", "cmnd/tasmotas/#", "shellies/command")
 """The last two filters are broadcasts to all devices of one brand."""
+_DISCOVERY_PREFIXES = ("esphome/discover", "homeassistant/", "shellies/announce", "tasmota/")
 _SHARED_TOP_LEVELS = (
     _EDGEWATER_LEVEL,
     "homeassistant",
@@ -47,7 +48,7 @@ def describe_allowed_topics(name: str) -> str:
 
 def is_routine_denial(action: Action, topic: str) -> bool:
     """Return True if such devices attempt this by default, for other systems, so a denial needs no report."""
-    return action == "subscribe to" or topic.startswith(("homeassistant/", "tasmota/", "shellies/announce"))
+    return action == "subscribe to" or topic.startswith(_DISCOVERY_PREFIXES)
 
 
 def sensor_rules(name: str) -> list[AclRule]:

@@ -109,6 +109,11 @@ class StackConfig:
         """Whether the agent sends its rows to a broker named in the settings instead of the stack's own."""
         return self.is_set("agent", "mqtt") or self.is_set("agent", "join")
 
+    def list_names(self, array: str, key: str) -> list[str]:
+        """Return the values of `key` in the tables `[[array]]`, which the services have accepted."""
+        values = [table.get(key, "(without a name)") for table in self._tables.get(array, ())]
+        return [str(name) for value in values for name in (value if isinstance(value, list) else [value])]
+
     def check(self) -> list[str]:
         """Return warnings for the settings that `up` ignores. Raise SettingsError for those that it cannot accept."""
         for (section, name), message in _REJECTED_SETTINGS.items():

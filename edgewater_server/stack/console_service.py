@@ -33,7 +33,7 @@ from edgewater_server.stack.stack import Stack
 from edgewater_server.status.data_directory import check_port, find_free_ports
 from edgewater_server.supervisor import Service
 
-__all__ = ["PORT", "format_console_line", "start_console"]
+__all__ = ["PORT", "format_console_line", "get_console_url", "start_console"]
 
 PORT = 8088
 _HOST = "127.0.0.1"
@@ -74,21 +74,33 @@ def start_console(stack: Stack, saved_ports: Mapping[str, int], host: str, show:
     return port
 
 
+def get_console_url(port: int, directory: Path, host: str, file: Path | None = None) -> str:
+    """Return the address for browsers, or "" if the console is not installed."""
+    if not port:
+        return ""
+    return _describe_address(port, directory, host, load_settings(ConsoleSettings, "console", file=file))[0]
+
+
 def format_console_line(port: int, directory: Path, host: str, file: Path | None = None) -> str:
     """Return the console's line in the startup banner, for a stack that listens on `host` with the settings `file`."""
     if not port:
         return "console not installed: pip install 'edgewater[console]'"
     settings = load_settings(ConsoleSettings, "console", file=file)
-    return _format_address(port, directory, host, settings) + format_postgres_line(settings.postgres_port, directory)
+    url, note = _describe_address(port, directory, host, settings)
+    if public_url := parse_proxy_config(settings).url:
+        url = format_public_url(public_url, directory)
+    line = f"console {url}   ({note})" if note else f"console {url}"
+    return line + format_postgres_line(settings.postgres_port, directory)
 
 
-def _format_address(port: int, directory: Path, host: str, settings: ConsoleSettings) -> str:
-    if url := parse_proxy_config(settings).url:
-        return f"console {format_public_url(url, directory)}   (at port {port})"
+def _describe_address(port: int, directory: Path, host: str, settings: ConsoleSettings) -> tuple[str, str]:
+    """Return the console's address, and a note about it or ""."""
+    if settings.url:
+        return settings.url, f"at port {port}"
     if is_loopback(host):
-        return f"console http://{format_host_port(host, port)}"
+        return f"http://{format_host_port(host, port)}", ""
     if has_users(directory) and is_container():
-        return f"console https://localhost:{port}   (if the container publishes this port)"
+        return f"https://localhost:{port}", "if the container publishes this port"
     if has_users(directory):
-        return f"console https://{format_host_port(list_reachable_addresses(host)[0], port)}"
-    return f"console http://{_HOST}:{port}   ({format_remote_access_hint(directory)})"
+        return f"https://{format_host_port(list_reachable_addresses(host)[0], port)}", ""
+    return f"http://{_HOST}:{port}", format_remote_access_hint(directory)

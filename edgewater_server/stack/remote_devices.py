@@ -51,10 +51,12 @@ _LOOPBACK = "127.0.0.1"
 class RemoteDeviceAccess:
     """The CA and broker certificate of the stack in `directory`, whose MQTT broker listens on `host`.
 
-    `device` is the name of the stack's own agent, or "" if it has none.
+    `device` is the name of the stack's own agent, or "" if it has none. The join command names `function_file`.
     """
 
-    def __init__(self, directory: Path, host: str, configuration: StackConfig, device: str) -> None:
+    def __init__(
+        self, directory: Path, host: str, configuration: StackConfig, device: str, function_file: str = ""
+    ) -> None:
         """Open the CA, creating it if needed."""
         from edgewater_server.ca.authority import CertificateAuthority
         from edgewater_server.ca.database import DATABASE
@@ -74,7 +76,7 @@ class RemoteDeviceAccess:
         if not (self._ca_dir / DATABASE).exists():
             CertificateAuthority.create(self._ca_dir, CERTIFICATE_LIFE_S, int(time.time())).close()
         self._authority: CertificateAuthority = CertificateAuthority(self._ca_dir)
-        self._authority.store.set_settings(own_device=device)
+        self._authority.store.set_settings(own_device=device, function_file=function_file)
 
     # Before the broker starts
 

@@ -248,11 +248,11 @@ class Stack:
             first_tries=1,
         )
 
-    def start_alarms(self, name: str) -> None:
-        """Start the service that evaluates the alarm rules and sends notifications."""
-        self._start(
-            name, "alarms", "run", *self.configuration.build_arguments("alarms"), "--dir", self.directory, first_tries=1
-        )
+    def start_alarms(self, name: str, console_url: str = "") -> None:
+        """Start the service that evaluates the alarm rules and sends notifications. Mails link to `console_url`."""
+        arguments = [*self.configuration.build_arguments("alarms"), "--dir", str(self.directory)]
+        environment = as_environment("console", {"url": console_url}) if console_url else {}
+        self._start(name, "alarms", "run", *arguments, environment=environment, first_tries=1)
 
     def start_agent(
         self,

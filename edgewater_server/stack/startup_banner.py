@@ -1,4 +1,4 @@
-"""The banner that `edgewater up` prints once everything runs: the endpoints, and commands to try next."""
+"""The banner that `edgewater up` prints once everything runs: the console, what it loaded, and the endpoints."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from pathlib import Path
 from edgewater.errors import redact_url
 from edgewater.protocol.mqtt_url import MqttAddress
 from edgewater.system.listen_addresses import client_host, is_loopback
+from edgewater.text.escaping import escape_text
 from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
 
 from .configuration import StackConfig
@@ -17,6 +18,7 @@ from .stack import StackAddresses
 
 __all__ = ["format_banner"]
 
+_NAMES_MAX = 10
 _QUERY = "SELECT name, count(*), avg(value) FROM readings GROUP BY name"
 
 
@@ -33,15 +35,18 @@ def format_banner(
     join: str = "",
     console: str = "",
     gateway: str = "",
+    loaded: Mapping[str, Sequence[str]] | None = None,
 ) -> str:
     """Return the banner.
 
     `taken` explains why "mqtt" or "http" is not on its default port. `join` is the command with which other machines
-    join, and `console` is the console's line.
+    join, and `console` is the console's line. `loaded` has the names of the user's functions, jobs and rules, by kind.
     """
     dir_option = "" if directory == DIRECTORY_DEFAULT else f" --dir {shlex.quote(str(directory))}"
     lake_dir_option = f" --dir {shlex.quote(addresses.lake)}" if configuration.is_set("worker", "lake") else dir_option
     lines = [f"Edgewater is running in {directory}, ready after {seconds:.1f} s.", ""]
+    lines += [f"  {console}", ""] if console else []
+    lines += [*_format_loaded(loaded or {}), ""]
     remote_hint = "" if join else _format_remote_hint(mqtt_host, addresses.mqtt_port)
     lines.append(f"  MQTT    {addresses.mqtt_url}{remote_hint}{_format_port_note(taken, 'mqtt')}")
     lines += [
@@ -52,7 +57,6 @@ def format_banner(
         *([f"  calls   {gateway}/f/NAME/"] if gateway else ()),
         f"  log     {addresses.bootstrap_servers}   (for Kafka clients)",
         f"  lake    {addresses.lake}",
-        *([f"  {console}"] if console else ()),
         "",
         f'  query   edgewater query{lake_dir_option} "{_QUERY}"',
         f"  status  edgewater status{dir_option}",
@@ -65,6 +69,15 @@ def format_banner(
     if join:
         lines.append(f"  join    {join}")
     return "\n".join([*lines, "", "Ctrl-C ends"])
+
+
+def _format_loaded(loaded: Mapping[str, Sequence[str]]) -> list[str]:
+    lines = []
+    for kind, names in loaded.items():
+        rest = f" and {len(names) - _NAMES_MAX:,} more" if len(names) > _NAMES_MAX else ""
+        if names:
+            lines.append(f"  {kind:<13}{escape_text(', '.join(names[:_NAMES_MAX]))}{rest}")
+    return lines or ["  no function, job, mapping or alarm rule is loaded; give `up` their files, or --config"]
 
 
 def _format_port_note(taken: Mapping[str, str], protocol: str) -> str:

@@ -7,7 +7,7 @@ functions. A later run on the same directory resumes where this one stopped.
 Guarantees: `up` itself stores only the ports and the file copies of `auto_reload.py`. Any service may be killed at any
 time, and so may `up`; the kernel then signals its children to stop.
 
-Limits: function files must load within LOADING_TIMEOUT_S. See `supervisor.py` for the restart limits.
+Limits: see `loaded_items.py` for the time to load function files, and `supervisor.py` for the restart limits.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ import os
 import sqlite3
 import sys
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any, TextIO
+from typing import TextIO
 
 from edgewater.errors import EdgewaterError, StopError, quote_value
 from edgewater.protocol.mqtt_url import MQTT_PORT
@@ -38,12 +38,12 @@ from edgewater_server.stack.controller_service import start_controller, wait_for
 from edgewater_server.stack.gateway_service import start_gateway
 from edgewater_server.status.data_directory import check_port, choose_port, find_free_ports
 from edgewater_server.status.service_logs import format_log_line
-from edgewater_server.supervisor import SLOW_START_NOTICE_S
 from lake.stores.paths import TABLES
 
 from .auto_reload import AutoReloader
 from .configuration import StackConfig
 from .live_alerts import LiveAlerts
+from .loaded_items import list_loaded_items, wait_for_functions
 from .log_forwarding import LogForwarder
 from .remote_devices import RemoteDeviceAccess
 from .settings_check import check_bucket, load_sections
@@ -54,7 +54,6 @@ from .watched_files import FunctionFile, JobFile, SettingsFile
 
 __all__ = ["UpCommand", "UpOptions", "name_job_workers"]
 
-LOADING_TIMEOUT_S = 30.0
 DRAIN_TIMEOUT_S = 2.0
 _STATUS_INTERVAL_S = 1.0
 _POLL_INTERVAL_S = 0.2
@@ -67,15 +66,6 @@ _INGESTION = ("mqtt", "log", "bridge", "worker")
 """The services that rows from any device pass through. Once `up` runs, no other service can end it."""
 _ALL_INTERFACES = "0.0.0.0"  # noqa: S104 - only the ports with TLS listen there
 _DEFAULT_PORTS = {"mqtt": MQTT_PORT, "http": 8080}
-
-
-def check_functions_loaded(status: Mapping[str, Any]) -> tuple[bool, str]:
-    """Return whether the agent's `status` shows all functions as loaded, and the first load error or ""."""
-    functions = [function for function in status.get("functions") or () if isinstance(function, dict)]
-    for function in functions:
-        if not function.get("version") and function.get("last_error"):
-            return False, f"{function.get('name')}: {function['last_error']}"
-    return bool(functions) and all(function.get("version") for function in functions), ""
 
 
 class UpCommand:
@@ -127,8 +117,11 @@ class UpCommand:
         self._status = StatusFile(None, "up")
         self._log_forwarder = LogForwarder(self._stack.supervisor.run_dir) if wants_json_logs() else None
 
-    def run(self) -> int:
-        """Run until SIGINT or SIGTERM, and return the exit status. Raise StopError if a required service cannot run."""
+    def run(self, set_up: Callable[[Stack, str], str] | None = None) -> int:
+        """Run until SIGINT or SIGTERM, and return the exit status. Raise StopError if a required service cannot run.
+
+        `set_up` is called with the running stack and the console's address. It returns a text to replace the banner.
+        """
         interrupt_on_stop_signals()
         process_health.add_readiness_check(self._find_ingestion_problem)
         started_at_s = time.monotonic()
@@ -141,23 +134,10 @@ class UpCommand:
                     service.needed = service.name in _INGESTION
                 self._state = "running"
                 self._write_status()
-                self._print(
-                    format_banner(
-                        self.options.directory,
-                        addresses,
-                        self._configuration,
-                        seconds=time.monotonic() - started_at_s,
-                        mqtt_host=self._host,
-                        http_urls=self._get_http_urls(),
-                        with_agent=bool(self._agent),
-                        taken=self._port_conflicts,
-                        join="" if self._remote_access is None else self._remote_access.create_join_command(),
-                        console=console_service.format_console_line(
-                            self._console_port, self.options.directory, self._host, self.options.config
-                        ),
-                        gateway=self._gateway,
-                    )
-                )
+                if set_up is None:
+                    self._print(self._format_banner(addresses, time.monotonic() - started_at_s))
+                else:
+                    self._print(set_up(self._stack, self._get_console_url()))
                 try:
                     self._watch()
                 except KeyboardInterrupt:
@@ -178,6 +158,31 @@ class UpCommand:
             self._write_status()
             self._forward_logs()
         return 0
+
+    def _format_banner(self, addresses: StackAddresses, seconds: float) -> str:
+        options = self.options
+        job_workers = name_job_workers(options.jobs)
+        return format_banner(
+            options.directory,
+            addresses,
+            self._configuration,
+            seconds=seconds,
+            mqtt_host=self._host,
+            http_urls=self._get_http_urls(),
+            with_agent=bool(self._agent),
+            taken=self._port_conflicts,
+            join="" if self._remote_access is None else self._remote_access.create_join_command(),
+            console=console_service.format_console_line(
+                self._console_port, options.directory, self._host, options.config
+            ),
+            gateway=self._gateway,
+            loaded=list_loaded_items(self._stack.supervisor, self._agent, job_workers, self._configuration),
+        )
+
+    def _get_console_url(self) -> str:
+        return console_service.get_console_url(
+            self._console_port, self.options.directory, self._host, self.options.config
+        )
 
     # Starting
 
@@ -210,7 +215,10 @@ class UpCommand:
             )
         if not is_loopback(self._host) and not self._mqtt.identity:
             own_device = self._device if options.functions else ""
-            self._remote_access = RemoteDeviceAccess(options.directory, self._host, self._configuration, own_device)
+            function_file = options.functions[0].name if options.functions else ""
+            self._remote_access = RemoteDeviceAccess(
+                options.directory, self._host, self._configuration, own_device, function_file
+            )
         requested_port = options.mqtt_port
         if requested_port is None and self._configuration.is_set("mqtt", "port"):
             requested_port = self._mqtt.port
@@ -254,7 +262,7 @@ class UpCommand:
         stack.lock.save_ports(self._ports)
         self._start_jobs_mapping_and_alarms()
         if options.functions or self._agent_settings.functions:
-            self._start_agent(self._choose_http_port(saved_ports))
+            self._start_agents(self._choose_http_port(saved_ports))
             if urls := self._get_http_urls():
                 stack.lock.save_ports({**self._ports, "http": min(int(url.rpartition(":")[2]) for url in urls)})
         stack.supervisor.wait_ready("worker", START_TIMEOUT_S)
@@ -295,7 +303,7 @@ class UpCommand:
             stack.start_mapping("mapping")
         if self._needs_alarms():
             names.append("alarms")
-            stack.start_alarms("alarms")
+            stack.start_alarms("alarms", self._get_console_url())
         return names
 
     def _needs_alarms(self) -> bool:
@@ -304,7 +312,7 @@ class UpCommand:
         return self._configuration.has_alarms or (had_alarms and self.options.config is not None)
 
     def _start_alarms_later(self) -> None:
-        self._stack.start_alarms("alarms")
+        self._stack.start_alarms("alarms", self._get_console_url())
         self._stack.supervisor.services["alarms"].needed = False
 
     def _choose_port(self, protocol: str, requested: int | None, saved_ports: Mapping[str, int]) -> int:
@@ -322,39 +330,23 @@ class UpCommand:
             self._port_conflicts[protocol] = f"port {default} is {check_port(host, default) or 'free again'}"
         return chosen or 0
 
-    def _start_agent(self, http_port: int) -> None:
+    def _start_agents(self, http_port: int) -> None:
         stack = self._stack
-        for file in self.options.functions:
-            self._reloader.watch(FunctionFile(file, stack.supervisor, [f"agent-{self._device}"]))
-        self._agent = stack.start_agent(
-            self._device,
-            [*map(str, self.options.functions), "--http-host", self._http_host, "--http-port", str(http_port)],
-            drain_timeout_s=DRAIN_TIMEOUT_S,
-            first_tries=1,
-        )
-        deadline_s = time.monotonic() + LOADING_TIMEOUT_S
-        notice_at_s = time.monotonic() + SLOW_START_NOTICE_S
-        while True:
-            loaded, failure = check_functions_loaded(stack.supervisor.status(self._agent) or {})
-            if failure:
-                raise StopError(f"function file {failure}")
-            if loaded:
-                break
-            if time.monotonic() > notice_at_s:
-                notice_at_s = deadline_s
-                self._log_event("still waiting for a function file to load")
-            if time.monotonic() > deadline_s:
-                raise StopError(
-                    f"the functions were not loaded after {LOADING_TIMEOUT_S:g} s; check for slow code at the top "
-                    f"level of each file{stack.supervisor.describe_failure(self._agent)}"
-                )
-            if self._agent in stack.supervisor.check():
-                details = stack.supervisor.describe_failure(self._agent)
-                raise StopError(f"{self._agent} exited before its functions were loaded{details}")
-            time.sleep(0.05)
-        if not self._configuration.has_external_agent_broker:
-            # Wait only for the stack's own broker. An external one may be down, which `status` reports.
-            stack.supervisor.wait_ready(self._agent, START_TIMEOUT_S, lambda status: status.get("connected"))
+        functions = self.options.functions
+        agents = self.options.agents or {self._device: ()}
+        for file in functions:
+            self._reloader.watch(FunctionFile(file, stack.supervisor, [f"agent-{device}" for device in agents]))
+        names: list[str] = []
+        for device, options in agents.items():
+            port = find_free_ports(self._http_host, len(functions)) if names else http_port
+            arguments = [*map(str, functions), "--http-host", self._http_host, "--http-port", str(port), *options]
+            names.append(stack.start_agent(device, arguments, drain_timeout_s=DRAIN_TIMEOUT_S, first_tries=1))
+        self._agent = names[0]
+        for name in names:
+            wait_for_functions(stack.supervisor, name, self._log_event)
+            if not self._configuration.has_external_agent_broker:
+                # Wait only for the stack's own broker. An external one may be down, which `status` reports.
+                stack.supervisor.wait_ready(name, START_TIMEOUT_S, lambda status: status.get("connected"))
 
     def _get_http_urls(self) -> list[str]:
         if not self._agent:

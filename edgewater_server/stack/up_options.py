@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass, replace
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
@@ -24,6 +25,8 @@ class UpOptions:
     jobs: tuple[Path, ...] = ()
     config: Path | None = None
     device: str = ""
+    agents: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    """In place of `device`, several devices that each run the functions, with further options for their agents."""
     host: str = ""
     mqtt_port: int | None = None
     http_port: int | None = None

@@ -133,7 +133,8 @@ class FunctionFile(WatchedFile):
 
     def reload(self) -> None:
         self._earlier_errors = self._get_load_errors()
-        self._supervisor.restart(self.services[0], by_signal=True)
+        for agent in self.services:
+            self._supervisor.restart(agent, by_signal=True)
 
     def load_error(self) -> str:
         return "; ".join(sorted(error for _, error in self._get_load_errors() - self._earlier_errors))
@@ -145,7 +146,8 @@ class FunctionFile(WatchedFile):
         return is_settled and any(function.get("version") == expected for function in functions)
 
     def _get_functions(self) -> Sequence[Mapping[str, Any]]:
-        return as_mappings((self._supervisor.status(self.services[0]) or {}).get("functions"))
+        statuses = [self._supervisor.status(agent) or {} for agent in self.services]
+        return [function for status in statuses for function in as_mappings(status.get("functions"))]
 
     def _get_load_errors(self) -> frozenset[tuple[str, str]]:
         """Return the name and error of each function that failed to load and may belong to this file."""

@@ -7,13 +7,17 @@ import re
 from .raw_values import StackObservation, StatusFields, as_int, as_mappings, as_string, as_strings
 from .report_types import OpenAlarm, ReceiverFailure
 
-__all__ = ["count_open_alarms", "list_failing_receivers", "list_open_alarms"]
+__all__ = ["count_alarm_rules", "count_open_alarms", "list_failing_receivers", "list_open_alarms"]
 
 _RECEIVER_FAILURE = re.compile(r"\[to\.(?P<name>.*?)\]: (?P<reason>.*)", re.DOTALL)
 
 
 def _get_alarm_status(observation: StackObservation) -> StatusFields:
     return observation.files.get("alarms", {})
+
+
+def count_alarm_rules(observation: StackObservation) -> int:
+    return as_int(_get_alarm_status(observation).get("alarms_watched"))
 
 
 def count_open_alarms(observation: StackObservation) -> int:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from .alarm_summary import count_open_alarms, list_failing_receivers, list_open_alarms
+from .alarm_summary import count_alarm_rules, count_open_alarms, list_failing_receivers, list_open_alarms
 from .device_stats import collect_device_stats
 from .device_warnings import list_drop_warnings, list_stuck_call_warnings
 from .problems import find_problems
@@ -90,6 +90,7 @@ def build_status_report(now: StackObservation, before: StackObservation | None) 
         "lake": now.lake.copy(),
         # "alarms" has the services' own alerts, such as a full disk. "alarms_open" counts alarms of the user's rules.
         "alarms": _collect_alerts(names, now),
+        "alarm_rules": count_alarm_rules(now),
         "alarms_open": count_open_alarms(now),
         "open_alarms": list_open_alarms(now),
         "failing_receivers": list_failing_receivers(now),

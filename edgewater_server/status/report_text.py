@@ -1,4 +1,4 @@
-"""Format the status report as aligned tables, with problems first and optionally in colour.
+"""Format the status report as aligned tables: problems first, then what the user has, and then the processes.
 
 Control characters are escaped in all external text, such as device names, problems and alerts.
 """
@@ -13,12 +13,14 @@ from edgewater.text.plurals import count_of
 from edgewater.text.tables import align_columns, display_width, escape_text, truncate_to_width
 from edgewater.text.units import format_duration, format_size
 
+from .job_summary import WORKING, list_jobs
 from .report_types import StatusReport, WorkerStats
 
 __all__ = ["StatusRenderer"]
 
 DEVICE_ROWS_MAX = 20
 FUNCTION_ROWS_MAX = 20
+JOB_ROWS_MAX = 20
 ALERT_ROWS_MAX = 10
 CELL_CHARACTERS_MAX = 40
 _RED = "31"
@@ -59,11 +61,13 @@ class StatusRenderer:
         self._lines = []
         self._add_summary()
         if any(process["alive"] for process in self.document["processes"]):
+            self._add_devices()
+            self._add_functions()
+            self._add_jobs()
+            self._add_alarm_counts()
             self._add_processes()
             self._add_throughput()
             self._add_lake()
-            self._add_functions()
-            self._add_devices()
             self._add_alerts()
         else:
             self._add_lake()
@@ -166,7 +170,7 @@ class StatusRenderer:
                     escape_text(service["name"]),
                     _format_rate(service["rows_per_s"]),
                     _format_count(service["rows"]),
-                    _format_lag(service),
+                    _format_lag(service["lag_records"]),
                     _format_freshness(service),
                     _format_count(service["dead_letters"]),
                 ]
@@ -208,10 +212,35 @@ class StatusRenderer:
             ]
             for function in functions[:FUNCTION_ROWS_MAX]
         ]
-        if rows:
+        if len({function["device"] for function in functions}) > 1:
+            for row, function in zip(rows, functions, strict=False):
+                row.insert(-1, escape_text(function["device"]))
+            self._add_table(["FUNCTION", "STATE", "CALLS", "FAILED", "ROWS", "DEVICE", ""], rows, "llrrrll")
+        elif rows:
             self._add_table(["FUNCTION", "STATE", "CALLS", "FAILED", "ROWS", ""], rows, "llrrrl")
         if len(functions) > len(rows):
             self._lines.append(f"({len(rows)} of {len(functions)} functions; --json lists all)")
+
+    def _add_jobs(self) -> None:
+        jobs = list_jobs(self.document)
+        rows: list[list[str | TableCell]] = [
+            [
+                escape_text(job.name),
+                TableCell(job.state, _PLAIN if job.state == WORKING else _RED),
+                _format_lag(job.lag_records),
+                escape_text(", ".join(job.tables)),
+            ]
+            for job in jobs[:JOB_ROWS_MAX]
+        ]
+        if rows:
+            titles = ["JOB", "STATE", "LAG", "DERIVED TABLES" if any(job.tables for job in jobs) else ""]
+            self._add_table(titles, rows, "llrl")
+        if len(jobs) > len(rows):
+            self._lines.append(f"({len(rows)} of {len(jobs)} jobs; edgewater jobs list shows all)")
+
+    def _add_alarm_counts(self) -> None:
+        if rules := self.document["alarm_rules"]:
+            self._lines += ["", f"alarms: {count_of(rules, 'rule')}, {self.document['alarms_open']:,} open"]
 
     def _add_devices(self) -> None:
         devices = self.document["devices"]
@@ -279,8 +308,7 @@ def _format_rate(per_s: float | None) -> str:
     return f"{per_s:,.1f}" if per_s < 10 else f"{per_s:,.0f}"
 
 
-def _format_lag(worker: WorkerStats) -> str:
-    lag = worker["lag_records"]
+def _format_lag(lag: int | None) -> str:
     if lag is None:
         return "-"
     return "none" if lag == 0 else count_of(lag, "record")

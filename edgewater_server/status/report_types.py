@@ -288,6 +288,7 @@ class StatusReport(TypedDict):
     functions: list[FunctionStats]
     lake: LakeStats
     alarms: list[AlertEntry]
+    alarm_rules: int
     alarms_open: int
     open_alarms: list[OpenAlarm]
     failing_receivers: list[ReceiverFailure]

@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from edgewater.errors import RejectError
 from edgewater.text.suggestions import find_closest_name
 from edgewater.text.tables import escape_text
-from lake.tables.sql_quoting import quote_literal
+from lake.tables.sql_quoting import quote_identifier, quote_literal
 
 __all__ = [
     "NAMES_MAX",
@@ -30,6 +30,7 @@ NAMES_MAX = 40
 _UNKNOWN_TABLE = re.compile(r"Table with name \"?(.+?)\"? does not exist!")
 _UNKNOWN_COLUMN = re.compile(r"Referenced column \"(.+?)\" (?:was )?not found")
 _UNKNOWN_QUALIFIED_COLUMN = re.compile(r"(?:Table|Values list) \"(.+?)\" does not have a column named \"(.+?)\"")
+_UNKNOWN_QUALIFIER = re.compile(r"Referenced table \"([^\".]+)[^\"]*\" not found")
 _UNKNOWN_FUNCTION = re.compile(
     r"(?:Scalar|Aggregate|Table|Macro)? ?Function with name \"?(.+?)\"? (?:does not exist|is not in)"
 )
@@ -99,6 +100,8 @@ def _explain_failure(
     position = _extract_position(reason)
     # A name with a space belongs to a part of a built-in view.
     relations = {name: columns for name, columns in relations.items() if " " not in name}
+    if hint := _explain_dotted_column(reason, sql, relations):
+        return hint + position
     if match := _UNKNOWN_TABLE.search(reason):
         return (
             f"there is no table {match[1]}{_suggest_name(match[1], relations)}{position}\ntables: "
@@ -119,6 +122,18 @@ def _explain_failure(
             f"there is no function {match[1]}" + (f"; did you mean {suggestion[1]}?" if suggestion else "") + position
         )
     return _ERROR_PREFIX.sub("", reason, count=1)
+
+
+def _explain_dotted_column(reason: str, sql: str, relations: Mapping[str, Sequence[str]]) -> str:
+    """Return how to quote a column such as `mem.used`, if SQL took its first part for a table, and else ""."""
+    match = _UNKNOWN_QUALIFIER.search(reason)
+    if match is None:
+        return ""
+    columns = {column.lower(): column for column in _find_relevant_columns(sql, relations)}
+    for written in re.findall(rf"(?<![\w.\"]){re.escape(match[1])}(?:\.\w+)+", sql):
+        if column := columns.get(written.lower()):
+            return f"the name {column} has a dot, so it needs double quotes: {quote_identifier(column)}"
+    return ""
 
 
 def _explain_missing_file(location: str) -> str:

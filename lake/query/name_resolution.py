@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 __all__ = ["prepare_query", "resolve_names"]
 
 _HOURS_NAME = re.compile(rf"\b{HOURS}\b")
+_LISTS_TABLES = re.compile(r"\b(show\s+(all\s+)?tables|information_schema|duckdb_(views|columns))\b", re.IGNORECASE)
+_SHOW_TABLES = re.compile(r"\s*(show\s+(?:all\s+)?tables)[\s;]*", re.IGNORECASE)
 _REGISTRY_VIEW_NAME = re.compile(r"\b(devices|device_readings)\b")
 
 
@@ -34,6 +36,13 @@ def prepare_query(
 ) -> tuple[list[Relation], str, QueryParameters | None, QueryLimits]:
     """Return the arguments with which the engine runs a user's query."""
     relations = resolve_names(snapshot, sql, limits.timezone)
+    if _LISTS_TABLES.search(sql):
+        from lake.query.table_listing import build_unnamed_views
+
+        relations += build_unnamed_views(snapshot, {relation.name for relation in relations}, limits)
+    if match := _SHOW_TABLES.fullmatch(sql):
+        # A name with a space belongs to a part of a view.
+        sql = f"FROM ({match[1]}) WHERE NOT contains(name, ' ')"
     sql = name_macro_inputs(sql)
     reads_view = any(item.name == WIDE and item.select and not item.job for item in relations)
     if reads_view and WIDE not in snapshot.tables and re.search(r"\b(limit|fetch)\b", sql, re.IGNORECASE):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
@@ -16,7 +16,15 @@ from lake.transaction_log.records import Column
 if TYPE_CHECKING:
     from pyarrow.fs import FileSystem
 
-__all__ = ["SQL_TYPES", "Relation", "build_view_definitions", "dataset_name", "escape_glob", "rows_name"]
+__all__ = [
+    "SQL_TYPES",
+    "Relation",
+    "build_unreadable_view",
+    "build_view_definitions",
+    "dataset_name",
+    "escape_glob",
+    "rows_name",
+]
 
 SQL_TYPES = {
     "boolean": "BOOLEAN",
@@ -96,8 +104,8 @@ def _build_rows_sql(relation: Relation, wrap: Callable[[str], str] = str) -> str
         rows = f"SELECT {columns} FROM {wrap(quote_identifier(rows_name(relation)))}"  # noqa: S608 - names are quoted
         return f"{_build_rows_sql(replace(relation, rows=None), wrap)} UNION ALL {rows}" if relation.files else rows
     if relation.files is None:
-        message = f"table {relation.name} has to be named plainly in the query"
-        return f"SELECT {typed} WHERE error({quote_literal(message)})::BOOLEAN"
+        types = {column.name: SQL_TYPES[column.type] for column in relation.columns}
+        return build_unreadable_view(relation.name, types)
     if not relation.files:
         return f"SELECT {typed} WHERE false"
     if relation.filesystem is not None:
@@ -117,6 +125,12 @@ def _build_rows_sql(relation: Relation, wrap: Callable[[str], str] = str) -> str
         # can_have_nan makes the upper one NaN, and Parquet writes -0.0 for 0.0. A union makes DuckDB read the rows.
         return f"{rows} UNION ALL SELECT {typed}{'' if relation.file_column is None else ', NULL'} WHERE false"
     return rows
+
+
+def build_unreadable_view(name: str, types: Mapping[str, str]) -> str:
+    """Return a SELECT that has columns of these SQL `types`, and fails when it is read."""
+    typed = ", ".join(f"NULL::{sql_type} AS {quote_identifier(column)}" for column, sql_type in types.items())
+    return f"SELECT {typed} WHERE error({quote_literal(f'table {name} has to be named plainly in the query')})::BOOLEAN"
 
 
 def dataset_name(relation: Relation) -> str:

@@ -7,7 +7,6 @@ deleted after a day without writes.
 
 from __future__ import annotations
 
-import fcntl
 import os
 import shutil
 import tempfile
@@ -15,6 +14,9 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+
+from edgewater.system.file_locks import try_lock
+from edgewater.system.own_user import get_user_id
 
 __all__ = ["delete_leftovers", "is_unused", "spill_folder"]
 
@@ -41,8 +43,8 @@ def spill_folder(path: Path | None = None) -> Iterator[Path]:
         new = folder / "new"
         with new.open("wb") as lock:
             with suppress(OSError):  # Without file locks, the age of the folder decides.
-                fcntl.flock(lock, fcntl.LOCK_EX)
-                new.rename(folder / _LOCK)
+                if try_lock(lock.fileno()):
+                    new.rename(folder / _LOCK)
             yield folder
     finally:
         shutil.rmtree(folder, ignore_errors=True)
@@ -61,7 +63,7 @@ def delete_leftovers() -> int:
     for folder in Path(tempfile.gettempdir()).glob(f"{_PREFIX}*"):
         with suppress(OSError):
             stat = folder.lstat()
-            if stat.st_uid == os.getuid() and _is_abandoned(folder, stat.st_mtime):
+            if stat.st_uid == get_user_id() and _is_abandoned(folder, stat.st_mtime):
                 shutil.rmtree(folder)
                 deleted += 1
     return deleted
@@ -70,7 +72,6 @@ def delete_leftovers() -> int:
 def _is_abandoned(folder: Path, written_s: float) -> bool:
     try:
         with (folder / _LOCK).open("rb") as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            return True
+            return try_lock(lock.fileno())
     except FileNotFoundError:
         return time.time() - written_s > _UNLOCKED_MAX_AGE_S

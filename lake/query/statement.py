@@ -18,6 +18,8 @@ from lake.query.relations import Relation, build_view_definitions
 __all__ = ["BATCH_ROWS", "QueryParameters", "Statement", "describe_statements"]
 
 BATCH_ROWS = 1_000_000
+_CHANGES = ("CREATE", "DELETE", "INSERT", "MERGE_INTO", "UPDATE")
+_CHANGE_ADVICE = "; to change a table, use `lake.transaction()` in Python, as docs/tables.md shows"
 
 QueryParameters = Sequence[object] | Mapping[str, object]
 """A value for each `?`, or values by name or number for `$` parameters."""
@@ -47,9 +49,9 @@ class Statement:
         """Start the query and return a reader of its result. Raise RejectError unless the SQL is exactly one SELECT."""
         statements = self._connection.extract_statements(self._sql)
         if len(statements) != 1 or statements[0].type != duckdb.StatementType.SELECT:
-            raise RejectError(
-                f"a query is one SELECT statement, this is {describe_statements(statements)}: {quote_value(self._sql)}"
-            )
+            kind = describe_statements(statements)
+            advice = _CHANGE_ADVICE if any(statement.type.name in _CHANGES for statement in statements) else ""
+            raise RejectError(f"a query is one SELECT statement, this is {kind}: {quote_value(self._sql)}{advice}")
         sql = _remove_semicolons(self._sql) if schema_only else self._sql
         relation: Any = self._connection.sql(sql, params=self._parameters)
         if projection := build_exact_projection(relation.columns, [str(sql_type) for sql_type in relation.types]):

@@ -6,15 +6,18 @@ table's columns, a job's definition or the names of the readings change.
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 import pyarrow as pa
 
 from edgewater.errors import RejectError
+from lake.query.duckdb_library import duckdb
 from lake.query.errors import QueryCancelledError, QueryTimeoutError
 from lake.query.latest_view import LATEST
 from lake.query.limits import QueryLimits
+from lake.query.relations import Relation, build_unreadable_view
 from lake.query.wide_view import WIDE
 from lake.tables.schema import BUILTIN_TABLES, HOURS, JOB_CATALOG, JOB_MEMORY, JOB_TABLES, arrow_schema
 from lake.tables.sql_quoting import quote_identifier
@@ -22,7 +25,7 @@ from lake.tables.sql_quoting import quote_identifier
 if TYPE_CHECKING:
     from lake.internal_snapshot import InternalSnapshot
 
-__all__ = ["ListedTable", "list_tables"]
+__all__ = ["ListedTable", "build_unnamed_views", "list_tables"]
 
 _BUILTIN_VIEWS = (WIDE, LATEST, HOURS, "devices", "device_readings")
 _NO_LIMITS = QueryLimits()
@@ -80,6 +83,21 @@ def list_tables(snapshot: InternalSnapshot, limits: QueryLimits = _NO_LIMITS) ->
         except RejectError as error:
             tables.append(ListedTable(name, pa.schema([]), is_view, str(error)))
     return tables
+
+
+def build_unnamed_views(snapshot: InternalSnapshot, named: Collection[str], limits: QueryLimits) -> list[Relation]:
+    """Return the views that a query has not `named`, with their columns, so that it can list them but not read them."""
+    views = []
+    with duckdb.connect(":memory:") as connection:
+        for table in list_tables(snapshot, limits):
+            if table.name in named:
+                continue
+            types = {"unknown": "VARCHAR"}  # A broken view has no columns, but SQL needs one.
+            if table.schema:
+                described = connection.from_arrow(table.schema.empty_table())
+                types = dict(zip(described.columns, map(str, described.types), strict=True))
+            views.append(Relation(table.name, (), None, select=build_unreadable_view(table.name, types)))
+    return views
 
 
 def _describe(snapshot: InternalSnapshot, name: str, limits: QueryLimits) -> pa.Schema:

@@ -15,10 +15,10 @@ Limits: `read()` rejects objects over `OBJECT_BYTES_MAX`. `list()` holds one fol
 from __future__ import annotations
 
 import errno
-import fcntl
 import os
 import random
 import re
+import sys
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
@@ -28,7 +28,7 @@ from typing import TYPE_CHECKING, BinaryIO, Protocol
 from edgewater.errors import LimitError, RetryError, StopError, quote_value
 from edgewater.limits import MIB
 from edgewater.system.crash_points import crash_point
-from edgewater.system.file_locks import try_lock
+from edgewater.system.file_locks import HAS_LOCKS, try_lock, unlock
 from lake.stores import paths
 
 if TYPE_CHECKING:
@@ -135,7 +135,13 @@ class Storage(Protocol):
 
 
 def _sync_path(path: str | Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY)
+    flags = os.O_RDONLY
+    if sys.platform == "win32":
+        # Windows cannot open a folder, and syncs only a file that is open for writing.
+        if os.path.isdir(path):
+            return
+        flags = os.O_RDWR
+    descriptor = os.open(path, flags)
     try:
         os.fsync(descriptor)
     finally:
@@ -150,7 +156,7 @@ class DirectoryStorage:
 
     def __init__(self, root: str | Path) -> None:
         self._root = Path(os.path.abspath(root))
-        self._prefix = f"{self._root}/"
+        self._prefix = f"{self._root.as_posix()}/"
         self._bypass_queue_until_s = 0.0
 
     def make_folders(self) -> None:
@@ -262,10 +268,9 @@ class DirectoryStorage:
         descriptor = -1
         try:
             descriptor = os.open(self._root / folder, os.O_RDONLY)
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            if not try_lock(descriptor):
+                raise RetryError(f"another process is repairing {folder}; try again when it has finished")
             yield
-        except BlockingIOError as error:
-            raise RetryError(f"another process is repairing {folder}; try again when it has finished") from error
         except OSError as error:
             raise to_retry_error(error, f"locking {folder}") from error
         finally:
@@ -274,6 +279,9 @@ class DirectoryStorage:
 
     @contextmanager
     def queue_for_write(self, folder: str) -> Iterator[None]:
+        if not HAS_LOCKS:
+            yield  # The queue only saves retries; `create()` decides between writers.
+            return
         try:
             descriptor = os.open(self._prefix + folder, os.O_RDONLY)
         except OSError as error:
@@ -289,8 +297,7 @@ class DirectoryStorage:
                     break
             yield
         finally:
-            # Closing is not enough, because a process that was forked in the meantime shares the descriptor.
-            fcntl.flock(descriptor, fcntl.LOCK_UN)
+            unlock(descriptor)
             os.close(descriptor)
 
     def open_output(self, path: str) -> BinaryIO:
@@ -347,7 +354,7 @@ class DirectoryStorage:
                 os.unlink(self._resolve(path))
 
     def location(self, path: str) -> str:
-        return str(Path(self._resolve(path)))
+        return Path(self._resolve(path)).as_posix()
 
     def options(self) -> None:
         """Return None, because local files need no options."""

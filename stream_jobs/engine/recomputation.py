@@ -82,11 +82,13 @@ def recompute_tables(jobs: Sequence[Job], inputs: Mapping[str, pa.Table], now: d
 
 @contextmanager
 def _create_lake(jobs: Sequence[Job], tables: Mapping[str, pa.Table]) -> Iterator[Commits]:
-    with tempfile.TemporaryDirectory(prefix="edgewater-kit-") as folder, open_commits(folder, create=True) as lake:
+    # Windows cannot delete a file that a cached query still has open.
+    temporary = tempfile.TemporaryDirectory(prefix="edgewater-kit-", ignore_cleanup_errors=True)
+    with temporary as folder, open_commits(folder, create=True) as lake:
         if tables:
             lake.write(tables)
         for job in jobs:
-            register_job(lake, job)
+            register_job(lake, job, warns=False)  # The rows of its batch steps are the job's own.
         yield lake
 
 

@@ -66,6 +66,7 @@ def register_job(
     clock: Clock | None = None,
     *,
     keeps_previous: bool = False,
+    warns: bool = True,
 ) -> str:
     """Make the catalog match `job`, and return the job's id, which names its consumer positions and its state.
 
@@ -73,6 +74,7 @@ def register_job(
 
     With `keeps_previous`, an edit that would damage frozen results does not stop the job. The tables that it concerns
     keep their definitions, the steps of `job` get their previous keys back, and the reason is stored for `status`.
+    Without `warns`, nothing is logged about rows that the job's tables have already.
 
     Raises:
         StopError: The job is refused. The message has the remedy.
@@ -86,7 +88,7 @@ def register_job(
     )
     change = change_catalog(lake, plan)
     override_keys(job, {entry.name: entry.options["key"] for entry in change.entries if entry.kind == "keyed"})
-    for warning in change.warnings:
+    for warning in change.warnings if warns else ():
         _log.warning("%s", warning)
     if any(entry.job_name == job.name and entry.kind == "view" and WIDE in entry.reads for entry in change.entries):
         try:

@@ -35,7 +35,7 @@ def above_limit(rows: pa.Table) -> pa.Table:
 
 
 # A step with tables=("a", "b") returns {{"a": rows, "b": rows}}. A step can read any stream without declaring it.
-# Rows arrive in batches of any size, so a step must not depend on where a batch ends. See docs/jobs.md.
+# Rows arrive in batches of any size, so a step must not depend on where a batch ends. See docs/steps.md.
 '''
 
 TEST_TEMPLATE = '''"""Tests of job {name}. They need no running service: python -m pytest test_{name}.py"""

@@ -80,7 +80,7 @@ KEYS: Map[str, tuple[str, str]] = {
     "name": ("text", "name of the mapping; also names its MQTT session and the function of its rows"),
     "topic": ("text", "MQTT filter to subscribe to, such as plant/+/state"),
     "mqtt": ("text", "its broker, such as mqtt://192.168.1.5 (default: `mqtt` in the section [mapping])"),
-    "kafka": ("text", "a Kafka topic to read instead: {0} is its name, {1} the record's key; see docs/sources.md"),
+    "kafka": ("text", "a Kafka topic to read instead: {0} is its name, {1} the record's key; see docs/mappings.md"),
     "bootstrap_servers": ("text", "the Kafka that has the topic: host:port[,host:port...] (default: the log)"),
     "identity": ("text", "folder with the TLS key, certificate and CAs, if that Kafka requires TLS"),
     "security_protocol": ("text", "for that Kafka: PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL; see docs/hosted.md"),
@@ -138,7 +138,7 @@ def _parse_document(document: TomlFile) -> tuple[Mapping, ...]:
         raise SettingsError(f"{file}: mappings is {quote_value(tables)}; write one [[mappings]] table for each")
     if not tables:
         closest = find_closest_name("mappings", document.tables)
-        hint = f"; did you mean [[mappings]] by [[{closest}]]?" if closest else "; add one, see docs/sources.md"
+        hint = f"; did you mean [[mappings]] by [[{closest}]]?" if closest else "; add one, see docs/mappings.md"
         raise SettingsError(f"{file} has no [[mappings]] table{hint}")
     if len(tables) > MAPPINGS_MAX:
         raise SettingsError(f"{file} has {len(tables)} mappings; at most {MAPPINGS_MAX} run in one process")

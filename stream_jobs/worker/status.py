@@ -18,7 +18,8 @@ def build_status_fields(
 ) -> dict[str, Any]:
     """Return JSON-serializable fields. `written` has the lake's offset of each partition, and `ends` the log's."""
     counts = writer.counts
-    waiting_for = writer.waiting_for or writer.publish_problem
+    problem = writer.waiting_for or writer.publish_problem
+    waiting_for = f"the lake: {problem}" if problem else ""
     return {
         "state": "waiting" if waiting_for else "running",
         "waiting_for": waiting_for,

@@ -8,14 +8,20 @@ from pathlib import Path
 
 import pytest
 
+import edgewater.testing
 from edge_agent import FunctionKit
 from edgewater.cli.dispatch import command_parser
 from edgewater.cli.main import COMMANDS
 from edgewater.settings.loading import get_declared_fields
 from edgewater.settings.sections import import_settings_class
+from edgewater_server.alarms import config as alarm_config
+from edgewater_server.alarms import keys as alarm_keys
+from edgewater_server.alarms import receiver_config
+from edgewater_server.gateway.call_rules import CALL_RULE_KEYS, CallRule
 from tests.repository.sources import project_files, relative
 from tests.support.pages import blocks_of
 from tools import reference
+from tools.reference import python_api
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")])
@@ -31,7 +37,7 @@ _PATH = re.compile(
 def _commands(text: str) -> list[list[str]]:
     """Return the `edgewater` command lines in a page that have at least one option."""
     commands = []
-    for match in _COMMAND.finditer(text):
+    for match in _COMMAND.finditer(re.sub(r"<!-- run: .* -->", "", text)):
         # Strip a trailing `# exits 1` or a redirection.
         line = re.sub(r"\s+(# exits \d+|> \S+)\s*$", "", match.group(1)).split("   ")[0].rstrip(" .,;:)")
         if "--" in line and "..." not in line and "[" not in line and "|" not in line:
@@ -100,7 +106,7 @@ def test_pages_named_in_files_exist() -> None:
         (relative(path), page)
         for path in project_files()
         if path.suffix in {".py", ".toml", ".md", ""}
-        for page in re.findall(r"\bdocs/[\w/.-]+\.md\b", path.read_text("utf-8", "replace"))
+        for page in re.findall(r"(?<![\w:])docs/[\w/.-]+\.md\b", path.read_text("utf-8", "replace"))
     }
     assert len(named) > 20
     assert [(path, page) for path, page in sorted(named) if not (ROOT / page).exists()] == []
@@ -108,8 +114,39 @@ def test_pages_named_in_files_exist() -> None:
 
 def test_generated_reference_is_current() -> None:
     """Run `make reference` to regenerate it."""
-    found = {path.name: path.read_text("utf-8") for path in reference.FOLDER.glob("*.md")}
-    assert found == reference.pages()
+    texts = {path.name: path.read_text("utf-8") for path in reference.FOLDER.glob("*.md")}
+    assert {name: text for name, text in texts.items() if text.startswith(reference.GENERATED)} == reference.pages()
+
+
+def test_python_reference_has_every_name_that_edgewater_exports() -> None:
+    exported = {*edgewater._MODULES, *(f"testing.{name}" for name in edgewater.testing.__all__)} - {"testing"}
+    assert sorted(name for names in python_api.GROUPS.values() for name in names) == sorted(exported)
+
+
+def test_keys_that_parsers_allow_together_are_the_documented_ones() -> None:
+    conditions = {key for condition in alarm_config._Condition for key in condition.value}
+    options = {*receiver_config._COMMON_KEYS, *(key for keys in receiver_config._KEYS_BY_KIND.values() for key in keys)}
+    assert conditions == set(alarm_keys.CONDITION_KEYS)
+    assert options == set(alarm_keys.RECEIVER_OPTIONS)
+    assert list(receiver_config._KEYS_BY_KIND) == list(alarm_keys.RECEIVER_KINDS)
+    assert tuple(CALL_RULE_KEYS) == CallRule.__slots__
+
+
+def test_index_lists_every_page_once() -> None:
+    index = ROOT / "docs" / "index.md"
+    links = re.findall(r"^- \[[^]]+\]\(([^)#]+)\)", index.read_text("utf-8"), re.MULTILINE)
+    listed = [(index.parent / link).resolve() for link in links]
+    pages = [page for page in ROOT.glob("docs/**/*.md") if page != index and not page.name[0].isdigit()]
+    assert sorted(page for page in listed if index.parent in page.parents) == sorted(pages)
+    decisions = (ROOT / "docs" / "adr" / "index.md").read_text("utf-8")
+    assert [page.name for page in ROOT.glob("docs/adr/0*.md") if f"({page.name})" not in decisions] == []
+
+
+def test_examples_show_no_test_plumbing() -> None:
+    plumbing = re.compile(
+        r"^\$ .*(\| *(cut|awk|tee|grep)\b|\buntil |\bsed -[in]|\$\(edgewater|--retry).*", re.MULTILINE
+    )
+    assert [(page.name, match[0]) for page in PAGES for match in plumbing.finditer(page.read_text("utf-8"))] == []
 
 
 def test_command_reference_explains_each_section_with_a_setting_of_that_section() -> None:

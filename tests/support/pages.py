@@ -9,8 +9,11 @@ The fenced blocks are handled in order:
     anything else                 ignored
 
 A command must exit with status 0, or with N if it ends in `# exits N`. `<!-- until: TEXT -->` before a block repeats
-the block's last command until its output contains TEXT, and `<!-- Ctrl-C -->` first stops all background commands.
-Well-known ports are replaced by free ones, so pages can run in parallel and next to a real broker.
+the block's last command until it succeeds with TEXT in its output, and `<!-- Ctrl-C -->` first stops all background
+commands. `<!-- run: COMMAND -->` is a block that readers do not see, for what they do by hand.
+
+Well-known ports are replaced by free ones, so pages can run in parallel and next to a real broker. The example of a
+join token is replaced by the one that a command has printed last, or else by a new one.
 
 Everything that a page starts is stopped by process group. A command times out after COMMAND_TIMEOUT_S. Repeated
 commands and server starts time out after DEADLINE_S.
@@ -39,6 +42,9 @@ __all__ = ["Block", "blocks_of", "run_page"]
 COMMAND_TIMEOUT_S = 3 * DEADLINE_S
 _FENCE = re.compile(r"^(?P<indent> *)```(?P<info>.*)$")
 _UNTIL = re.compile(r"^<!-- until: (.*) -->$")
+_RUN = re.compile(r"^<!-- run: (.*) -->$")
+_EXAMPLE_TOKEN = "192.168.1.5:8883#TOKEN"  # noqa: S105 - a placeholder
+_PRINTED_TOKEN = re.compile(r"--join (\S+#\S+)")
 _EXITS = re.compile(r"\s+# exits (\d+)$")
 _TITLE = re.compile(r"title=(\S+)")
 _STARTED = "Ctrl-C ends"
@@ -92,6 +98,10 @@ def blocks_of(page: str) -> list[Block]:
             wanted = match[1]
         elif lines[number].strip() == "<!-- Ctrl-C -->":
             stops = True
+        elif match := _RUN.match(lines[number].strip()):
+            info = "sh background" if match[1].endswith(" &") else "sh"
+            found.append(Block(info, f"$ {match[1].removesuffix(' &')}\n", number + 1, wanted))
+            wanted = ""
         elif fence := _FENCE.match(lines[number]):
             end = number + 1
             while end < len(lines) and lines[end].strip() != "```":
@@ -111,7 +121,8 @@ class _Page:
         self._name = name
         self._programs = programs
         self._directory = directory
-        self._ports = {port: free_port() for port in ("1883", "8080", "8090", "8443", "8444")}
+        self._ports = {port: free_port() for port in ("1883", "8025", "8080", "8090", "8443", "8444")}
+        self._token = ""
         self._background: list[subprocess.Popen[bytes]] = []
 
     def _environment(self) -> Mapping[str, str]:
@@ -135,6 +146,10 @@ class _Page:
         }
 
     def _substituted(self, text: str) -> str:
+        if _EXAMPLE_TOKEN in text:
+            if not self._token:
+                self._command(Block("sh", "", 0), "edgewater enroll", 0)
+            text = text.replace(_EXAMPLE_TOKEN, self._token)
         for port, free in self._ports.items():
             text = re.sub(rf"(127\.0\.0\.1:|localhost:|--port ){port}\b", rf"\g<1>{free}", text)
         options = f"--mqtt-port {self._ports['1883']} --http-port {self._ports['8080']}"
@@ -165,12 +180,20 @@ class _Page:
         if not block.until:
             self._command(block, command, status)
             return
-        until(
-            lambda: block.until in self._command(block, command, status),
-            what=f"{block.until!r} in the output of {self._name}:{block.line}: {command}",
-        )
+        last_output = ""
 
-    def _command(self, block: Block, command: str, status: int) -> str:
+        def succeeds() -> bool:
+            nonlocal last_output
+            done = self._execute(command)
+            last_output = done.stdout
+            return done.returncode == status and block.until in done.stdout
+
+        try:
+            until(succeeds, what=f"{block.until!r} in the output of {self._name}:{block.line}: {command}")
+        finally:
+            print(f"$ {command}\n{last_output}", end="")
+
+    def _execute(self, command: str) -> subprocess.CompletedProcess[str]:
         done = subprocess.run(
             ["bash", "-c", self._substituted(command)],
             cwd=self._directory,
@@ -182,6 +205,12 @@ class _Page:
             timeout=COMMAND_TIMEOUT_S,
             check=False,
         )
+        if match := _PRINTED_TOKEN.search(done.stdout):
+            self._token = match[1]
+        return done
+
+    def _command(self, block: Block, command: str, status: int) -> str:
+        done = self._execute(command)
         shown = f"{self._name}:{block.line}: {command}\n{done.stdout[-4000:]}\n{self._logs()}"
         print(f"$ {command}\n{done.stdout}", end="")
         assert done.returncode == status, f"status {done.returncode} instead of {status}: {shown}"

@@ -1,7 +1,7 @@
 # Run MinIO with the bucket `edgewater`, unless the lake has moved to SeaweedFS.
 set -eu
 if [ -e /seaweedfs/in-use ]; then
-    echo "The current lake is in the volume seaweedfs. Start with compose.yaml alone; see docs/containers.md." >&2
+    echo "The current lake is in the volume seaweedfs. Start with compose.yaml alone; see docs/upgrade.md." >&2
     exit 1
 fi
 

@@ -11,7 +11,7 @@ rm -f "$data/ready"
 if [ ! -e "$data/in-use" ] && [ "${COPYING:-}" != true ]; then
     if [ -e "$minio/edgewater/lake" ] || [ ! -x "$minio" ]; then
         echo "The volume s3 has a lake in MinIO's format, which SeaweedFS cannot read. Copy it with copy-lake.yaml," \
-            "or keep MinIO with compose.minio.yaml; see docs/containers.md." >&2
+            "or keep MinIO with compose.minio.yaml; see docs/upgrade.md." >&2
         exit 1
     fi
     touch "$data/in-use"

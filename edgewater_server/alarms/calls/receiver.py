@@ -18,9 +18,8 @@ from edgewater.tls.identity import read_certificate_info
 from edgewater_server.alarms.config_types import FIELD
 from edgewater_server.gateway.call_rules import LOCAL, CallRule, find_call_rule
 
-__all__ = ["ARGUMENT_FIELDS", "CALL_KEYS", "CallReceiver", "parse_call_receiver"]
+__all__ = ["ARGUMENT_FIELDS", "CallReceiver", "parse_call_receiver"]
 
-CALL_KEYS = ("call", "device", "start", "end", "expires", "identity")
 ARGUMENT_FIELDS = ("alarm", "number", "device", "site", "reading", "value", "bound", "severity", "text")
 _EXPIRES_RANGE_S = (5, 86_400)
 _PATH = re.compile(r"[\w.~/-]*", re.ASCII)

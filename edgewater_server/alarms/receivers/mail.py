@@ -8,10 +8,12 @@ import email.policy
 import smtplib
 import ssl
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from datetime import datetime
 from email.header import Header
 from email.message import EmailMessage
 from email.utils import format_datetime
+from zoneinfo import ZoneInfo
 
 from edgewater.errors import StopError
 from edgewater.system.listen_addresses import is_loopback
@@ -76,8 +78,33 @@ def _build_mail(receiver: Receiver, messages: Sequence[Notification]) -> EmailMe
     mail["Subject"] = _Subject(first if len(messages) == 1 else f"{len(messages)} alarms: {first}")
     mail["Message-ID"] = f"<{messages[0].id}-{len(messages)}@edgewater>"
     mail["Auto-Submitted"] = "auto-generated"  # RFC 3834: this prevents out-of-office replies.
-    mail.set_content("\n".join(message.fields["text"] for message in messages))
+    paragraphs = ["\n".join(message.fields["text"] for message in messages)]
+    last_fields = {message.number: message.fields for message in messages if message.number}
+    paragraphs += [_describe_alarm(fields, receiver.mail.get("timezone", "")) for fields in last_fields.values()]
+    if console_url := receiver.mail.get("console_url"):
+        paragraphs.append(f"All alarms: {console_url.rstrip('/')}/alarms.html")
+    mail.set_content("\n\n".join(paragraphs))
     return mail
+
+
+def _describe_alarm(fields: Mapping[str, str], timezone: str) -> str:
+    """Return the facts about an alarm, one on each line. Without `timezone`, times are in the machine's zone."""
+    zone = ZoneInfo(timezone) if timezone else None
+    has_name = fields["name"] not in ("", fields["device"])
+    facts = {
+        "rule": fields["alarm"],
+        "severity": fields["severity"],
+        "device": f"{fields['name']} ({fields['device']})" if has_name else fields["device"],
+        "site": fields["site"],
+        "started": _format_time(fields["since"], zone),
+        "ended": _format_time(fields["until"], zone),
+    }
+    lines = [f"  {label}: {sanitize_field(value)}" for label, value in facts.items() if value]
+    return "\n".join([f"Alarm {fields['number']}", *lines])
+
+
+def _format_time(iso_time: str, zone: ZoneInfo | None) -> str:
+    return f"{datetime.fromisoformat(iso_time).astimezone(zone):%Y-%m-%d %H:%M:%S %Z}" if iso_time else ""
 
 
 @contextlib.contextmanager

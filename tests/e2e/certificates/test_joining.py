@@ -18,8 +18,12 @@ from tests.support.services.running_stack import Running
 from tests.support.services.two_machines import Machine, two_machines
 from tests.support.wait import DEADLINE_S, until
 
-PAGE = {block.title: block.text for block in blocks_of((ROOT / "docs" / "devices.md").read_text("utf-8"))}
-"""The example files of docs/devices.md, by file name."""
+PAGE = {
+    block.title: block.text
+    for name in ("devices.md", "sensors.md")
+    for block in blocks_of((ROOT / "docs" / name).read_text("utf-8"))
+}
+"""The example files of the two guides, by file name."""
 
 
 @pytest.fixture
@@ -35,7 +39,7 @@ def test_second_machine_joins_with_the_printed_command_and_bad_credentials_are_e
     machines: tuple[Machine, Machine], tmp_path: Path
 ) -> None:
     server, device = machines
-    for name in ("boiler.py", "edgewater.toml", "esp32.py"):
+    for name in ("boiler.py", "edgewater.toml"):
         (tmp_path / name).write_text(PAGE[name])
     config = str(tmp_path / "edgewater.toml")
     up = Running(
@@ -72,15 +76,21 @@ def test_second_machine_joins_with_the_printed_command_and_bad_credentials_are_e
                 before = rows()
                 until(lambda: rows() > before, what="rows of the other machine")  # noqa: B023
         password = edgewater("enroll", "esp-1", "--password", "--ca", up.directory / "ca")
-        told = subprocess.run(password, capture_output=True, check=True, timeout=DEADLINE_S).stdout
-        esp32 = [*device.inside, sys.executable, str(tmp_path / "esp32.py")]
-        subprocess.run(esp32, input=told, check=True, timeout=DEADLINE_S, cwd=tmp_path)
+        printed = subprocess.run(password, capture_output=True, text=True, check=True, timeout=DEADLINE_S).stdout
+        values = dict(line.split()[:2] for line in printed.splitlines())
+
+        def publish(password: str) -> int:
+            source = PAGE["esp32.py"].replace("localhost", values["host"]).replace("t9sm2k53gqu4fejqzin7", password)
+            source = source.replace("edgewater-data/broker/authorities.pem", values["authority"])
+            command = [*device.inside, sys.executable, "-c", source]
+            return subprocess.run(
+                command, capture_output=True, timeout=DEADLINE_S, check=False, cwd=tmp_path
+            ).returncode
+
+        assert publish(values["password"]) == 0
         until(lambda: rows("esp-1") == 1, what="the sensor's reading")
         assert up.status()[0] == 0, up.status()[1]["problems"]
-        wrong = re.sub(rb"password +\S+", b"password wrong", told)
-        assert subprocess.run(
-            esp32, input=wrong, capture_output=True, timeout=DEADLINE_S, check=False, cwd=tmp_path
-        ).returncode
+        assert publish("wrong") != 0
         status = edgewater("status", "--dir", up.directory)
         text = (
             "10.77.0.2 failed to log in as 'esp-1': wrong password; "

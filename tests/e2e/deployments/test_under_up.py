@@ -143,3 +143,17 @@ def test_console_pauses_resumes_and_rolls_back_with_its_own_certificate(fleet: F
     assert [
         entry["desired"] == entry["reported"] for entry in device["deployments"] if entry["deployment"] == "door"
     ] == [True]
+
+
+def test_device_that_has_connected_but_sent_no_row_gets_a_site_with_spaces(fleet: Fleet) -> None:
+    fleet.add_device("spare")
+    fleet.wait(lambda: "spare" in fleet.run("devices"), "the device in the list")
+    fleet.run("devices", "set", "spare", "site=Bad Oldesloe")
+    assert "did you mean spare?" in fleet.run("devices", "set", "spar", "site=north", status=1)
+    fleet.write("idle.py", "from edgewater import every\n\n@every(60)\ndef idle():\n    return None\n")
+    refusal = fleet.run("deploy", "idle.py", "--to", "site=Bad Oldesloe", "--dry-run", status=1)
+    assert """quote a value with spaces: "site='Bad Oldesloe'\"""" in refusal
+    deploy = ("deploy", "idle.py", "--to", "site='Bad Oldesloe'", "--dry-run")
+    fleet.wait(lambda: "spare" in fleet.run(*deploy), "the device among the targets")
+    fleet.run("devices", "remove", "spare", "--yes")
+    fleet.devices.pop("spare").terminate()

@@ -13,21 +13,21 @@ from tests.support.required import requires
 
 PAGES = sorted(
     path
-    for path in [ROOT / "README.md", *(ROOT / "docs").glob("*.md")]
+    for path in [ROOT / "README.md", *(ROOT / "docs").glob("**/*.md")]
     if any(block.words[:1] == ["sh"] and block.commands() for block in blocks_of(path.read_text("utf-8")))
 )
 
 KAFKA = "$ edgewater kafka up"
 DEPLOYMENT_PAGES = [("deploy.md", 4, 3), ("tutorial.md", 2, 1)]
 """Each page that deploys, with the number of its broken revision and of the good one before it."""
-OTHER_PAGES = [page for page in PAGES if page.name not in {name for name, _, _ in DEPLOYMENT_PAGES}]
+OTHER_PAGES = [page for page in PAGES if page not in {ROOT / "docs" / name for name, _, _ in DEPLOYMENT_PAGES}]
 
 
 @pytest.mark.parametrize("page", OTHER_PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_documentation_page_runs_as_written(page: Path, tmp_path: Path) -> None:
     if "curl " in page.read_text("utf-8"):
         requires("curl")
-    if "agent enroll" in page.read_text("utf-8"):
+    if "--host 0.0.0.0" in page.read_text("utf-8") or "agent enroll" in page.read_text("utf-8"):
         requires("openssl")
     if KAFKA in page.read_text("utf-8"):
         requires("kafka")

@@ -1,6 +1,6 @@
 """Health means progress: every surface names each failure in time, keeps naming it, and forgets it after the repair.
 
-The times come from the table in docs/monitoring.md. Run with `-s` to see the measured ones.
+The times come from the table in docs/reference/monitoring.md. Run with `-s` to see the measured ones.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from tests.support.wait import DEADLINE_S, PATIENCE
 
 pytestmark = pytest.mark.timeout(600)
 
-_PAGE = (ROOT / "docs" / "monitoring.md").read_text("utf-8")
+_PAGE = (ROOT / "docs" / "reference" / "monitoring.md").read_text("utf-8")
 STATED_S = {
     row: (int(shown_s), int(cleared_s))
     for row, shown_s, cleared_s in re.findall(r"^\| (.+?) \|.*\| (\d+) s \| (\d+) s \|$", _PAGE, re.MULTILINE)

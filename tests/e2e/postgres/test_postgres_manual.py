@@ -23,7 +23,8 @@ from tests.support.services.postgres import Postgres
 from tests.support.services.postgres_port import PostgresPort, serve_postgres
 from tests.support.wait import DEADLINE_S
 
-SECTION = (ROOT / "docs" / "remote.md").read_text("utf-8").partition("## BI tools")[2].partition("## Notebooks")[0]
+SECTION = (ROOT / "docs" / "remote.md").read_text("utf-8").partition("## BI tools")[2]
+DIFFERENCES = (ROOT / "docs" / "reference" / "remote.md").read_text("utf-8").partition("## Differences")[2]
 
 
 @pytest.fixture(scope="module")
@@ -87,7 +88,7 @@ def test_each_difference_is_real_and_its_replacement_gives_postgresqls_result(po
         return cursor.pgresult.get_value(0, 0).decode(), cursor.description[0].name
 
     requires("postgresql")
-    rows = re.findall(r"^\| `(.+?)` \| (.+?) \| `(.+?)` \|$", SECTION.partition("### Differences")[2], re.MULTILINE)
+    rows = re.findall(r"^\| `(.+?)` \| (.+?) \| `(.+?)` \|$", DIFFERENCES, re.MULTILINE)
     assert len(rows) == 8
     with (
         Postgres() as server,

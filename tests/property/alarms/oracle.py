@@ -1,4 +1,4 @@
-"""The naive replay: which alarms docs/alarms.md says there are. It shares no code with the product.
+"""The naive replay: which alarms docs/reference/alarms.md describes. It shares no code with the product.
 
 It keeps every reading, evaluates all of them again at each pass, and knows neither restarts nor the server's clock.
 """

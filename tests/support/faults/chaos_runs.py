@@ -22,7 +22,7 @@ __all__ = ["CALLS_UNDER_WAY_MAX", "RUNS_VARIABLE", "Run", "RunWatch"]
 RUNS_VARIABLE = "KNOWN_RUNS"
 """The folder for the files of one device's runs."""
 CALLS_UNDER_WAY_MAX = 36
-"""The nine batches that docs/guarantees.md allows, of at most four calls each."""
+"""The nine batches that docs/reference/guarantees.md allows, of at most four calls each."""
 WAVE = "wave"
 """Row n of this series has the value n / 7, which uses all bits of a float. In other series it has the value n."""
 

@@ -15,11 +15,12 @@ import pytest
 from edge_agent.functions import ipc_messages as frames
 from edge_agent.functions.admission import FUNCTIONS_MAX
 from edge_agent.functions.api import every, get_declaration
-from edge_agent.functions.child_main import INPUTS_IN_FLIGHT_MAX, FunctionRunner, locate_error
+from edge_agent.functions.child_main import INPUTS_IN_FLIGHT_MAX, FunctionRunner
 from edge_agent.functions.loader import DeclaredFunction, FunctionModule
 from edge_agent.functions.process_handle import RESTART_MAX_S, FunctionProcess, FunctionSource
 from edge_agent.functions.readings_collector import ReadingsCollector
 from edge_agent.functions.supervisor import BatchToken, FunctionSupervisor
+from edge_agent.functions.user_errors import locate_error
 from edgewater import limits
 from edgewater.errors import DecodeError, LimitError
 from edgewater.protocol.batch_to_rows import decode_rows

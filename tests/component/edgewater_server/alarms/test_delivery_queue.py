@@ -68,6 +68,31 @@ def send(stack, **values):
     stack.process.run_once()
 
 
+def list_texts(mail):
+    """Return the lines of a mail's first paragraph, which has the text of each message."""
+    return mail.get_content().replace("\r", "").partition("\n\n")[0].splitlines()
+
+
+def test_mail_names_the_rule_the_device_its_site_the_start_and_the_console(tmp_path, mail) -> None:
+    context = '[display]\ntimezone = "Asia/Tokyo"\n[console]\nurl = "https://plant.example/ew/"\n'
+    stack = AlarmSetup(tmp_path, HOT + mail[0] + context)
+    update_registry(stack.lake, {"a": {"name": "Oven", "site": "north"}}, datetime.now(UTC))
+    send(stack, a=90)
+    (row,) = stack.lake.snapshot().query("SELECT since FROM edgewater_alarms", timezone="Asia/Tokyo").dicts()
+    assert mail[1][0].get_content().splitlines() == [
+        "Oven: temperature 90, above 80",
+        "",
+        "Alarm 1",
+        "  rule: hot",
+        "  severity: warning",
+        "  device: Oven (a)",
+        "  site: north",
+        f"  started: {row['since']:%Y-%m-%d %H:%M:%S} JST",
+        "",
+        "All alarms: https://plant.example/ew/alarms.html",
+    ]
+
+
 def test_simultaneous_alarms_are_sent_as_one_mail_without_header_injection(tmp_path, mail) -> None:
     stack = AlarmSetup(tmp_path, HOT + mail[0])
     update_registry(stack.lake, {name: {"name": f"Süd {name}\r\nBcc: x@b.example"} for name in "ab"}, datetime.now(UTC))
@@ -75,9 +100,7 @@ def test_simultaneous_alarms_are_sent_as_one_mail_without_header_injection(tmp_p
     (one,) = mail[1]
     assert (one["To"], one["Bcc"]) == ("me@b.example", None)
     assert one["Subject"].startswith("2 alarms: Süd ")
-    assert sorted(line[-24:] for line in one.get_content().splitlines()) == [
-        f"temperature {n}, above 80" for n in (90, 99)
-    ]
+    assert sorted(line[-24:] for line in list_texts(one)) == [f"temperature {n}, above 80" for n in (90, 99)]
 
 
 def test_quiet_hours_pass_critical_alarms_and_delay_the_others(tmp_path, mail) -> None:
@@ -86,7 +109,7 @@ def test_quiet_hours_pass_critical_alarms_and_delay_the_others(tmp_path, mail) -
     send(stack, a=20)
     stack.file.write_text(stack.file.read_text().replace("quiet =", "#"))
     stack.process.run_once()
-    assert [[line.split()[0] for line in one.get_content().splitlines()] for one in mail[1]] == [
+    assert [[line.split()[0] for line in list_texts(one)] for one in mail[1]] == [
         ["[critical]"],
         ["b:", "Over:"],
     ]

@@ -415,3 +415,40 @@ def test_describe_gives_the_schema_of_the_result_without_running_the_query(snaps
     assert snapshot.describe(_ENDLESS, timeout_s=DEADLINE_S).types == [pa.int64()]
     with pytest.raises(RejectError, match="a query is one SELECT statement"):
         snapshot.describe("SELECT 1; SELECT 2")
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SHOW TABLES",
+        "SELECT name FROM (show all tables)",
+        "SELECT table_name FROM information_schema.tables",
+        "SELECT table_name FROM information_schema.columns WHERE column_name = 'device'",
+    ],
+)
+def test_listing_of_tables_has_the_views_that_the_query_does_not_name(snapshot: lake.Snapshot, sql: str) -> None:
+    names = snapshot.query(sql).arrow().column(0).to_pylist()
+    assert {"readings", "wide", "latest", "devices", "device_readings", "readings_1h"} <= set(names)
+    assert [name for name in names if " " in name] == []
+
+
+def test_view_that_is_only_listed_is_never_read_as_empty(snapshot: lake.Snapshot) -> None:
+    with pytest.raises(RejectError, match="has to be named plainly"):
+        snapshot.query("FROM query_table('lat' || 'est') WHERE EXISTS (FROM (SHOW TABLES))")
+
+
+@pytest.mark.parametrize("name", ["mem.used", "pv.string.watts"])
+def test_reading_with_a_dot_in_its_name_gets_the_advice_to_quote_it(tmp_path: Path, name: str) -> None:
+    rows = readings(1)
+    rows = rows.set_column(rows.schema.get_field_index("name"), "name", pa.array([name]))
+    with lake.open(tmp_path, create=True) as here:
+        here.commit({"readings": rows})
+        with pytest.raises(RejectError, match=f'needs double quotes: "{name}"'):
+            here.query(f"SELECT {name} FROM wide")
+        assert len(here.query(f'SELECT "{name}" FROM wide').arrow()) == 1
+
+
+@pytest.mark.parametrize("sql", ["UPDATE readings SET value = 1", "DELETE FROM readings"])
+def test_statement_that_changes_rows_is_refused_with_the_way_to_do_it(snapshot: lake.Snapshot, sql: str) -> None:
+    with pytest.raises(RejectError, match=r"use `lake\.transaction\(\)`"):
+        snapshot.query(sql)

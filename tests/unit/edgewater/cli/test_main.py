@@ -173,7 +173,9 @@ class TestCommands:
         lines = capsys.readouterr().out.splitlines()
         assert len(lines) < 24
         assert max(map(len, lines)) <= 80
-        assert re.findall(r"^  (\w+)", "\n".join(lines), re.MULTILINE)[:4] == ["up", "import", "query", "status"]
+        assert re.findall(r"^  (\w+)", "\n".join(lines), re.MULTILINE)[:2] == ["demo", "up"]
+        assert {"deploy", "alarms", "query", "status"} <= {line.split()[0] for line in lines if line}
+        assert [line for line in lines if line.endswith(":")] == ["get started:", "collect:", "use the data:", "check:"]
 
     @pytest.mark.parametrize("words", [["help", "--all"], ["--help", "--all"], ["--debug", "--help", "--all"]])
     def test_full_help_lists_every_command_in_one_group(

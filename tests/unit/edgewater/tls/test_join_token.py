@@ -12,6 +12,7 @@ from edge_agent.enrollment import client
 from edge_agent.enrollment.client import join, renew
 from edge_agent.enrollment.join import resolve_join_setting
 from edge_agent.settings import AgentSettings
+from edgewater.cli.dispatch import command_parser
 from edgewater.errors import DecodeError, RejectError, RetryError, SettingsError, StopError
 from edgewater.tls.identity import client_context, read_certificate_info
 from edgewater.tls.join_token import JoinToken
@@ -167,3 +168,24 @@ def test_device_with_a_slow_clock_is_told_how_to_set_it(tmp_path: Path, monkeypa
         finally:
             server.shutdown()
             thread.join()
+
+
+@pytest.mark.parametrize(
+    ("running", "in_folder", "word"),
+    [
+        ("pump.py", "boiler.py", "pump.py"),
+        ("", "boiler.py", "boiler.py"),
+        ("", "notes.txt", "--functions=host"),
+        ("my pump.py", "notes.txt", "--functions=host"),
+    ],
+)
+def test_join_command_names_a_function_that_exists_and_has_the_token_as_its_sixth_word(
+    place: TestedAuthority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, running: str, in_folder: str, word: str
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / in_folder).touch()
+    place.authority.store.set_settings(url="https://10.0.0.5:8443", mqtt="10.0.0.5:8883", function_file=running)
+    words = create_join_command(place.authority, HOUR_S, place.now_s).split(" ")
+    assert words[:5] == ["edgewater", "agent", "run", word, "--join"]
+    assert JoinToken.read(words[5]).token.url == "https://10.0.0.5:8443"
+    assert command_parser("agent").parse_args(words[2:]).join == words[5]

@@ -7,6 +7,7 @@ import pytest
 from edgewater.errors import SettingsError
 from edgewater_server.mqtt_broker.acl import AccessControlList, Action, build_rules, parse_grants
 from edgewater_server.mqtt_broker.denied_publishes import NAMES_MAX, DenialTracker
+from edgewater_server.mqtt_broker.sensor_acl import is_routine_denial
 from edgewater_server.mqtt_broker.service import run
 from edgewater_server.mqtt_broker.settings import MqttSettings
 
@@ -127,3 +128,11 @@ def test_embedded_broker_rejects_a_non_loopback_address_without_certificates(
 ) -> None:
     with pytest.raises(SettingsError, match=words):
         run(None, settings)
+
+
+@pytest.mark.parametrize(
+    ("topic", "is_routine"),
+    [("esphome/discover/esp-1", True), ("homeassistant/sensor/esp-1/config", True), ("other/sensor/t/state", False)],
+)
+def test_denied_discovery_message_of_a_firmware_is_not_reported(topic: str, is_routine: bool) -> None:
+    assert is_routine_denial("publish to", topic) == is_routine

@@ -37,3 +37,16 @@ def test_banner_has_a_line_only_for_services_that_exist(others: dict[str, object
     assert "status edgewater status --dir 'my data'" in _banner_lines()
     assert line not in _banner_lines()
     assert line in _banner_lines(**others)
+
+
+def test_banner_starts_with_the_console_and_then_lists_what_is_loaded() -> None:
+    loaded = {"functions": ["boiler", "a\x1b"], "jobs": [], "alarm rules": [f"r{number}" for number in range(12)]}
+    options = {**PLAIN, "console": "console http://127.0.0.1:8000", "loaded": loaded}
+    lines = [" ".join(line.split()) for line in format_banner(Path("d"), HERE, StackConfig(), **options).splitlines()]
+    assert [line for line in lines if line][1:5] == [
+        "console http://127.0.0.1:8000",
+        "functions boiler, a\\x1b",
+        "alarm rules r0, r1, r2, r3, r4, r5, r6, r7, r8, r9 and 2 more",
+        "MQTT mqtt://127.0.0.1:1884",
+    ]
+    assert any(line.startswith("no function, job, mapping or alarm rule is loaded") for line in _banner_lines())

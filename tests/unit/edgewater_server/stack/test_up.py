@@ -21,10 +21,11 @@ from edgewater.system.listen_addresses import client_host
 from edgewater.system.status_file import StatusFile, read_status
 from edgewater_server.ca.database import DATABASE
 from edgewater_server.cli.up import add_up_command
+from edgewater_server.stack.loaded_items import check_functions_loaded
 from edgewater_server.stack.remote_devices import RemoteDeviceAccess
 from edgewater_server.stack.settings_check import check_bucket
 from edgewater_server.stack.stack import Stack, StackAddresses, StackConfig, is_loopback
-from edgewater_server.stack.up import UpCommand, UpOptions, check_functions_loaded, name_job_workers
+from edgewater_server.stack.up import UpCommand, UpOptions, name_job_workers
 from edgewater_server.status.service_alerts import ServiceAlert, ServiceAlertWatch, parse_alerts
 from edgewater_server.supervisor import Service
 
@@ -281,8 +282,8 @@ def test_up_waits_until_the_agent_is_connected(tmp_path: Path, monkeypatch: pyte
     monkeypatch.setattr(up._stack, "start_agent", lambda *_, **__: "agent-pi")
     monkeypatch.setattr(up._stack.supervisor, "status", lambda _: {})
     monkeypatch.setattr(up._stack.supervisor, "wait_ready", wait_ready)
-    monkeypatch.setattr("edgewater_server.stack.up.check_functions_loaded", lambda _: (True, ""))
-    up._start_agent(0)
+    monkeypatch.setattr("edgewater_server.stack.loaded_items.check_functions_loaded", lambda _: (True, ""))
+    up._start_agents(0)
     assert waited == [("", "mqtt://h")]
 
 

@@ -1,4 +1,4 @@
-"""Run the SQL of docs/query.md on rows from a device whose clock was not set."""
+"""Run the SQL of docs/reference/sql.md on rows from a device whose clock was not set."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.support.data.lake_rows import START_US, readings
 from tests.support.pages import blocks_of
 
 DAY_US = 86_400_000_000
-PAGE = Path(__file__).parents[4] / "docs" / "query.md"
+PAGE = Path(__file__).parents[4] / "docs" / "reference" / "sql.md"
 
 
 def _marked(seq: int, mark: str) -> pa.Table:

@@ -1,0 +1,45 @@
+"""Describe an exception of a user's function in one line, and find its place in the user's file."""
+
+from __future__ import annotations
+
+from types import TracebackType
+
+from edgewater.errors import EdgewaterError
+
+from .ipc_messages import TEXT_CHARACTERS_MAX
+
+__all__ = ["format_user_error", "locate_error", "locate_function"]
+
+
+def locate_function(path: str, call: object) -> str:
+    """Return `file:line` of a function defined in `path`, or just the path if the line is unknown."""
+    code = getattr(call, "__code__", None)
+    return path if code is None else f"{path}:{code.co_firstlineno}"
+
+
+def locate_error(error: BaseException, path: str, fallback: str = "") -> str:
+    """Return `file:line` of the last traceback frame in `path`, or else of the last frame.
+
+    An EdgewaterError with no frame in `path` is about a function's return value, so its location is `fallback`.
+    """
+    location = ""
+    reached_user_file = False
+    trace: TracebackType | None = error.__traceback__
+    while trace is not None:
+        filename = trace.tb_frame.f_code.co_filename
+        if filename == path or not reached_user_file:
+            location = f"{filename}:{trace.tb_lineno}"
+            reached_user_file = reached_user_file or filename == path
+        trace = trace.tb_next
+    if isinstance(error, SyntaxError) and error.filename:
+        return f"{error.filename}:{error.lineno}"
+    return fallback if not reached_user_file and isinstance(error, EdgewaterError) else location
+
+
+def format_user_error(error: BaseException) -> str:
+    """Return a one-line description of `error`."""
+    try:
+        text = str(error) if isinstance(error, EdgewaterError) else f"{type(error).__name__}: {error}"
+    except Exception:  # noqa: BLE001 - a user's exception may have a broken __str__
+        text = f"{type(error).__name__} (its message cannot be formatted)"
+    return text.replace("\n", " ")[:TEXT_CHARACTERS_MAX]

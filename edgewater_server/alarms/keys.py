@@ -1,0 +1,131 @@
+"""The keys of `[[alarms]]`, `[to.NAME]`, `[mail]`, `[[results]]` and `[home_assistant]`, each with its meaning.
+
+The parsers accept exactly these keys, and `make reference` prints them in docs/reference/keys.md.
+"""
+
+from __future__ import annotations
+
+__all__ = [
+    "BROKER_KEYS",
+    "CALL_KEYS",
+    "CONDITION_KEYS",
+    "HOME_ASSISTANT_KEYS",
+    "MAIL_KEYS",
+    "RECEIVER_KINDS",
+    "RECEIVER_OPTIONS",
+    "RESULT_KEYS",
+    "RULE_KEYS",
+]
+
+_DEVICE_FILTER_KEYS = {
+    "device": "Only these devices: a name or a list, with `*` as a wildcard. The default is all.",
+    "site": "Only the devices of these sites, written like `device`.",
+    "label": 'Only the devices with these labels, as in `label.kind = "pump"`.',
+}
+
+RULE_KEYS = {
+    "name": "Required. It identifies the rule.",
+    **_DEVICE_FILTER_KEYS,
+    "hours": 'A schedule such as `"22:00-06:00"`, `"Sat-Sun"` or `"Mon-Fri 18:00-07:00"`, or a list of them, in the '
+    "`timezone` of the section `[alarm]`.",
+    "severity": '`"info"`, `"warning"` (the default) or `"critical"`.',
+    "text": "The message, with `{name} {device} {site} {label.kind} {reading} {value} {unit} {bound} {since}` and the "
+    "columns of `sql`.",
+    "to": "Required. The name of a receiver, or a list of names. With `[]`, the alarm is only listed.",
+}
+"""The keys of every rule."""
+
+CONDITION_KEYS = {
+    "reading": "The name of the reading.",
+    "above": 'A value is over this number. `"high"` is the device\'s own limit in the registry.',
+    "below": 'A value is under this number. `"low"` is the device\'s own limit in the registry.',
+    "ends_below": "Hysteresis: the alarm of `above` clears only at this value or a lower one.",
+    "ends_above": "Hysteresis: the alarm of `below` clears only at this value or a higher one.",
+    "for": 'Debounce: the condition must hold that long between two readings, as in `"30s"`.',
+    "times": 'Instead of `for`: with `"3 of 5"`, three of the last five readings must match. The alarm clears when '
+    "none does.",
+    "holds": "If `true`, a value stays valid until the next one. Use it for sensors that send only on change, such as "
+    "a door contact.",
+    "ends_after": "The delay before the alarm clears. With `table`, how long a row keeps it open.",
+    "silent": 'A device sent nothing for that long, as in `"10m"`. With `"usual"`, it missed four of its usual '
+    "intervals.",
+    "together": 'Devices that fall silent together give one message for each `"site"` (the default) or '
+    '`"label.NAME"`. `"none"` gives one for each device.',
+    "rises": "The value rose by more than this number within the period `within`.",
+    "falls": "The value fell by more than this number within the period `within`.",
+    "within": 'A period of at most an hour, as in `"10m"`.',
+    "sql": "The query, which runs once a minute, returns a row for the `device`. It may also return `reading`, `value` "
+    "and `bound`. `FROM mean_of('power', '1h', ago := '7d')` gives `device` and `mean`.",
+    "table": "This table, such as a job's, has a row for the `device` whose `ts` is within `ends_after`.",
+}
+"""The keys that depend on the rule's condition."""
+
+RECEIVER_KINDS = {
+    "mail": "An address or a list. Each gets plain text, in a mail of its own. It needs the section `[mail]`.",
+    "chat": "An [apprise URL](https://github.com/caronc/apprise#supported-notifications), which gets text. It needs "
+    "`edgewater[chat]`.",
+    "http": "A URL that gets each message as JSON. `https://user:password@host/` gives basic authentication.",
+    "mqtt": "A topic such as `plant/{device}/alarm`, which gets the JSON.",
+    "kafka": "A topic that gets the JSON, with the device as key.",
+    "file": "A file that gets each message as a line of JSON.",
+    "python": "A function such as `to_postgres.py:store`. It gets a list of messages, and is retried if it raises.",
+}
+"""The keys that say where a receiver's messages go. A receiver has one of them, or `call`."""
+
+BROKER_KEYS = {
+    "server": "The broker as `mqtt://host`, or `mqtts://host` for TLS. For Kafka, it is `host:9092`.",
+    "user": "The user name.",
+    "password": 'The password, as `"env:NAME"` or `"file:PATH"`.',
+    "ca_file": "A file of CAs to trust instead of the system's, relative to the settings file.",
+    "identity": "A folder with a client certificate (`key.pem`, `certificate.pem` and `authorities.pem`), relative to "
+    "the settings file.",
+}
+
+RECEIVER_OPTIONS = {
+    "per_hour": "The most messages in an hour; the rest goes into the next one. The default is 6 for mail and chat, "
+    "and otherwise no limit.",
+    "keep": 'How long a message is retried after its alarm is over (`"1d"`).',
+    "secret": 'The key, as `"env:NAME"` or `"file:PATH"`, that signs a webhook as '
+    "[Standard Webhooks](https://www.standardwebhooks.com).",
+    "quiet": 'A schedule such as `"22:00-06:00"`, during which only critical alarms are sent.',
+    "json": 'A form of your own for the JSON, as in `{ message = "{text}", room = 2 }`.',
+    "headers": 'Further headers, as in `{ Authorization = "file:~/token" }`.',
+    "text": 'Instead of JSON, a retained command such as `"ON"` while an alarm is open. It needs `over`.',
+    "over": 'The retained command, such as `"OFF"`, for when no alarm is open.',
+    "tls": "Whether to use TLS. The default is `true` with a login or certificates.",
+    "sasl": '`"PLAIN"` (the default), `"SCRAM-SHA-256"` or `"SCRAM-SHA-512"`.',
+    **BROKER_KEYS,
+}
+
+CALL_KEYS = {
+    "call": 'The function, with a path for a web application: `"plc/setpoint"`.',
+    "device": "The device to call. By default it is the alarm's own.",
+    "start": "The arguments for the start of the alarm, which are posted as JSON. Strings may contain `{alarm} "
+    "{number} {device} {site} {reading} {value} {bound} {severity} {text}`.",
+    "end": "The arguments for its end. Without them, nothing is called then.",
+    "expires": 'A call that has not started within this time (`"1m"`) never does.',
+    "identity": "The folder with the client certificate, if the gateway requires one. Without it, the caller in "
+    "`[[calls]]` is `@local`.",
+}
+"""The keys of a receiver that calls a function on a device."""
+
+MAIL_KEYS = {
+    "server": 'Required. `"smtp://host:587"` for STARTTLS, or `"smtps://host:465"` for TLS.',
+    "from": "Required. The sender's address.",
+    "user": BROKER_KEYS["user"],
+    "password": f"{BROKER_KEYS['password']} It is sent to another machine only over verified TLS.",
+    "ca_file": BROKER_KEYS["ca_file"],
+}
+
+RESULT_KEYS = {
+    "table": "Required. The table whose rows are sent, including those that exist.",
+    "to": "Required. The name of a receiver, or a list of names. Mail, chat, lamps and calls take no rows.",
+    "where": "A condition in SQL that selects the rows. The default is all.",
+}
+
+HOME_ASSISTANT_KEYS = {
+    **BROKER_KEYS,
+    "server": "Required. Home Assistant's broker as `mqtt://host`, or `mqtts://host` for TLS.",
+    "prefix": "The prefix of MQTT discovery (`homeassistant`).",
+    **_DEVICE_FILTER_KEYS,
+}

@@ -1,0 +1,139 @@
+"""Run `edgewater demo --plant`: a simulated bakery with three ovens, until Ctrl-C.
+
+The demo copies the files of `plant_files/` into a folder, and runs them as `edgewater up` does, but with an agent for
+each oven. At the first start it also imports a day of history and the devices' details, with the ordinary commands.
+
+Guarantees: a file that the user has edited is never overwritten. An interrupted first start is completed by the next.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import csv
+import runpy
+import shlex
+import shutil
+import subprocess
+import tempfile
+import time
+from datetime import UTC, datetime
+from pathlib import Path
+
+from edgewater.errors import StopError
+from edgewater.system.own_command import edgewater_command
+from edgewater_server.stack.stack import Stack
+from edgewater_server.stack.up import UpCommand, UpOptions
+from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
+from edgewater_server.status.reader import open_stack_lake
+
+from .next_steps import format_next_steps
+
+__all__ = ["PLANT_FOLDER", "run_plant"]
+
+PLANT_FOLDER = Path("edgewater-plant")
+_TEMPLATES = Path(__file__).with_name("plant_files")
+_FILES = {
+    "oven.py": "the function on each device",
+    "bakery.py": "a job with a stored table and a stateful step",
+    "edgewater.toml": "the alarm rules",
+    "dashboard.json": "the dashboard, which is read again at each start",
+    "devices.csv": "names, units and limits; `edgewater devices import devices.csv` applies a change",
+}
+_OVENS = {"oven-1": 1, "oven-2": 2, "oven-3": 3}
+_HISTORY = Path("history.csv")
+_HISTORY_S = 24 * 3600
+_HISTORY_STEP_S = 60
+_SET_UP_MARK = DIRECTORY_DEFAULT / "plant-is-set-up"
+_DASHBOARD_AUTHOR = "demo"
+_POLL_INTERVAL_S = 0.1
+
+
+def run_plant(folder: Path) -> int:
+    """Run the plant in `folder` until Ctrl-C, and return the exit status."""
+    if (folder / "lake").is_dir() or (folder / "up.lock").exists():
+        raise StopError(f"{folder} is the data directory of a stack; give --dir a folder for the plant's files")
+    folder.mkdir(parents=True, exist_ok=True)
+    if not (folder / "oven.py").exists() and any(path.name not in _FILES for path in folder.iterdir()):
+        raise StopError(f"{folder} has other files; give --dir a new or empty folder for the plant")
+    for name in _FILES:
+        if not (folder / name).exists():
+            shutil.copyfile(_TEMPLATES / name, folder / name)
+    print(f"Starting a bakery with three ovens in {folder}. Its sensors are simulated; the rest is real.", flush=True)
+    options = UpOptions(
+        functions=(Path("oven.py"),),
+        jobs=(Path("bakery.py"),),
+        config=Path("edgewater.toml"),
+        agents={device: ("--function-config", f"oven={number}") for device, number in _OVENS.items()},
+    )
+    with contextlib.chdir(folder):
+        return UpCommand(options).run(lambda stack, console_url: _set_up(folder, stack, console_url))
+
+
+def _set_up(folder: Path, stack: Stack, console_url: str) -> str:
+    """Add what a first start lacks, and return the text that tells the user where to look."""
+    if not _SET_UP_MARK.exists():
+        if not (DIRECTORY_DEFAULT / "import").exists():  # Otherwise an interrupted import continues with its file.
+            _write_history(time.time())
+        _run_command(stack, "devices", "import", "devices.csv", "--new")
+        _run_command(stack, "import", str(_HISTORY), "--device-column", "device")
+        _SET_UP_MARK.touch()
+    if not console_url:
+        raise StopError("the plant's dashboard needs the console: pip install 'edgewater[console]'")
+    dashboard_id = _store_dashboard(Path("dashboard.json"))
+    files = "\n".join(f"  {name:<16}{purpose}" for name, purpose in _FILES.items())
+    next_steps = format_next_steps(
+        {"status": "", 'query "FROM batches ORDER BY ts DESC LIMIT 5"': "", "alarms list": ""},
+        first=f"cd {shlex.quote(str(folder))}",
+    )
+    return (
+        f"\n  dashboard  {console_url.rstrip('/')}/dashboard.html?id={dashboard_id}\n\n"
+        "The ovens have a day of simulated history. Oven 3 overheats at the start, which raises an alarm.\n\n"
+        f"The plant is made of these files in {folder}, which you can edit while it runs:\n{files}\n\n"
+        f"In another terminal:\n{next_steps}\n\nCtrl-C ends"
+    )
+
+
+def _write_history(until_s: float) -> None:
+    """Write a day of readings that lead up to the live ones."""
+    # The user's copy of the file may have been edited, and no longer have this function.
+    simulate = runpy.run_path(str(_TEMPLATES / "oven.py"))["simulate"]
+    last_s = int(until_s) // _HISTORY_STEP_S * _HISTORY_STEP_S - _HISTORY_STEP_S
+    with _HISTORY.open("w", newline="", encoding="utf-8") as file:
+        writer = csv.DictWriter(file, ["time", "device", "temperature", "power"])
+        writer.writeheader()
+        for at_s in range(last_s - _HISTORY_S, last_s + 1, _HISTORY_STEP_S):
+            at = datetime.fromtimestamp(at_s, UTC).isoformat()
+            writer.writerows({"time": at, "device": device, **simulate(oven, at_s)} for device, oven in _OVENS.items())
+
+
+def _run_command(stack: Stack, *arguments: str) -> None:
+    """Run an `edgewater` command while the stack stays supervised. Raise StopError with its output if it fails."""
+    with tempfile.TemporaryFile("w+", encoding="utf-8") as output:
+        command = edgewater_command(*arguments)
+        with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=output, stderr=output) as process:
+            try:
+                while process.poll() is None:
+                    stack.supervisor.check()
+                    time.sleep(_POLL_INTERVAL_S)
+            finally:
+                process.kill()
+        if process.returncode:
+            output.seek(0)
+            raise StopError(f"`edgewater {shlex.join(arguments)}` failed:\n{output.read()}")
+
+
+def _store_dashboard(file: Path) -> str:
+    """Store the dashboard in `file`, unless the stored one is newer, and return its id."""
+    from edgewater_server.console.dashboards.document import decode_dashboard
+    from edgewater_server.console.dashboards.store import DashboardCache, create_dashboard, replace_dashboard
+
+    dashboard = decode_dashboard(file.read_text("utf-8-sig"))
+    now = datetime.now(UTC)
+    with open_stack_lake(DIRECTORY_DEFAULT) as lake:
+        dashboards = DashboardCache().read(lake.snapshot()).values()
+        stored = next((entry for entry in dashboards if entry.name == dashboard.name), None)
+        if stored is None:
+            return create_dashboard(lake, dashboard, _DASHBOARD_AUTHOR, now).id
+        if file.stat().st_mtime > stored.changed_at.timestamp():
+            replace_dashboard(lake, stored.id, stored.revision, dashboard, _DASHBOARD_AUTHOR, now)
+        return stored.id

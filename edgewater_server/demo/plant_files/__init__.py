@@ -1,0 +1,1 @@
+"""The files that `edgewater demo --plant` copies for the user to edit."""

@@ -1,0 +1,94 @@
+"""Test `edgewater demo --plant` as a new user meets it: start it, look, edit its files, and start it again."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import signal
+from contextlib import contextmanager
+
+import pytest
+
+import lake
+from tests.support.forked import Forked, run
+from tests.support.processes import edgewater
+from tests.support.services.http import call
+from tests.support.wait import DEADLINE_S, until
+
+pytestmark = pytest.mark.timeout(400)
+
+OVENS = ["oven-1", "oven-2", "oven-3"]
+
+
+@contextmanager
+def running_plant(directory, output):
+    """Run the demo until the block ends, and yield what it has printed."""
+    process = Forked(edgewater("demo", "--plant"), environment=os.environ, directory=directory, output=output)
+    try:
+        until(
+            lambda: process.poll() is not None or (output.exists() and "Ctrl-C ends" in output.read_text()),
+            3 * DEADLINE_S,
+            "the start of the plant",
+        )
+        assert process.poll() is None, output.read_text()
+        yield output.read_text()
+        process.send_signal(signal.SIGINT)
+        assert process.wait(DEADLINE_S) == 0, output.read_text()
+    finally:
+        process.send_signal(signal.SIGKILL)
+
+
+def query(folder, sql):
+    with lake.open(folder / "edgewater-data") as opened:
+        return opened.query(sql).dicts()
+
+
+def list_devices(folder, sql):
+    return [row["device"] for row in query(folder, f"SELECT device {sql} ORDER BY device")]
+
+
+def test_plant_shows_a_fleet_history_jobs_an_alarm_and_a_dashboard_and_keeps_edits(tmp_path) -> None:
+    folder = tmp_path / "edgewater-plant"
+    history = "SELECT count(*) AS rows, max(ts) - min(ts) AS span FROM readings WHERE function = 'import'"
+    with running_plant(tmp_path, tmp_path / "first.log") as output:
+        assert "sensors are simulated" in output
+        port, dashboard = re.search(r"http://127\.0\.0\.1:(\d+)/dashboard\.html\?id=(\w+)", output).groups()
+        assert call(int(port), "GET", f"/dashboard.html?id={dashboard}").status == 200
+        until(lambda: query(folder, history)[0]["rows"] == 3 * 2 * 1441, what="the history")
+        assert query(folder, history)[0]["span"].days == 1
+        alarms = folder / "alarms.jsonl"
+        until(lambda: alarms.exists() and alarms.read_text().endswith("\n"), what="the alarm")
+        alarm = json.loads(alarms.read_text().splitlines()[0])
+        assert (alarm["alarm"], alarm["device"], alarm["bound"]) == ("too hot", "oven-3", "220.0")
+        # An oven bakes six times a day, with a mean of about 8 kW.
+        until(lambda: query(folder, "FROM (SHOW TABLES) WHERE name = 'batches'"), what="the stateful step")
+        until(lambda: list_devices(folder, "FROM batches GROUP BY ALL HAVING count(*) >= 5") == OVENS, what="batches")
+        energy = "FROM energy GROUP BY ALL HAVING sum(kwh) BETWEEN 150 AND 250"
+        until(lambda: list_devices(folder, energy) == OVENS, what="the energy")
+        status = run(edgewater("status", "--dir", folder / "edgewater-data")).stdout
+        headings = re.findall(r"^(DEVICE|FUNCTION|JOB|alarms:|PROCESS) ", status, re.MULTILINE)
+        assert headings == ["DEVICE", "FUNCTION", "JOB", "alarms:", "PROCESS"], status
+        assert re.search(r"^bakery +working +\S+ +batches, energy$", status, re.MULTILINE), status
+        assert "alarms: 2 rules, 1 open" in status
+
+        function = folder / "oven.py"
+        function.write_text(function.read_text().replace("    return values\n", '    return values | {"door": 1}\n'))
+        until(lambda: list_devices(folder, "FROM latest WHERE name = 'door'") == OVENS, what="the edited function")
+
+    file = folder / "dashboard.json"
+    file.write_text(file.read_text().replace("Last batches", "My batches"))
+    with running_plant(tmp_path, tmp_path / "second.log") as output:
+        assert dashboard in output
+        (stored,) = query(folder, "SELECT document FROM edgewater_dashboards")
+        assert "My batches" in stored["document"]
+        assert '"door"' in function.read_text()
+        assert query(folder, history)[0]["rows"] == 3 * 2 * 1441
+
+
+@pytest.mark.parametrize(("file", "message"), [("notes.txt", "has other files"), ("up.lock", "is the data directory")])
+def test_plant_refuses_a_folder_that_is_in_other_use(tmp_path, file, message) -> None:
+    (tmp_path / file).touch()
+    done = run(edgewater("demo", "--plant", "--dir", tmp_path))
+    assert (done.returncode, message in done.stderr) == (1, True)
+    assert [path.name for path in tmp_path.iterdir()] == [file]

@@ -1,0 +1,92 @@
+"""Generate the page about the keys of mappings, alarms, receivers, calls and results, from their definitions."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from edgewater_server.alarms import keys
+from edgewater_server.alarms.config import list_conditions
+from edgewater_server.alarms.receiver_config import list_kinds
+from edgewater_server.gateway.call_rules import CALL_RULE_KEYS
+from stream_jobs.mappings.config import KEYS as MAPPING_KEYS
+from stream_jobs.mappings.presets import PRESETS
+
+from .markdown import format_table
+
+__all__ = ["format_keys_page"]
+
+_INTRODUCTION = """# Keys of mappings, alarms, receivers, calls and results
+
+These tables of the settings file describe what Edgewater does with your data. [Settings](settings.md) has the sections
+of the services."""
+
+
+def _format_keys(meanings: Mapping[str, str]) -> str:
+    return format_table(("key", "meaning"), ((f"`{key}`", meaning) for key, meaning in meanings.items()))
+
+
+def _format_section(title: str, introduction: str, *tables: str) -> str:
+    return "\n".join([f"## {title}\n", f"{introduction}\n", *tables])
+
+
+def _format_mappings() -> str:
+    rows = [(f"`{key}`", kind, meaning.replace("*", r"\*")) for key, (kind, meaning) in MAPPING_KEYS.items()]
+    presets = [
+        (f"`{name}`", f"`{preset.topic}`", f"`{preset.device}`", preset.help) for name, preset in PRESETS.items()
+    ]
+    return _format_section(
+        "Mappings",
+        "Each `[[mappings]]` table [turns messages into rows](../mappings.md), by [these rules](mappings.md).",
+        format_table(("key", "type", "meaning"), rows),
+        format_table(("preset", "topic", "device", "reads"), presets),
+    )
+
+
+def _format_alarms() -> str:
+    conditions = [(f"`{key}`", ", ".join(list_conditions(key)), text) for key, text in keys.CONDITION_KEYS.items()]
+    return _format_section(
+        "Alarms",
+        "Each `[[alarms]]` table is [a rule](../alarms.md). It has one condition: `above` and `below`, `rises`, "
+        "`falls`, `silent`, `sql` or `table`.",
+        _format_keys(keys.RULE_KEYS),
+        format_table(("key", "in the conditions", "meaning"), conditions),
+    )
+
+
+def _format_receivers() -> str:
+    options = [(f"`{key}`", ", ".join(list_kinds(key)) or "all", text) for key, text in keys.RECEIVER_OPTIONS.items()]
+    return _format_section(
+        "Receivers",
+        "Each section `[to.NAME]` is [a receiver](../receivers.md), with one of the keys in the first table.",
+        _format_keys(keys.RECEIVER_KINDS),
+        format_table(("option", "for", "meaning"), options),
+    )
+
+
+def format_keys_page() -> str:
+    sections = [
+        _format_mappings(),
+        _format_alarms(),
+        _format_receivers(),
+        _format_section("Mail server", "The section `[mail]` serves all mail receivers.", _format_keys(keys.MAIL_KEYS)),
+        _format_section(
+            "Receivers that call a function",
+            "A section `[to.NAME]` with `call` [acts on an alarm](../control.md).",
+            _format_keys(keys.CALL_KEYS),
+        ),
+        _format_section(
+            "Calls",
+            "The first `[[calls]]` table that matches the function, caller and device applies to [a call](../calls.md)."
+            " The first three keys take a name or a list, with `*` as a wildcard.",
+            _format_keys(CALL_RULE_KEYS),
+        ),
+        _format_section(
+            "Results", "Each `[[results]]` table [exports rows](../export.md).", _format_keys(keys.RESULT_KEYS)
+        ),
+        _format_section(
+            "Home Assistant",
+            "The section `[home_assistant]` [shows readings as sensors](../export.md#home-assistant).",
+            _format_keys(keys.HOME_ASSISTANT_KEYS),
+        ),
+    ]
+    return "\n".join([f"{_INTRODUCTION}\n", *sections])

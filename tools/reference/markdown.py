@@ -1,0 +1,13 @@
+"""Format tables in Markdown."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+__all__ = ["format_table"]
+
+
+def format_table(titles: tuple[str, ...], rows: Iterable[tuple[str, ...]]) -> str:
+    lines = [titles, *([cell.replace("|", "\\|") for cell in row] for row in rows)]
+    head, *body = (f"| {' | '.join(cells)} |\n" for cells in lines)
+    return "".join([head, "|---" * len(titles), "|\n", *body])
