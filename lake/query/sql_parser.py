@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from edgewater.errors import RejectError
 from lake.query.connection_cache import open_shared_cursor
 from lake.query.duckdb_library import duckdb
 
-__all__ = ["evaluate_interval", "format_sql_from_json", "list_reserved_words", "parse_sql_to_json"]
+if TYPE_CHECKING:
+    import pyarrow as pa
+
+__all__ = ["evaluate_interval", "format_sql_from_json", "list_reserved_words", "name_sql_types", "parse_sql_to_json"]
 
 
 def parse_sql_to_json(sql: str) -> str:
@@ -20,6 +23,13 @@ def list_reserved_words() -> list[str]:
     """Return the words, in lower case, that need quotes to be the name of a table or a column."""
     sql = "SELECT list(keyword_name) FROM duckdb_keywords() WHERE keyword_category IN ('reserved', 'type_function')"
     return list(_ask_parser(sql, [])[0])
+
+
+def name_sql_types(schema: pa.Schema) -> dict[str, str]:
+    """Return the SQL type of each column of an Arrow schema."""
+    with open_shared_cursor("parser", lambda: duckdb.connect(":memory:")) as connection:
+        described = connection.from_arrow(schema.empty_table())
+        return dict(zip(described.columns, map(str, described.types), strict=True))
 
 
 def format_sql_from_json(tree: str) -> str:

@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING
 import pyarrow as pa
 
 from edgewater.errors import RejectError
-from lake.query.duckdb_library import duckdb
 from lake.query.errors import QueryCancelledError, QueryTimeoutError
 from lake.query.latest_view import LATEST
 from lake.query.limits import QueryLimits
 from lake.query.relations import Relation, build_unreadable_view
+from lake.query.sql_parser import name_sql_types
 from lake.query.wide_view import WIDE
 from lake.tables.schema import BUILTIN_TABLES, HOURS, JOB_CATALOG, JOB_MEMORY, JOB_TABLES, arrow_schema
 from lake.tables.sql_quoting import quote_identifier
@@ -88,14 +88,10 @@ def list_tables(snapshot: InternalSnapshot, limits: QueryLimits = _NO_LIMITS) ->
 def build_unnamed_views(snapshot: InternalSnapshot, named: Collection[str], limits: QueryLimits) -> list[Relation]:
     """Return the views that a query has not `named`, with their columns, so that it can list them but not read them."""
     views = []
-    with duckdb.connect(":memory:") as connection:
-        for table in list_tables(snapshot, limits):
-            if table.name in named:
-                continue
-            types = {"unknown": "VARCHAR"}  # A broken view has no columns, but SQL needs one.
-            if table.schema:
-                described = connection.from_arrow(table.schema.empty_table())
-                types = dict(zip(described.columns, map(str, described.types), strict=True))
+    for table in list_tables(snapshot, limits):
+        if table.name not in named:
+            # A broken view has no columns, but SQL needs one.
+            types = name_sql_types(table.schema) if table.schema else {"unknown": "VARCHAR"}
             views.append(Relation(table.name, (), None, select=build_unreadable_view(table.name, types)))
     return views
 
