@@ -78,7 +78,8 @@ class FunctionConfig(Mapping[str, Any]):
         next_step = (
             'to read it while a file is imported in a test, pass its path, as FunctionKit("boiler.py")'
             if self.active is None and not self._values
-            else "give it a default under `config` in the file's header, or use `edgewater config set`"
+            else "give it a default under `config` in the file's header, or set it: with `edgewater config set` if the "
+            "function is deployed, otherwise with `function_config` in the section [agent]"
         )
         known = ", ".join(sorted(self._values)) or "none"
         raise MissingConfigError(f"config has no key {quote_value(key)} (it has {known}); {next_step}")

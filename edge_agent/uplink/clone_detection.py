@@ -59,7 +59,8 @@ class CloneDetector:
         if acknowledged > last_seq:
             self._restore_warning = (
                 f"the log has batch {acknowledged} of epoch {epoch}, this spool ends at {last_seq}: it is an old copy "
-                "(restored, or its disk lost something); later batches can only come from the other copy"
+                "(restored, or its disk lost something); later batches can only come from the other copy. "
+                "After a restore this is expected: new rows are not affected, and a restart of the agent clears it"
             )
 
     def check_active_session(self, epoch: int, acknowledged: int, sent_last: int) -> bool:

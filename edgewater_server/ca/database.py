@@ -64,8 +64,8 @@ class CaDatabase:
                 raise StopError(f"there is a CA in {directory} already; `edgewater ca list` shows it") from None
         elif not path.exists():
             raise StopError(
-                f"there is no CA in {directory}; `edgewater up --host 0.0.0.0` keeps one for the commands there, and "
-                f"`edgewater ca init --dir {directory}` makes one"
+                f"there is no CA in {directory}; to admit devices, start `edgewater up --host 0.0.0.0` in this folder, "
+                f"or create a CA with `edgewater ca init --dir {directory}`"
             )
         self._lock = threading.RLock()
         self._connection = sqlite3.connect(path, timeout=BUSY_TIMEOUT_S, isolation_level=None, check_same_thread=False)

@@ -80,7 +80,8 @@ def report_change(client: ControllerClient, name: str, result: ChangeResult, *, 
     else:
         print_line(
             f"stored, but no device has changed: none of the targets has {name}; check the name and the targets "
-            f"against `edgewater deployments status {name}`"
+            f"against `edgewater deployments status {name}`; a function that is not deployed takes its values from "
+            "`function_config` in the section [agent]"
         )
     return 0
 

@@ -10,6 +10,8 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from edgewater.errors import StopError
+from edgewater.settings.loading import load_settings
+from edgewater.settings.sections import import_settings_class
 from edgewater_server.status.raw_values import as_mappings, as_string
 from edgewater_server.supervisor import SLOW_START_NOTICE_S, Supervisor
 
@@ -56,8 +58,9 @@ def wait_for_functions(supervisor: Supervisor, agent: str, log_event: Callable[[
 def list_loaded_items(
     supervisor: Supervisor, agent: str, job_workers: Sequence[str], configuration: StackConfig
 ) -> dict[str, list[str]]:
-    """Return the names of the functions, jobs, mappings and rules by their kind. `agent` is "" if there is none."""
+    """Return the names of the functions, jobs, mappings, rules and retention periods. `agent` may be ""."""
     functions = as_mappings((supervisor.status(agent) or {}).get("functions")) if agent else []
+    retention = load_settings(import_settings_class("worker"), "worker", file=configuration.file).retention
     return {
         "functions": [as_string(function.get("name")) for function in functions],
         "jobs": [as_string((supervisor.status(worker) or {}).get("job")) or worker for worker in job_workers],
@@ -65,4 +68,5 @@ def list_loaded_items(
         "alarm rules": configuration.list_names("alarms", "name"),
         "results": configuration.list_names("results", "table"),
         "call rules": configuration.list_names("calls", "function"),
+        "retention": [retention] if retention else [],
     }

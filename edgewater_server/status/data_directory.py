@@ -128,7 +128,7 @@ def choose_port(
 ) -> int | None:
     """Return the port for `service`, or None for any free port.
 
-    The order of preference is `wanted` (0 means any), then `kept` from the last run, then the default `usual`.
+    The order of preference is `wanted` (0 means any, at best `kept`), then `kept` from the last run, then `usual`.
     `taken(port)` returns why a port is unavailable, or "". Raise StopError if `wanted` or `kept` is unavailable,
     because the user or the devices rely on it.
     """
@@ -137,6 +137,8 @@ def choose_port(
             raise StopError(
                 f"port {wanted} for {service} is unavailable: {reason}; choose another --{service}-port (0: any)"
             )
+        if not wanted and kept and not taken(kept):
+            return kept  # Any port will do, and devices know this one.
         return wanted or None
     if kept is not None:
         if reason := taken(kept):

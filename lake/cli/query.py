@@ -115,13 +115,14 @@ def _run_query(arguments: argparse.Namespace) -> None:
         snapshot = take_selected_snapshot(arguments)
         import_module("lake.query.engine")
     memory_bytes = None if arguments.memory is None else _parse_memory_size(arguments.memory)
+    sql = _decode_sql_argument(arguments.sql)
     with snapshot.stream(
-        _decode_sql_argument(arguments.sql),
+        sql,
         timeout_s=arguments.timeout_s,
         memory_bytes=memory_bytes,
         timezone=arguments.timezone,
     ) as result:
-        writer = _ResultWriter(result, snapshot, spreadsheet=arguments.spreadsheet)
+        writer = _ResultWriter(sql, result, snapshot, spreadsheet=arguments.spreadsheet)
         if target is not None:
             with _open_for_atomic_replace(target) as output:
                 writer.write_to_file(output_format, output)
@@ -179,7 +180,8 @@ def _parse_memory_size(text: str) -> int:
 class _ResultWriter:
     """Writes a streamed query result in one of the output formats."""
 
-    def __init__(self, answer: ResultStream, snapshot: InternalSnapshot, *, spreadsheet: bool) -> None:
+    def __init__(self, sql: str, answer: ResultStream, snapshot: InternalSnapshot, *, spreadsheet: bool) -> None:
+        self._sql = sql
         self._result = answer
         self._snapshot = snapshot
         self._spreadsheet = spreadsheet
@@ -240,6 +242,7 @@ class _ResultWriter:
         import pyarrow as pa
 
         from lake.devices.registry import add_units
+        from lake.query.computed_columns import list_computed_columns
         from lake.query.result import Result
 
         head = []
@@ -252,7 +255,8 @@ class _ResultWriter:
             if rows > ROWS_COUNTED_MAX:
                 break
         total = f"more than {ROWS_COUNTED_MAX:,}" if rows > ROWS_COUNTED_MAX else f"{rows:,}"
-        return Result(add_units(self._snapshot, pa.Table.from_batches(head, self._result.schema))).render(
+        first_rows = pa.Table.from_batches(head, self._result.schema)
+        return Result(add_units(self._snapshot, first_rows, list_computed_columns(self._sql))).render(
             ROWS_SHOWN_MAX,
             width=get_terminal_width() if width == -1 else width,
             ellipsis=mark or get_ellipsis(),

@@ -17,7 +17,7 @@ from __future__ import annotations
 import math
 import re
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
@@ -110,10 +110,11 @@ def get_registry_version(snapshot: InternalSnapshot) -> tuple[int | None, ...]:
     return tuple(map(snapshot.versions.get, (DEVICES, LIMITS)))
 
 
-def add_units(snapshot: InternalSnapshot, rows: pa.Table) -> pa.Table:
+def add_units(snapshot: InternalSnapshot, rows: pa.Table, computed: Collection[str] = ()) -> pa.Table:
     """Add units to a query result for display.
 
-    Rows of readings get a column `unit`. A column that is named after a reading gets the unit in its name.
+    Rows of readings get a column `unit`. A column that is named after a reading gets the unit in its name. The
+    columns in `computed` get none, since arithmetic may have changed it.
     """
     if LIMITS not in snapshot.tables or "unit" in rows.column_names or len({*rows.column_names}) < rows.num_columns:
         return rows
@@ -128,11 +129,13 @@ def add_units(snapshot: InternalSnapshot, rows: pa.Table) -> pa.Table:
         return units[reading].get(device) or units[reading].get(ALL_DEVICES)
 
     if {"name", "value"} <= {*rows.column_names}:
+        if "value" in computed:
+            return rows
         row_units = [*map(unit, devices, map(str, rows["name"].to_pylist()))]
         return rows.add_column(rows.column_names.index("value") + 1, "unit", [row_units]) if any(row_units) else rows
     units_by_column = {name: {unit(device, name) for device in {*devices}} for name in rows.column_names}
     return rows.rename_columns(
-        [f"{n} ({u.pop()})" if len(u) == 1 and all(u) else n for n, u in units_by_column.items()]
+        [f"{n} ({u.pop()})" if len(u) == 1 and all(u) and n not in computed else n for n, u in units_by_column.items()]
     )
 
 

@@ -149,6 +149,8 @@ def _explain_unknown_column(
     reading = next((candidate for candidate in names() if candidate.lower() == name.lower()), None)
     if reading is not None:
         hint = f", but readings of that name: write FROM wide, or WHERE name = {quote_literal(reading)}"
+        if f'"{name}"' in position:
+            hint += "; text needs single quotes, and double quotes name a column"
     return f"there is no column {name}{hint}{position}{listed}"
 
 

@@ -23,6 +23,7 @@ from dataclasses import dataclass, field
 from edgewater.errors import DecodeError, quote_value
 from edgewater.protocol.dead_letter_records import RATE_MAX, TokenBucket, encode_dead_letter
 from edgewater.system.clock import Clock
+from edgewater.text.plurals import count_of
 
 from .decode import DecodedItem, MessageDecoder, UniformItems
 from .device_names import describe_twins
@@ -31,6 +32,7 @@ from .rules import Mapping
 
 __all__ = ["DeadLetterEncoder", "DeviceActivity", "MappingCounters", "MappingMessageHandler"]
 
+_TIME_ALARM_INTERVAL_S = 3600.0
 _ALARM_INTERVAL_S = 60.0
 _AVAILABILITY_TOPICS = ("/availability", "/LWT", "/lwt", "/will", "/online")
 _AVAILABILITY_PAYLOADS = frozenset((b"online", b"offline", b"Online", b"Offline", b"ONLINE", b"OFFLINE"))
@@ -116,6 +118,8 @@ class MappingMessageHandler:
         self._activity = DeviceActivity()
         self._reported_messages = 0
         self._left_out_alarm_at_s = 0.0
+        self._reported_times_of_receipt = 0
+        self._time_alarm_at_s = 0.0
 
     def handle(
         self, topic: str, payload: bytes, received_us: int, *, retained: bool = False
@@ -210,6 +214,22 @@ class MappingMessageHandler:
             self.counts.last_message_at = self._clock.time_us() / 1e6
             self._on_devices_seen(self._activity)
             self._activity = DeviceActivity()
+            self._report_unread_times()
+
+    def _report_unread_times(self) -> None:
+        """Raise an alert, at most once an hour, if the user has named a time field and rows did not get its time."""
+        rows = self.counts.times_of_receipt - self._reported_times_of_receipt
+        now_s = self._clock.monotonic_s()
+        if not rows or now_s < self._time_alarm_at_s or self.mapping.preset:
+            return
+        if all(rule.time for rule in self.mapping.rules):
+            self._reported_times_of_receipt = self.counts.times_of_receipt
+            self._time_alarm_at_s = now_s + _TIME_ALARM_INTERVAL_S
+            self._alarm(
+                f"mapping {self.mapping.name}: {count_of(rows, 'row')} got the time of receipt, because the field that "
+                "`time` names is missing or cannot be read; `edgewater mapping check` shows why, and `time_format` "
+                "sets its format"
+            )
 
     def _report_skipped_values(self, topic: str, reasons: tuple[str, ...]) -> None:
         """Count the invalid values that were left out of a message, and raise an alert at most once a minute."""

@@ -81,7 +81,8 @@ def test_invalid_ports_file_is_rejected_with_advice(tmp_path: Path, text: str) -
 
 def test_port_preference_is_requested_then_saved_then_default_then_any() -> None:
     assert choose_port("mqtt", wanted=5, kept=6, usual=7, taken=_free) == 5
-    assert choose_port("mqtt", wanted=0, kept=6, usual=7, taken=_free) is None
+    assert choose_port("mqtt", wanted=0, kept=6, usual=7, taken=_free) == 6
+    assert choose_port("mqtt", wanted=0, kept=6, usual=7, taken=lambda _: "in use") is None
     assert choose_port("mqtt", wanted=None, kept=6, usual=7, taken=_free) == 6
     assert choose_port("mqtt", wanted=None, kept=None, usual=7, taken=_free) == 7
     assert choose_port("mqtt", wanted=None, kept=None, usual=7, taken=lambda _: "in use") is None
