@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import errno
-import sys
-
-if sys.platform != "win32":
-    import fcntl
 
 __all__ = ["HAS_LOCKS", "try_lock", "unlock"]
 
-HAS_LOCKS = sys.platform != "win32"
+HAS_LOCKS = True
 """False on Windows, which has no `flock`. Only a laptop's work runs there, and it shares no folder with a service."""
+try:
+    import fcntl
+except ImportError:
+    HAS_LOCKS = False
 
 
 def try_lock(descriptor: int) -> bool:

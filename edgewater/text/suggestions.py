@@ -11,7 +11,7 @@ _SIMILARITY_MIN = 0.75
 """Below this, unrelated words match: `rename` and `remove` have a similarity of 0.67."""
 
 
-def find_closest_name(name: str, candidates: Iterable[str]) -> str | None:
+def find_closest_name(name: str, candidates: Iterable[str], similarity_min: float = _SIMILARITY_MIN) -> str | None:
     """Return the candidate that `name` most likely misspells or abbreviates, or None if none is similar.
 
     >>> find_closest_name("devcie", ["device", "dir"])
@@ -24,7 +24,7 @@ def find_closest_name(name: str, candidates: Iterable[str]) -> str | None:
     typed = name.lstrip("-")  # The dashes would make all options look alike.
     for candidate in difflib.get_close_matches(name, list(candidates), n=_CANDIDATES_MAX):
         meant = candidate.lstrip("-")
-        if difflib.SequenceMatcher(None, typed, meant).ratio() >= _SIMILARITY_MIN or _is_slip(typed, meant):
+        if difflib.SequenceMatcher(None, typed, meant).ratio() >= similarity_min or _is_slip(typed, meant):
             return candidate
     return None
 

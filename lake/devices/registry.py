@@ -213,7 +213,7 @@ def _parse_expected(device: str, value: str) -> str:
 
 def _suggest_key(key: str, labels: Iterable[str]) -> str:
     keys = [*DEVICE_FIELDS, *(f"label.{name}" for name in sorted(labels))]
-    closest = find_closest_name(key, keys)
+    closest = find_closest_name(key, keys, similarity_min=0.6)
     return (
         f"did you mean {closest}?"
         if closest

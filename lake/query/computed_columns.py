@@ -30,6 +30,6 @@ def _keeps_unit(expression: Node, name: str) -> bool:
             return column.lower() in (name.lower(), "value")
         case {"class": "CAST", "child": child}:
             return _keeps_unit(child, name)
-        case {"function_name": function, "children": [first, *_]} if function in _UNIT_KEEPING_FUNCTIONS:
-            return _keeps_unit(first, name)
+        case {"function_name": function, "arguments": [{"expression": first}, *_]}:
+            return function in _UNIT_KEEPING_FUNCTIONS and _keeps_unit(first, name)
     return False

@@ -39,7 +39,7 @@ def _commands(text: str) -> list[list[str]]:
     commands = []
     for match in _COMMAND.finditer(re.sub(r"<!-- run: .* -->", "", text)):
         # Strip a trailing `# exits 1` or a redirection.
-        line = re.sub(r"\s+(# exits \d+|> \S+)\s*$", "", match.group(1)).split("   ")[0].rstrip(" .,;:)")
+        line = re.sub(r"\s+(# exits \d+|[<>] \S+)\s*$", "", match.group(1)).split("   ")[0].rstrip(" .,;:)")
         if "--" in line and "..." not in line and "[" not in line and "|" not in line:
             commands.append(shlex.split(line))
     return commands

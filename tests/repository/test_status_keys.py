@@ -67,6 +67,7 @@ WRITERS = {
 """The functions, classes and modules that write each kind of status, or of object in a status."""
 
 READERS = {
+    "alarm_summary:count_alarm_rules": {"_get_alarm_status": "alarms"},
     "alarm_summary:count_open_alarms": {"_get_alarm_status": "alarms"},
     "alarm_summary:list_open_alarms": {"_get_alarm_status": "alarms", "alarm": "open alarm"},
     "alarm_summary:list_failing_receivers": {"file": "alarms"},
@@ -133,7 +134,14 @@ READERS = {
 With `&`, each of the writers must write every key. With `|`, one of them must.
 """
 
-_OTHER_DATA = ("data_directory:", "device_list:", "expectations:", "report_text:", "reader:LakeStatsReader")
+_OTHER_DATA = (
+    "data_directory:",
+    "device_list:",
+    "expectations:",
+    "job_summary:",
+    "report_text:",
+    "reader:LakeStatsReader",
+)
 """These read addresses, the lake or the finished report."""
 _BY_SERVICE_NAME = ("files", "alive")
 _KEY_ARGUMENTS = {"list_reporting": 0, "_compute_rate": 1}

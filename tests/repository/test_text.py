@@ -80,7 +80,8 @@ def test_lock_file_has_every_declared_dependency() -> None:
     declared = [*project["dependencies"], *document["dependency-groups"]["dev"]]
     for extra in project["optional-dependencies"].values():
         declared += extra
-    names = {re.split(r"[\[<>=! ]", one)[0].lower().replace("_", "-") for one in declared} - {"edgewater"}
+    on_linux = [one for one in declared if "win32" not in one]  # The lock is for developers, who need Linux.
+    names = {re.split(r"[\[<>=! ]", one)[0].lower().replace("_", "-") for one in on_linux} - {"edgewater"}
     text = (ROOT / "requirements" / "dev.txt").read_text("utf-8")
     locked = {name.lower() for name in re.findall(r"^([A-Za-z0-9_.-]+)==", text, re.MULTILINE)}
     assert not names - locked, f"run `make lock`: {sorted(names - locked)}"

@@ -226,7 +226,8 @@ def patched() -> Iterator[None]:
             "stream_jobs.bridge.shard_assignment._create_group_member": lambda *_: object(),
         }.items():
             put(patch(target, value))
-        put(patch.object(lake.tables.staging, "stage", workers.stage))
+        # The function is looked up at each call, so that a sabotage can replace it.
+        put(patch.object(lake.tables.staging, "stage", lambda *arguments: workers.stage(*arguments)))  # noqa: PLW0108
         for cached in (message_handler.parse_device_topic, shard_of):  # Their results depend on the number of shards.
             cached.cache_clear()
             stack.callback(cached.cache_clear)

@@ -484,7 +484,7 @@ SABOTAGES = (
     ),
     Sabotage(
         "files are synced before the decision that names them",
-        (Edit("lake.tables.staging:stage", "storage.sync_files([paths.data_path(name, staging, index)])", "pass"),),
+        (Edit("tests.simulation.flow.workers:stage", "storage.sync_files([path])", "pass"),),
         focus=("power_lake",),
     ),
     Sabotage(
