@@ -23,7 +23,7 @@ unexport PYTHONPATH PYTHONHOME
 # The tests start thousands of processes; without the bytecode cache, each would recompile Edgewater.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help install demo test test-ci test-all explore chaos simulate fuzz lint format types imports audit build light-install bench reference docs lock clean
+.PHONY: help install demo test test-ci test-all explore chaos simulate fuzz lint format types console imports audit build light-install bench reference docs lock clean
 
 help:  ## list the targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## */\1\t/' | expand -t 20
@@ -64,10 +64,10 @@ demo: $(STAMP)  ## run the whole pipeline on this computer's readings, in about 
 test: $(STAMP)  ## the quick tests, with fixed seeds; needs only Python and takes about two minutes
 	@$(BIN)/python -m tools.run_suites --quick
 
-test-ci: $(STAMP)  ## the other tests that are not marked `extended`; needs the programs that `.ci/install` installs
+test-ci: $(STAMP) node_modules/.installed  ## the other tests that are not marked `extended`; needs the programs that `.ci/install` installs
 	@$(BIN)/python -m tools.run_suites --ci $(PARTS)
 
-test-all: $(STAMP)  ## every test and check, or PARTS="words"; resumes; needs the programs that `.ci/install all` installs
+test-all: $(STAMP) node_modules/.installed  ## every test and check, or PARTS="words"; resumes; needs the programs that `.ci/install all` installs
 	@$(if $(SEED),EDGEWATER_SEED=$(SEED)) $(BIN)/python -m tools.run_suites $(PARTS)
 
 explore: $(STAMP)  ## search for faults with new seeds, chaos and fuzzing for about MINUTES=n
@@ -89,6 +89,16 @@ format: $(STAMP)  ## ruff: apply automatic fixes and format
 
 types: $(STAMP)  ## mypy --strict
 	@$(BIN)/mypy
+
+node_modules/.installed: package-lock.json
+	@command -v npm >/dev/null || { echo "this needs Node.js 18 or newer: apt-get install nodejs npm" >&2; exit 1; }
+	@npm ci --ignore-scripts --no-audit --no-fund --loglevel=error
+	@touch $@
+
+console: node_modules/.installed  ## check the console's scripts and styles: format, rules, types, unit tests; needs Node.js
+	@node_modules/.bin/biome check --error-on-warnings
+	@node_modules/.bin/tsc
+	@node --test --test-reporter=dot tests/console_scripts/*.test.js
 
 imports: $(STAMP)  ## check the import rules between packages
 	@$(BIN)/lint-imports --no-cache

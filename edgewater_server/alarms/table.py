@@ -67,16 +67,17 @@ SCHEMA = pa.schema(
 )
 
 
-def list_alarms(snapshot: InternalSnapshot, since: datetime) -> list[dict[str, Any]]:
+def list_alarms(snapshot: InternalSnapshot, since: datetime, device: str | None = None) -> list[dict[str, Any]]:
     """Return the open alarms, then those that changed after `since`, up to LISTED_MAX in total.
 
-    The `told` value of each lists its receivers, with the delivery state of those that have not been notified.
+    With a `device`, only its alarms are returned. The `told` value of each lists its receivers, with the delivery
+    state of those that have not been notified.
     """
     if ALARMS not in snapshot.tables:
         return []
-    sql = f"""FROM {ALARMS} WHERE state = 'raised' OR changed_at > ?
+    sql = f"""FROM {ALARMS} WHERE (state = 'raised' OR changed_at > $1) AND ($2::VARCHAR IS NULL OR device = $2)
         ORDER BY state != 'raised', state = 'raised' AND severity != 'critical', alarm DESC LIMIT {LISTED_MAX}"""
-    alarms = {str(row["alarm"]): row for row in snapshot.query(sql, [since]).dicts()}
+    alarms = {str(row["alarm"]): row for row in snapshot.query(sql, [since, device]).dicts()}
     deliveries = defaultdict[str, dict[tuple[str, str], dict[str, Any]]](dict)
     if MESSAGES in snapshot.tables and "number" in {field.name for field in snapshot.columns(MESSAGES)}:
         sql = f"FROM {MESSAGES} WHERE number IN ? AND answer IS DISTINCT FROM ? ORDER BY made_at"
@@ -96,7 +97,7 @@ def list_alarms(snapshot: InternalSnapshot, since: datetime) -> list[dict[str, A
     for number, row in alarms.items():
         if row["state"] == "raised" and row.get("closed_by"):  # The service has not ended it yet, or is not running.
             row.update(state="ended", until=row["closed"], reason=f"closed by {row['closed_by']}")
-        row["told"] = _describe_deliveries(deliveries[number]) or ", ".join(row["told"].splitlines())
+        row["told"] = _describe_deliveries(deliveries[number]) or ", ".join((row["told"] or "").splitlines())
     return [*alarms.values()]
 
 

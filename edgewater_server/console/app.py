@@ -1,14 +1,15 @@
 """The console's routes: the static pages, and the JSON API behind them.
 
-    GET  /                      the pages in static/
+    GET  /                      the pages, and below /assets/ their files; see pages.py
     GET  /settings.js           the settings that the pages need before they draw anything
-    GET  /api/overview          current problems and throughput
+    GET  /api/overview          current problems, delays and throughput
     GET  /api/live              the overview as a stream of server-sent events
     GET  /api/devices           the device list; ?q= &state= &rows=
-    GET  /api/values            the latest readings of the same devices
+    GET  /api/values            the latest readings of the same devices; with ?times each is {"value": ..., "at": ...}
     GET  /api/device            one device; ?id=
     GET  /api/series            chart data; ?device= &from= &to= (Unix seconds) &points= &name=
-    GET  /api/alarms            open alarms, those of the last 30 days, the rules, and the receivers that fail
+    GET  /api/alarms            open alarms, those of the last 30 days, the rules, and the receivers that fail;
+                                with ?device= only that device's, and with ?from= those since that time
     GET  /api/calls             the gateway's latest calls, and the devices that serve each function
     GET  /api/deployments       the controller's state and all deployments
     GET  /api/deployment        the devices and the history of one deployment; ?name=
@@ -43,10 +44,10 @@ from __future__ import annotations
 import asyncio
 import json
 import threading
+import time
 from collections.abc import AsyncIterator, Iterator
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from functools import partial
-from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, AnyStr
 
 import msgspec
@@ -54,8 +55,7 @@ from starlette.applications import Starlette
 from starlette.concurrency import run_in_threadpool
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import JSONResponse, Response, StreamingResponse
-from starlette.routing import Mount, Route
-from starlette.staticfiles import StaticFiles
+from starlette.routing import Route
 
 from edgewater.errors import EdgewaterError, LimitError, RejectError, RetryError, StopError, quote_value
 from edgewater_server.status.reader import get_lake_location, observe_stack, read_service_status
@@ -67,6 +67,7 @@ from .device_list import DeviceListCache, DeviceSearchResult
 from .import_api import ImportManager
 from .monitoring_api import build_monitoring_routes
 from .overview import list_jobs
+from .pages import ConsolePages
 from .security_middleware import SecurityMiddleware
 from .status_poller import POLL_INTERVAL_S, StatusPoller
 
@@ -76,9 +77,9 @@ if TYPE_CHECKING:
 
 __all__ = ["ConsoleApp"]
 
-STATIC = Path(__file__).with_name("static")
 BODY_BYTES_MAX = 1_000_000
 DEVICES_SHOWN = 100
+ALARMS_SHOWN_S = 30 * 86_400
 _CHUNK_CHARACTERS = 1 << 16
 
 
@@ -135,7 +136,7 @@ class ConsoleApp:
             Route("/api/do/file/{id}", self._receive_upload, methods=["POST"]),
             Route("/api/do/plan/{id}", self._update_import_options, methods=["POST"]),
             Route("/api/do/import/{id}", self._start_import, methods=["POST"]),
-            Mount("/", StaticFiles(directory=STATIC, html=True)),
+            *ConsolePages().list_routes(),
         ]
         handlers: Any = {EdgewaterError: _build_error_response}
         self.app = SecurityMiddleware(Starlette(routes=routes, exception_handlers=handlers))
@@ -164,7 +165,7 @@ class ConsoleApp:
             return self._lake
 
     def _get_local_snapshot(self) -> InternalSnapshot:
-        """Return the latest snapshot, for SQL that people have written: its queries run in the configured zone."""
+        """Return the latest snapshot, whose queries and calendar days are in the configured zone."""
         return self.get_snapshot().with_timezone(self.timezone or "UTC")
 
     async def _get_page_settings(self, _: Request) -> Response:
@@ -174,7 +175,8 @@ class ConsoleApp:
     # Starlette runs the handlers that are not coroutines in a thread pool.
 
     def _get_overview(self, _: Request) -> Response:
-        return JSONResponse(self._poller.get_overview())
+        # From `served_at` a page learns the server's clock, and how old the status is.
+        return JSONResponse({**self._poller.get_overview(), "served_at": time.time()})
 
     async def _stream_overview(self, request: Request) -> Response:
         async def events() -> AsyncIterator[str]:
@@ -198,10 +200,11 @@ class ConsoleApp:
         return JSONResponse(self._search_devices(request))
 
     def _get_values(self, request: Request) -> Response:
-        from .latest_values import query_latest_values
+        from .latest_values import query_latest_readings, query_latest_values
 
         names = [device["device"] for device in self._search_devices(request)["devices"] if device["readings"]]
-        return JSONResponse(query_latest_values(self.get_snapshot(), names) if names else {})
+        query = query_latest_readings if "times" in request.query_params else query_latest_values
+        return JSONResponse(query(self.get_snapshot(), names) if names else {})
 
     def _get_device(self, request: Request) -> Response:
         from .device_history import query_last_values
@@ -224,16 +227,19 @@ class ConsoleApp:
         start_s, end_s = _get_number_param(request, "from"), _get_number_param(request, "to")
         points = int(_get_number_param(request, "points", POINTS_MAX))
         chart = query_series(
-            self.get_snapshot(), params.get("device", ""), start_s, end_s, points, params.getlist("name")
+            self._get_local_snapshot(), params.get("device", ""), start_s, end_s, points, params.getlist("name")
         )
         units = self._devices.get_units(params.get("device", ""))
         return JSONResponse({**chart, "units": units} if units else chart)
 
-    def _get_alarms(self, _: Request) -> Response:
+    def _get_alarms(self, request: Request) -> Response:
         from edgewater_server.alarms.table import LISTED_MAX, list_alarms
 
         status, is_alive = read_service_status(self._poller.directory, "alarms")
-        alarms = list_alarms(self.get_snapshot(), datetime.now(UTC) - timedelta(days=30))
+        now_s = time.time()
+        since_s = min(max(_get_number_param(request, "from", now_s - ALARMS_SHOWN_S), 0), now_s)
+        since = datetime.fromtimestamp(since_s, UTC)
+        alarms = list_alarms(self.get_snapshot(), since, request.query_params.get("device"))
         document = {"alarms": alarms, "more": len(alarms) == LISTED_MAX, "judged": is_alive}
         lists = {key: status.get(key, []) for key in ("rules", "failing_receivers")}
         return _encode_response({**document, **lists})

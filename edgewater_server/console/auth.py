@@ -26,6 +26,7 @@ import secrets
 import time
 import zlib
 from collections.abc import Awaitable, Callable, MutableMapping
+from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
@@ -36,6 +37,7 @@ from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater_server.ca.rate_limit import FailureRateLimiter
 
+from .pages import ASSETS_PREFIX
 from .proxy import ProxyConfig, looks_forwarded
 from .sessions import LIFETIME_S, ConsoleSession, SessionStore
 from .users import ConsoleUser, ConsoleUsers, verify_password
@@ -51,7 +53,6 @@ FAILURES_MAX = 10
 WAITING_MAX = 8
 FAILURE_DELAY_S = 0.5
 BODY_BYTES_MAX = 4096
-_PUBLIC_PATHS = {"/signin.html", "/signin.js", "/console.css", "/theme.js", "/icon.svg"}
 _QUERY_PATHS = {"/api/arrow", "/api/ask", "/api/csv", "/api/xlsx"}
 _FORWARDED_WITHOUT_USERS = (
     "this request came through a proxy, and the console has no users; run `edgewater console password NAME`, and set "
@@ -64,7 +65,7 @@ log = logging.getLogger("edgewater.console")
 def get_required_role(method: str, path: str) -> str:
     """Return the role that a request needs: "look", "change", or "" for a public path."""
     if method in ("GET", "HEAD"):
-        return "" if path in _PUBLIC_PATHS else "look"
+        return "" if path == "/signin.html" or path.startswith(ASSETS_PREFIX) else "look"
     return "look" if method == "POST" and path in _QUERY_PATHS else "change"
 
 
@@ -78,15 +79,24 @@ class _Credentials(msgspec.Struct):
 
 
 class Authenticator:
-    """Enforces sign-in and roles. `elsewhere` means that other machines can connect, so sign-in is always required."""
+    """Enforces sign-in and roles. `elsewhere` means that other machines can connect, so sign-in is always required.
+
+    The sessions of browsers are stored in `session_file`. Those of programs never are, since their tokens derive from
+    passwords.
+    """
 
     def __init__(
-        self, users: ConsoleUsers | None = None, *, elsewhere: bool = False, proxy: ProxyConfig | None = None
+        self,
+        users: ConsoleUsers | None = None,
+        *,
+        elsewhere: bool = False,
+        proxy: ProxyConfig | None = None,
+        session_file: Path | None = None,
     ) -> None:
         self.proxy = proxy or ProxyConfig()
         self._users = users or ConsoleUsers()
         self._elsewhere = elsewhere or self.proxy.url is not None
-        self._sessions = SessionStore()
+        self._sessions = SessionStore(session_file)
         self._secret = secrets.token_bytes(32)
         self._attempts = FailureRateLimiter(FAILURES_MAX)
         self._checking = asyncio.Lock()
@@ -135,13 +145,20 @@ class Authenticator:
         return next((value for name, _, value in cookies if name == cookie_name), "")
 
     def _get_session(self, token: str) -> ConsoleSession | None:
-        return self._sessions.find(token, self._users.get_current(), time.monotonic())
+        return self._sessions.find(token, self._users.get_current(), time.time())
 
     def _get_role(self, token: str) -> str:
         if not self._elsewhere and not self._users.get_current():
             return "change"
         session = self._get_session(token)
-        return session.user.role if session else ""
+        return self._get_user(session).role if session else ""
+
+    def _get_user(self, session: ConsoleSession) -> ConsoleUser:
+        """Return the user of a session. Raise RejectError if the user has been removed in the meantime."""
+        user = self._users.get_current().get(session.name)
+        if user is None:
+            raise RejectError("the name or the password is wrong")
+        return user
 
     async def _authenticate_basic(self, scope: Message, token: str) -> str:
         """Return the role for the request's basic authentication, or "" if it has none. Raise as `_start_session`."""
@@ -152,14 +169,15 @@ class Authenticator:
             name, _, password = base64.b64decode(encoded, validate=True).decode().partition(":")
         except (binascii.Error, UnicodeDecodeError):
             return ""
-        return (await self._start_session("program", self.proxy.find_client(scope), name, password, token)).user.role
+        await self._start_session("program", self.proxy.find_client(scope), name, password, token)
+        return self._get_role(token)
 
     async def sign_in_sql_client(self, address: str, name: str, password: str) -> ConsoleUser:
         """Return the user of a connection to the PostgreSQL port. Raise as `_start_session`."""
         token = hmac.new(self._secret, json.dumps(["sql", name, password]).encode(), hashlib.sha256).hexdigest()
         # An address that is locked out must not be able to go on guessing against the sessions.
         session = self._get_session(token) if self._attempts.is_allowed(f"SQL {address}", time.monotonic()) else None
-        return (session or await self._start_session("SQL", address, name, password, token)).user
+        return self._get_user(session or await self._start_session("SQL", address, name, password, token))
 
     async def _start_session(self, kind: str, address: str, name: str, password: str, token: str) -> ConsoleSession:
         """Verify the password and return a new session.
@@ -180,7 +198,7 @@ class Authenticator:
                     raise RetryError("too many wrong passwords came from this address; wait a minute")
                 users = self._users.get_current()
                 if await asyncio.to_thread(verify_password, password, users.get(name)):
-                    return self._sessions.create(token, name, users, time.monotonic())
+                    return self._sessions.create(token, name, users, time.time(), is_stored=kind == "browser")
                 self._attempts.record_failure(client, time.monotonic())
                 log.warning("login failed for %s: wrong name or password", client)
                 await asyncio.sleep(FAILURE_DELAY_S)
@@ -207,7 +225,7 @@ class Authenticator:
         session = await self._start_session("browser", address, credentials.name, credentials.password, new_token)
         self._sessions.end(token)
         cookie = self._format_cookie(scope, new_token, int(LIFETIME_S))
-        await _send_json(send, 200, {"user": session.name, "role": session.user.role}, ("set-cookie", cookie))
+        await _send_json(send, 200, {"user": session.name, "role": self._get_role(new_token)}, ("set-cookie", cookie))
 
     def _format_cookie(self, scope: Message, token: str, life_s: int) -> str:
         url = self.proxy.find_public_url(scope)

@@ -2,7 +2,7 @@
 
 Each bucket is merged from partial aggregates (count, sum, min, max) and never from means, so totals are the same at
 every zoom level. Buckets shorter than a minute come from the raw rows, if the lake still has all of them. Buckets of an
-hour or more come from `readings_1h`.
+hour or more come from `readings_1h`. Buckets of a day or more start at midnight in the snapshot's time zone.
 
 Limits: POINTS_MAX buckets, READINGS_MAX readings, TIMEOUT_S per query, and MEMORY_BYTES for all queries together.
 """
@@ -27,6 +27,8 @@ from lake.query.latest_view import WINNER_FIRST, build_candidates
 from lake.query.per_file_cache import query_per_file
 from lake.query.raw_rows import raw_rows_source
 from lake.tables.schema import HOURS, STORED_HOURS
+
+from .local_days import LocalDays
 
 __all__ = [
     "POINTS_MAX",
@@ -138,14 +140,16 @@ def _query_buckets(
     device_range: tuple[Sequence[str], int, int],
     step: int,
     names: Sequence[str],
+    days: LocalDays | None = None,
 ) -> pa.Table:
+    """Return the buckets of one table. With `days`, their starts are in local seconds."""
     devices = device_range[0]
     start, end = (datetime.fromtimestamp(at, UTC) for at in device_range[1:])
     time = _AGGREGATE_SQL[table][0]
     row_filter = _AGGREGATE_SQL[table][-1]
     device_filter = f"device IN ({', '.join('?' * len(devices))})"
     name_filter = f"AND name IN ({', '.join('?' * len(names))})" if names else ""
-    select = f"SELECT {_build_bucket_columns(table, step)}"
+    select = f"SELECT {_build_bucket_columns(table, step, days)}"
     rest = (
         f"WHERE {device_filter} AND {time} >= ? AND {time} < ? AND {row_filter} {name_filter} GROUP BY ALL ORDER BY ALL"
     )
@@ -160,9 +164,10 @@ def _query_buckets(
     ).arrow()
 
 
-def _build_bucket_columns(table: str, step: int) -> str:
+def _build_bucket_columns(table: str, step: int, days: LocalDays | None) -> str:
     time, count, total, low, high, _ = _AGGREGATE_SQL[table]
-    at = f"(floor(epoch({time}) / {step}) * {step})::BIGINT"
+    seconds = f"epoch({time})" if days is None else days.build_local_seconds(f"epoch({time})")
+    at = f"(floor({seconds} / {step}) * {step})::BIGINT"
     return f"device, name, {at} AS at, {count} AS count, {total} AS sum, {low} AS min, {high} AS max"
 
 
@@ -175,13 +180,25 @@ def _query_long_buckets(
     kept_from = max(start, snapshot.progress.read_retention(STORED_HOURS).cutoff / 1e6)
     first = min(math.ceil(kept_from / _HOUR_S) * _HOUR_S, end)
     last = max(math.floor(end / _HOUR_S) * _HOUR_S, first)
+    days = None
+    if step >= _DAY_S and snapshot.timezone != "UTC":
+        days = LocalDays(snapshot.timezone, start, end)
+        if not days.has_whole_hours:
+            # Midnight is inside of an hour, so hours are used only where the minutes have expired.
+            minutes_from = snapshot.progress.read_retention(_MINUTES).cutoff / 1e6
+            last = min(max(math.ceil(minutes_from / _HOUR_S) * _HOUR_S, first), last)
     ranges = ((_MINUTES, start, first), (HOURS, first, last), (_MINUTES, last, end))
     rows = pa.concat_tables(
-        _query_buckets(snapshot, table, (devices, low, high), step, names) for table, low, high in ranges if low < high
+        _query_buckets(snapshot, table, (devices, low, high), step, names, days)
+        for table, low, high in ranges
+        if low < high
     )
     aggregates = [("count", "sum"), ("sum", "sum"), ("min", "min"), ("max", "max")]
     merged = rows.group_by(["device", "name", "at"], use_threads=False).aggregate(aggregates)
-    return merged.rename_columns(rows.column_names).sort_by("at")
+    merged = merged.rename_columns(rows.column_names).sort_by("at")
+    if days is None:
+        return merged
+    return merged.set_column(merged.column_names.index("at"), "at", days.convert_to_unix(merged["at"]))
 
 
 def query_last_values(snapshot: InternalSnapshot, device: str) -> list[dict[str, Any]]:

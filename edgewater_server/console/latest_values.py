@@ -8,16 +8,16 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import NamedTuple, TypedDict
 
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits, run_query
 from lake.query.file_summaries import list_complete_summaries, read_time_ranges
-from lake.query.future_rows import AHEAD_US, IS_AHEAD_SQL
+from lake.query.future_rows import AHEAD_US, IS_AHEAD_SQL, SEEN_AT_SQL
 from lake.query.latest_view import LATEST, build_latest_relations
 
-__all__ = ["query_latest_values"]
+__all__ = ["LatestReading", "query_latest_readings", "query_latest_values"]
 
 ROWS_READ_MAX = 2_000_000
 TEXT_CHARACTERS_MAX = 40
@@ -32,19 +32,33 @@ class _FileBounds(NamedTuple):
     rows: int
 
 
+class LatestReading(TypedDict):
+    """A value, and the Unix time at which it was measured."""
+
+    value: float | str
+    at: float
+
+
 def query_latest_values(snapshot: InternalSnapshot, devices: Sequence[str]) -> dict[str, dict[str, float | str]]:
     """Return the latest values, by device and then by reading name. A number wins over a text of the same time."""
+    readings = query_latest_readings(snapshot, devices)
+    return {device: {name: item["value"] for name, item in items.items()} for device, items in readings.items()}
+
+
+def query_latest_readings(snapshot: InternalSnapshot, devices: Sequence[str]) -> dict[str, dict[str, LatestReading]]:
+    """Return the values of `query_latest_values()` with their times."""
     if not devices:
         return {}
     unread = _choose_unread_files(snapshot, READINGS) | _choose_unread_files(snapshot, READINGS_TEXT)
     arrival_us = max((bounds.arrival_us for bounds in unread.values()), default=-(1 << 63))
     time_us = max((bounds.time_us for bounds in unread.values()), default=-(1 << 63))
     sql = (
-        f"SELECT device, name, value, left(text, {TEXT_CHARACTERS_MAX + 1}) AS text "  # noqa: S608 - constants
+        f"SELECT device, name, value, left(text, {TEXT_CHARACTERS_MAX + 1}) AS text, "  # noqa: S608 - constants
+        f"epoch({SEEN_AT_SQL}) AS at "
         f"FROM {LATEST} WHERE list_contains(?, device) AND unset_clock IS NULL "
         f"AND if({IS_AHEAD_SQL}, epoch_us(received_at) > ?, epoch_us(ts) > ?) ORDER BY ALL"
     )
-    values: dict[str, dict[str, float | str]] = {}
+    values: dict[str, dict[str, LatestReading]] = {}
     relations = build_latest_relations(snapshot, unread)
     for row in run_query(relations, sql, [list(devices), arrival_us, time_us], _LIMITS).dicts():
         value = row["value"]
@@ -53,7 +67,7 @@ def query_latest_values(snapshot: InternalSnapshot, devices: Sequence[str]) -> d
             value = text if len(text) <= TEXT_CHARACTERS_MAX else text[:TEXT_CHARACTERS_MAX] + "…"
         elif not math.isfinite(value):
             continue
-        values.setdefault(row["device"], {})[row["name"] or ""] = value
+        values.setdefault(row["device"], {})[row["name"] or ""] = {"value": value, "at": row["at"]}
     return values
 
 

@@ -9,11 +9,14 @@ from edgewater_server.status.report_types import (
     AlertEntry,
     BridgeStats,
     DeviceCounts,
+    OpenAlarm,
     StackSummary,
     StatusReport,
     WarningEntry,
     WorkerStats,
 )
+
+from .delays import Delay
 
 __all__ = [
     "EmptyOverview",
@@ -66,7 +69,11 @@ class Overview(TypedDict):
     needs: list[OverviewProblem]
     warnings: list[WarningEntry]
     notes: list[WarningEntry]
+    delays: list[Delay]
+    alarm_rules: int
     alarms_open: int
+    open_alarms: list[OpenAlarm]
+    has_lake: bool
     devices: DeviceCounts
     log: LogFlow
     lake: LakeFlow
@@ -83,6 +90,7 @@ class EmptyOverview(TypedDict):
     directory: str
     state: str
     nothing: str
+    delays: list[Delay]
 
 
 def list_problems(document: StatusReport) -> list[OverviewProblem]:
@@ -140,7 +148,7 @@ def _sum_rates(services: Iterable[BridgeStats | WorkerStats]) -> float | None:
 
 
 def build_overview(document: StatusReport) -> Overview:
-    """Return the overview, without the history and start times that `StatusPoller` adds."""
+    """Return the overview, without the history, start times and delays that `StatusPoller` adds."""
     workers = _list_ingest_workers(document)
     stack = document["stack"]
     devices = document["devices"]
@@ -153,7 +161,11 @@ def build_overview(document: StatusReport) -> Overview:
         "needs": list_problems(document),
         "warnings": document["warnings"],
         "notes": document["notes"],
+        "delays": [],
+        "alarm_rules": document["alarm_rules"],
         "alarms_open": document["alarms_open"],
+        "open_alarms": document["open_alarms"],
+        "has_lake": "transaction" in document["lake"],
         "devices": {
             "known": devices["known"],
             "silent": devices["silent"],

@@ -63,7 +63,7 @@ def _parse_hostname(host: str) -> str | None:
 
 
 class SecurityMiddleware:
-    """Checks each request before it reaches `app`, and adds HEADERS to each response.
+    """Checks each request before it reaches `app`, and adds the HEADERS that its response lacks.
 
     It allows any request from this machine until `names` and `access` are replaced.
     """
@@ -81,8 +81,10 @@ class SecurityMiddleware:
 
         async def send_with_headers(message: Message) -> None:
             if message["type"] == "http.response.start":
-                security_headers = [(name.encode(), value.encode()) for name, value in HEADERS.items()]
-                message["headers"] = [*message.get("headers", ()), *security_headers]
+                own = list(message.get("headers", ()))
+                names = {name.decode("latin-1") for name, _ in own}
+                added = [(name.encode(), value.encode()) for name, value in HEADERS.items() if name not in names]
+                message["headers"] = [*own, *added]
             await send(message)
 
         if reason := self._check(scope):

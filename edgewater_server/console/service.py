@@ -4,7 +4,7 @@ As long as there is no user, it listens only on this machine, whatever `host` sa
 TLS, unless it has trusted proxies, which then end TLS. The PostgreSQL port, if there is one, is at the same address
 and always does its own TLS.
 
-Guarantees: the console has no state of its own to lose.
+Guarantees: the console's only state of its own is the sessions of browsers.
 
 Limits: it runs at a low CPU priority, and the out-of-memory killer picks it before the services that carry rows.
 """
@@ -31,6 +31,7 @@ from .auth import Authenticator
 from .postgres_port import open_postgres_listener, serve_postgres
 from .proxy import ProxyConfig
 from .security_middleware import LOOPBACK_NAMES
+from .sessions import FOLDER as SESSIONS_FOLDER
 from .status_poller import POLL_INTERVAL_S, StatusPoller
 from .users import ConsoleUsers, has_users
 
@@ -92,7 +93,13 @@ async def _serve(
     console = ConsoleApp(poller, timezone)
     public_names = [] if proxy.url is None else [proxy.url.hostname]
     console.app.names = tuple(dict.fromkeys([*LOOPBACK_NAMES, client_host(host), *public_names]))
-    console.app.access = Authenticator(ConsoleUsers(directory), elsewhere=not is_loopback(host), proxy=proxy)
+    port = listener.getsockname()[1]
+    console.app.access = Authenticator(
+        ConsoleUsers(directory),
+        elsewhere=not is_loopback(host),
+        proxy=proxy,
+        session_file=directory / SESSIONS_FOLDER / f"{port}.json",
+    )
     is_https = not is_loopback(host) and not proxy.networks
     remote = tls = None
     if is_https or postgres_listener:
@@ -114,7 +121,6 @@ async def _serve(
     loop = asyncio.get_running_loop()
     handle_stop_signals_in_loop(loop, stop)
     serving = asyncio.create_task(server.serve([listener]))
-    port = listener.getsockname()[1]
     status = StatusFile(run_dir, "console")
     ready(
         f"https://{format_host_port(remote.names[0], port)}"

@@ -19,6 +19,7 @@ from edgewater_server.status.reader import LakeStatsReader, get_lake_location, o
 from edgewater_server.status.report import build_status_report
 from edgewater_server.status.report_types import LakeStats, StatusReport
 
+from .delays import NOT_RUNNING, list_delays
 from .overview import EmptyOverview, Overview, build_overview
 from .overview_history import OverviewHistory
 
@@ -75,11 +76,13 @@ class StatusPoller:
                     "directory": str(self.directory),
                     "state": "",
                     "nothing": str(error),
+                    "delays": [NOT_RUNNING],
                 }
                 return
             document = build_status_report(sample, self._samples[0] if self._samples else None)
             self._samples.append(sample)
             overview = build_overview(document)
+            overview["delays"] = list_delays(document, sample)
             self._add_history(overview, sample)
             self._document = document
             self._overview = overview
@@ -98,6 +101,8 @@ class StatusPoller:
         self._history.add(sample, [problem["title"] for problem in overview["needs"]])
         for problem in overview["needs"]:
             problem["since"] = self._history.since[problem["title"]]
+        for delay in overview["delays"]:
+            delay["since"] = delay["since"] or self._history.since.get(delay["text"].partition(": ")[0])
         overview["log"]["past"] = [log for log, _ in self._history.rates]
         overview["lake"]["past"] = [lake for _, lake in self._history.rates]
 

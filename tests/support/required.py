@@ -36,12 +36,13 @@ from tests.support.services.spark import missing_spark
 from tests.support.services.sparkplug import missing_aiospb
 from tests.support.services.two_machines import missing_machines
 
-__all__ = ["MAY_SKIP", "SHARED_INPUTS", "is_skip_allowed", "own_network", "requires"]
+__all__ = ["MAY_SKIP", "NODE_MODULES", "SHARED_INPUTS", "is_skip_allowed", "own_network", "requires"]
 
 MAY_SKIP = frozenset({"own-network", "root", "shared-inputs", "small-disk", "tc-netem", "two-machines"})
 """Prerequisites that may always be missing. Containers often forbid traffic control, namespaces and mounting."""
 SHARED_INPUTS = Path(os.environ.get("EDGEWATER_SHARED") or ROOT.parent / "shared") / "inputs"
 """Public files and payloads, which are kept outside the repository."""
+NODE_MODULES = ROOT / "node_modules"
 _REASON = "needs {part}: {missing}"
 
 
@@ -52,6 +53,10 @@ def _mosquitto() -> str:
 def mosquitto_binary() -> str | None:
     """Return the path of mosquitto, or None. Debian installs it in /usr/sbin, which is not always in PATH."""
     return shutil.which("mosquitto") or shutil.which("mosquitto", path="/usr/sbin:/usr/local/sbin:/opt/homebrew/sbin")
+
+
+def _node_modules() -> str:
+    return "" if (NODE_MODULES / "axe-core").is_dir() else "the packages of package.json are missing (make console)"
 
 
 def _nginx() -> str:
@@ -171,6 +176,7 @@ _CHECKS: dict[str, Callable[[], str]] = {
     "mosquitto": _mosquitto,
     "moto": missing_moto,
     "nginx": _nginx,
+    "node-modules": _node_modules,
     "small-disk": _small_disk,
     "odbc": missing_odbc,
     "old-clients": missing_clients,

@@ -18,13 +18,15 @@ __all__ = [
     "AlarmsPanel",
     "ChartPanel",
     "Dashboard",
+    "GaugePanel",
     "Panel",
     "SqlPanel",
+    "StatePanel",
     "ValuePanel",
     "decode_dashboard",
 ]
 
-VERSION = 1
+VERSION = 2
 PANELS_MAX = 24
 LINES_MAX = 12
 
@@ -52,24 +54,39 @@ class ValuePanel(_Panel, frozen=True, tag="value"):
     device: _Name = ""
 
 
+class GaugePanel(ValuePanel, frozen=True, tag="gauge"):
+    """A current value on a dial from `min` to `max`. Without them, the dial is a little wider than the limits."""
+
+    min: float | None = None
+    max: float | None = None
+
+    def __post_init__(self) -> None:
+        if self.min is not None and self.max is not None and self.min >= self.max:
+            raise ValueError("a gauge's min must be below its max")
+
+
+class StatePanel(ValuePanel, frozen=True, tag="state"):
+    """The current state of a reading that is on or off or a text, and its timeline."""
+
+
 class SqlPanel(_Panel, frozen=True, tag="sql"):
     """The result of a SELECT, which may use the parameters `$from`, `$to`, `$step` and `$devices`."""
 
     sql: Annotated[str, Meta(min_length=1, max_length=10_000)]
-    show: Literal["table", "chart"] = "table"
+    show: Literal["table", "chart", "bars", "number"] = "table"
 
 
 class AlarmsPanel(_Panel, frozen=True, tag="alarms"):
     """The open alarms of the selected devices."""
 
 
-Panel = ChartPanel | ValuePanel | SqlPanel | AlarmsPanel
+Panel = ChartPanel | ValuePanel | GaugePanel | StatePanel | SqlPanel | AlarmsPanel
 
 
 class Dashboard(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A page of panels, and the time range and selection with which it opens."""
 
-    version: Literal[1]
+    version: Literal[1, 2]
     name: Annotated[str, Meta(max_length=100)]
     last_s: Annotated[int, Meta(ge=60, le=3660 * 86_400)] = 86_400
     device: _Name = ""
@@ -87,12 +104,22 @@ class _Versioned(msgspec.Struct):
     version: int
 
 
+def _get_version(panel: Panel) -> int:
+    if isinstance(panel, SqlPanel):
+        return 1 if panel.show in ("table", "chart") else 2
+    return 2 if isinstance(panel, GaugePanel | StatePanel) else 1
+
+
 def decode_dashboard(text: bytes | str) -> Dashboard:
-    """Decode a document. Raise RejectError if it is invalid, or if a newer release wrote it."""
+    """Decode a document. Raise RejectError if it is invalid, or if a newer release wrote it.
+
+    The result has the lowest version that knows its panels, so that earlier releases can open as much as possible.
+    """
     try:
         version = msgspec.json.decode(text, type=prepare_type(_Versioned)).version
         if version <= VERSION:
-            return msgspec.json.decode(text, type=prepare_type(Dashboard))
+            dashboard = msgspec.json.decode(text, type=prepare_type(Dashboard))
+            return msgspec.structs.replace(dashboard, version=max(map(_get_version, dashboard.panels), default=1))
     except DECODE_ERRORS as error:
         raise RejectError(f"this is not a valid dashboard: {error}") from None
     raise RejectError(f"the dashboard has version {version}, and this release reads up to {VERSION}; upgrade Edgewater")

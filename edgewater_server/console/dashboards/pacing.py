@@ -4,8 +4,10 @@ Equal requests share one answer, while it is computed and for a pause after it. 
 answer took and with the number of different answers in use. Refreshes therefore take about BUSY_SHARE of the time in
 total, however many displays there are, and a slow dashboard does not make the others refresh as rarely as itself.
 
-Limits: RUNNING_MAX answers are computed at a time, and only one for each dashboard. They do not use the query slots of
-the SQL page. At most PENDING_MAX are running or waiting. A request waits for up to WAIT_MAX_S, without a thread.
+Limits: answers wait only for others of their lane, so that users' SQL cannot hold up readings. A lane computes
+RUNNING_MAX answers at a time, and RUNNING_PER_DASHBOARD_MAX of one dashboard. They do not use the query slots of the
+SQL page. At most PENDING_MAX of a lane are running or waiting.
+A request waits for up to WAIT_MAX_S, without a thread.
 """
 
 from __future__ import annotations
@@ -13,7 +15,9 @@ from __future__ import annotations
 import asyncio
 import math
 import time
+from collections import defaultdict
 from collections.abc import Callable, Hashable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from typing import Any
@@ -23,8 +27,9 @@ from edgewater.errors import RetryError
 
 __all__ = ["RefreshPacer"]
 
-RUNNING_MAX = 2
-PENDING_MAX = 32
+RUNNING_MAX = 3
+RUNNING_PER_DASHBOARD_MAX = 2
+PENDING_MAX = 64
 WAIT_MAX_S = 30.0
 BUSY_SHARE = 0.25
 PAUSE_MIN_S = 2.0
@@ -32,6 +37,14 @@ PAUSE_MAX_S = 300.0
 _BUSY = "the console is busy with other dashboards; try again in a moment"
 
 Answer = dict[str, Any]
+
+
+@dataclass(slots=True)
+class _Lane:
+    slots: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(RUNNING_MAX))
+    dashboard_slots: WeakValueDictionary[str, asyncio.Semaphore] = field(default_factory=WeakValueDictionary)
+    threads: ThreadPoolExecutor = field(default_factory=lambda: ThreadPoolExecutor(RUNNING_MAX, "panels"))
+    pending: int = 0
 
 
 @dataclass(slots=True)
@@ -46,10 +59,11 @@ class RefreshPacer:
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self._refreshes: dict[Hashable, _Refresh] = {}
-        self._slots = asyncio.Semaphore(RUNNING_MAX)
-        self._dashboard_locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._lanes: defaultdict[str, _Lane] = defaultdict(_Lane)
 
-    async def get_answer(self, dashboard_id: str, key: Hashable, compute: Callable[[], Answer]) -> Answer:
+    async def get_answer(
+        self, dashboard_id: str, key: Hashable, compute: Callable[[], Answer], lane: str = ""
+    ) -> Answer:
         """Return the result of `compute`, or a recent one with an equal `key`, with the pause as `refresh_s`.
 
         Raise the error of `compute`, or RetryError if too many other answers are being computed.
@@ -57,28 +71,38 @@ class RefreshPacer:
         now_s = self._clock()
         self._refreshes = {other: item for other, item in self._refreshes.items() if item.expires_at_s > now_s}
         if key not in self._refreshes:
-            if sum(not refresh.task.done() for refresh in self._refreshes.values()) >= PENDING_MAX:
+            if self._lanes[lane].pending >= PENDING_MAX:
                 raise RetryError(_BUSY)
+            self._lanes[lane].pending += 1
             refresh = self._refreshes[key] = _Refresh()
-            refresh.task = asyncio.create_task(self._run(refresh, dashboard_id, compute))
+            refresh.task = asyncio.create_task(self._run(refresh, self._lanes[lane], dashboard_id, compute))
+            refresh.task.add_done_callback(_mark_error_as_seen)
         return await asyncio.shield(self._refreshes[key].task)
 
-    async def _run(self, refresh: _Refresh, dashboard_id: str, compute: Callable[[], Answer]) -> Answer:
+    async def _run(self, refresh: _Refresh, lane: _Lane, dashboard_id: str, compute: Callable[[], Answer]) -> Answer:
         pause_s = PAUSE_MIN_S
+        own_slots = lane.dashboard_slots.setdefault(dashboard_id, asyncio.Semaphore(RUNNING_PER_DASHBOARD_MAX))
         try:
             async with AsyncExitStack() as held:
                 try:
                     async with asyncio.timeout(WAIT_MAX_S):
-                        await held.enter_async_context(self._dashboard_locks.setdefault(dashboard_id, asyncio.Lock()))
-                        await held.enter_async_context(self._slots)
+                        await held.enter_async_context(own_slots)
+                        await held.enter_async_context(lane.slots)
                 except TimeoutError:
                     raise RetryError(_BUSY) from None
                 started_s = self._clock()
                 try:
-                    answer = await asyncio.to_thread(compute)
+                    answer = await asyncio.wrap_future(lane.threads.submit(compute))
                 finally:
                     fair_s = (self._clock() - started_s) * len(self._refreshes) / BUSY_SHARE
                     pause_s = min(max(fair_s, PAUSE_MIN_S), PAUSE_MAX_S)
             return {**answer, "refresh_s": pause_s}
         finally:
+            lane.pending -= 1
             refresh.expires_at_s = self._clock() + pause_s
+
+
+def _mark_error_as_seen(task: asyncio.Task[Answer]) -> None:
+    """Keep asyncio from logging an error that no request is waiting for at the moment. The next one gets it."""
+    if not task.cancelled():
+        task.exception()

@@ -27,8 +27,9 @@ from lake.query.future_rows import SEEN_AT_SQL
 from lake.query.latest_view import LATEST, build_latest_relations
 from lake.query.syntax_tree import list_parameters
 
-from .document import LINES_MAX, AlarmsPanel, ChartPanel, Dashboard, Panel, SqlPanel, ValuePanel
+from .document import LINES_MAX, AlarmsPanel, ChartPanel, Dashboard, Panel, SqlPanel, StatePanel, ValuePanel
 from .fleet import Fleet
+from .timelines import STEP_MIN_S, query_timelines
 from .view import View
 
 __all__ = ["query_dashboard"]
@@ -110,6 +111,8 @@ class _PanelReader:
             match panel:
                 case ChartPanel():
                     return self._read_chart(panel)
+                case StatePanel():
+                    return self._read_states(panel)
                 case ValuePanel():
                     return self._read_values(panel)
                 case SqlPanel():
@@ -180,6 +183,17 @@ class _PanelReader:
         values.sort(key=lambda item: item["state"] not in ("low", "high"))
         note = self._fleet.explain(panel.device)
         return {"values": values[:VALUES_MAX], "more": len(values[VALUES_MAX:]), "note": note}
+
+    def _read_states(self, panel: StatePanel) -> dict[str, Any]:
+        result = self._read_values(panel)
+        devices = [item["device"] for item in result["values"]]
+        step = max(self.step, STEP_MIN_S)
+        if devices:
+            device_range = devices, self._start, self._end
+            timelines = query_timelines(self._snapshot, device_range, step, panel.reading, _LIMITS)
+            for item in result["values"]:
+                item["timeline"] = timelines.get(item["device"], [])
+        return {**result, "step": step}
 
     def _read_sql(self, panel: SqlPanel) -> dict[str, Any]:
         self._sql_left_s = max(self._sql_left_s, 0) + SQL_RESERVED_S

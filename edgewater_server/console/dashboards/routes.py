@@ -3,7 +3,8 @@
     GET  /api/dashboards           the names and ids of all dashboards
     GET  /api/dashboard            one document and its revision; ?id=
     GET  /api/dashboard-export     the document as a file; ?id=
-    GET  /api/dashboard-data       the document and its panels' data; ?id= &last= or &from= &to= &device= or &site=
+    GET  /api/dashboard-data       the document and its panels' data; ?id= &last= or &from= &to= &device= or &site=;
+                                   with &panels= only some, without waiting for slow ones; see groups.py
     POST /api/dashboard-preview    the same for the unsaved {"dashboard": ...}
     POST /api/do/save-dashboard    create or import {"dashboard": ...}, or replace it if "id" and "revision" are given
     POST /api/do/delete-dashboard  delete {"id": ..., "revision": ...}
@@ -31,8 +32,9 @@ from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater_server.status.reader import open_stack_lake
 
-from .document import Dashboard, decode_dashboard
+from .document import Dashboard, Panel, decode_dashboard
 from .errors import StaleRevisionError, UnknownDashboardError
+from .groups import answer_in_groups
 from .pacing import RefreshPacer
 from .view import parse_view
 
@@ -154,14 +156,21 @@ class _DashboardApi:
     async def _query(self, request: DashboardRequest, dashboard_id: str, dashboard: Dashboard) -> dict[str, Any]:
         view = parse_view(request.params, dashboard)
 
-        def compute() -> dict[str, Any]:
+        def compute(part: Dashboard) -> dict[str, Any]:
             snapshot = self._newest()
             from .panels import query_dashboard
 
-            data = query_dashboard(snapshot, self._fleet_reader.read(snapshot), dashboard, view, time.time())
-            return {"dashboard": dashboard, **data}
+            return query_dashboard(snapshot, self._fleet_reader.read(snapshot), part, view, time.time())
 
-        return await self._pacer.get_answer(dashboard_id, (dashboard, view), compute)
+        async def query(panels: tuple[Panel, ...], lane: str) -> dict[str, Any]:
+            part = msgspec.structs.replace(dashboard, panels=panels)
+            return await self._pacer.get_answer(dashboard_id, (panels, view), lambda: compute(part), lane)
+
+        if "panels" in request.params:
+            answer = await answer_in_groups(dashboard.panels, request.params["panels"], query)
+        else:
+            answer = await query(dashboard.panels, "sql")
+        return {"dashboard": dashboard, **answer}
 
     async def post_save(self, request: DashboardRequest) -> DashboardResponse:
         change = await _read_change(request)

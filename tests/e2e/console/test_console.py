@@ -122,7 +122,7 @@ def test_console_acknowledges_and_closes_an_alarm_and_saves_valid_device_attribu
     requires("chromium")
     with Browser(tmp_path) as browser:
         browser.open(f"{console}/alarms.html", width=1440, height=900)
-        browser.until("document.querySelector('#list .a')?.textContent.includes('<b>1</b> 71.5, above 70')")
+        browser.until("document.querySelector('#list .top-left')?.textContent.includes('<b>1</b> 71.5, above 70')")
         browser.value("document.querySelector('#list button').click()")
         browser.until("document.querySelector('#title').textContent === 'All alarms are acknowledged'")
         browser.value("document.querySelectorAll('#which button')[1].click()")
@@ -136,7 +136,7 @@ def test_console_acknowledges_and_closes_an_alarm_and_saves_valid_device_attribu
         browser.value(typed.format("stie=north"))
         browser.until("$('#register .notice')?.textContent.includes('did you mean site')")
         browser.value(typed.format("pressure.unit=bar"))
-        browser.until("$('h1').textContent === 'Keller' && $('.now')?.textContent === '1.80 bar'")
+        browser.until("$('h1').textContent === 'Keller' && $('.now')?.textContent === '1.8 bar'")
 
 
 @pytest.mark.extended
@@ -155,7 +155,7 @@ def test_alarms_page_shows_a_failing_receiver_until_it_works(tmp_path: Path) -> 
             browser.until("document.querySelector('#failing')?.innerText.includes('[to.log]: No such file')")
             browser.until("$('#list').textContent.includes('log (failing: No such file')")
             (tmp_path / "missing").mkdir()
-            browser.until("$('#failing').hidden")
+            browser.until("!$('#failing')")
             assert browser.errors == []
         assert up.interrupt() == 0
     finally:

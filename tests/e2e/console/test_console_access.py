@@ -115,6 +115,6 @@ def test_sign_in_returns_to_the_requested_page_and_never_redirects_to_another_si
         sign_in(browser, WORDS)
         browser.until("document.body.dataset.page === 'index'")
         browser.open(f"{here}/signin.html", width=390, height=844)
-        browser.until("document.querySelector('h1').textContent === 'Signed in as anna'")
+        browser.until("$('h1')?.textContent === 'Signed in as anna'")
         browser.value("document.querySelector('#out button').click()")
         browser.until("document.activeElement.name === 'name'")

@@ -41,13 +41,6 @@ MANUAL = {block.title: block.text for block in blocks_of((ROOT / "docs" / "conso
 IS_DRAWN = "document.querySelector('#board .content > *') !== null && !document.querySelector('#board').ariaBusy"
 
 
-@pytest.fixture(scope="module")
-def browser(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
-    requires("chromium")
-    with Browser(tmp_path_factory.mktemp("browser")) as found:
-        yield found
-
-
 @pytest.fixture
 def stack(tmp_path: Path, browser: Browser, monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeStack]:
     """Serve a lake in which the boiler is within its limits, and the attic is above its limit."""
@@ -60,7 +53,8 @@ def stack(tmp_path: Path, browser: Browser, monkeypatch: pytest.MonkeyPatch) -> 
         update_registry(commits, {"boiler": boiler | {"temperature.high": "90"}, "attic": attic}, datetime.now(UTC))
     with FakeStack(tmp_path) as fake_stack:
         yield fake_stack
-        browser.value("original = null")  # After a failure, unsaved changes would keep the next test from navigating.
+        # After a failure, unsaved changes would keep the next test from navigating.
+        browser.value("window.confirm = () => true; $('#cancel')?.click()")
 
 
 def write_temperatures(directory: Path, device: str, values: list[float]) -> None:
@@ -95,15 +89,15 @@ def open_dashboard(browser: Browser, stack: FakeStack, query: str, size: tuple[i
 
 def open_editor(browser: Browser, stack: FakeStack, identifier: str, size: tuple[int, int] = LAPTOP) -> None:
     open_dashboard(browser, stack, identifier, size)
-    click(browser, "#edit:not([hidden])")
-    browser.until(IS_DRAWN)
+    click(browser, "#edit")
+    browser.until(f"$('#editing') && {IS_DRAWN}")
 
 
 def save(browser: Browser, stack: FakeStack) -> Any:
     """Save, and return the stored document."""
     click(browser, "#save")
-    browser.until(f"$('#editing').hidden && {IS_DRAWN}")
-    return call(stack, f"dashboard?id={browser.value('urlParams().get(`id`)')}")["dashboard"]
+    browser.until(f"!$('#editing') && {IS_DRAWN}")
+    return call(stack, f"dashboard?id={browser.value('new URLSearchParams(location.search).get(`id`)')}")["dashboard"]
 
 
 def find_button(within: str, text: str) -> str:
@@ -153,7 +147,7 @@ def test_dashboard_built_in_the_editor_is_saved_and_updates_live(browser: Browse
         if kind != "SQL":
             choose(browser, ".chips", "temperature")
         else:
-            browser.value(f"$('#panel-form textarea').value = {json.dumps(MANUAL['panel.sql'])}")
+            browser.value(f"typeInto('#panel-form textarea', {json.dumps(MANUAL['panel.sql'])})")
             choose(browser, "#panel-form", "Run")
         wait_for_text(browser, ".preview", "peak" if kind == "SQL" else "°C")
         click(browser, "#panel-form .main")
@@ -163,7 +157,7 @@ def test_dashboard_built_in_the_editor_is_saved_and_updates_live(browser: Browse
     assert [panel["kind"] for panel in document["panels"]] == ["value", "chart", "sql"]
     assert list_texts(browser, "#board .figure") == ["41.5 <b>", "71.5 °C"]
     assert list_texts(browser, "#board .about > span") == ["above 35", "50 to 90"]
-    assert "71.5" in list_texts(browser, "#board td.num")
+    assert "71.5" in list_texts(browser, "#board td.number")
     write_temperatures(stack.directory, "boiler", [95.5])
     browser.until("document.querySelectorAll('#board .outside').length === 2")
     assert browser.errors == []
@@ -187,7 +181,7 @@ def test_panels_are_arranged_by_keyboard_and_a_removal_is_undone(browser: Browse
 def test_panels_are_arranged_by_touch_on_a_phone(browser: Browser, stack: FakeStack) -> None:
     open_editor(browser, stack, create(stack, *(value_panel(title, device="boiler") for title in "abc")), PHONE)
     touch(browser, "$('[aria-label=a]')")
-    browser.until("!$('#arrange').hidden")
+    browser.until("$('#arrange') !== null")
     touch(browser, find_button("#arrange", "Wider"))
     wait_for_text(browser, "#arrange", "4 columns")
     touch(browser, "$('[aria-label=c] .grip')", "$('[aria-label=b]')", "$('[aria-label=a]')")
@@ -235,7 +229,7 @@ def test_save_after_another_editor_keeps_both_versions(browser: Browser, stack: 
     call(stack, "do/save-dashboard", {"id": identifier, "revision": 1, "dashboard": theirs})
     click(browser, "#save")
     choose(browser, "#refused", "Save as a copy")
-    browser.until(f"$('#editing').hidden && !location.search.includes('{identifier}') && {IS_DRAWN}")
+    browser.until(f"!$('#editing') && !location.search.includes('{identifier}') && {IS_DRAWN}")
     listed = call(stack, "dashboards")["dashboards"]
     assert [(item["name"], item["panels"]) for item in listed] == [("Plant (copy)", 1), ("Theirs", 0)]
 
@@ -254,7 +248,7 @@ def test_list_imports_an_exported_file_duplicates_and_deletes(
     browser.until("document.querySelectorAll('.boards li').length === 1")
     assert list_texts(browser, ".boards h2") == [f"{MARKUP} (copy)"]
     chooser = browser.ask("Runtime.evaluate", expression="$('#file')")["result"]["objectId"]
-    files = [("a;b", "It is not JSON"), ('{"version": 2}', "upgrade Edgewater"), (json.dumps(exported), "71.5")]
+    files = [("a;b", "It is not JSON"), ('{"version": 3}', "upgrade Edgewater"), (json.dumps(exported), "71.5")]
     for number, (content, expected) in enumerate(files):
         (tmp_path / f"{number}.json").write_text(content)
         browser.ask("DOM.setFileInputFiles", objectId=chooser, files=[str(tmp_path / f"{number}.json")])
@@ -293,7 +287,7 @@ def test_text_stays_text_and_a_failing_panel_leaves_the_others_on_every_screen(
     for size, suffix in ((PHONE, ""), (LAPTOP, "&theme=dark"), (WALL, "&wall")):
         open_dashboard(browser, stack, identifier + suffix, size)
         assert [MARKUP in text for text in list_texts(browser, ".panel .content")] == [True] * 5
-        assert list_texts(browser, "td.num") == ["0.67"]
+        assert list_texts(browser, "td.number") == ["0.6667"]
         assert browser.value("$('main b, main i, main img')") is None
         assert browser.value("document.documentElement.scrollWidth") <= size[0]
         assert browser.errors == []
@@ -312,7 +306,8 @@ def test_wall_display_fills_the_screen_follows_edits_and_says_when_it_is_stale(
     edited = {"version": 1, "name": "Plant", "panels": [value_panel("b", device="boiler")]}
     call(stack, "do/save-dashboard", {"id": identifier, "revision": 1, "dashboard": edited})
     browser.until("$('#board h2').textContent === 'b'")
-    assert list_texts(browser, "#freshness, #stale") == ["Live", ""]
+    wait_for_text(browser, "#freshness", "Live")
+    assert list_texts(browser, "#stale") == [""]
     stack.end()
     browser.value("{ const real = Date.now; Date.now = () => real() + 3600e3; }")
     wait_for_text(browser, "#stale", "Not updated since")
@@ -334,6 +329,7 @@ def test_failed_requests_are_shown_and_a_failed_save_keeps_the_changes(browser: 
     gate.failing = ("/api/do/",)
     browser.until(IS_DRAWN)
     click(browser, "#edit")
+    browser.until("$('.grip') !== null")
     browser.value("$('.grip').focus()")
     press(browser, "Delete")
     click(browser, "#save")
@@ -368,7 +364,7 @@ def test_wall_display_resumes_after_a_restart_of_the_console(browser: Browser, s
 
 
 @pytest.mark.extended
-def test_first_dashboard_is_built_and_shared_below_a_sub_path_and_a_restart_asks_to_sign_in(
+def test_first_dashboard_is_built_and_shared_below_a_sub_path_and_a_restart_keeps_the_session(
     browser: Browser, tmp_path: Path
 ) -> None:
     requires("nginx")
@@ -392,15 +388,16 @@ def test_first_dashboard_is_built_and_shared_below_a_sub_path_and_a_restart_asks
             wait_for_text(browser, "#refused", "Give the dashboard a name")
             browser.ask("Input.insertText", text="Night shift")
             click(browser, "#save")
-            click(browser, "#viewing:not([hidden]) #share")
+            click(browser, "#share")
             click(browser, "#sharing [download]")
             (exported,) = until(lambda: list(tmp_path.glob("downloads/*.json")), what="the export")
             assert json.loads(exported.read_text())["name"] == "Night shift"
             link = browser.value("document.querySelectorAll('#sharing input')[1].value")
             browser.open(link, width=WALL[0], height=WALL[1])
-            wait_for_text(browser, ".wall #board", "No alarm is open")
+            wait_for_text(browser, ".wall #board", "Alarms are not being checked")
             assert browser.errors == []
         with run_console(tmp_path, *options):
+            browser.open(link, width=WALL[0], height=WALL[1])
+            wait_for_text(browser, ".wall #board", "Alarms are not being checked")
+            users.set_password(tmp_path, "anna", "three other words")
             browser.until("location.pathname === '/edgewater/signin.html'")
-            sign_in(browser, browser.value("location.href"))
-            wait_for_text(browser, ".wall #board", "No alarm is open")

@@ -192,7 +192,7 @@ def _sign_in_and_watch(browser: Browser, url: str) -> None:
     (cookie,) = browser.ask("Network.getCookies")["cookies"]
     assert (cookie["path"], cookie["secure"], cookie["httpOnly"]) == ("/edgewater/", True, True)
     # Events that a proxy has buffered arrive together, whereas the console sends them seconds apart.
-    browser.value("window.arrivals = []; live(() => arrivals.push(performance.now()))")
+    browser.value("window.arrivals = []; new EventSource('api/live').onmessage = () => arrivals.push(Date.now())")
     browser.until("arrivals.length >= 5")
     assert browser.value("Math.min(...arrivals.slice(2).map((at, index) => at - arrivals[index + 1]))") > 100
 

@@ -1,6 +1,8 @@
 """Test in a real browser what the console's pages show while requests are slow or failing, and in a time zone."""
 
 import asyncio
+import re
+import urllib.request
 from datetime import UTC, datetime
 from types import MappingProxyType
 
@@ -16,9 +18,7 @@ from edgewater_server.console.auth import Authenticator
 from lake.commits import open_commits
 from tests.support.data.landed_lake import landed_lake
 from tests.support.fakes.fake_stack import FakeStack
-from tests.support.required import requires
-from tests.support.services.browser import Browser
-from tests.support.wait import until
+from tests.support.wait import DEADLINE_S, until
 
 PAGES = ["", "devices", "device", "alarms", "charts", "ask", "deployments", "jobs", "calls", "import"]
 ALARM = {"alarm": 1, "changed_at": datetime(2026, 1, 1, tzinfo=UTC), "state": "raised", "device": "cellar"}
@@ -44,13 +44,6 @@ class Gate(Authenticator):
             await JSONResponse(self.answers[scope["path"]])(scope, receive, send)
         else:
             await super().__call__(app, scope, receive, send)
-
-
-@pytest.fixture(scope="module")
-def browser(tmp_path_factory):
-    requires("chromium")
-    with Browser(tmp_path_factory.mktemp("browser")) as found:
-        yield found
 
 
 @pytest.fixture(scope="module")
@@ -86,14 +79,14 @@ def test_page_shows_that_it_is_loading_and_then_that_its_requests_failed(browser
     open_page(browser, stack, page)
     browser.until(f"/loading/i.test({LOADING})")
     gate.held = ()
-    browser.until(shows(FAILURE if page else "has not sent its status"))
+    browser.until(shows(FAILURE))
     browser.until(f"{LOADING} === ''")
 
 
 @pytest.mark.extended
 @pytest.mark.parametrize(
     ("page", "failing", "content"),
-    [("alarms", "me", "is not running"), ("import", "me", "Choose a file"), ("charts", "devices", "Each point is")],
+    [("alarms", "alarms", "is not running"), ("jobs", "jobs", "Dead letters"), ("charts", "devices", "Each point is")],
 )
 def test_page_recovers_when_its_first_request_is_tried_again(browser, stack, gate, page, failing, content):
     gate.failing = (f"/api/{failing}",)
@@ -129,7 +122,9 @@ def test_failed_sign_out_says_that_the_user_is_still_signed_in(browser, stack, g
 
 @pytest.mark.extended
 def test_page_shows_that_a_script_is_loading_and_then_that_it_failed(browser, stack, gate):
-    gate.held = gate.failing = ("/console.js",)
+    page = urllib.request.urlopen(f"{stack.url}/jobs.html", timeout=DEADLINE_S).read().decode()  # noqa: S310 - loopback
+    browser.ask("Network.clearBrowserCache")
+    gate.held = gate.failing = (re.search(r"/assets/\w+/shared/page.js", page)[0],)
     open_page(browser, stack, "jobs")
     note = "document.body && getComputedStyle(document.body, '::after').content"
     browser.until(f"({note})?.includes('Loading')")
@@ -166,20 +161,15 @@ def test_pages_and_chart_axes_use_the_configured_zone_and_otherwise_that_of_the_
 ):
     browser.ask("Emulation.setTimezoneOverride", timezoneId="America/New_York")
     start_s = 1_772_395_800  # 2026-03-01 20:10 UTC
-    first_label = f"""(() => {{
-        const lines = [{{ x: [], mean: [], color: '#000000' }}], from = {start_s}e3;
-        const chart = plot($('#plots'), {{ lines, from, to: from + 600e3 }}), axis = chart.axes[0];
-        return axis.values(chart, [{start_s}], 0, 80, 60)[0];
-    }})()"""
     for timezone, zone, day, time in (
         (None, "America/New_York", "1 Mar", "15:10"),
         ("Asia/Kolkata", "Asia/Kolkata", "2 Mar", "01:40"),
     ):
         monkeypatch.setattr(stack.console, "timezone", timezone)
         browser.open(f"{stack.url}/charts.html?from={start_s}&to={start_s + 600}", width=1280, height=720)
-        browser.until(shows(f"{day}, {time} to "))
+        browser.until(f"/^{day}( 2026)?, {time} to /.test($('#span')?.textContent)")
         assert browser.value("$('#span').textContent").endswith(zone)
-        assert browser.value(first_label) == f"{time}\n{day} 2026"
+        browser.until(f"$('canvas')?.labels?.[0]?.text.startsWith('{time}')")
 
 
 def test_sql_page_inserts_names_folds_internal_tables_and_downloads_the_shown_result(browser, stack, gate, tmp_path):

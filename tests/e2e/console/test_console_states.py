@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
 from dataclasses import asdict
 from pathlib import Path
 from urllib.parse import quote
@@ -28,7 +27,6 @@ from stream_jobs.engine.registration import register_job
 from stream_jobs.engine.sql_engine import SqlEngine
 from tests.support.fakes.fake_controller import install_fake_controller
 from tests.support.fakes.fake_stack import FakeStack
-from tests.support.required import requires
 from tests.support.services.browser import Browser
 
 DESK, PHONE = (1440, 900), (390, 844)
@@ -36,16 +34,6 @@ UGLY = [
     "x" * 100, "\u200b", "  ", "\u202egnp.exe", "<b>bold</b><script>alert(1)</script>", "مضخة الطابق السفلي", "=1+1",
     "'; DROP TABLE readings; --", "../../etc/passwd", "%00&amp;", "constructor", "__proto__",
 ]  # fmt: skip
-TOO_WIDE = """[...document.querySelectorAll('main *')].filter((one) => !one.closest('.wide, .tabs, .unseen, thead, svg')
-    && one.getClientRects().length && one.getBoundingClientRect().right > innerWidth + 1).map((one) => one.outerHTML)"""
-
-
-@pytest.fixture(scope="module")
-def browser(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
-    """Start one browser for all tests of this module."""
-    requires("chromium")
-    with Browser(tmp_path_factory.mktemp("browser")) as found:
-        yield found
 
 
 def shown(browser: Browser, url: str, selector: str, words: str, size: tuple[int, int], theme: str = "light") -> None:
@@ -55,7 +43,7 @@ def shown(browser: Browser, url: str, selector: str, words: str, size: tuple[int
     browser.until(f"document.querySelector({selector!r})?.textContent.includes({words!r})")
     assert browser.value(f"document.querySelector({selector!r}).getBoundingClientRect().top") < height - 100
     assert browser.value("document.documentElement.scrollWidth") <= width
-    assert browser.value(TOO_WIDE) == []
+    assert browser.value("findClippedTexts()") == []
     assert browser.value("document.querySelector('main b, main script')") is None
     assert browser.errors == []
 
@@ -81,7 +69,7 @@ def test_overview_shows_a_warning_until_it_clears(browser: Browser, tmp_path: Pa
             assert browser.value("document.querySelector('#well').textContent") == "1 warning"
         stack.warnings = []
         browser.until("document.querySelector('#well').textContent === 'All is well'")
-        assert browser.value("document.querySelector('#warned').hidden")
+        assert browser.value("$('#warnings')") is None
 
 
 def test_overview_reports_health_a_silent_device_a_full_disk_and_a_lost_connection(
@@ -111,7 +99,7 @@ def test_devices_page_says_that_an_old_list_is_not_live_until_it_is_rebuilt(brow
     with FakeStack(tmp_path) as stack:
         with monkeypatch.context() as patch:
             patch.setattr(DeviceListCache, "search", lambda *arguments: search(*arguments) | {"age_s": 720.0})
-            shown(browser, f"{stack.url}/devices.html", "#main", "This list is not live. It is 12 min old", DESK)
+            shown(browser, f"{stack.url}/devices.html", "#list", "This list is not live. It is 12 min old", DESK)
         browser.until("!document.querySelector('#main').textContent.includes('not live')")
         browser.open("about:blank", width=390, height=844)  # The page would keep polling during the next test.
 
@@ -181,7 +169,7 @@ def test_deployments_page_shows_the_next_step_without_a_controller_or_a_deployme
         wait_for_text(browser, "#title", "The controller is not running")
         install_fake_controller(monkeypatch).list_deployments.return_value = []
         wait_for_text(browser, "#start", "edgewater deploy boiler.py --to all")
-        assert "edgewater up" not in browser.value("document.querySelector('#start').innerText")
+        assert "edgewater up" not in browser.value("$('#start').innerText")
 
 
 @pytest.mark.extended
@@ -200,7 +188,7 @@ def test_deployments_page_and_device_page_show_states_and_text_from_devices_as_t
             for text in ("Rolling out revision 4, stage 2 of 3", "18 waiting", "offline for 23 days", "3 in 190 calls"):
                 wait_for_text(browser, "[aria-label=boiler]", text)
             assert browser.value("document.querySelector('[aria-label=meter] [aria-label^=Before]')") is None
-            assert browser.value(TOO_WIDE) == []
+            assert browser.value("findClippedTexts()") == []
             assert browser.value("document.querySelector('main b, main script')") is None
             assert browser.errors == []
             shown(browser, f"{stack.url}/device.html?id=pump-1", "main", error, size)
@@ -223,16 +211,16 @@ def test_deployments_page_asks_before_a_rollback_and_explains_failed_requests(
             click(browser, "[aria-label='Roll back boiler']")
             wait_for_text(browser, "#confirm", "return to revision 3")
             click(browser, answer)
-        wait_for_text(browser, ".told", "edgewater deployments rollback boiler")
+        wait_for_text(browser, ".toast", "edgewater deployments rollback boiler")
         controller.roll_back.assert_called_once_with("boiler", by="somebody at the console", seen=4)
         controller.resume.side_effect = RejectError("revision 3 is newer")
         click(browser, "[aria-label='Resume door']")
-        wait_for_text(browser, "[aria-label=door] [role=alert]", "Revision 3 is newer")
+        wait_for_text(browser, "[aria-label=door] [role=alert]", "revision 3 is newer")
         controller.list_deployments.side_effect = RetryError("the controller cannot be reached")
-        wait_for_text(browser, "#failed", "last known state")
+        wait_for_text(browser, ".failures", "last known state")
         wait_for_text(browser, "#title", "unknown")
         controller.list_deployments.side_effect = None
-        browser.until("document.querySelector('#failed').hidden")
+        browser.until("!$('.failures')")
 
 
 @pytest.mark.extended
@@ -292,10 +280,10 @@ def test_pages_fit_and_work_by_keyboard_with_ten_thousand_devices_and_unusual_na
             shown(browser, f"{stack.url}/ask.html?sql=FROM%20readings", "h1", "SQL", size)
         browser.ask("Input.dispatchKeyEvent", type="keyDown", key="k", modifiers=2)
         browser.ask("Input.insertText", text="machine-00777")
-        browser.until("document.querySelector('#found [aria-selected=true]')?.textContent.startsWith('machine-00777')")
+        browser.until("$('#find li')?.textContent.startsWith('machine-00777')")
         press(browser, "Enter")
         browser.until("document.querySelector('.now')?.textContent !== undefined && location.search.includes('00777')")
-        for _ in range(40):
+        for _ in range(60):
             if browser.value("document.activeElement.id") == "open":
                 break
             press(browser, "Tab")

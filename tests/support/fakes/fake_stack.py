@@ -42,6 +42,8 @@ class FakeStack:
         self.warnings: list[dict[str, str]] = []
         self.writes = True
         """Set to False to stop the services from updating their status files."""
+        self.hung: set[str] = set()
+        """The services that no longer update their status files."""
         self.watch = StatusPoller(directory)
         self.console = ConsoleApp(self.watch)
         self._rows = 0
@@ -92,6 +94,8 @@ class FakeStack:
             up = {"state": "running", "mqtt_url": "mqtt://127.0.0.1:1883", "services": services}
             StatusFile(run, "up").write(directory=str(self.directory), lake=str(self.directory / "lake"), **up)
             for name, fields in _PARTS.items():
+                if name in self.hung:
+                    continue
                 counted = {_COUNTS[name]: self._rows} if name in _COUNTS else {}
                 StatusFile(run, name).write(**fields, **counted, warnings=self.warnings if name == "worker" else [])
             told = sorted(self.devices, key=lambda one: not one.get("silent"))[:500]

@@ -5,7 +5,8 @@
         browser.until("document.querySelector('#well').textContent !== ''")
         assert browser.errors == []
 
-The browser can reach only 127.0.0.1. Each reply must arrive within DEADLINE_S.
+Each page also has the functions of `browser_helpers.js`, such as `$`. The browser can reach only 127.0.0.1.
+Each reply must arrive within DEADLINE_S.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ _OPTIONS = (
     "--disable-background-networking", "--disable-component-update", "--disable-default-apps", "--disable-extensions",
     "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1", "--remote-debugging-pipe",
 )  # fmt: skip
+_HELPERS = Path(__file__).with_name("browser_helpers.js")
 
 
 def chromium() -> str | None:
@@ -61,6 +63,7 @@ class Browser:
         self._session = self.ask("Target.attachToTarget", targetId=target, flatten=True)["sessionId"]
         for domain in ("Page", "Runtime", "Log"):
             self.ask(f"{domain}.enable")
+        self.ask("Page.addScriptToEvaluateOnNewDocument", source=_HELPERS.read_text("utf-8"))
 
     def __enter__(self) -> Self:
         return self

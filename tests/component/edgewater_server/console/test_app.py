@@ -20,9 +20,10 @@ from starlette.testclient import TestClient
 import lake
 from edgewater.errors import StopError
 from edgewater.system.status_file import StatusFile
-from edgewater_server.console import device_history, device_list, query_api
+from edgewater_server.console import device_list, query_api
 from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.overview import list_problems
+from edgewater_server.console.pages import PAGES
 from edgewater_server.console.status_poller import StatusPoller
 from edgewater_server.status.problems import StackProblem
 from lake.tables.aggregate import partials_from
@@ -98,14 +99,14 @@ def test_every_response_has_the_security_headers(page: TestClient) -> None:
         assert "default-src 'none'" in policy
         assert "unsafe" not in policy
         assert answer.headers["x-content-type-options"] == "nosniff"
-    for file in (Path(device_history.__file__).parent / "static").glob("*.html"):
-        text = file.read_text()
+    for name in PAGES:
+        text = page.get(f"/{name}.html").raise_for_status().text
         assert "<style" not in text
         assert text.count("<script") == text.count('<script src="')
 
 
 def test_routes_reject_the_wrong_http_method(page: TestClient) -> None:
-    assert page.get("/api/ask", params={"sql": "FROM readings"}).status_code == 404
+    assert page.get("/api/ask", params={"sql": "FROM readings"}).status_code == 405
     assert page.post("/api/devices").status_code == 405
 
 

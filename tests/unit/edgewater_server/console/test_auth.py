@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import io
+import re
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -65,11 +67,13 @@ def test_without_a_session_pages_redirect_to_sign_in_and_data_returns_401(page: 
         303,
         "signin.html?to=.%2Fcharts.html%3Fd%3Da%2526b%26r%3Dx",
     )
-    for path in ("/api/me", "/api/devices", "/api/live", "/console.js", "/metrics", "/grafana/x", "/nix"):
+    for path in ("/api/me", "/api/devices", "/api/live", "/settings.js", "/metrics", "/grafana/x", "/nix"):
         answer = page.get(path)
         assert (answer.status_code, answer.json()) == (401, {"error": "sign in first"}), path
     assert page.post("/api/ask", json={"sql": "FROM readings"}).status_code == 401
-    for path in ("/signin.html", "/signin.js", "/console.css", "/theme.js", "/icon.svg"):
+    files = re.findall(r'(?:src|href)="([^"]+)"', page.get("/signin.html").text)
+    assert len(files) > 10
+    for path in files:
         assert page.get(path).status_code == 200, path
 
 
@@ -190,7 +194,7 @@ def test_event_stream_closes_when_its_session_ends(tmp_path: Path) -> None:
 
     async def run() -> None:
         door = Authenticator(ConsoleUsers(tmp_path), elsewhere=True)
-        door._sessions.create("token", "anna", read_users(tmp_path), asyncio.get_running_loop().time())
+        door._sessions.create("token", "anna", read_users(tmp_path), time.time())
         headers = [(b"cookie", b"other=1; edgewater-1=token")]
         scope = {"path": "/api/live", "method": "GET", "headers": headers, "server": ("", 1), "client": ("", 2)}
 

@@ -69,7 +69,7 @@ def check(page: TestClient, written: list[dict[str, pa.Table]], timezone: str) -
         plain.execute(f"SET TimeZone = '{timezone}'")
         plain.register("raw", pa.concat_tables(appends["readings"] for appends in written))
         buckets = plain.sql(
-            f"SELECT device::TEXT, name::TEXT, epoch_us(ts) // {DAY_S * 10**6} * {DAY_S}, count(*), sum(value), "
+            "SELECT device::TEXT, name::TEXT, epoch(date_trunc('day', ts))::BIGINT, count(*), sum(value), "
             f"min(value), max(value) FROM raw WHERE epoch(ts) >= {START_S} GROUP BY ALL ORDER BY ALL"
         ).fetchall()
         local_days = plain.sql(

@@ -5,11 +5,12 @@ from __future__ import annotations
 import json
 import math
 import shutil
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
+from zoneinfo import ZoneInfo
 
 import pyarrow as pa
 import pytest
@@ -254,3 +255,24 @@ def test_values_that_json_lacks_are_null_and_a_users_table_named_latest_is_ignor
         (None, ""),
     ]
     json.dumps(data, allow_nan=False)
+
+
+@pytest.mark.parametrize("timezone", ["Europe/Berlin", "America/Santiago", "Asia/Kathmandu", "Australia/Lord_Howe"])
+def test_day_buckets_are_the_calendar_days_of_the_zone(lake: Commits, timezone: str) -> None:
+    rows = receive_on_time(readings(12_000, device="year", names=["a"], step_us=2_640_000_000))
+    lake.write({"readings": rows, "readings_1m": partials_from(rows)})
+    span = {"from": START_S, "to": START_S + 370 * 86_400}
+    (line,) = query(lake.snapshot().with_timezone(timezone), CHART, device="year", **span)["panels"][0]["lines"]
+    zone = ZoneInfo(timezone)
+    days = Counter(at.astimezone(zone).date() for at in rows["ts"].to_pylist())
+    starts = [datetime(day.year, day.month, day.day, tzinfo=zone).timestamp() for day in days]
+    assert (line["at"], line["count"]) == (starts, [*days.values()])
+
+
+def test_timeline_starts_with_the_state_before_the_range_and_marks_changes_within_a_bucket(lake: Commits) -> None:
+    rows = readings(7, device="pump", names=["a"], values=[0.0, 1.0, 1.0, 1.0, 1.0, 0.0, 0.0], step_us=30_000_000)
+    lake.write({"readings": receive_on_time(rows), "readings_1m": partials_from(receive_on_time(rows))})
+    span = {"from": START_S + 60, "to": START_S + 3600}
+    (pump,) = query(lake.snapshot(), {**VALUE, "kind": "state"}, device="pump", **span)["panels"][0]["values"]
+    timeline = [(bucket["at"] - START_S, bucket["state"], bucket["is_mixed"]) for bucket in pump["timeline"]]
+    assert timeline == [(0, 1, True), (60, 1, False), (120, 0, True), (180, 0, False)]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from pathlib import Path
+from threading import Event
 from typing import Any
 
 import pyarrow as pa
@@ -21,6 +22,7 @@ from edgewater_server.console.status_poller import StatusPoller
 from edgewater_server.console.users import ConsoleUsers, set_password
 from lake.tables.aggregate import partials_from
 from tests.support.data.lake_rows import START_US, readings
+from tests.support.wait import DEADLINE_S, until
 
 WORDS = "plum kettle north"
 RANGE = {"from": START_US / 1e6, "to": START_US / 1e6 + 86_400}
@@ -137,7 +139,7 @@ def test_shared_answer_is_not_used_for_another_revision_or_selection(page: TestC
 
 
 def test_dashboard_of_a_newer_release_can_be_exported_and_deleted_but_not_overwritten(page, tmp_path) -> None:
-    newer = {"version": 2, "name": "Later", "pages": []}
+    newer = {"version": 3, "name": "Later", "pages": []}
     row = {"id": "a", "revision": 1, "changed_at": "2026-01-01T00:00:00+00:00", "changed_by": "ben", "name": "Later"}
     rows = pa.Table.from_pylist([{**row, "document": json.dumps(newer)}], store.SCHEMA)
     with lake.open(tmp_path / "lake") as opened:
@@ -162,3 +164,38 @@ def test_malformed_requests_are_rejected_and_store_nothing(page: TestClient) -> 
         assert page.post("/api/do/save-dashboard", content=body).status_code == 400
     assert save(page, DOCUMENT, id="a").status_code == save(page, DOCUMENT, revision=1).status_code == 400
     assert page.get("/api/dashboards").json() == {"dashboards": []}
+
+
+def test_request_for_some_panels_gets_only_their_groups_and_marks_a_slow_one(page, tmp_path, monkeypatch) -> None:
+    write_readings(tmp_path, 10, 1)
+    release, query_lines = Event(), panels.query_lines
+
+    def wait_and_query(*arguments, **options):
+        assert release.wait(DEADLINE_S)
+        return query_lines(*arguments, **options)
+
+    monkeypatch.setattr(panels, "query_lines", wait_and_query)
+    params = {"id": save(page, DOCUMENT).json()["id"], **RANGE}
+
+    def get_panels(wanted: str) -> Any:
+        return page.get("/api/dashboard-data", params={**params, "panels": wanted}).json()["panels"]
+
+    until(lambda: "values" in get_panels("all")[2], what="the value")
+    assert get_panels("1,7") == [None, {"pending": True}, None]
+    release.set()
+    until(lambda: "lines" in get_panels("1")[1], what="the chart")
+    assert page.get("/api/dashboard-data", params={**params, "panels": "x"}).status_code == 400
+
+
+@pytest.mark.parametrize(
+    ("panel", "version"),
+    [
+        ({"kind": "sql", "sql": "SELECT 1", "show": "chart"}, 1),
+        ({"kind": "sql", "sql": "SELECT 1", "show": "bars"}, 2),
+        ({"kind": "gauge", "reading": "a", "max": 5}, 2),
+        ({"kind": "state", "reading": "a"}, 2),
+    ],
+)
+def test_dashboard_is_stored_with_the_lowest_version_that_knows_its_panels(page, panel, version) -> None:
+    identifier = save(page, {"version": 3 - version, "name": "a", "panels": [panel]}).json()["id"]
+    assert page.get("/api/dashboard-export", params={"id": identifier}).json()["version"] == version

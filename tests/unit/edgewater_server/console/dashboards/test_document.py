@@ -16,20 +16,23 @@ from tests.repository.sources import ROOT
 SAMPLE = Path(ROOT, "tests/compatibility/golden/dashboards/version-1.json")
 
 
-def test_sample_of_version_1_is_read_and_written_unchanged() -> None:
-    assert json.loads(msgspec.json.encode(decode_dashboard(SAMPLE.read_bytes()))) == json.loads(SAMPLE.read_bytes())
+@pytest.mark.parametrize("version", [1, 2])
+def test_sample_of_each_version_is_read_and_written_unchanged(version: int) -> None:
+    sample = SAMPLE.with_name(f"version-{version}.json").read_bytes()
+    assert json.loads(msgspec.json.encode(decode_dashboard(sample))) == json.loads(sample)
 
 
 @pytest.mark.parametrize(
     ("change", "message"),
     [
-        ({"version": 2, "theme": "dark"}, "has version 2, and this release reads up to 1; upgrade"),
+        ({"version": 3, "theme": "dark"}, "has version 3, and this release reads up to 2; upgrade"),
         ({"version": 0}, "version"),
         ({"name": " "}, "needs a name"),
         ({"last_s": 0}, "last_s"),
         ({"device": "pump", "site": "north"}, "both a device and a site"),
         ({"theme": "dark"}, "unknown field `theme`"),
-        ({"panels": [{"kind": "gauge"}]}, r"panels\[0\].kind"),
+        ({"panels": [{"kind": "map"}]}, r"panels\[0\].kind"),
+        ({"panels": [{"kind": "gauge", "reading": "a", "min": 5, "max": 5}]}, "min must be below its max"),
         ({"panels": [{"kind": "chart", "readings": []}]}, r"panels\[0\].readings"),
         ({"panels": [{"kind": "alarms", "width": 13}]}, r"panels\[0\].width"),
         ({"panels": [{"kind": "alarms", "sql": "FROM wide"}]}, "unknown field `sql`"),

@@ -14,6 +14,12 @@ from edgewater_server.console.dashboards.pacing import RefreshPacer
 from tests.support.wait import DEADLINE_S, until
 
 
+@pytest.fixture(autouse=True)
+def few_slots(monkeypatch):
+    monkeypatch.setattr(pacing, "RUNNING_MAX", 2)
+    monkeypatch.setattr(pacing, "RUNNING_PER_DASHBOARD_MAX", 1)
+
+
 class Displays:
     """Requests answers whose computation takes `cost_s`, or lasts until `release` is set."""
 

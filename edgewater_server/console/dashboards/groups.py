@@ -1,0 +1,85 @@
+"""Answer for some panels of a dashboard without waiting for the slow ones.
+
+Panels that share their queries form a group, and each group is computed and paced by itself, from a snapshot of its
+own. A request waits for at most WAIT_S, because a browser has only six connections for all its windows. Panels that
+are not ready by then are marked as `pending`, and their computation goes on for the next request.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from edgewater.errors import EdgewaterError, RejectError, quote_value
+
+from .document import ChartPanel, Panel, SqlPanel, StatePanel
+from .pacing import PAUSE_MIN_S
+
+__all__ = ["answer_in_groups"]
+
+WAIT_S = 0.5
+_GROUP_KEYS = ("from", "to", "step", "at", "refresh_s")
+
+Answer = dict[str, Any]
+Query = Callable[[tuple[Panel, ...], str], Awaitable[Answer]]
+"""Returns the answer for a dashboard that has only the given panels. The second argument names a lane of the pacer."""
+
+
+async def answer_in_groups(panels: tuple[Panel, ...], wanted: str, query: Query) -> Answer:
+    """Return the answer for the panels `wanted`, which is "all" or their indexes with commas. The others are None.
+
+    Raise RejectError if `wanted` or the time range is invalid.
+    """
+    indexes = _parse_indexes(wanted, len(panels))
+    heading = await query((), "heading")
+    tasks = {
+        asyncio.ensure_future(query(tuple(panels[index] for index in members), lane)): members
+        for (lane, _), members in _group_panels(panels).items()
+        if indexes.intersection(members)
+    }
+    results: list[Answer | None] = [None] * len(panels)
+    try:
+        if tasks:
+            await asyncio.wait(tasks, timeout=WAIT_S)
+        for task, members in tasks.items():
+            for position, index in enumerate(members):
+                results[index] = _get_panel_result(task, position)
+    finally:
+        for task in tasks:
+            task.cancel()
+    return {**heading, "panels": results}
+
+
+def _parse_indexes(text: str, count: int) -> set[int]:
+    if text == "all":
+        return set(range(count))
+    try:
+        return {int(part) for part in text.split(",") if part}
+    except ValueError:
+        raise RejectError(f"panels={quote_value(text)} is neither `all` nor a list of numbers") from None
+
+
+def _group_panels(panels: tuple[Panel, ...]) -> dict[tuple[str, object], list[int]]:
+    """Return the indexes of each group's panels, by its lane and something that tells it from the lane's others."""
+    groups = defaultdict[tuple[str, object], list[int]](list)
+    for index, panel in enumerate(panels):
+        match panel:
+            case SqlPanel():
+                groups["sql", index].append(index)
+            case ChartPanel() | StatePanel():
+                groups["history", type(panel)].append(index)
+            case _:
+                groups["current", None].append(index)
+    return groups
+
+
+def _get_panel_result(task: asyncio.Future[Answer], position: int) -> Answer:
+    if not task.done():
+        return {"pending": True}
+    try:
+        answer = task.result()
+    except EdgewaterError as error:
+        return {"error": str(error), "refresh_s": PAUSE_MIN_S}
+    return {**{key: answer[key] for key in _GROUP_KEYS}, **answer["panels"][position]}

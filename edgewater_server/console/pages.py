@@ -1,0 +1,116 @@
+"""Serve the console's pages, and the scripts and styles in `static/`.
+
+A page is an empty document that loads one ES module from `static/pages/`. It names all modules that this one imports,
+so that a browser fetches them at once and not level by level. The files' addresses contain a digest of all of them,
+so a browser keeps them until Edgewater is upgraded, and never mixes the files of two releases.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import posixpath
+import re
+from functools import cached_property
+from pathlib import Path
+
+from starlette.exceptions import HTTPException
+from starlette.requests import Request
+from starlette.responses import HTMLResponse, Response
+from starlette.routing import Route
+
+__all__ = ["ASSETS_PREFIX", "PAGES", "STATIC", "ConsolePages"]
+
+STATIC = Path(__file__).with_name("static")
+ASSETS_PREFIX = "/assets/"
+PAGES = {
+    "index": ("Overview", "overview/page.js"),
+    "devices": ("Devices", "devices.js"),
+    "device": ("Device", "device/page.js"),
+    "alarms": ("Alarms", "alarms.js"),
+    "dashboards": ("Dashboards", "dashboards.js"),
+    "dashboard": ("Dashboard", "dashboard/page.js"),
+    "charts": ("Charts", "charts.js"),
+    "ask": ("SQL", "sql/page.js"),
+    "deployments": ("Deployments", "deployments/page.js"),
+    "jobs": ("Jobs", "jobs.js"),
+    "calls": ("Calls", "calls.js"),
+    "import": ("Import", "import/page.js"),
+    "signin": ("Sign in", "sign_in.js"),
+}
+"""The title and the module of each page, by the name in its address."""
+_STYLES = (
+    "vendor/uplot/uPlot.min.css",
+    *(f"styles/{name}.css" for name in ("tokens", "base", "layout", "pages", "phone", "dashboard", "wall")),
+)
+_LIBRARIES = (
+    "vendor/preact/preact.umd.js",
+    "vendor/preact/hooks.umd.js",
+    "vendor/htm/htm.umd.js",
+    "vendor/uplot/uPlot.iife.min.js",
+)
+_MEDIA_TYPES = {".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
+_IMPORT = re.compile(rb' from "(\.[^"]+)";$', re.MULTILINE)
+_DOCUMENT = """\
+<!doctype html>
+<html lang="en">
+<head>
+<meta charset="utf-8">
+<meta name="viewport" content="width=device-width, initial-scale=1, viewport-fit=cover">
+<title>{title} - Edgewater</title>
+{tags}
+</head>
+<body data-page="{name}"><noscript>The console needs JavaScript.</noscript></body>
+</html>
+"""
+
+
+class ConsolePages:
+    """Reads the static files on first use, and keeps them in memory."""
+
+    def list_routes(self) -> list[Route]:
+        paths = ["/", *(f"/{name}.html" for name in PAGES)]
+        return [*(Route(path, self._get_page) for path in paths), Route(ASSETS_PREFIX + "{path:path}", self._get_file)]
+
+    @cached_property
+    def _files(self) -> dict[str, bytes]:
+        paths = sorted(path for path in STATIC.rglob("*") if path.suffix in _MEDIA_TYPES)
+        return {path.relative_to(STATIC).as_posix(): path.read_bytes() for path in paths}
+
+    @cached_property
+    def _version(self) -> str:
+        return hashlib.sha256(b"\0".join(self._files.values())).hexdigest()[:12]
+
+    def _list_modules(self, first: str) -> list[str]:
+        """Return a module and all that it imports, directly or not."""
+        modules = [first]
+        for module in modules:
+            for target in _IMPORT.findall(self._files[module]):
+                path = posixpath.normpath(posixpath.join(posixpath.dirname(module), target.decode()))
+                if path not in modules:
+                    modules.append(path)
+        return modules
+
+    async def _get_page(self, request: Request) -> Response:
+        name = posixpath.basename(request.scope["path"]).removesuffix(".html") or "index"
+        title, module = PAGES[name]
+        first, *imported = self._list_modules(f"pages/{module}")
+        # The addresses are relative, because a proxy may serve the console below a sub-path.
+        base = f".{ASSETS_PREFIX}{self._version}/"
+        tags = [
+            f'<link rel="icon" href="{base}icon.svg">',
+            f'<script src="{base}start.js"></script>',
+            *(f'<link rel="stylesheet" href="{base}{path}">' for path in _STYLES),
+            *(f'<script src="{base}{path}" defer></script>' for path in _LIBRARIES),
+            *(f'<link rel="modulepreload" href="{base}{path}">' for path in imported),
+        ]
+        if name != "signin":
+            tags.append('<script src="settings.js" defer></script>')
+        tags.append(f'<script src="{base}{first}" type="module"></script>')
+        return HTMLResponse(_DOCUMENT.format(title=title, name=name, tags="\n".join(tags)))
+
+    async def _get_file(self, request: Request) -> Response:
+        version, _, path = request.path_params["path"].partition("/")
+        if version != self._version or path not in self._files:
+            raise HTTPException(404)
+        headers = {"cache-control": "max-age=31536000, immutable"}
+        return Response(self._files[path], headers=headers, media_type=_MEDIA_TYPES[posixpath.splitext(path)[1]])

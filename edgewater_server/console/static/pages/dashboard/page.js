@@ -1,0 +1,154 @@
+// A dashboard's page, and its wall display. The URL holds the whole view.
+
+import { Button, ErrorNotice, Warnings } from "../../shared/controls.js";
+import { NEW_DASHBOARD } from "../../shared/dashboard_documents.js";
+import { useBodyClass, usePageTitle, useWindowEvent } from "../../shared/hooks.js";
+import { NOT_UPDATED, showToast } from "../../shared/messages.js";
+import { showPage } from "../../shared/page.js";
+import { html, useLayoutEffect, useRef, useState } from "../../shared/preact.js";
+import { describeRange, zoomTo } from "../../shared/range_picker.js";
+import { useIsEditor, useUser } from "../../shared/status.js";
+import { safeText } from "../../shared/text.js";
+import { RANGE_KEYS } from "../../shared/time_range.js";
+import { changeUrl, useUrlParams } from "../../shared/url.js";
+import { describeSelection, SELECTION_KEYS, ShareDialog, useView, ViewControls } from "./controls.js";
+import { useBoard } from "./data.js";
+import { Editor } from "./editor.js";
+import { DelayBanner, WallStatus } from "./freshness.js";
+import { Panel } from "./panel.js";
+
+/** @import { Original } from "./editor.js" */
+
+const POINTER_SHOWN_MS = 3000;
+
+function enterWall() {
+  changeUrl([], { wall: "" });
+  document.documentElement.requestFullscreen?.().catch(() => showToast("Press F11 for full screen."));
+}
+
+function leaveWall() {
+  changeUrl(["wall"]);
+  if (document.fullscreenElement) {
+    document.exitFullscreen();
+  }
+}
+
+/** It appears for a moment when the pointer moves or the screen is touched. */
+function LeaveWallButton() {
+  const [isPointing, setPointing] = useState(false);
+  const timer = useRef(/** @type {ReturnType<typeof setTimeout> | undefined} */ (undefined));
+  const notePointer = () => {
+    setPointing(true);
+    clearTimeout(timer.current);
+    timer.current = setTimeout(() => setPointing(false), POINTER_SHOWN_MS);
+  };
+  useBodyClass("pointing", isPointing);
+  useWindowEvent("pointermove", notePointer);
+  useWindowEvent("pointerdown", notePointer);
+  useWindowEvent("keydown", ({ key }) => key === "Escape" && !document.querySelector("dialog[open]") && leaveWall());
+  return html`<${Button} id="leave" onClick=${leaveWall}>Leave wall display<//>`;
+}
+
+/** @param {{ id: string, focusesEdit: boolean, onEdit: () => void }} props */
+function ViewerButtons({ id, focusesEdit, onEdit }) {
+  const [isSharing, setSharing] = useState(false);
+  useLayoutEffect(() => {
+    if (focusesEdit) {
+      document.getElementById("edit")?.focus({ preventScroll: true });
+    }
+  }, []);
+  return html`
+    <div class="bar" id="viewing">
+      <${Button} id="wall" onClick=${enterWall}>Wall display<//>
+      <${Button} id="share" onClick=${() => setSharing(true)}>Share<//>
+      ${useIsEditor() && html`<${Button} id="edit" onClick=${onEdit}>Edit<//>`}
+      ${isSharing && html`<${ShareDialog} id=${id} onClose=${() => setSharing(false)} />`}
+    </div>
+  `;
+}
+
+/** @param {{ panels: Api.Panel[], board: ReturnType<typeof useBoard>, isWall: boolean }} props */
+function Grid({ panels, board, isWall }) {
+  const grid = useRef(/** @type {HTMLElement | null} */ (null));
+  useLayoutEffect(() => {
+    // The type of a wall display shrinks with its number of rows, which only the browser's layout knows.
+    const rows = grid.current && isWall ? getComputedStyle(grid.current).gridTemplateRows.split(" ").length : 1;
+    grid.current?.style.setProperty("--rows", String(rows));
+  }, [JSON.stringify(panels), isWall]);
+  const isLoading = !board.error && panels.some((panel) => board.getData(panel).isLoading);
+  return html`
+    <div id="board" ref=${grid} aria-busy=${isLoading || null}>
+      ${panels.map((panel) => html`<${Panel} panel=${panel} ...${board.getData(panel)} onZoom=${zoomTo} />`)}
+    </div>
+    ${!panels.length && html`<div class="empty"><p class="soft">This dashboard has no panels yet.</p></div>`}
+  `;
+}
+
+/** @param {{ id: string, wasEdited: boolean, onEdit: (original: Original) => void }} props */
+function Viewer({ id, wasEdited, onEdit }) {
+  const view = useView();
+  const board = useBoard({ id }, view);
+  const { answer, error } = board;
+  const isWall = useUrlParams().has("wall") && Boolean(answer);
+  useBodyClass("wall", isWall);
+  usePageTitle(answer?.dashboard.name);
+  if (!answer) {
+    const failure = html`
+      <${ErrorNotice} error=${error} reload=${error?.status !== 404 && board.reload} />
+      <p><a href="dashboards.html">Show all dashboards</a></p>
+    `;
+    return html`<h1 id="title">Dashboard</h1>${error && html`<section id="message">${failure}</section>`}`;
+  }
+  const { dashboard, revision, note } = answer;
+  const range = view.range ?? { last: dashboard.last_s };
+  const buttons = isWall
+    ? html`<div id="wall-status"><${LeaveWallButton} /><${WallStatus} board=${board} /></div>`
+    : html`<${ViewerButtons} id=${id} focusesEdit=${wasEdited} onEdit=${() => onEdit({ id, revision, dashboard })} />`;
+  return html`
+    <div class="board-head">
+      <div class="top">
+        <h1 id="title">${safeText(dashboard.name)}</h1>
+        <p class="soft" id="span">${isWall && [safeText(describeSelection(answer)), ", "]}${describeRange(range)}</p>
+      </div>
+      ${buttons}
+    </div>
+    <${DelayBanner} board=${board} />
+    ${!isWall && html`<${ViewControls} answer=${answer} range=${range} usualLength=${dashboard.last_s} />`}
+    <${Warnings} sentences=${[note, error && !isWall && `${NOT_UPDATED} ${error.message}`].filter(Boolean)} />
+    <${Grid} panels=${dashboard.panels} board=${board} isWall=${isWall} />
+  `;
+}
+
+function DashboardPage() {
+  const id = useUrlParams().get("id");
+  const role = useUser()?.role;
+  const [original, setOriginal] = useState(/** @type {Original | null} */ (id ? null : { dashboard: NEW_DASHBOARD }));
+  const [wasEdited, setWasEdited] = useState(false);
+
+  // The view is saved with the dashboard, so editing starts from the saved one and not from what was last looked at.
+  const setEditing = (/** @type {Original | null} */ next) => {
+    changeUrl([...RANGE_KEYS, ...SELECTION_KEYS]);
+    setOriginal(next);
+    setWasEdited(true);
+  };
+  const finishEditing = (/** @type {string | undefined} */ savedId) => {
+    if (savedId) {
+      changeUrl(["id"], { id: savedId });
+      setEditing(null);
+    } else {
+      location.assign("dashboards.html");
+    }
+  };
+  useLayoutEffect(() => {
+    if (!id && role === "look") {
+      location.replace("dashboards.html");
+    }
+  }, [role]);
+
+  if (original) {
+    return role === "change" && html`<${Editor} original=${original} onFinish=${finishEditing} />`;
+  }
+  return html`<${Viewer} key=${id} id=${id} wasEdited=${wasEdited} onEdit=${setEditing} />`;
+}
+
+showPage(DashboardPage, { showsDelays: false });

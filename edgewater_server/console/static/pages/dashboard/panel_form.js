@@ -1,0 +1,257 @@
+// The form that adds or edits one panel, with a preview.
+
+import { get } from "../../shared/api.js";
+import { Button, Choice, Dialog, ErrorNotice, Field, handleSubmit, handleValue } from "../../shared/controls.js";
+import { getDefaultSize, SQL_VIEWS } from "../../shared/dashboard_documents.js";
+import { useRequest } from "../../shared/hooks.js";
+import { html, useState } from "../../shared/preact.js";
+import { safeText } from "../../shared/text.js";
+import { DevicePicker } from "./controls.js";
+import { toDraftSource, useBoard } from "./data.js";
+import { Panel } from "./panel.js";
+import { emptyNote } from "./panels/body.js";
+
+/** @import { View } from "./data.js" */
+/** @typedef {Required<Omit<Api.Panel, "width" | "height" | "reading">>} Fields The fields of all kinds of panels. */
+/** @typedef {{ fields: Fields, change: (changes: Partial<Fields>) => void }} FieldProps */
+
+const KINDS = Object.entries({
+  chart: "Chart",
+  value: "Value",
+  gauge: "Gauge",
+  state: "State",
+  sql: "SQL",
+  alarms: "Alarms",
+});
+const READINGS_LISTED = 24;
+const READINGS_MAX = 12;
+const FOLLOW_SELECTION = "Follow the dashboard’s selection";
+const MINUTES = "FROM readings_1m\nWHERE minute >= $from AND minute < $to\n  AND device IN $devices";
+const GROUPED_MINUTES = `${MINUTES}\nGROUP BY ALL\nORDER BY ALL`;
+const EXAMPLES = {
+  table: `SELECT device, name, min(min), max(max),\n  sum(sum) / sum(count) AS mean\n${GROUPED_MINUTES}`,
+  chart: `SELECT time_bucket($step, minute) AS time, name,\n  sum(sum) / sum(count) AS mean\n${GROUPED_MINUTES}`,
+  bars: `SELECT device, sum(count) AS readings\n${GROUPED_MINUTES}`,
+  number: `SELECT sum(count), 'readings' AS unit\n${MINUTES}`,
+};
+
+/**
+ * @param {Api.Panel | undefined} panel
+ * @returns {Fields}
+ */
+function toFields(panel) {
+  const {
+    kind = "chart",
+    title = "",
+    device = "",
+    reading,
+    min = null,
+    max = null,
+    sql = EXAMPLES.table,
+    show = "table",
+  } = panel ?? {};
+  return { kind, title, device, readings: panel?.readings ?? (reading ? [reading] : []), min, max, sql, show };
+}
+
+/**
+ * @param {Fields} fields
+ * @param {Api.Panel | undefined} original
+ * @returns {Api.Panel}
+ */
+function toPanel({ kind, title, device, readings, min, max, sql, show }, original) {
+  const { width, height } = original ?? getDefaultSize(kind, show);
+  const value = { reading: readings[0], device };
+  const own = {
+    chart: { readings, device },
+    value,
+    gauge: { ...value, min, max },
+    state: value,
+    sql: { sql, show },
+    alarms: {},
+  };
+  return { kind, title: title.trim(), width, height, ...own[kind] };
+}
+
+/** @param {Fields} fields */
+function findProblem({ kind, readings, min, max, sql }) {
+  if (kind === "sql") {
+    return sql.trim() ? "" : "Write a query.";
+  }
+  if (kind === "gauge" && min != null && max != null && min >= max) {
+    return "The scale must end above its start.";
+  }
+  if (kind === "chart" && readings.length > READINGS_MAX) {
+    return `A chart can have at most ${READINGS_MAX} readings.`;
+  }
+  return kind === "alarms" || readings.length ? "" : "Choose a reading.";
+}
+
+/**
+ * @param {string} device A device, or "" for all.
+ * @returns {Promise<string[]>}
+ */
+async function loadReadingNames(device) {
+  /** @type {Api.DeviceList} */
+  const { devices } = await get("devices", { q: device, rows: 1000 });
+  const members = devices.filter((item) => !device || item.device === device);
+  return [...new Set(members.flatMap(({ readings }) => readings))].sort();
+}
+
+/** @param {FieldProps} props */
+function ReadingFields({ fields: { kind, device, readings }, change }) {
+  const [typed, setTyped] = useState("");
+  const { data: known = [], error } = useRequest(() => loadReadingNames(device), [device]);
+  const text = typed.trim();
+  const isChart = kind === "chart";
+  const chosen = isChart ? readings : readings.slice(0, 1);
+  const matches = known.filter((name) => name.toLowerCase().includes(text.toLowerCase()));
+  const names = [
+    ...new Set([known.includes(text) ? text : "", ...matches.slice(0, READINGS_LISTED), ...chosen, text]),
+  ].filter(Boolean);
+
+  const toggle = (/** @type {string} */ name) => {
+    const toggled = chosen.includes(name) ? chosen.filter((other) => other !== name) : [...chosen, name];
+    change({ readings: isChart ? toggled : [name] });
+    setTyped("");
+  };
+  const chooseFirst = (/** @type {KeyboardEvent} */ event) => {
+    if (event.key === "Enter") {
+      event.preventDefault();
+      const first = names.find((name) => !chosen.includes(name));
+      if (text && first) {
+        toggle(first);
+      }
+    }
+  };
+  const chips = names.map(
+    (name) => html`
+      <${Button} key=${name} aria-pressed=${chosen.includes(name)} onClick=${() => toggle(name)}>
+        ${safeText(known.includes(name) || chosen.includes(name) ? name : `Use “${name}”`)}
+      <//>
+    `,
+  );
+  return html`
+    <${Field} name="Device">
+      <${DevicePicker} text=${device || FOLLOW_SELECTION} noneText=${FOLLOW_SELECTION} onChoose=${change} />
+    <//>
+    <${Field} name=${isChart ? "Readings" : "Reading"}>
+      <input
+        aria-label="Find a reading"
+        placeholder="Find a reading, or type its name"
+        maxlength="500"
+        value=${typed}
+        onInput=${handleValue(setTyped)}
+        onKeyDown=${chooseFirst}
+      />
+      <div class="bar chips">
+        ${chips}
+        ${matches.length > READINGS_LISTED && html`<span class="soft">${matches.length - READINGS_LISTED} more</span>`}
+      </div>
+      ${error && html`<p class="bad">The readings could not be listed. ${safeText(error.message)}</p>`}
+    <//>
+  `;
+}
+
+/** @param {FieldProps} props */
+function ScaleFields({ fields, change }) {
+  const input = (/** @type {"min" | "max"} */ name, /** @type {string} */ label) => {
+    const setNumber = handleValue((text) => change({ [name]: text ? Number(text) : null }));
+    return html`
+      <label class="field">
+        <span>${label}</span>
+        <input type="number" step="any" placeholder="Automatic" defaultValue=${fields[name]} onInput=${setNumber} />
+      </label>
+    `;
+  };
+  return html`<div class="bar joined">${input("min", "Start of the scale")}${input("max", "End of the scale")}</div>`;
+}
+
+/**
+ * The query runs when the user asks for it, and not at each keystroke.
+ * @param {FieldProps & { onRun: (sql: string) => void }} props
+ */
+function SqlFields({ fields, change, onRun }) {
+  const showAs = (/** @type {Api.SqlView} */ show) => {
+    const sql = Object.values(EXAMPLES).includes(fields.sql) ? EXAMPLES[show] : fields.sql;
+    change({ show, sql });
+    onRun(sql);
+  };
+  const runOnControlEnter = (/** @type {KeyboardEvent} */ { key, ctrlKey, metaKey }) => {
+    if (key === "Enter" && (ctrlKey || metaKey)) {
+      onRun(fields.sql);
+    }
+  };
+  return html`
+    <${Field} name="Query">
+      <textarea
+        class="code"
+        aria-label="SQL"
+        maxlength="10000"
+        rows="7"
+        spellcheck=${false}
+        autocapitalize="off"
+        value=${fields.sql}
+        onInput=${handleValue((sql) => change({ sql }))}
+        onKeyDown=${runOnControlEnter}
+      />
+      <p class="soft small">Use $from, $to and $step for the dashboard’s time range, and $devices for its selection.</p>
+    <//>
+    <div class="bar">
+      <${Choice} label="Show as" options=${SQL_VIEWS} chosen=${fields.show} onChoose=${showAs} />
+      <${Button} class="end" title="Ctrl-Enter" onClick=${() => onRun(fields.sql)}>Run<//>
+    </div>
+  `;
+}
+
+/** @param {{ panel: Api.Panel, view: View }} props */
+function Preview({ panel, view }) {
+  const { error, reload, getData } = useBoard(toDraftSource([panel]), view);
+  return error
+    ? html`<${ErrorNotice} error=${error} reload=${reload} />`
+    : html`<${Panel} panel=${panel} ...${getData(panel)} />`;
+}
+
+/** @param {{ original?: Api.Panel, view: View, onApply: (panel: Api.Panel) => void, onClose: () => void }} props */
+export function PanelForm({ original, view, onApply, onClose }) {
+  const [fields, setFields] = useState(() => toFields(original));
+  const [previewedSql, setPreviewedSql] = useState(fields.sql);
+  const [wasSubmitted, setSubmitted] = useState(false);
+  const change = (/** @type {Partial<Fields>} */ changes) => setFields({ ...fields, ...changes });
+  const apply = handleSubmit(() => (findProblem(fields) ? setSubmitted(true) : onApply(toPanel(fields, original))));
+  const { kind } = fields;
+  const previewed = { ...fields, sql: previewedSql };
+  const preview = findProblem(previewed)
+    ? emptyNote(findProblem(previewed))
+    : html`<${Preview} panel=${toPanel(previewed, original)} view=${view} />`;
+  return html`
+    <${Dialog} id="panel-form" class="sheet" aria-label="Panel" onClose=${onClose}>
+      <form onSubmit=${apply}>
+        <h2>${original ? "Edit panel" : "Add a panel"}</h2>
+        <div class="fields">
+          <${Field} name="Kind">
+            <${Choice}
+              label="Kind of panel"
+              options=${KINDS}
+              chosen=${kind}
+              onChoose=${(/** @type {Api.PanelKind} */ chosen) => change({ kind: chosen })}
+            />
+          <//>
+          ${kind === "alarms" && html`<p class="soft">Lists the open alarms of the selected devices.</p>`}
+          ${kind === "sql" && html`<${SqlFields} fields=${fields} change=${change} onRun=${setPreviewedSql} />`}
+          ${kind !== "alarms" && kind !== "sql" && html`<${ReadingFields} fields=${fields} change=${change} />`}
+          ${kind === "gauge" && html`<${ScaleFields} fields=${fields} change=${change} />`}
+          <label class="field">
+            <span>Title</span>
+            <input maxlength="100" value=${fields.title} onInput=${handleValue((title) => change({ title }))} />
+          </label>
+        </div>
+        <div class="preview">${preview}</div>
+        <div class="bar">
+          <p class="bad" role="alert">${wasSubmitted && findProblem(fields)}</p>
+          <${Button} class="end" onClick=${onClose}>Cancel<//>
+          <button class="main">${original ? "Apply" : "Add"}</button>
+        </div>
+      </form>
+    <//>
+  `;
+}

@@ -1,0 +1,36 @@
+// The panel with the open alarms.
+
+import { html } from "../../../shared/preact.js";
+import { useNoAlarmText } from "../../../shared/status.js";
+import { mark, moment, safeText, severityMark, soft } from "../../../shared/text.js";
+import { Body, emptyNote } from "./body.js";
+
+/** @param {Api.PanelAlarm} alarm */
+function alarmItem({ severity, text, rule, confirmed_by: user, since }) {
+  return html`
+    <li>
+      ${severityMark(severity)}
+      <span>
+        <span class="unseen">${safeText(severity)}: </span>
+        <a href=${user ? "alarms.html?which=confirmed" : "alarms.html"}>${safeText(text ?? rule)}</a>
+        ${user && soft([", acknowledged by ", safeText(user)])}
+      </span>
+      ${soft(moment(since))}
+    </li>
+  `;
+}
+
+function NoAlarm() {
+  const { text, level } = useNoAlarmText();
+  return emptyNote([mark(level), text]);
+}
+
+/** @param {{ result: Api.AlarmsResult }} props */
+export function AlarmsPanel({ result }) {
+  const { alarms, more } = result;
+  return html`
+    <${Body} source=${result} leftOut=${more}>
+      ${alarms.length ? html`<ul class="alarms rows">${alarms.map(alarmItem)}</ul>` : html`<${NoAlarm} />`}
+    <//>
+  `;
+}

@@ -1,0 +1,94 @@
+// A panel's content and the notes below it. Nobody can scroll a wall display, so there the content is made to fit.
+
+import { useLatest } from "../../../shared/hooks.js";
+import { formatFixed } from "../../../shared/numbers.js";
+import { html, useLayoutEffect, useRef } from "../../../shared/preact.js";
+
+const TYPE_SCALES = [1, 0.85, 0.72, 0.6, 0.5];
+const LONG_LIST_SCALE = 0.72;
+const ROW_SELECTOR = ".rows > li, tbody > tr";
+
+/** @param {Element} element */
+function overflowsSideways(element) {
+  return element.scrollWidth > element.clientWidth + 1;
+}
+
+/** @param {Element} element */
+function overflowsDownwards(element) {
+  return element.scrollHeight > element.clientHeight + 1;
+}
+
+/**
+ * Shrink the type until everything fits. If that is not enough, hide the last rows, and report how many.
+ * @param {HTMLElement} panel
+ * @param {HTMLElement} content
+ * @param {(hiddenRows: number) => void} writeNotes
+ */
+function fitContent(panel, content, writeNotes) {
+  const rows = /** @type {HTMLElement[]} */ ([...content.querySelectorAll(ROW_SELECTOR)]);
+  const setScale = (/** @type {number} */ scale) => panel.style.setProperty("--fit", String(scale));
+  const isTooTall = () => overflowsDownwards(content) || overflowsDownwards(panel);
+  for (const row of rows) {
+    row.hidden = false;
+  }
+  writeNotes(0);
+  if (!document.body.classList.contains("wall")) {
+    setScale(1);
+    return;
+  }
+  const findScale = (/** @type {number[]} */ scales, /** @type {() => boolean} */ fits) =>
+    scales.find((scale) => {
+      setScale(scale);
+      return fits();
+    });
+  if (findScale(TYPE_SCALES, () => !isTooTall() && !overflowsSideways(content)) || rows.length < 2) {
+    return;
+  }
+  findScale(
+    TYPE_SCALES.filter((scale) => scale <= LONG_LIST_SCALE),
+    () => !overflowsSideways(content),
+  );
+  for (let last = rows.length - 1; last > 0 && isTooTall(); last--) {
+    rows[last].hidden = true;
+    writeNotes(rows.length - last);
+  }
+}
+
+/**
+ * @param {object} props
+ * @param {unknown} [props.source] The content is fitted again when this changes.
+ * @param {number} [props.leftOut] The number of items that the server has left out.
+ * @param {(string | false | undefined)[]} [props.notes]
+ * @param {Children} [props.children]
+ */
+export function Body({ source, leftOut = 0, notes = [], children }) {
+  const content = useRef(/** @type {HTMLElement | null} */ (null));
+  const footer = useRef(/** @type {HTMLElement | null} */ (null));
+  // The notes take space themselves, so they are written while the content is measured and not in a later render.
+  const writeNotes = (/** @type {number} */ hiddenRows) => {
+    const missing = leftOut + hiddenRows;
+    const sentences = [missing > 0 && `${formatFixed(missing)} more not shown.`, ...notes].filter(Boolean);
+    footer.current?.replaceChildren(...(sentences.length ? [sentences.join(" ")] : []));
+  };
+  const fit = useLatest(() => {
+    const panel = content.current?.closest("section");
+    if (panel && content.current) {
+      fitContent(panel, content.current, writeNotes);
+    }
+  });
+  useLayoutEffect(() => fit.current(), [source, leftOut, String(notes)]);
+  useLayoutEffect(() => {
+    const observer = new ResizeObserver(() => requestAnimationFrame(() => fit.current()));
+    observer.observe(content.current?.closest("section") ?? document.body);
+    return () => observer.disconnect();
+  }, []);
+  return html`
+    <div class="content" tabindex="0" ref=${content}>${children}</div>
+    <p class="notes" dir="auto" ref=${footer} />
+  `;
+}
+
+/** @param {Children} content */
+export function emptyNote(content) {
+  return html`<p class="nothing">${content}</p>`;
+}

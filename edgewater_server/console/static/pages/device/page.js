@@ -1,0 +1,149 @@
+// The page of one device: its status, readings, alarms, deployments, functions and registry entry.
+
+import { get } from "../../shared/api.js";
+import { ErrorNotice, Warnings } from "../../shared/controls.js";
+import { usePageTitle, useRequest } from "../../shared/hooks.js";
+import { countOf, formatDuration, formatFixed } from "../../shared/numbers.js";
+import { showPage } from "../../shared/page.js";
+import { html } from "../../shared/preact.js";
+import { RevisionsTable } from "../../shared/revisions.js";
+import { listDeviceDelays, useOverview } from "../../shared/status.js";
+import { Table } from "../../shared/table.js";
+import { mark, moment, onPhone, safeLines, safeText, soft } from "../../shared/text.js";
+import { formatAgo, now } from "../../shared/time.js";
+import { Readings } from "./readings.js";
+import { RegistryForm } from "./registry_form.js";
+
+/** @import { Column } from "../../shared/table.js" */
+
+const REFRESH_S = 10;
+const id = new URLSearchParams(location.search).get("id") ?? "";
+
+/** @type {Column<Api.DeviceFunction>[]} */
+const FUNCTION_COLUMNS = [
+  { heading: "Function", slot: "top-left", cell: (item) => safeText(item.name) },
+  {
+    heading: "State",
+    slot: "top-right",
+    cell: (item) => (item.last_error ? html`<span class="bad">failing</span>` : item.state),
+  },
+  { heading: "Trigger", slot: "bottom-left", cell: (item) => safeText(item.trigger) },
+  { heading: "Calls", isNumber: true, cell: (item) => formatFixed(item.calls) },
+  {
+    heading: "Failed",
+    slot: "bottom-right",
+    isNumber: true,
+    cell: (item) => [formatFixed(item.failed), onPhone(" failed")],
+  },
+];
+
+/** @type {Column<Api.DeviceDeployment>} */
+const DEPLOYMENT_COLUMN = {
+  heading: "Deployment",
+  cell: (item) => html`<a href="deployments.html">${safeText(item.deployment)}</a>`,
+};
+
+/** @param {{ device: Api.Device }} props */
+function StatusLine({ device }) {
+  const overview = useOverview();
+  const seen = device.seen_at ? `Seen ${formatAgo(device.seen_at)}.` : "Last seen at an unknown time.";
+  if (device.trouble) {
+    return html`<p>${mark("warn")}<strong>${safeText(device.trouble)}</strong>. ${soft(seen)}</p>`;
+  }
+  const shown = device.values.map(({ at }) => ({ device: id, label: "This device", ageS: now() - (at ?? now()) }));
+  const delays = overview ? listDeviceDelays(overview, shown) : [];
+  const isSending = device.heard && !device.heard.ended && !delays.length;
+  return html`<p class="soft">${isSending && "Sending as expected. "}${seen}</p><${Warnings} sentences=${delays} />`;
+}
+
+/** @param {{ functions: Api.DeviceFunction[] }} props */
+function Functions({ functions }) {
+  const empty = "Available only for devices on this machine. On the device, run: edgewater status";
+  return html`
+    <section id="functions">
+      <h2>Functions</h2>
+      <${Table} label="Functions" columns=${FUNCTION_COLUMNS} rows=${functions} empty=${empty} />
+      ${functions.map((item) => item.last_error && html`<pre>${safeLines(item.last_error)}</pre>`)}
+    </section>
+  `;
+}
+
+/** @param {{ device: Api.Device }} props */
+function Facts({ device: { register, rows, seen_at: seenAt, heard } }) {
+  const backlog = heard?.backlog_batches;
+  const facts = {
+    id: register?.name && safeText(id),
+    rows: formatFixed(rows),
+    seen: seenAt ? moment(seenAt) : "unknown",
+    usually: heard?.usual_s && `every ${formatDuration(heard.usual_s)}`,
+    backlog: backlog != null && (backlog ? countOf(backlog, "batch", "batches") : "none"),
+    dropped: heard?.rows_dropped != null && countOf(heard.rows_dropped, "row"),
+    "received by": heard?.part && safeText(heard.part),
+  };
+  const known = Object.entries(facts).filter(([, value]) => value);
+  return html`
+    <section>
+      <h2>Device</h2>
+      <dl class="facts">${known.map(([name, value]) => html`<dt>${name}</dt><dd>${value}</dd>`)}</dl>
+    </section>
+  `;
+}
+
+/** @param {{ data?: Api.DeviceDeployments | null, error?: Error }} props Without a controller, `data` is null. */
+function Deployments({ data, error }) {
+  const empty = data?.accepts
+    ? "None. This device accepts deployments."
+    : "None. A device accepts deployments only if its agent has the option --accept-deployments.";
+  const table = html`
+    <${RevisionsTable} label="Deployments" nameColumn=${DEPLOYMENT_COLUMN} rows=${data?.deployments} empty=${empty} />
+  `;
+  const content = error ? html`<${ErrorNotice} error=${error} />` : data && table;
+  return content && html`<section id="revisions"><h2>Deployments</h2>${content}</section>`;
+}
+
+/**
+ * A device whose first deployment failed may never have sent data.
+ * @param {{ reason: string, deployments?: Api.DeviceDeployments | null }} props
+ */
+function UnknownDevice({ reason, deployments }) {
+  const isDeployedTo = deployments?.accepts || Boolean(deployments?.deployments.length);
+  return html`
+    <div class="top"><h1>${isDeployedTo ? safeText(id) : "No such device"}</h1><p>${safeText(reason)}</p></div>
+    ${isDeployedTo && html`<${Deployments} data=${deployments} />`}
+    <p><a class="button" href="devices.html">Show all devices</a></p>
+  `;
+}
+
+function DevicePage() {
+  /** @type {() => Promise<Api.Device>} */
+  const loadDevice = () => get("device", { id });
+  /** @type {() => Promise<Api.DeviceDeployments | null>} */
+  const loadDeployments = () => get("device-deployments", { id });
+  const { data: device, error, reload } = useRequest(loadDevice, [], { refreshS: REFRESH_S });
+  const deployments = useRequest(loadDeployments, [], { refreshS: REFRESH_S });
+  const name = device?.register?.name || id || "(no name)";
+  usePageTitle(name);
+
+  if (error?.status === 404) {
+    return html`<${UnknownDevice} reason=${error.message} deployments=${deployments.data} />`;
+  }
+  const sections =
+    device &&
+    html`
+    <${Readings} device=${device} />
+    <${Deployments} ...${deployments} />
+    <div class="split"><${Functions} functions=${device.functions} /><${Facts} device=${device} /></div>
+    <div class="split"><${RegistryForm} device=${device} onSaved=${reload} /></div>
+  `;
+  return html`
+    <div class="top">
+      <p class="soft"><a href="devices.html">Devices</a></p>
+      <h1>${safeText(name)}</h1>
+      ${device && html`<${StatusLine} device=${device} />`}
+    </div>
+    <${ErrorNotice} error=${error} reload=${reload} />
+    ${sections}
+  `;
+}
+
+showPage(DevicePage);

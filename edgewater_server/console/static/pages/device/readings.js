@@ -1,0 +1,162 @@
+// A device's last values and their charts, with the limits and the alarms of each reading.
+
+import { get } from "../../shared/api.js";
+import { ErrorNotice } from "../../shared/controls.js";
+import { useRequest } from "../../shared/hooks.js";
+import { lineFromBuckets, NO_BUCKETS } from "../../shared/lines.js";
+import { clamp, countOf, formatValue } from "../../shared/numbers.js";
+import { Plot } from "../../shared/plot.js";
+import { html, useMemo, useState } from "../../shared/preact.js";
+import { describeRange, getRefreshInterval, RangePicker, resolveNow, zoomTo } from "../../shared/range_picker.js";
+import { Table } from "../../shared/table.js";
+import { Age, moment, onPhone, safeText, severityMark, valueWithUnit } from "../../shared/text.js";
+import { explainChart, formatAgo, now } from "../../shared/time.js";
+import { parseRange } from "../../shared/time_range.js";
+import { buildUrl, useUrlParams } from "../../shared/url.js";
+
+/** @import { Column } from "../../shared/table.js" */
+/** @import { Span, TimeRange } from "../../shared/time_range.js" */
+/** @typedef {Api.Device["values"][number]} NamedValue */
+/** @typedef {Api.Alarm & Span} AlarmSpan */
+
+const DEFAULT_LENGTH_S = 3600;
+const CHARTS_MAX = 30;
+const LINKED_LINES_MAX = 12;
+
+/** @type {Column<NamedValue>[]} */
+const TEXT_COLUMNS = [
+  { heading: "Reading", slot: "top-left", cell: (item) => safeText(item.name) },
+  { heading: "Last value", slot: "bottom-left", cell: (item) => safeText(item.value ?? "–") },
+  { heading: "Measured", slot: "top-right", isNumber: true, cell: (item) => item.at && formatAgo(item.at) },
+];
+
+/** @type {Column<AlarmSpan>[]} */
+const ALARM_COLUMNS = [
+  {
+    heading: "Alarms in this time range",
+    slot: "top-left",
+    cell: (alarm) => html`<span class="line">${severityMark(alarm.severity)}${safeText(alarm.text)}</span>`,
+  },
+  { heading: "Since", slot: "top-right", isNumber: true, cell: (alarm) => moment(alarm.from) },
+  {
+    heading: "Until",
+    slot: "bottom-right",
+    isNumber: true,
+    cell: (alarm) =>
+      alarm.state === "raised" ? html`<a href="alarms.html">open</a>` : [onPhone("until "), moment(alarm.to)],
+  },
+];
+
+/**
+ * Return the last hour, or the hour before the last value if the device has been offline for longer.
+ * @param {Api.Device} device
+ * @returns {TimeRange}
+ */
+function getDefaultRange({ values }) {
+  const newest = Math.ceil(Math.max(0, ...values.map((item) => item.at ?? 0)));
+  const isOffline = newest > DEFAULT_LENGTH_S && now() - newest > DEFAULT_LENGTH_S;
+  return isOffline ? { from: newest + 60 - DEFAULT_LENGTH_S, to: newest + 60 } : { last: DEFAULT_LENGTH_S };
+}
+
+/**
+ * @param {string} device
+ * @param {TimeRange} range
+ * @returns {Promise<{ series: Api.Series, alarms: AlarmSpan[] }>}
+ */
+async function loadHistory(device, range) {
+  const { from, to } = resolveNow(range);
+  /** @type {[Api.Series, Api.Alarms]} */
+  const [series, { alarms }] = await Promise.all([
+    get("series", { device, from, to, points: clamp(innerWidth, 100, 800) }),
+    get("alarms", { device, from }),
+  ]);
+  const spans = alarms
+    .filter((alarm) => ["raised", "ended"].includes(alarm.state))
+    .map((alarm) => ({
+      ...alarm,
+      from: Date.parse(alarm.since ?? "") / 1000,
+      to: alarm.state === "raised" ? now() : Date.parse(alarm.until ?? "") / 1000,
+    }));
+  return { series, alarms: spans.filter((alarm) => alarm.to >= from && alarm.from <= to) };
+}
+
+/** @param {{ item: NamedValue, register?: Record<string, string>, series: Api.Series, alarms: AlarmSpan[] }} props */
+function Reading({ item, register = {}, series, alarms }) {
+  const { name } = item;
+  const own = alarms.filter((alarm) => !alarm.reading || alarm.reading === name);
+  const registered = ["low", "high"].map((side) => Number.parseFloat(register[`${name}.${side}`]));
+  const bounds = own.map((alarm) => (alarm.reading ? (alarm.bound ?? NaN) : NaN));
+  const limits = [...new Set([...registered, ...bounds])].filter(Number.isFinite).sort((a, b) => a - b);
+  const data = useMemo(() => {
+    const buckets = series.readings.find((reading) => reading.name === name) ?? NO_BUCKETS;
+    const lines = [lineFromBuckets(buckets, series.from, 0)];
+    return { lines, from: series.from, to: series.to, limits, includesLimits: true, alarms: own };
+  }, [series, String(limits)]);
+  const limitTexts = limits.map((limit) => formatValue(limit)).join(" and ");
+  return html`
+    <div class="reading">
+      <div>
+        <h3>${safeText(name)}</h3>
+        <p class="now">${valueWithUnit(item.value, register[`${name}.unit`], limits)}</p>
+        <${Age} at=${item.at} />
+        ${limits.length > 0 && html`<p class="soft small">${limits.length > 1 ? "Limits" : "Limit"}: ${limitTexts}</p>`}
+      </div>
+      <${Plot} label="${name} over time" data=${data} onZoom=${zoomTo} />
+    </div>
+  `;
+}
+
+/** @param {{ device: Api.Device, range: TimeRange, series: Api.Series, alarms: AlarmSpan[] }} props */
+function History({ device, range, series, alarms }) {
+  const hasBuckets = (/** @type {NamedValue} */ item) => series.readings.some(({ name }) => name === item.name);
+  const numbers = device.values.filter(
+    (item) => typeof item.value === "number" || (item.value === null && hasBuckets(item)),
+  );
+  const texts = device.values.filter((item) => !numbers.includes(item));
+  const lines = numbers.slice(0, LINKED_LINES_MAX).flatMap(({ name }) => [
+    ["d", device.device],
+    ["r", name],
+  ]);
+  const charts = numbers.slice(0, CHARTS_MAX).map(
+    (item) => html`
+      <${Reading} key=${item.name} item=${item} register=${device.register} series=${series} alarms=${alarms} />
+    `,
+  );
+  const note = html`
+    <p class="soft small">
+      ${explainChart(series.step)} Limits are dashed, and alarms are shaded. Drag to zoom in.${" "}
+      ${numbers.length > CHARTS_MAX && `${countOf(numbers.length - CHARTS_MAX, "more reading")} not shown. `}
+      <a id="open" href=${buildUrl("charts.html", [...lines, ...Object.entries(range)])}>Open in charts</a>
+    </p>
+  `;
+  return html`
+    ${charts}
+    ${charts.length > 0 && note}
+    ${alarms.length > 0 && html`<${Table} label="Alarms" columns=${ALARM_COLUMNS} rows=${alarms} />`}
+    ${texts.length > 0 && html`<${Table} label="Texts" columns=${TEXT_COLUMNS} rows=${texts} />`}
+  `;
+}
+
+/** @param {{ device: Api.Device }} props */
+export function Readings({ device }) {
+  const [defaultRange] = useState(() => getDefaultRange(device));
+  const range = parseRange(useUrlParams()) ?? defaultRange;
+  const load = device.values.length ? () => loadHistory(device.device, range) : null;
+  const { data, error, reload } = useRequest(load, [JSON.stringify(range)], { refreshS: getRefreshInterval(range) });
+  if (!load) {
+    return html`
+      <section id="readings">
+        <h2>Readings</h2>
+        <p class="soft">None yet. Its data may be in other tables; look for it with <a href="ask.html">SQL</a>.</p>
+      </section>
+    `;
+  }
+  return html`
+    <section id="readings">
+      <div class="bar"><h2>Readings</h2><span class="soft small" id="span">${describeRange(range)}</span></div>
+      <div class="bar"><${RangePicker} range=${range} /></div>
+      <${ErrorNotice} error=${error} reload=${reload} />
+      ${data && html`<${History} device=${device} range=${range} ...${data} />`}
+    </section>
+  `;
+}

@@ -1,0 +1,170 @@
+// The device list. The server searches and sorts it. The filters are kept in the URL.
+
+import { get } from "../shared/api.js";
+import { Button, Choice, ErrorNotice, handleValue, moveFocusByArrow, Warnings } from "../shared/controls.js";
+import { useRequest, useWindowEvent } from "../shared/hooks.js";
+import { countOf, formatDuration, formatFixed } from "../shared/numbers.js";
+import { showPage } from "../shared/page.js";
+import { html, useMemo, useState } from "../shared/preact.js";
+import { Table } from "../shared/table.js";
+import { Age, deviceLink, joinWith, mark, onPhone, safeText, soft, valueWithUnit } from "../shared/text.js";
+import { formatAgo, formatDate } from "../shared/time.js";
+import { changeUrl, useUrlParams } from "../shared/url.js";
+
+/** @import { Column } from "../shared/table.js" */
+/** @typedef {Record<string, Record<string, Api.LatestValue>>} LatestValues */
+
+const STATES = [
+  ["", "All"],
+  ["trouble", "Needs attention"],
+  ["silent", "Silent"],
+];
+const ROWS_STEP = 100;
+const ROWS_MAX = 1000;
+const READINGS_SHOWN = 3;
+const LIST_AGE_MAX_S = 120;
+
+/**
+ * @param {Api.ListedDevice} entry
+ * @param {LatestValues} values
+ */
+function lastValues({ device, readings, register }, values) {
+  const known = new Map(Object.hasOwn(values, device) ? Object.entries(values[device]) : []);
+  const names = [...new Set(readings)];
+  const shown = names.slice(0, READINGS_SHOWN).map((name) => {
+    const latest = known.get(name);
+    const value = latest && html` ${valueWithUnit(latest.value, register?.[`${name}.unit`])}<${Age} at=${latest.at} />`;
+    return [soft(safeText(name)), value];
+  });
+  return [joinWith(", ", shown), names.length > shown.length && soft(` and ${names.length - shown.length} more`)];
+}
+
+/**
+ * @param {LatestValues} values
+ * @returns {Column<Api.ListedDevice>[]}
+ */
+function buildColumns(values) {
+  const troubleLine = (/** @type {string} */ text) => html`<span class="line">${mark("warn")}${safeText(text)}</span>`;
+  return [
+    {
+      heading: "Device",
+      slot: "top-left",
+      cell: ({ device, register }) => [
+        deviceLink(device, register?.name),
+        register?.site && soft([" ", safeText(register.site)]),
+      ],
+    },
+    { heading: "State", slot: "below", cell: ({ trouble }) => trouble && troubleLine(trouble) },
+    { heading: "Last values", slot: "bottom-left", cell: (entry) => lastValues(entry, values) },
+    {
+      heading: "Rows",
+      slot: "bottom-right",
+      isNumber: true,
+      cell: ({ rows }) => [formatFixed(rows), onPhone(rows === 1 ? " row" : " rows")],
+    },
+    { heading: "Seen", slot: "top-right", isNumber: true, cell: ({ seen_at: at }) => (at ? formatAgo(at) : "unknown") },
+  ];
+}
+
+/**
+ * Keep listed devices in their places when the list is refreshed, so that they do not move under the pointer.
+ * @param {Api.ListedDevice[]} devices
+ * @param {Map<string, number>} places It gets the devices that are new.
+ */
+function keepOrder(devices, places) {
+  for (const { device } of devices) {
+    places.set(device, places.get(device) ?? places.size);
+  }
+  return devices.toSorted((a, b) => (places.get(a.device) ?? 0) - (places.get(b.device) ?? 0));
+}
+
+/**
+ * @param {"q" | "state"} key
+ * @param {string} value
+ */
+function setFilter(key, value) {
+  changeUrl([key], value ? { [key]: value } : {});
+}
+
+/** @param {{ list: Api.DeviceList, hasQuery: boolean, values: LatestValues, onMore: (() => void) | null }} props */
+function DeviceTable({ list, hasQuery, values, onMore }) {
+  const hasMore = list.count > list.devices.length;
+  const age = `This list is not live. It is ${formatDuration(list.age_s)} old, because the server is slow to build it.`;
+  return html`
+    <${Warnings} sentences=${list.age_s > LIST_AGE_MAX_S ? [age] : []} />
+    <${Table}
+      label="Devices"
+      columns=${buildColumns(values)}
+      rows=${list.devices}
+      getKey=${(/** @type {Api.ListedDevice} */ entry) => entry.device}
+      empty=${hasQuery ? "No device matches." : "None."}
+    />
+    ${hasMore && onMore && html`<p><${Button} onClick=${onMore}>Show more<//></p>`}
+    <p class="soft small">
+      ${hasMore && `${formatFixed(list.devices.length)} of ${formatFixed(list.count)} devices. `}
+      ${list.since && `Rows are counted since ${formatDate(list.since)}; there are older ones.`}
+    </p>
+  `;
+}
+
+function DevicesPage() {
+  const params = useUrlParams();
+  const text = params.get("q") ?? "";
+  const state = STATES.find(([key]) => key === params.get("state"))?.[0] ?? "";
+  const [rows, setRows] = useState(ROWS_STEP);
+  const filter = { q: text.trim(), state, rows };
+  const dependencies = Object.values(filter);
+  const places = useMemo(() => new Map(), dependencies);
+
+  /** @type {() => Promise<Api.DeviceList & { q: string }>} */
+  const loadList = async () => {
+    const found = await get("devices", filter);
+    return { ...found, q: filter.q, devices: keepOrder(found.devices, places) };
+  };
+  const { data: list, error, reload } = useRequest(loadList, dependencies, { refreshS: 10 });
+  /** @type {() => Promise<LatestValues>} */
+  const loadValues = () => get("values", { ...filter, times: "" });
+  const values = useRequest(list ? loadValues : null, dependencies, { refreshS: 20 });
+  useWindowEvent("keydown", (event) => moveFocusByArrow(event, document.querySelectorAll("#filter input, #list td a")));
+
+  if (list && !list.q && !text && !list.states[""]) {
+    return html`
+      <h1>Devices</h1>
+      <section id="start">
+        <p>No device has sent anything yet. A device appears here automatically with its first row.</p>
+        <p><a class="button" href="./">Show the first steps</a></p>
+      </section>
+    `;
+  }
+  const tabs = STATES.map(([key, name]) => [key, `${name} ${list ? formatFixed(list.states[key]) : ""}`]);
+  const onMore = rows < ROWS_MAX ? () => setRows(rows + ROWS_STEP) : null;
+  return html`
+    <h1>Devices</h1>
+    <div class="bar" id="filter" role="search">
+      <input
+        class="grow"
+        type="search"
+        size="36"
+        placeholder="Device or reading"
+        aria-label="Search devices"
+        value=${text}
+        onInput=${handleValue((value) => setFilter("q", value))}
+      />
+      <span class="soft end" role="status">${list?.q && countOf(list.count, "device")}</span>
+    </div>
+    <section id="list">
+      <${Choice}
+        class="tabs"
+        label="State"
+        options=${tabs}
+        chosen=${state}
+        onChoose=${(/** @type {string} */ key) => setFilter("state", key)}
+      />
+      <${ErrorNotice} error=${error} reload=${reload} />
+      ${values.error && html`<p class="bad">The last values could not be loaded. ${values.error.message}</p>`}
+      ${list && html`<${DeviceTable} list=${list} hasQuery=${!!list.q} values=${values.data ?? {}} onMore=${onMore} />`}
+    </section>
+  `;
+}
+
+showPage(DevicesPage);

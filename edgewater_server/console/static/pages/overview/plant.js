@@ -1,0 +1,139 @@
+// The sections of the overview that are about the plant.
+
+import { get } from "../../shared/api.js";
+import { Command, StackCommand } from "../../shared/commands.js";
+import { ErrorNotice } from "../../shared/controls.js";
+import { useRequest } from "../../shared/hooks.js";
+import { countOf } from "../../shared/numbers.js";
+import { html } from "../../shared/preact.js";
+import { mark, moment, safeText, severityMark } from "../../shared/text.js";
+import { getDashboardUrl, getDeviceUrl } from "../../shared/url.js";
+
+const TROUBLE_URL = "devices.html?state=trouble";
+const DASHBOARDS_LISTED = 24;
+const FIRST_FUNCTION = `from edgewater import every
+
+
+@every(0.5)
+def boiler():
+    return {"temperature": 71.5}`;
+
+/** @param {{ mqttUrl: string }} props */
+export function FirstSteps({ mqttUrl }) {
+  return html`
+    <div class="split" id="start">
+      <section>
+        <h2>Measure something here</h2>
+        <ol class="steps">
+          <li><p>Save this as boiler.py:</p><pre>${FIRST_FUNCTION}</pre></li>
+          <li>
+            <p>Run it in another terminal:</p>
+            <${Command} text="edgewater agent run boiler.py --device cellar --mqtt ${mqttUrl}" />
+          </li>
+          <li><p>See it here, seconds later.</p></li>
+        </ol>
+      </section>
+      <section>
+        <h2>Or import a file</h2>
+        <p class="soft">Readings from CSV, spreadsheets, JSON or Parquet, to try charts and SQL right away:</p>
+        <p><a class="button" href="import.html">Import a file</a></p>
+        <${StackCommand} text="edgewater import FILE" />
+      </section>
+    </div>
+  `;
+}
+
+/** @param {{ overview: Api.Overview }} props */
+export function OpenAlarms({ overview }) {
+  if (!overview.alarms_open) {
+    return null;
+  }
+  const unlisted = overview.alarms_open - overview.open_alarms.length;
+  const items = overview.open_alarms.map(({ alarm, severity, device, text }) => {
+    const href = device ? getDeviceUrl(device) : "alarms.html";
+    return html`<li key=${alarm}>${severityMark(severity)}<a href=${href}>${safeText(text)}</a></li>`;
+  });
+  return html`
+    <section id="open-alarms">
+      <div class="bar"><h2>Open alarms</h2><a class="end" href="alarms.html">Show all alarms</a></div>
+      <ul class="needs plain">${items}</ul>
+      ${unlisted > 0 && html`<p class="soft">${countOf(unlisted, "more alarm")} not shown.</p>`}
+    </section>
+  `;
+}
+
+/** @param {Api.Problem} problem */
+function getProblemUrl({ device, job, level, text }) {
+  if (device) {
+    return getDeviceUrl(device);
+  }
+  if (job) {
+    return "jobs.html";
+  }
+  return level === "warn" || text.endsWith("edgewater devices") ? TROUBLE_URL : null;
+}
+
+/** @param {Api.Problem} problem */
+function problemItem(problem) {
+  const href = getProblemUrl(problem);
+  return html`
+    <li key=${problem.title}>
+      ${mark(problem.level)}
+      <h3>${href ? html`<a href=${href}>${safeText(problem.title)}</a>` : safeText(problem.title)}</h3>
+      <p class="soft">${safeText(problem.text)}</p>
+      <span class="soft">${moment(problem.since)}</span>
+    </li>
+  `;
+}
+
+/** @param {{ problems: Api.Problem[], troubled: { count: number, devices: Api.ListedDevice[] } }} props */
+export function NeedsAttention({ problems, troubled }) {
+  const named = new Set(problems.map((problem) => problem.device));
+  /** @type {Api.Problem[]} */
+  const others = troubled.devices
+    .filter(({ device }) => !named.has(device))
+    .map(({ device, register, trouble }) => ({
+      level: "warn",
+      title: register?.name || device,
+      text: trouble,
+      device,
+      job: false,
+      since: null,
+    }));
+  if (!problems.length && !others.length) {
+    return null;
+  }
+  return html`
+    <section>
+      <div class="bar">
+        <h2>Needs attention</h2>
+        ${troubled.count > 0 && html`<a class="end" href=${TROUBLE_URL}>Show these devices</a>`}
+      </div>
+      <ul class="needs" id="needs">${[...problems, ...others].map(problemItem)}</ul>
+    </section>
+  `;
+}
+
+/** @param {{ id: string, title: string, level: string, notices: { text: string }[] }} props */
+export function Notices({ id, title, level, notices }) {
+  const items = notices.map(({ text }) => html`<li>${mark(level)}${safeText(text)}</li>`);
+  return items.length > 0 && html`<section><h2>${title}</h2><ul class="needs plain" id=${id}>${items}</ul></section>`;
+}
+
+export function Dashboards() {
+  /** @type {() => Promise<{ dashboards: Api.ListedDashboard[] }>} */
+  const load = () => get("dashboards");
+  const { data, error, reload } = useRequest(load, [], { refreshS: 30 });
+  const links = data?.dashboards
+    .slice(0, DASHBOARDS_LISTED)
+    .map(
+      ({ id, name }) => html`<li key=${id}><a class="button" href=${getDashboardUrl(id)}>${safeText(name)}</a></li>`,
+    );
+  return html`
+    <section id="dashboards">
+      <div class="bar"><h2>Dashboards</h2><a class="end" href="dashboards.html">Show all dashboards</a></div>
+      <${ErrorNotice} error=${error} reload=${reload} />
+      ${links?.length === 0 ? html`<p class="soft">None yet.</p>` : html`<ul class="bar">${links}</ul>`}
+    </section>
+  `;
+}

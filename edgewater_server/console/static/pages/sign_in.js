@@ -1,0 +1,104 @@
+// Sign in and return to the requested page. A user who is signed in and opens this page directly can sign out.
+
+import { get, post, send } from "../shared/api.js";
+import { Button, handleSubmit } from "../shared/controls.js";
+import { settle } from "../shared/hooks.js";
+import { html, render, useLayoutEffect, useRef, useState } from "../shared/preact.js";
+
+const target = new URLSearchParams(location.search).get("to");
+
+/** Go to the requested page. An address outside of the console is ignored, to prevent open redirects. */
+function goOn() {
+  const root = new URL("./", location.href).href;
+  const url = target && URL.canParse(target, location.href) ? new URL(target, location.href).href : root;
+  location.replace(url.startsWith(root) ? url : root);
+}
+
+/** @param {{ firstProblem: string }} props */
+function SignInForm({ firstProblem }) {
+  const [problem, setProblem] = useState(firstProblem);
+  const [isSending, setSending] = useState(false);
+  const nameInput = useRef(/** @type {HTMLInputElement | null} */ (null));
+  const passwordInput = useRef(/** @type {HTMLInputElement | null} */ (null));
+  useLayoutEffect(() => nameInput.current?.focus(), []);
+
+  const signIn = handleSubmit(async (credentials) => {
+    setSending(true);
+    setProblem("");
+    const { error } = await settle(post("session", credentials));
+    if (!error) {
+      goOn();
+      return;
+    }
+    setSending(false);
+    setProblem(error.message);
+    passwordInput.current?.select();
+  });
+  return html`
+    <form id="in" class="fields" onSubmit=${signIn}>
+      <label class="field">
+        <span>Name</span>
+        <input ref=${nameInput} name="name" maxlength="64" autocomplete="username" autocapitalize="none" required />
+      </label>
+      <label class="field">
+        <span>Password</span>
+        <input ref=${passwordInput} name="password" type="password" autocomplete="current-password" required />
+      </label>
+      ${problem && html`<p class="notice bad" role="alert">${problem}</p>`}
+      <div class="bar">
+        <button class="main" disabled=${isSending}>${isSending ? "Signing in…" : "Sign in"}</button>
+      </div>
+      <p class="soft small">No password? Set one on the server: <code>edgewater console password NAME</code></p>
+    </form>
+  `;
+}
+
+/** @param {{ user: Api.User }} props */
+function SignedIn({ user }) {
+  const [problem, setProblem] = useState("");
+  const signOut = async () => {
+    const { error } = await settle(send("session", {}, { method: "DELETE" }));
+    if (error) {
+      setProblem(`You are still signed in. ${error.message}`);
+    } else {
+      location.reload();
+    }
+  };
+  const rights =
+    user.role === "look" ? "a viewer: you can read and run queries" : "an editor: you can also make changes";
+  return html`
+    <section id="out">
+      ${problem ? html`<p class="notice bad" role="alert">${problem}</p>` : html`<p>You are ${rights}.</p>`}
+      <div class="bar"><a class="button" href="./">Overview</a><${Button} onClick=${signOut}>Sign out<//></div>
+    </section>
+  `;
+}
+
+/**
+ * @param {string} title
+ * @param {Children} content
+ */
+function show(title, content) {
+  document.title = title;
+  const page = html`
+    <header class="side"><a class="brand" href="./">Edgewater</a></header>
+    <main id="main"><h1>${title}</h1>${content}</main>
+  `;
+  render(page, document.body);
+}
+
+async function start() {
+  const title = "Sign in to Edgewater";
+  show(title, html`<p class="soft" role="status">Loading…</p>`);
+  // After a link from another site, the browser withholds the SameSite cookie once, so the user may be signed in.
+  const { data: user, error } = await settle(/** @type {Promise<Api.User>} */ (get("me")));
+  if (error) {
+    show(title, html`<${SignInForm} firstProblem=${error.status === 401 ? "" : error.message} />`);
+  } else if (user?.user && !target) {
+    show(`Signed in as ${user.user}`, html`<${SignedIn} user=${user} />`);
+  } else {
+    goOn();
+  }
+}
+
+start();

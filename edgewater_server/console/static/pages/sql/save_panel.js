@@ -1,0 +1,70 @@
+// The dialog that adds a query to a dashboard.
+
+import { get, submit } from "../../shared/api.js";
+import { Button, Choice, Dialog, ErrorNotice, Field, handleSubmit, handleValue } from "../../shared/controls.js";
+import { getDefaultSize, NEW_DASHBOARD, PANELS_MAX, SQL_VIEWS } from "../../shared/dashboard_documents.js";
+import { settle, useRequest } from "../../shared/hooks.js";
+import { html, useState } from "../../shared/preact.js";
+import { getDashboardUrl } from "../../shared/url.js";
+
+/**
+ * @param {Api.Panel} panel
+ * @param {string} id The dashboard, or "" for a new one with the name `name`.
+ * @param {string} name
+ * @returns {Promise<Api.StoredDashboard>}
+ */
+async function addPanel(panel, id, name) {
+  if (!id) {
+    return submit("save-dashboard", { dashboard: { ...NEW_DASHBOARD, name, panels: [panel] } });
+  }
+  /** @type {Api.StoredDashboard} */
+  const { revision, dashboard } = await get("dashboard", { id });
+  return submit("save-dashboard", { id, revision, dashboard: { ...dashboard, panels: [...dashboard.panels, panel] } });
+}
+
+/** @param {{ sql: string, firstView: Api.SqlView, onClose: () => void }} props */
+export function SavePanelDialog({ sql, firstView, onClose }) {
+  /** @type {() => Promise<{ dashboards: Api.ListedDashboard[] }>} */
+  const load = () => get("dashboards");
+  const list = useRequest(load, []);
+  const [id, setId] = useState("");
+  const [show, setShow] = useState(firstView);
+  const [isSaving, setSaving] = useState(false);
+  const [error, setError] = useState(/** @type {Error | undefined} */ (undefined));
+  const save = handleSubmit(async ({ title, name }) => {
+    setSaving(true);
+    const outcome = await settle(addPanel({ kind: "sql", title, sql, show, ...getDefaultSize("sql", show) }, id, name));
+    if (outcome.data) {
+      location.assign(getDashboardUrl(outcome.data.id));
+    } else {
+      setSaving(false);
+      setError(outcome.error);
+    }
+  });
+  const options = list.data?.dashboards
+    .filter((item) => !item.error && item.panels < PANELS_MAX)
+    .map((item) => html`<option value=${item.id}>${item.name}</option>`);
+  const nameField = html`
+    <label class="field"><span>Its name</span><input name="name" maxlength="100" required /></label>
+  `;
+  return html`
+    <${Dialog} id="save-panel" class="sheet" aria-label="Save as a panel" onClose=${onClose}>
+      <form class="fields" onSubmit=${save}>
+        <h2>Save as a panel</h2>
+        <label class="field"><span>Title</span><input name="title" maxlength="100" placeholder="Optional" /></label>
+        <${Field} name="Show as"><${Choice} label="View" options=${SQL_VIEWS} chosen=${show} onChoose=${setShow} /><//>
+        <label class="field">
+          <span>Dashboard</span>
+          <select onChange=${handleValue(setId)}><option value="">A new dashboard</option>${options}</select>
+        </label>
+        ${!id && nameField}
+        <p class="soft small">To follow the dashboard's time range and devices, use $from, $to and $devices there.</p>
+        <${ErrorNotice} error=${error ?? list.error} />
+        <div class="bar">
+          <${Button} class="end" onClick=${onClose}>Cancel<//>
+          <button class="main" disabled=${isSaving}>Save and open</button>
+        </div>
+      </form>
+    <//>
+  `;
+}

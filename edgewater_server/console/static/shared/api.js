@@ -1,0 +1,173 @@
+// Requests to the console's API.
+
+import { Store } from "./store.js";
+import { buildUrl } from "./url.js";
+
+/** @import { Params } from "./url.js" */
+
+const READ_TIMEOUT_S = 90;
+const LOADING_AFTER_MS = 300;
+const SLOW_AFTER_MS = 5000;
+const DOWNLOAD_KEPT_MS = 60_000;
+
+/** What the page says about the requests that it is waiting for. */
+export const loadingText = new Store("");
+
+/** @type {Map<symbol, "loading" | "slow">} */
+const waits = new Map();
+let isLeaving = false;
+
+export class ApiError extends Error {
+  /**
+   * @param {string} message
+   * @param {number} status The HTTP status, or 0 if there was no answer.
+   */
+  constructor(message, status = 0) {
+    super(message);
+    this.status = status;
+  }
+}
+
+/** @param {unknown} error */
+export function toApiError(error) {
+  if (error instanceof ApiError) {
+    return error;
+  }
+  return new ApiError(error instanceof Error ? error.message : String(error));
+}
+
+function describeWaits() {
+  const states = [...waits.values()];
+  if (states.includes("slow")) {
+    loadingText.set("Still loading. The server is slow to answer.");
+  } else {
+    loadingText.set(states.length ? "Loading…" : "");
+  }
+}
+
+/**
+ * Say that the page is loading until `promise` settles. A quiet request is mentioned only when it is slow.
+ * @template T
+ * @param {Promise<T>} promise
+ */
+export async function whileLoading(promise, { isQuiet = false } = {}) {
+  const key = Symbol();
+  const setState = (/** @type {"loading" | "slow"} */ state) => {
+    waits.set(key, state);
+    describeWaits();
+  };
+  const timers = [setTimeout(setState, SLOW_AFTER_MS, "slow")];
+  if (!isQuiet) {
+    timers.push(setTimeout(setState, LOADING_AFTER_MS, "loading"));
+  }
+  try {
+    return await promise;
+  } finally {
+    timers.forEach(clearTimeout);
+    waits.delete(key);
+    describeWaits();
+  }
+}
+
+function goToSignIn() {
+  if (!isLeaving && document.body.dataset.page !== "signin") {
+    isLeaving = true;
+    location.assign(buildUrl("signin.html", { to: location.pathname + location.search }));
+  }
+}
+
+/**
+ * Return the response, or throw an ApiError with the server's message.
+ * @param {string} path
+ * @param {Params} params
+ * @param {RequestInit} options
+ */
+export async function send(path, params, options) {
+  const response = await fetch(buildUrl(`api/${path}`, params), options).catch((error) => {
+    throw explainFailure(error, "The console is not responding. Check that `edgewater up` is running.");
+  });
+  if (response.ok) {
+    return response;
+  }
+  if (response.status === 401) {
+    goToSignIn();
+  }
+  const { error } = await response.json().catch(() => ({})); // A proxy's error page is not JSON.
+  throw new ApiError(error || `The console failed (${response.status}); see its log: edgewater logs`, response.status);
+}
+
+/**
+ * @param {Error} error
+ * @param {string} otherwise
+ */
+function explainFailure(error, otherwise) {
+  return new ApiError(error.name === "TimeoutError" ? "The console did not answer in time." : otherwise);
+}
+
+/**
+ * @param {Error} error
+ * @returns {never}
+ */
+function throwCutOff(error) {
+  throw explainFailure(error, "The console's answer was cut off.");
+}
+
+/**
+ * @param {string} path
+ * @param {Params} params
+ */
+export async function get(path, params = {}, timeoutS = READ_TIMEOUT_S) {
+  const response = await send(path, params, { signal: AbortSignal.timeout(timeoutS * 1000) });
+  return response.json().catch(throwCutOff);
+}
+
+/** @param {object} body */
+function describePost(body) {
+  return { method: "POST", headers: { "content-type": "application/json" }, body: JSON.stringify(body) };
+}
+
+/**
+ * It has no timeout, because a change may still succeed, and the server limits the time of queries.
+ * @param {string} path
+ * @param {object} body
+ * @param {Params} params
+ */
+export async function post(path, body, params = {}) {
+  const response = await send(path, params, describePost(body));
+  return response.json().catch(throwCutOff);
+}
+
+/**
+ * Make a change that the user has asked for.
+ * @param {string} action
+ * @param {object} body
+ */
+export function submit(action, body) {
+  return whileLoading(post(`do/${action}`, body));
+}
+
+/**
+ * Save the answer to a POST as a file.
+ * @param {string} fileName
+ * @param {string} path
+ * @param {object} body
+ */
+export async function download(fileName, path, body) {
+  const receive = async () => (await send(path, {}, describePost(body))).blob().catch(throwCutOff);
+  const link = document.createElement("a");
+  link.href = URL.createObjectURL(await whileLoading(receive()));
+  link.download = fileName;
+  link.click();
+  setTimeout(() => URL.revokeObjectURL(link.href), DOWNLOAD_KEPT_MS);
+}
+
+/**
+ * Wait for some time, and then until the page is visible. A hidden tab puts no load on the server.
+ * @param {number} seconds
+ */
+export async function pause(seconds) {
+  await new Promise((resolve) => setTimeout(resolve, seconds * 1000));
+  while (document.hidden) {
+    await new Promise((resolve) => document.addEventListener("visibilitychange", resolve, { once: true }));
+  }
+}

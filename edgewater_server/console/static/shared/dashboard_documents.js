@@ -1,0 +1,48 @@
+// Dashboard documents as plain data.
+
+export const PANELS_MAX = 24;
+const NAME_CHARACTERS_MAX = 100;
+
+/** @type {Api.Dashboard} The server sets the version that the panels need. */
+export const NEW_DASHBOARD = { version: 1, name: "", last_s: 86400, device: "", site: "", panels: [] };
+
+/** @type {[Api.SqlView, string][]} */
+export const SQL_VIEWS = [
+  ["table", "Table"],
+  ["chart", "Chart"],
+  ["bars", "Bars"],
+  ["number", "Number"],
+];
+
+/** @param {string} name */
+export function nameCopy(name) {
+  const suffix = " (copy)";
+  return [...name].slice(0, NAME_CHARACTERS_MAX - suffix.length).join("") + suffix;
+}
+
+/** @param {Api.Panel} panel */
+export function getPanelTitle({ title, kind, readings, reading }) {
+  return title || readings?.join(", ") || reading || (kind === "sql" ? "Query" : "Open alarms");
+}
+
+/**
+ * @param {Api.PanelKind} kind
+ * @param {Api.SqlView} [show]
+ */
+export function getDefaultSize(kind, show) {
+  if (kind === "value" || (kind === "sql" && show === "number")) {
+    return { width: 3, height: 1 };
+  }
+  if (kind === "gauge") {
+    return { width: 3, height: 2 };
+  }
+  return { width: 6, height: kind === "state" ? 1 : 2 };
+}
+
+/**
+ * Return, as JSON, the part of a panel that decides its data. Moving, resizing or renaming a panel does not change it.
+ * @param {Api.Panel} panel
+ */
+export function getDataKey({ kind, readings, reading, device, sql }) {
+  return JSON.stringify({ kind, readings, reading, device: device || undefined, sql });
+}

@@ -1,0 +1,67 @@
+// Messages that belong to the whole page: failures at its top, and short confirmations.
+
+import { Store } from "./store.js";
+
+const TOAST_MS = 4000;
+const TOAST_WITH_COMMAND_MS = 10_000;
+
+export const NOT_UPDATED = "This page could not be updated, and shows older data.";
+
+/** The failures by their source, which is any value that identifies one. */
+export const failures = new Store(/** @type {Map<unknown, { title: string, message: string }>} */ (new Map()));
+
+export const toast = new Store(/** @type {{ text: string, command?: string } | null} */ (null));
+
+/** @type {ReturnType<typeof setTimeout> | undefined} */
+let toastTimer;
+
+/**
+ * Show a failure until `clearFailure` is called with the same source.
+ * @param {unknown} source
+ * @param {string} title
+ * @param {string} message
+ */
+export function reportFailure(source, title, message) {
+  failures.set(new Map(failures.value).set(source, { title, message }));
+}
+
+/** @param {unknown} source */
+export function clearFailure(source) {
+  if (failures.value.has(source)) {
+    failures.set(new Map([...failures.value].filter(([other]) => other !== source)));
+  }
+}
+
+/**
+ * Run a change, and show its failure under `title` until the next attempt succeeds.
+ * @param {string} title
+ * @param {() => Promise<void>} change
+ */
+export async function attempt(title, change) {
+  try {
+    await change();
+    clearFailure(title);
+  } catch (error) {
+    reportFailure(title, title, error instanceof Error ? error.message : String(error));
+  }
+}
+
+/**
+ * @param {string} text
+ * @param {string} [command] The shell command that does the same.
+ */
+export function showToast(text, command) {
+  toast.set({ text, command });
+  clearTimeout(toastTimer);
+  toastTimer = setTimeout(() => toast.set(null), command ? TOAST_WITH_COMMAND_MS : TOAST_MS);
+}
+
+/** @param {string} text */
+export async function copyText(text) {
+  try {
+    await navigator.clipboard.writeText(text);
+    showToast("Copied");
+  } catch {
+    showToast("The browser does not allow copying here. Select the text, and press Ctrl-C.");
+  }
+}

@@ -1,0 +1,129 @@
+// Formatting of numbers, counts and durations.
+
+const SIGNIFICANT_DIGITS_MIN = 4;
+const SIGNIFICANT_DIGITS_MAX = 12; // Further digits are the noise of floating-point arithmetic.
+const PLAIN_MIN = 1e-6;
+const PLAIN_MAX = 1e15;
+const MISSING = "–";
+
+/** @type {Intl.NumberFormat[]} Creating a formatter is slow, so there is one for each number of decimals. */
+const fixedFormats = [];
+const exactFormat = new Intl.NumberFormat("en", { maximumSignificantDigits: 17 });
+
+/** @param {number | null | undefined} number */
+export function formatFixed(number, decimals = 0) {
+  if (number == null) {
+    return MISSING;
+  }
+  fixedFormats[decimals] ??= new Intl.NumberFormat("en", {
+    minimumFractionDigits: decimals,
+    maximumFractionDigits: decimals,
+  });
+  return fixedFormats[decimals].format(number);
+}
+
+/**
+ * Format a measured value with at least four significant digits. It gets more if it would otherwise look like a whole
+ * number, or seem to reach or cross one of `limits`.
+ * @param {number | null | undefined} value
+ * @param {(number | null)[]} limits
+ */
+export function formatValue(value, limits = []) {
+  if (value == null) {
+    return MISSING;
+  }
+  const rounded = roundValue(value, limits);
+  const size = Math.abs(rounded);
+  if (size === 0) {
+    return "0";
+  }
+  return size < PLAIN_MIN || size >= PLAIN_MAX ? rounded.toExponential() : exactFormat.format(rounded);
+}
+
+/**
+ * @param {number} value
+ * @param {(number | null)[]} limits
+ */
+function roundValue(value, limits) {
+  const isHuge = Math.abs(value) >= PLAIN_MAX;
+  if (Number.isInteger(value) && !isHuge) {
+    return value;
+  }
+  const wholeDigits = isHuge ? 0 : Math.floor(Math.log10(Math.abs(value))) + 1;
+  const digitsMax = Math.max(SIGNIFICANT_DIGITS_MAX, wholeDigits);
+  for (let digits = Math.max(SIGNIFICANT_DIGITS_MIN, wholeDigits); digits < digitsMax; digits++) {
+    const rounded = Number(value.toPrecision(digits));
+    const keepsSides = limits.every(
+      (limit) => limit == null || Math.sign(rounded - limit) === Math.sign(value - limit),
+    );
+    if (keepsSides && (isHuge || !Number.isInteger(rounded))) {
+      return rounded;
+    }
+  }
+  return Number(value.toPrecision(digitsMax));
+}
+
+/**
+ * Format the ticks of an axis with the fewest decimals that show each of them exactly.
+ * @param {number[]} ticks
+ */
+export function formatTicks(ticks) {
+  const largest = Math.max(...ticks.map(Math.abs));
+  if (largest >= PLAIN_MAX || (largest > 0 && largest < PLAIN_MIN)) {
+    return ticks.map((tick) => formatValue(tick));
+  }
+  const tolerance = (ticks.length > 1 ? Math.abs(ticks[1] - ticks[0]) : largest) / 1000;
+  let decimals = 0;
+  const isExact = (/** @type {number} */ tick) => Math.abs(Number(tick.toFixed(decimals)) - tick) <= tolerance;
+  while (decimals < 16 && !ticks.every(isExact)) {
+    decimals++;
+  }
+  // Adding zero turns a negative zero into a plain one.
+  return ticks.map((tick) => formatFixed(Number(tick.toFixed(decimals)) + 0, decimals));
+}
+
+/**
+ * Format a rate. One that is not zero never looks like zero.
+ * @param {number | null} rate
+ */
+export function formatRate(rate) {
+  if (rate && rate < 10) {
+    return exactFormat.format(Number(rate.toPrecision(2)));
+  }
+  return formatFixed(rate);
+}
+
+/**
+ * @param {number} count
+ * @param {string} singular
+ */
+export function countOf(count, singular, plural = `${singular}s`) {
+  return `${formatFixed(count)} ${count === 1 ? singular : plural}`;
+}
+
+/** @param {number} seconds */
+export function formatDuration(seconds) {
+  const minutes = Math.round(seconds / 60);
+  const hours = Math.round(minutes / 60);
+  if (seconds < 60) {
+    return `${formatRate(seconds)} s`;
+  }
+  if (minutes < 100) {
+    return `${minutes} min`;
+  }
+  return hours < 48 ? `${hours} h` : `${formatFixed(hours / 24)} days`;
+}
+
+/** @param {number} bytes */
+export function formatSize(bytes) {
+  return bytes < 1e6 ? `${formatFixed(Math.ceil(bytes / 1e3))} kB` : `${formatRate(bytes / 1e6)} MB`;
+}
+
+/**
+ * @param {number} number
+ * @param {number} low
+ * @param {number} high
+ */
+export function clamp(number, low, high) {
+  return Math.max(low, Math.min(high, number));
+}

@@ -1,0 +1,229 @@
+// How uPlot draws a chart: its series and axes, and the marks that are added to its canvas.
+
+import { DAY_S } from "./calendar.js";
+import { findRuns } from "./lines.js";
+import { formatTicks } from "./numbers.js";
+import { formatDay, formatMinute, formatMonth, formatSecond, zone } from "./time.js";
+
+/** @import { Line } from "./lines.js" */
+/** @import { Span } from "./time_range.js" */
+/** @typedef {import("uplot")} Chart */
+
+/**
+ * @typedef {object} PlotData
+ * @property {Line[]} lines
+ * @property {number} from
+ * @property {number} to
+ * @property {number[]} [limits] Values to mark with a dashed line.
+ * @property {boolean} [includesLimits] Whether the axis extends to the limits.
+ * @property {Span[]} [alarms] Times to shade.
+ * @property {boolean} [isBars]
+ */
+
+const COLOURS = 6;
+const DOT_RUN_PIXELS_MAX = 6;
+
+/** @param {string} name */
+function readColour(name) {
+  return getComputedStyle(document.documentElement).getPropertyValue(`--${name}`).trim();
+}
+
+/**
+ * There are twelve styles: six colours, solid and then dashed.
+ * @param {number} style
+ */
+export function describeStyle(style) {
+  return { colourName: `line-${(style % COLOURS) + 1}`, isDashed: style % (2 * COLOURS) >= COLOURS };
+}
+
+/**
+ * Label the time axis on one line: the date takes the place of midnight.
+ * @param {number[]} ticks
+ * @param {number} interval
+ */
+function formatTimeTicks(ticks, interval) {
+  return ticks.map((at) => {
+    if (interval < 60) {
+      return formatSecond(at);
+    }
+    if (interval >= 28 * DAY_S) {
+      return formatMonth(at);
+    }
+    return interval >= DAY_S || formatMinute(at) === "00:00" ? formatDay(at) : formatMinute(at);
+  });
+}
+
+/**
+ * @param {number} scale
+ * @returns {import("uplot").Axis[]}
+ */
+function buildAxes(scale) {
+  const font = `${Math.round(12 * scale)}px ${getComputedStyle(document.body).fontFamily}`;
+  const common = { stroke: readColour("soft"), font, ticks: { show: false } };
+  const measureLabels = (/** @type {Chart} */ chart, /** @type {string[] | null} */ labels) => {
+    chart.ctx.save();
+    chart.ctx.font = font;
+    const widest = Math.max(0, ...(labels ?? []).map((label) => chart.ctx.measureText(label).width));
+    chart.ctx.restore();
+    return Math.max(44 * scale, Math.ceil(widest) + 12);
+  };
+  return [
+    {
+      ...common,
+      grid: { show: false },
+      space: 68 * scale,
+      size: 24 * scale,
+      values: (_chart, ticks, _axis, _space, interval) => formatTimeTicks(ticks, interval),
+    },
+    {
+      ...common,
+      grid: { stroke: readColour("rule"), width: 1 },
+      gap: 8,
+      space: (_chart, _axis, _min, _max, pixels) => Math.max(14 * scale, Math.min(40 * scale, pixels / 6)),
+      size: measureLabels,
+      values: (_chart, ticks) => formatTicks(ticks),
+    },
+  ];
+}
+
+/**
+ * @param {PlotData} data
+ * @param {string[]} colours
+ * @param {number} scale
+ */
+function buildSeries({ lines, isBars }, colours, scale) {
+  /** @type {import("uplot").Series[]} */
+  const series = [{}];
+  /** @type {import("uplot").Band[]} */
+  const bands = [];
+  const common = { pxAlign: 0, points: { show: false } };
+  for (const [index, line] of lines.entries()) {
+    const colour = colours[index];
+    if (isBars) {
+      series.push({ ...common, fill: colour, stroke: colour, paths: uPlot.paths.bars?.({ size: [0.8, 60, 1] }) });
+    } else {
+      const dash = describeStyle(line.style).isDashed ? [6, 4] : [];
+      series.push({ ...common, stroke: colour, width: 1.5 * scale, dash });
+    }
+    if (line.max) {
+      bands.push({ series: [series.length, series.length + 1], fill: colour + (lines.length > 1 ? "28" : "48") });
+      series.push({ ...common, width: 0 }, { ...common, width: 0 });
+    }
+  }
+  return { series, bands };
+}
+
+/**
+ * Draw a dot for each point that has too few neighbours to form a visible line, with a whisker for its extremes.
+ * @param {Chart} chart
+ * @param {Line} line
+ * @param {number} pixel
+ */
+function drawLonePoints(chart, line, pixel) {
+  const { ctx } = chart;
+  const getX = (/** @type {number} */ index) => chart.valToPos(line.at[index], "x", true);
+  const getY = (/** @type {number} */ value) => chart.valToPos(value, "y", true);
+  ctx.beginPath();
+  for (const { first, last } of findRuns(line.at)) {
+    if (getX(last) - getX(first) > DOT_RUN_PIXELS_MAX * pixel) {
+      continue;
+    }
+    for (let index = first; index <= last; index++) {
+      const x = getX(index);
+      const y = getY(line.mean[index]);
+      ctx.moveTo(x, y);
+      ctx.arc(x, y, 2.25 * pixel, 0, 2 * Math.PI);
+      if (line.min && line.max) {
+        const top = getY(line.max[index]);
+        ctx.rect(x - pixel / 2, top, pixel, getY(line.min[index]) - top);
+      }
+    }
+  }
+  ctx.fill();
+}
+
+/**
+ * @param {Chart} chart
+ * @param {number[]} limits
+ * @param {number} pixel
+ */
+function drawLimits(chart, limits, pixel) {
+  const { ctx, bbox } = chart;
+  ctx.lineWidth = pixel;
+  ctx.setLineDash([3 * pixel, 4 * pixel]);
+  ctx.beginPath();
+  for (const limit of limits) {
+    const y = Math.round(chart.valToPos(limit, "y", true));
+    if (y >= bbox.top && y <= bbox.top + bbox.height) {
+      ctx.moveTo(bbox.left, y);
+      ctx.lineTo(bbox.left + bbox.width, y);
+    }
+  }
+  ctx.stroke();
+}
+
+/**
+ * @param {Chart} chart
+ * @param {PlotData} data
+ * @param {number} pixel
+ */
+function shadeAlarms(chart, { alarms = [], from, to }, pixel) {
+  const { ctx, bbox } = chart;
+  for (const alarm of alarms.filter((span) => span.to >= from && span.from <= to)) {
+    const left = chart.valToPos(Math.max(alarm.from, from), "x", true);
+    const right = chart.valToPos(Math.min(alarm.to, to), "x", true);
+    ctx.fillRect(left, bbox.top, Math.max(right - left, 3 * pixel), bbox.height);
+  }
+}
+
+/**
+ * @param {PlotData} data
+ * @param {number | null} dataMin
+ * @param {number | null} dataMax
+ * @returns {import("uplot").Range.MinMax}
+ */
+function getValueRange({ limits = [], includesLimits, isBars }, dataMin, dataMax) {
+  if (dataMin == null || dataMax == null) {
+    return [null, null];
+  }
+  const values = [dataMin, dataMax, ...(includesLimits ? limits : []), ...(isBars ? [0] : [])];
+  return uPlot.rangeNum(Math.min(...values), Math.max(...values), 0.1, true);
+}
+
+/**
+ * @param {() => PlotData} getData It returns the newest data, whose lines must keep their number and styles.
+ * @param {number} scale The factor by which text and lines are enlarged.
+ * @returns {Omit<import("uplot").Options, "width" | "height">}
+ */
+export function buildPlotOptions(getData, scale) {
+  const colours = getData().lines.map((line) => readColour(describeStyle(line.style).colourName));
+  const alarmColour = readColour("bad");
+  const pixel = scale * devicePixelRatio;
+
+  const drawMarks = (/** @type {Chart} */ chart) => {
+    const data = getData();
+    chart.ctx.save();
+    chart.ctx.fillStyle = `${alarmColour}24`;
+    shadeAlarms(chart, data, pixel);
+    for (const [index, line] of data.isBars ? [] : data.lines.entries()) {
+      chart.ctx.fillStyle = colours[index];
+      drawLonePoints(chart, line, pixel);
+    }
+    chart.ctx.strokeStyle = alarmColour;
+    drawLimits(chart, data.limits ?? [], pixel);
+    chart.ctx.restore();
+  };
+
+  return {
+    ...buildSeries(getData(), colours, scale),
+    axes: buildAxes(scale),
+    legend: { show: false },
+    padding: [8 * scale, 30 * scale, 0, 0],
+    tzDate: (at) => uPlot.tzDate(new Date(at * 1000), zone),
+    scales: {
+      x: { range: () => [getData().from, getData().to] },
+      y: { range: (_chart, min, max) => getValueRange(getData(), min, max) },
+    },
+    plugins: [{ hooks: { draw: drawMarks } }],
+  };
+}

@@ -1,0 +1,152 @@
+// The controls that choose the time range of a page with charts. The range is kept in the URL.
+
+import { fromWallClock, toWallClock } from "./calendar.js";
+import { Button, Choice, Dialog, GuardedButton, handleSubmit } from "./controls.js";
+import { useWindowEvent } from "./hooks.js";
+import { clamp } from "./numbers.js";
+import { html, useState } from "./preact.js";
+import { formatDateAndTime, now, zone } from "./time.js";
+import { describeLength, PRESETS, RANGE_KEYS, resolveRange, stepRange, zoomRange } from "./time_range.js";
+import { changeUrl, isZoomed } from "./url.js";
+
+/** @import { Day, Span, TimeRange } from "./time_range.js" */
+
+const DAYS = [
+  ["today", "Today"],
+  ["yesterday", "Yesterday"],
+];
+
+/** @param {TimeRange} range */
+function chooseRange(range) {
+  changeUrl(RANGE_KEYS, range);
+}
+
+/** @param {Span} span */
+export function zoomTo(span) {
+  changeUrl(RANGE_KEYS, zoomRange(span), { isZoom: true });
+}
+
+/** @param {TimeRange} range */
+export function resolveNow(range) {
+  return resolveRange(range, now(), zone);
+}
+
+/** @param {TimeRange} range */
+export function describeRange(range) {
+  const { from, to } = resolveNow(range);
+  return `${formatDateAndTime(from)} to ${"last" in range ? "now" : formatDateAndTime(to)}, ${zone}`;
+}
+
+/**
+ * Return after how many seconds the charts of a range are loaded again. Past ranges get late rows too.
+ * @param {TimeRange} range
+ */
+export function getRefreshInterval(range) {
+  const { from, to } = resolveNow(range);
+  return clamp((to - from) / 5000, now() - to > 60 ? 60 : 10, 600);
+}
+
+/**
+ * Return by how many seconds a line's buckets end before the present, or 0 if the chart is of the past.
+ * @param {number[]} times
+ * @param {Api.Grid} grid
+ */
+export function getShortfall(times, { from, to, step }) {
+  const isOfPast = now() - to > 600;
+  return isOfPast ? 0 : Math.min(to, now()) - ((times.at(-1) ?? from) + step);
+}
+
+/** @param {{ span: Span, onClose: () => void }} props */
+function DatesDialog({ span, onClose }) {
+  const [shown] = useState(span);
+  const [problem, setProblem] = useState("");
+  const apply = handleSubmit((fields) => {
+    const from = fromWallClock(fields.from, zone);
+    const to = fromWallClock(fields.to, zone);
+    if (from < to) {
+      onClose();
+      chooseRange({ from, to });
+    } else {
+      setProblem("The end must be after the start.");
+    }
+  });
+  const input = (/** @type {string} */ label, /** @type {"from" | "to"} */ name) => html`
+    <label class="field">
+      <span>${label}</span>
+      <input
+        type="datetime-local"
+        name=${name}
+        defaultValue=${toWallClock(shown[name], zone)}
+        min="1970-01-02T00:00"
+        max="2999-12-31T23:59"
+        required
+      />
+    </label>
+  `;
+  return html`
+    <${Dialog} id="dates" class="sheet" aria-label="Time range" onClose=${onClose}>
+      <form class="fields" onSubmit=${apply}>
+        <h2>Time range</h2>
+        ${input("From", "from")}
+        ${input("To", "to")}
+        <p class="soft">Times are in ${zone}.</p>
+        <div class="bar">
+          <p class="bad" role="alert">${problem}</p>
+          <${Button} class="end" onClick=${onClose}>Cancel<//>
+          <button class="main">Show</button>
+        </div>
+      </form>
+    <//>
+  `;
+}
+
+/**
+ * @param {object} props
+ * @param {TimeRange} props.range
+ * @param {number} [props.usualLength] A length to offer beside the presets.
+ * @param {boolean} [props.hasOnlyLengths] Whether only ranges that end now are offered.
+ */
+export function RangePicker({ range, usualLength, hasOnlyLengths = false }) {
+  const [isChoosingDates, setChoosingDates] = useState(false);
+  const span = resolveNow(range);
+  const length = "last" in range ? range.last : undefined;
+  const lengths = [...new Set([...PRESETS.keys(), usualLength ?? 3600, length ?? 3600])].sort((a, b) => a - b);
+  const step = (/** @type {-1 | 1} */ direction) => chooseRange(stepRange(range, direction, now(), zone));
+
+  useWindowEvent("keydown", ({ key }) => {
+    if (key === "Escape" && isZoomed() && !document.querySelector("dialog[open], .wall")) {
+      history.back();
+    }
+  });
+
+  const lengthChoice = html`
+    <${Choice}
+      id="range"
+      label="Time range"
+      options=${lengths.map((seconds) => [seconds, describeLength(seconds)])}
+      chosen=${length}
+      onChoose=${(/** @type {number} */ last) => chooseRange({ last })}
+    />
+  `;
+  if (hasOnlyLengths) {
+    return lengthChoice;
+  }
+  const hasLater = length === undefined && span.to < now();
+  return html`
+    ${lengthChoice}
+    <${Choice}
+      id="days"
+      label="Day"
+      options=${DAYS}
+      chosen=${"day" in range ? range.day : undefined}
+      onChoose=${(/** @type {Day} */ day) => chooseRange({ day })}
+    />
+    <div class="choice" id="steps" role="group" aria-label="Other times">
+      <${GuardedButton} aria-label="Earlier" isPossible=${span.from > 0} onClick=${() => step(-1)}>←<//>
+      <${Button} aria-haspopup="dialog" onClick=${() => setChoosingDates(true)}>Dates…<//>
+      <${GuardedButton} aria-label="Later" isPossible=${hasLater} onClick=${() => step(1)}>→<//>
+    </div>
+    ${isZoomed() && html`<${Button} id="back" onClick=${() => history.back()}>Zoom out<//>`}
+    ${isChoosingDates && html`<${DatesDialog} span=${span} onClose=${() => setChoosingDates(false)} />`}
+  `;
+}

@@ -1,0 +1,460 @@
+// The answers of the console's API, and the globals that the classic scripts define. Times are Unix seconds.
+// The packages' own types declare the globals `preact` and `uPlot`.
+
+declare var preactHooks: typeof import("preact/hooks");
+declare var htm: { bind(h: typeof preact.h): (strings: TemplateStringsArray, ...values: unknown[]) => Children };
+declare var consoleSettings: { timezone: string | null } | undefined;
+
+type Children = import("preact").ComponentChildren;
+type InputEventOf<T extends Element> = Event & { currentTarget: T };
+
+declare namespace Api {
+  interface User {
+    user: string | null;
+    role: "look" | "change";
+  }
+
+  // The overview
+
+  interface Delay {
+    text: string;
+    since: number | null;
+    device: string;
+  }
+  interface Problem {
+    level: "bad" | "warn";
+    title: string;
+    text: string;
+    device: string;
+    job: boolean;
+    since: number | null;
+  }
+  interface Service {
+    name: string;
+    state: string;
+    detail: string;
+    since: number | null;
+    restarts: number | null;
+    memory_bytes: number | null;
+  }
+  interface ServiceAlert {
+    part: string;
+    at: number | null;
+    text: string;
+  }
+  interface Flow {
+    rows_per_s: number | null;
+    past: (number | null)[];
+  }
+  interface EmptyOverview {
+    at: number;
+    served_at: number;
+    directory: string;
+    state: string;
+    delays: Delay[];
+    nothing: string;
+  }
+  interface Overview extends Omit<EmptyOverview, "nothing"> {
+    needs: Problem[];
+    warnings: { text: string }[];
+    notes: { text: string }[];
+    alarm_rules: number;
+    alarms_open: number;
+    open_alarms: { alarm: number; severity: string; device: string; text: string }[];
+    has_lake: boolean;
+    devices: Record<
+      "known" | "silent" | "with_problem" | "with_stuck_call" | "with_backlog" | "backlog_batches",
+      number
+    >;
+    log: Flow;
+    lake: Flow & { behind: number; fresh_s: number | null; dead_letters: number | null };
+    parts: Service[];
+    places: { name: string; place: string }[];
+    alarms: ServiceAlert[];
+  }
+
+  // Devices and readings
+
+  interface ListedDevice {
+    device: string;
+    seen_at: number | null;
+    rows: number;
+    readings: string[];
+    silent: boolean;
+    trouble: string;
+    register?: Record<string, string>;
+  }
+  interface DeviceList {
+    devices: ListedDevice[];
+    count: number;
+    states: Record<string, number>;
+    since: number | null;
+    age_s: number;
+  }
+  interface LatestValue {
+    value: number | string | null;
+    at: number | null;
+  }
+  interface DeviceFunction {
+    name: string;
+    state: string;
+    trigger: string;
+    calls: number;
+    failed: number;
+    last_error: string;
+  }
+  interface Device extends ListedDevice {
+    heard: {
+      part: string;
+      ended: boolean;
+      usual_s: number | null;
+      backlog_batches: number | null;
+      rows_dropped: number | null;
+    } | null;
+    functions: DeviceFunction[];
+    values: (LatestValue & { name: string })[];
+  }
+  interface Buckets {
+    at: number[];
+    count: number[];
+    sum: (number | null)[];
+    min: (number | null)[];
+    max: (number | null)[];
+  }
+  interface Grid {
+    from: number;
+    to: number;
+    step: number;
+  }
+  interface Series extends Grid {
+    readings: (Buckets & { name: string })[];
+    more: number;
+    units?: Record<string, string>;
+  }
+
+  // Alarms. Their times are ISO 8601 texts.
+
+  interface Alarm {
+    alarm: number;
+    state: string;
+    severity: string | null;
+    text: string | null;
+    device: string | null;
+    site: string | null;
+    reading: string | null;
+    bound: number | null;
+    since: string | null;
+    until: string | null;
+    muted_until: string | null;
+    told: string;
+    confirmed_by: string | null;
+    note: string | null;
+  }
+  interface Alarms {
+    alarms: Alarm[];
+    more: boolean;
+    judged: boolean;
+    rules: [name: string, condition: string, receivers: string][];
+    failing_receivers: string[];
+  }
+
+  // SQL
+
+  interface QueryPlot {
+    name: string;
+    lines: { name: string; points: [at: number, value: number][] }[];
+  }
+  interface QueryResult {
+    columns: { name: string; number: boolean }[];
+    rows: string[][];
+    chart: { plots: QueryPlot[]; rows: number; left_out: number };
+    count: number;
+    more: boolean;
+  }
+  interface ListedTable {
+    name: string;
+    columns: string[];
+    is_view: boolean;
+    is_internal: boolean;
+    error: string;
+  }
+  interface Tables {
+    tables: ListedTable[];
+    reserved_words: string[];
+    is_empty: boolean;
+  }
+
+  // Dashboards
+
+  type PanelKind = "chart" | "value" | "gauge" | "state" | "sql" | "alarms";
+  type SqlView = "table" | "chart" | "bars" | "number";
+  interface Panel {
+    kind: PanelKind;
+    title: string;
+    width: number;
+    height: number;
+    device?: string;
+    readings?: string[];
+    reading?: string;
+    min?: number | null;
+    max?: number | null;
+    sql?: string;
+    show?: SqlView;
+  }
+  interface Dashboard {
+    version: number;
+    name: string;
+    last_s: number;
+    device: string;
+    site: string;
+    panels: Panel[];
+  }
+  interface StoredDashboard {
+    id: string;
+    revision: number;
+    dashboard: Dashboard;
+  }
+  interface ListedDashboard {
+    id: string;
+    revision: number;
+    name: string;
+    panels: number;
+    changed_at: number;
+    changed_by: string;
+    error: string;
+  }
+  interface Reading {
+    device: string;
+    label: string;
+    name: string;
+    unit: string;
+    low: number | null;
+    high: number | null;
+  }
+  interface StateBucket {
+    at: number;
+    state: number | string | null;
+    is_mixed: boolean;
+  }
+  interface CurrentValue extends Reading, LatestValue {
+    state: "" | "ok" | "low" | "high";
+    timeline?: StateBucket[];
+  }
+  interface PanelAlarm {
+    severity: string | null;
+    rule: string | null;
+    text: string | null;
+    confirmed_by: string | null;
+    since: number | null;
+  }
+  interface Computed extends Grid {
+    at: number;
+    refresh_s: number;
+  }
+  interface ChartResult extends Computed {
+    lines: (Reading & Buckets)[];
+    more: number;
+    note: string;
+  }
+  interface ValuesResult extends Computed {
+    values: CurrentValue[];
+    more: number;
+    note: string;
+  }
+  interface SqlResult extends Computed, QueryResult {
+    parameters: string[];
+  }
+  interface AlarmsResult extends Computed {
+    alarms: PanelAlarm[];
+    more: number;
+  }
+  type PanelResult = ChartResult | ValuesResult | SqlResult | AlarmsResult | { error: string; refresh_s: number };
+  interface DashboardData extends StoredDashboard, Computed {
+    device: string;
+    site: string;
+    label: string;
+    note: string;
+    sites: string[];
+    panels: (PanelResult | { pending: true } | null)[];
+  }
+
+  // Deployments
+
+  interface Counters {
+    calls: number;
+    errors: number;
+    rows: number;
+    duration_s: number;
+  }
+  interface Stage {
+    devices: number;
+    passed: number;
+    failed: number;
+    started_at: number;
+    ended_at: number | null;
+  }
+  interface Rollout {
+    revision: number;
+    state: string;
+    reason: string;
+    failure: string;
+    stages: Stage[];
+    stage_count: number;
+    rolled_back_to: number | null;
+  }
+  interface Deployment {
+    name: string;
+    revision: number | null;
+    targets: { to: string; release: string | null }[];
+    rollout: Rollout;
+    states: Record<string, number>;
+    before: Counters;
+    after: Counters;
+  }
+  interface Deployments {
+    controller: "running" | "stopped" | "none";
+    deployments: Deployment[];
+  }
+  interface DeviceDeployment {
+    device: string;
+    deployment: string;
+    desired: number | null;
+    reported: number | null;
+    state: string;
+    detail: string;
+    last_seen_at: number | null;
+  }
+  interface Revision {
+    revision: number;
+    at: number;
+    user: string;
+    change: string;
+    state: string;
+    reason: string;
+    failure: string;
+  }
+  interface DeploymentDetails {
+    devices: DeviceDeployment[];
+    device_count: number;
+    history: Revision[];
+    revision_count: number;
+  }
+  interface DeviceDeployments {
+    accepts: boolean;
+    deployments: DeviceDeployment[];
+  }
+
+  // Jobs and calls
+
+  interface FailingStep {
+    step: string;
+    batches: number;
+    last_error: string;
+    at: number | null;
+  }
+  interface Job {
+    name: string;
+    job: string;
+    state: string;
+    detail: string;
+    rows_per_s: number | null;
+    lag_records: number | null;
+    keys: number;
+    queries: number;
+    failing: FailingStep[];
+  }
+  interface JobTable {
+    table: string;
+    job: string;
+    kind: "view" | "batch" | "keyed" | "stored" | "final";
+    refresh: string;
+    queries_see: string;
+    problem: string;
+    warnings: string[];
+    notes: string[];
+    waiting_for: string[];
+    is_behind: boolean;
+    lag_s: number | null;
+  }
+  interface DeadLetterGroup {
+    reason: string;
+    job: string | null;
+    newest: string;
+    last: number | null;
+    count: number;
+    devices: string[];
+  }
+  interface Jobs {
+    jobs: Job[];
+    tables: JobTable[];
+    letters: { groups: DeadLetterGroup[]; shown: number; count: number };
+  }
+  interface Call {
+    id: string;
+    at: number;
+    request: string;
+    caller: string;
+    route: [device: string, outcome: string][];
+    outcome: "done" | "refused" | "too-late" | "unknown";
+    status: number;
+    ms: number;
+  }
+  interface ServedFunction {
+    function: string;
+    devices: number;
+    resting: string[];
+  }
+  interface Gateway {
+    url?: string;
+    outcomes?: Record<string, number>;
+    last_calls?: Call[];
+    served?: ServedFunction[];
+  }
+
+  // Imports
+
+  interface FileColumn {
+    name: string;
+    meaning: string;
+    unit: string;
+    first: string;
+    lands: number | string | null;
+  }
+  interface FormatAnswer {
+    field: string;
+    value: string;
+    meaning: string;
+    several: boolean;
+    rows: string[][];
+  }
+  interface FilePreview {
+    columns: FileColumn[];
+    more_columns: number;
+    rows: number;
+    first_at: number;
+    last_at: number;
+    device: string | null;
+    zone: string;
+    zone_is_open: boolean;
+    notes: string[];
+    unreadable: { count: number; rows: number; lines: { line: number; reason: string }[] };
+  }
+  interface Question<Answer> {
+    subject: string;
+    answers: Answer[];
+  }
+  type FileOptions = Record<string, string | string[]>;
+  interface Upload {
+    name: string;
+    bytes: number;
+    came: number;
+    state: "coming" | "reading" | "read" | "failed" | "importing" | "imported";
+    found: FilePreview | { question?: Question<FormatAnswer> };
+    share: number | null;
+    said: string;
+    overlap: Question<{ value: string; meaning: string }> | null;
+    command: string;
+    device: string;
+    options: FileOptions;
+  }
+}

@@ -1,0 +1,58 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { fromWallClock, toWallClock } from "../../edgewater_server/console/static/shared/calendar.js";
+import {
+  parseRange,
+  resolveRange,
+  stepRange,
+  zoomRange,
+} from "../../edgewater_server/console/static/shared/time_range.js";
+
+const BERLIN = "Europe/Berlin";
+const at = (text) => Date.parse(text) / 1000;
+
+test("a wall clock's time is read in its zone, also where the clocks change", () => {
+  assert.equal(fromWallClock("2026-03-02T01:40", "Asia/Kolkata"), at("2026-03-01T20:10Z"));
+  assert.equal(fromWallClock("2026-10-25T02:30", BERLIN), at("2026-10-25T02:30+02:00"));
+  assert.equal(fromWallClock("2026-03-29T02:30", BERLIN), at("2026-03-29T03:30+02:00"));
+  assert.equal(toWallClock(at("2026-07-01T02:00Z"), "America/St_Johns"), "2026-06-30T23:30");
+  assert.ok(Number.isNaN(fromWallClock("", BERLIN)));
+});
+
+test("yesterday is a calendar day, which may have 23 hours or start at one o'clock", () => {
+  assert.deepEqual(resolveRange({ day: "yesterday" }, at("2026-03-30T00:30+02:00"), BERLIN), {
+    from: at("2026-03-29T00:00+01:00"),
+    to: at("2026-03-30T00:00+02:00"),
+  });
+  assert.equal(
+    resolveRange({ day: "today" }, at("2026-03-08T12:00-04:00"), "America/Havana").from,
+    at("2026-03-08T01:00-04:00"),
+  );
+});
+
+test("steps keep whole days over a change of the clocks, and lead back to today", () => {
+  const now = at("2026-03-31T12:00+02:00");
+  let range = { day: "today" };
+  for (let step = 0; step < 3; step++) {
+    range = stepRange(range, -1, now, BERLIN);
+  }
+  assert.deepEqual(range, { from: at("2026-03-28T00:00+01:00"), to: at("2026-03-29T00:00+01:00") });
+  for (let step = 0; step < 3; step++) {
+    range = stepRange(range, 1, now, BERLIN);
+  }
+  assert.deepEqual(range, { day: "today" });
+});
+
+test("a step back from the last hours and one forward follow the clock again", () => {
+  const now = at("2026-06-02T06:00Z");
+  const before = stepRange({ last: 8 * 3600 }, -1, now, BERLIN);
+  assert.deepEqual(before, { from: now - 16 * 3600, to: now - 8 * 3600 });
+  assert.deepEqual(stepRange(before, 1, now + 30, BERLIN), { last: 8 * 3600 });
+});
+
+test("a URL without a usable range has none, and a zoom lasts at least ten minutes", () => {
+  for (const query of ["", "last=x", "last=-1", "from=9&to=5", "from=1&to=1e300", "day=monday"]) {
+    assert.equal(parseRange(new URLSearchParams(query)), null);
+  }
+  assert.deepEqual(zoomRange({ from: 1000, to: 1002 }), { from: 701, to: 1301 });
+});

@@ -1,0 +1,40 @@
+"""The documents of the console's pages, and their files."""
+
+import posixpath
+import re
+
+import pytest
+from starlette.applications import Starlette
+from starlette.testclient import TestClient
+
+from edgewater_server.console.pages import PAGES, STATIC, ConsolePages
+
+PAGE_BYTES_MAX = 300_000
+
+
+@pytest.fixture(scope="module")
+def client():
+    return TestClient(Starlette(routes=ConsolePages().list_routes()))
+
+
+def list_files(client, name):
+    return re.findall(r'(?:src|href)="(\./assets/[^"]+)"', client.get(f"/{name}.html").text)
+
+
+@pytest.mark.parametrize("name", PAGES)
+def test_page_names_all_its_modules_which_are_cached_and_stay_within_the_budget(client, name):
+    files = {posixpath.normpath(path): client.get(path).raise_for_status() for path in list_files(client, name)}
+    for path, response in files.items():
+        assert "immutable" in response.headers["cache-control"]
+        for target in re.findall(r'^(?:import|} from)[^"\n]*"([^"]+)"', response.text, re.MULTILINE):
+            assert posixpath.normpath(posixpath.join(posixpath.dirname(path), target)) in files
+    assert sum(len(response.content) for response in files.values()) < PAGE_BYTES_MAX
+
+
+def test_every_script_and_style_belongs_to_a_page(client):
+    used = {path.split("/", 3)[3] for name in PAGES for path in list_files(client, name)}
+    assert {str(path.relative_to(STATIC)) for path in STATIC.rglob("*") if path.suffix in (".js", ".css")} <= used
+
+
+def test_file_of_another_release_is_not_served(client):
+    assert client.get("/assets/000000000000/start.js").status_code == 404
