@@ -28,12 +28,13 @@ QUERY = "SELECT ts, device, temperature, power\nFROM wide\nORDER BY ts DESC\nLIM
 def list_pictures(dashboard: str) -> dict[str, tuple[str, str, int]]:
     """Return the page of each picture, a text that shows that the page is complete, and the picture's height."""
     return {
-        "dashboard": (f"dashboard.html?id={dashboard}", "above 220", 870),
-        "devices": ("devices.html?", "Oven 3", 330),
-        "device": ("device.html?id=oven-2", "temperature", 640),
+        "dashboard": (f"dashboard.html?id={dashboard}", "above 220", 900),
+        "overview": ("?", "Bakery", 660),
+        "devices": ("devices.html?", "Oven 3", 350),
+        "device": ("device.html?id=oven-2", "temperature", 680),
         "alarms": ("alarms.html?", "too hot", 480),
         "jobs": ("jobs.html?", "batches", 480),
-        "sql": (f"ask.html?{urlencode({'sql': QUERY})}", "6 rows", 600),
+        "sql": (f"ask.html?{urlencode({'sql': QUERY})}", "6 rows", 680),
     }
 
 

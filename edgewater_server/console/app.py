@@ -54,7 +54,7 @@ import msgspec
 from starlette.applications import Starlette
 from starlette.concurrency import run_in_threadpool
 from starlette.requests import ClientDisconnect, Request
-from starlette.responses import JSONResponse, Response, StreamingResponse
+from starlette.responses import HTMLResponse, JSONResponse, Response, StreamingResponse
 from starlette.routing import Route
 
 from edgewater.errors import EdgewaterError, LimitError, RejectError, RetryError, StopError, quote_value
@@ -67,7 +67,7 @@ from .device_list import DeviceListCache, DeviceSearchResult
 from .import_api import ImportManager
 from .monitoring_api import build_monitoring_routes
 from .overview import list_jobs
-from .pages import ConsolePages
+from .pages import ASSETS_PREFIX, PAGES, ConsolePages
 from .security_middleware import SecurityMiddleware
 from .status_poller import POLL_INTERVAL_S, StatusPoller
 
@@ -94,6 +94,7 @@ class ConsoleApp:
         self.ending = asyncio.Event()
         self.timezone = timezone
         self._poller = watch
+        self._pages = ConsolePages()
         self._devices = DeviceListCache(watch.directory)
         self._imports = ImportManager(watch.directory)
         self._lake: Lake | None = None
@@ -136,7 +137,9 @@ class ConsoleApp:
             Route("/api/do/file/{id}", self._receive_upload, methods=["POST"]),
             Route("/api/do/plan/{id}", self._update_import_options, methods=["POST"]),
             Route("/api/do/import/{id}", self._start_import, methods=["POST"]),
-            *ConsolePages().list_routes(),
+            Route("/", partial(self._get_page, "index")),
+            *(Route(f"/{name}.html", partial(self._get_page, name)) for name in PAGES),
+            Route(ASSETS_PREFIX + "{address:path}", self._get_asset),
         ]
         handlers: Any = {EdgewaterError: _build_error_response}
         self.app = SecurityMiddleware(Starlette(routes=routes, exception_handlers=handlers))
@@ -167,6 +170,16 @@ class ConsoleApp:
     def _get_local_snapshot(self) -> InternalSnapshot:
         """Return the latest snapshot, whose queries and calendar days are in the configured zone."""
         return self.get_snapshot().with_timezone(self.timezone or "UTC")
+
+    async def _get_page(self, name: str, _: Request) -> Response:
+        return HTMLResponse(self._pages.build_page(name))
+
+    async def _get_asset(self, request: Request) -> Response:
+        file = self._pages.find_file(request.path_params["address"])
+        if file is None:
+            return JSONResponse({"error": "this release has no such file; reload the page"}, 404)
+        content, media_type = file
+        return Response(content, headers={"cache-control": "max-age=31536000, immutable"}, media_type=media_type)
 
     async def _get_page_settings(self, _: Request) -> Response:
         script = f"globalThis.consoleSettings = {json.dumps({'timezone': self.timezone})};\n"

@@ -1,4 +1,4 @@
-"""Serve the console's pages, and the scripts and styles in `static/`.
+"""Provide the console's pages, and the scripts and styles in `static/`.
 
 A page is an empty document that loads one ES module from `static/pages/`. It names all modules that this one imports,
 so that a browser fetches them at once and not level by level. The files' addresses contain a digest of all of them,
@@ -12,11 +12,6 @@ import posixpath
 import re
 from functools import cached_property
 from pathlib import Path
-
-from starlette.exceptions import HTTPException
-from starlette.requests import Request
-from starlette.responses import HTMLResponse, Response
-from starlette.routing import Route
 
 __all__ = ["ASSETS_PREFIX", "PAGES", "STATIC", "ConsolePages"]
 
@@ -67,10 +62,6 @@ _DOCUMENT = """\
 class ConsolePages:
     """Reads the static files on first use, and keeps them in memory."""
 
-    def list_routes(self) -> list[Route]:
-        paths = ["/", *(f"/{name}.html" for name in PAGES)]
-        return [*(Route(path, self._get_page) for path in paths), Route(ASSETS_PREFIX + "{path:path}", self._get_file)]
-
     @cached_property
     def _files(self) -> dict[str, bytes]:
         paths = sorted(path for path in STATIC.rglob("*") if path.suffix in _MEDIA_TYPES)
@@ -90,8 +81,8 @@ class ConsolePages:
                     modules.append(path)
         return modules
 
-    async def _get_page(self, request: Request) -> Response:
-        name = posixpath.basename(request.scope["path"]).removesuffix(".html") or "index"
+    def build_page(self, name: str) -> str:
+        """Return the HTML of one of PAGES."""
         title, module = PAGES[name]
         first, *imported = self._list_modules(f"pages/{module}")
         # The addresses are relative, because a proxy may serve the console below a sub-path.
@@ -106,11 +97,11 @@ class ConsolePages:
         if name != "signin":
             tags.append('<script src="settings.js" defer></script>')
         tags.append(f'<script src="{base}{first}" type="module"></script>')
-        return HTMLResponse(_DOCUMENT.format(title=title, name=name, tags="\n".join(tags)))
+        return _DOCUMENT.format(title=title, name=name, tags="\n".join(tags))
 
-    async def _get_file(self, request: Request) -> Response:
-        version, _, path = request.path_params["path"].partition("/")
+    def find_file(self, address: str) -> tuple[bytes, str] | None:
+        """Return the content and the media type for an address below ASSETS_PREFIX, or None if it has no file."""
+        version, _, path = address.partition("/")
         if version != self._version or path not in self._files:
-            raise HTTPException(404)
-        headers = {"cache-control": "max-age=31536000, immutable"}
-        return Response(self._files[path], headers=headers, media_type=_MEDIA_TYPES[posixpath.splitext(path)[1]])
+            return None
+        return self._files[path], _MEDIA_TYPES[posixpath.splitext(path)[1]]

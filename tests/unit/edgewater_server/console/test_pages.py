@@ -4,17 +4,18 @@ import posixpath
 import re
 
 import pytest
-from starlette.applications import Starlette
 from starlette.testclient import TestClient
 
-from edgewater_server.console.pages import PAGES, STATIC, ConsolePages
+from edgewater_server.console.app import ConsoleApp
+from edgewater_server.console.pages import PAGES, STATIC
+from edgewater_server.console.status_poller import StatusPoller
 
 PAGE_BYTES_MAX = 300_000
 
 
 @pytest.fixture(scope="module")
-def client():
-    return TestClient(Starlette(routes=ConsolePages().list_routes()))
+def client(tmp_path_factory):
+    return TestClient(ConsoleApp(StatusPoller(tmp_path_factory.mktemp("stack"))).app, base_url="http://127.0.0.1")
 
 
 def list_files(client, name):
@@ -25,7 +26,7 @@ def list_files(client, name):
 def test_page_names_all_its_modules_which_are_cached_and_stay_within_the_budget(client, name):
     files = {posixpath.normpath(path): client.get(path).raise_for_status() for path in list_files(client, name)}
     for path, response in files.items():
-        assert "immutable" in response.headers["cache-control"]
+        assert response.headers["cache-control"] == "max-age=31536000, immutable"
         for target in re.findall(r'^(?:import|} from)[^"\n]*"([^"]+)"', response.text, re.MULTILINE):
             assert posixpath.normpath(posixpath.join(posixpath.dirname(path), target)) in files
     assert sum(len(response.content) for response in files.values()) < PAGE_BYTES_MAX
