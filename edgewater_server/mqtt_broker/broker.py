@@ -105,7 +105,16 @@ class EmbeddedBroker(AmqttBroker):
         try:
             await super().start()
         except (AMQTTError, BrokerError, OSError) as error:
-            raise listen_error(self.settings.host, self.settings.port, error) from error
+            raise listen_error(*self._find_failed_address(error), error) from error
+
+    def _find_failed_address(self, error: BaseException) -> tuple[str, int]:
+        """Return the address of the listener that `error` is about. Only asyncio's message names it."""
+        settings = self.settings
+        message = str(error.__cause__ or error)
+        for host, port in (("127.0.0.1", settings.local_port), (settings.host, settings.plain_text_port)):
+            if port and f", {port})" in message:
+                return host, port
+        return settings.host, settings.port
 
     def counters(self) -> dict[str, int]:
         """Return the metrics for the status file: totals since startup, and the current connections and backlog."""

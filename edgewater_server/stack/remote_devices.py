@@ -65,7 +65,9 @@ class RemoteDeviceAccess:
         self.host = host
         self._configuration = configuration
         self._settings = load_settings(CaSettings, "ca", file=configuration.file)
-        self._plain_text_port = load_settings(MqttSettings, "mqtt", file=configuration.file).plain_text_port
+        mqtt = load_settings(MqttSettings, "mqtt", file=configuration.file)
+        self._plain_text_port = mqtt.plain_text_port
+        self._local_port = mqtt.local_port
         self._broker_dir = directory / "broker"
         self._ca_dir = directory / "ca"
         self._identities_dir = directory / IDENTITIES
@@ -89,7 +91,7 @@ class RemoteDeviceAccess:
             usual=MQTTS_PORT,
             taken=lambda port: check_port(self.host, port),
         )
-        local_port = kept.get("mqtt", MQTT_PORT)
+        local_port = self._local_port or kept.get("mqtt", MQTT_PORT)
         if local_port in (port, self._plain_text_port) or check_port(_LOOPBACK, local_port):
             local_port = find_free_ports(_LOOPBACK, 1)
         return port or 0, local_port

@@ -123,6 +123,7 @@ class _Page:
         self._directory = directory
         self._ports = {port: free_port() for port in ("1883", "8025", "8080", "8090", "8443", "8444")}
         self._token = ""
+        self._local_port: dict[str, str] = {}
         self._background: list[subprocess.Popen[bytes]] = []
 
     def _environment(self) -> Mapping[str, str]:
@@ -132,6 +133,7 @@ class _Page:
         kept = {name: value for name, value in os.environ.items() if not name.startswith(("EDGEWATER_", "PYTEST_"))}
         return {
             **kept,
+            **self._local_port,
             "PATH": path,
             "HOME": str(home),
             "XDG_STATE_HOME": str(home / "state"),
@@ -152,6 +154,9 @@ class _Page:
             text = text.replace(_EXAMPLE_TOKEN, self._token)
         for port, free in self._ports.items():
             text = re.sub(rf"(127\.0\.0\.1:|localhost:|--port ){port}\b", rf"\g<1>{free}", text)
+        if "edgewater up --host" in text and not self._local_port:
+            # Such a stack has a second MQTT port, and stacks that start together would all choose 1883 for it.
+            self._local_port = {"EDGEWATER_MQTT__LOCAL_PORT": str(free_port())}
         options = f"--mqtt-port {self._ports['1883']} --http-port {self._ports['8080']}"
         return re.sub(r"\bedgewater up\b(?! --help)", f"edgewater up {options}", text)
 

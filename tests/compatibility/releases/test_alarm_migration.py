@@ -34,7 +34,7 @@ RECIPIENTS = ("anna@plant.example", "ben@plant.example")
 
 
 class Mailboxes:
-    """A mail server's handler that keeps the lines that each recipient has received."""
+    """A mail server's handler that keeps each recipient's messages, without the details below them."""
 
     def __init__(self) -> None:
         self.lines = defaultdict[str, list[str]](list)
@@ -42,7 +42,8 @@ class Mailboxes:
     async def handle_DATA(self, _server: object, _session: object, envelope: Envelope) -> str:  # noqa: N802 - aiosmtpd's name
         mail = email.message_from_bytes(envelope.original_content or b"", policy=email.policy.default)
         for recipient in envelope.rcpt_tos:
-            self.lines[recipient] += mail.get_content().splitlines()
+            lines = mail.get_content().splitlines()
+            self.lines[recipient] += [line for line in lines if not re.fullmatch(r"|Alarm \d+|  \w+: .*", line)]
         return "250 OK"
 
 

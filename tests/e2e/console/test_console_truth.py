@@ -250,6 +250,12 @@ def test_complete_rollout_fills_its_bar_although_some_devices_accept_no_deployme
     assert browser.value("$('.states .well').offsetWidth / $('.states').offsetWidth") == 1
 
 
+def test_chart_without_values_has_a_whole_label_at_its_left_edge(browser, stack):
+    open_page(browser, stack, f"charts.html?d=oven&r=temperature&from={START_S}&to={START_S + 3600}")
+    browser.until("$('canvas')?.labels?.length > 0")
+    assert browser.value("findClippedTexts()") == []
+
+
 def test_chart_on_a_phone_has_whole_axis_labels_for_tiny_and_huge_values(browser, stack):
     for device, low in (("tiny", 0.0001), ("huge", 1e9)):
         write_points(stack.directory, device, "temperature", [(time.time() - 60, low), (time.time(), low * 1.5)])

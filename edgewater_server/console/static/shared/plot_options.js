@@ -218,7 +218,8 @@ export function buildPlotOptions(getData, scale) {
     ...buildSeries(getData(), colours, scale),
     axes: buildAxes(scale),
     legend: { show: false },
-    padding: [8 * scale, 30 * scale, 0, 0],
+    // A chart without values has no axis on the left, and then needs room there for half a label too.
+    padding: [8 * scale, 30 * scale, 0, (_chart, _side, hasAxis) => (hasAxis[3] ? 0 : 30 * scale)],
     tzDate: (at) => uPlot.tzDate(new Date(at * 1000), zone),
     scales: {
       x: { range: () => [getData().from, getData().to] },

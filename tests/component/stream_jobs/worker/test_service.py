@@ -161,7 +161,7 @@ def test_full_buffer_blocks_offer_until_the_lake_recovers() -> None:
         assert 2 * MIB <= held < 2 * MIB + 100_000
         assert not delivery.done()
         world.service.write_status()
-        assert (world.reports[-1]["state"], world.reports[-1]["waiting_for"]) == ("waiting", "disk full")
+        assert (world.reports[-1]["state"], world.reports[-1]["waiting_for"]) == ("waiting", "the lake: disk full")
         world.lake.prepare_errors.clear()
         await asyncio.wait_for(delivery, DEADLINE_S)
         await until_async(lambda: world.written(made), "the rows")

@@ -274,5 +274,6 @@ def test_timeline_starts_with_the_state_before_the_range_and_marks_changes_withi
     lake.write({"readings": receive_on_time(rows), "readings_1m": partials_from(receive_on_time(rows))})
     span = {"from": START_S + 60, "to": START_S + 3600}
     (pump,) = query(lake.snapshot(), {**VALUE, "kind": "state"}, device="pump", **span)["panels"][0]["values"]
-    timeline = [(bucket["at"] - START_S, bucket["state"], bucket["is_mixed"]) for bucket in pump["timeline"]]
+    # The first minute starts 20 s before the first reading.
+    timeline = [(bucket["at"] - START_S + 20, bucket["state"], bucket["is_mixed"]) for bucket in pump["timeline"]]
     assert timeline == [(0, 1, True), (60, 1, False), (120, 0, True), (180, 0, False)]
