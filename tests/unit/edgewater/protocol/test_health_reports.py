@@ -23,6 +23,12 @@ def test_report_of_an_older_agent_has_no_stuck_call() -> None:
     assert health_reports.decode_report(msgspec.msgpack.encode([1, 5, 2, 900, 0, "", False])) == report()
 
 
+def test_interval_version_and_reconnects_follow_the_older_fields() -> None:
+    decoded = health_reports.decode_report(msgspec.msgpack.encode([1, 5, 2, 900, 0, "", False, "", 600, "0.3.0", 4]))
+    assert (decoded.interval_s, decoded.agent_version, decoded.reconnects) == (600, "0.3.0", 4)
+    assert (report().interval_s, report().agent_version, report().reconnects) == (0, "", 0)
+
+
 def test_long_problem_is_truncated() -> None:
     made = report("x" * 10_000)
     assert (
@@ -38,6 +44,9 @@ def test_long_problem_is_truncated() -> None:
         b"\xc0",
         msgspec.msgpack.encode([2, 0, 0, 0, 0, ""]),
         msgspec.msgpack.encode([1, 0, -1, 0, 0, ""]),
+        msgspec.msgpack.encode([1, 0, 0, 0, 0, "", False, "", float("nan")]),
+        msgspec.msgpack.encode([1, 0, 0, 0, 0, "", False, "", 1e12]),
+        msgspec.msgpack.encode([1, 0, 0, 0, 0, "", False, "", 10, "0.3.0", -1]),
         bytes(5000),
     ],
 )
