@@ -1,6 +1,9 @@
 """Validate device, stream and function names, and create and interpret epoch ids.
 
 A name is validated where it enters the system (settings, function file, wire header), so later code can trust it.
+
+A child is a device behind a gateway. Its full name is `gw1~meter-7`, of which only the server writes the first part.
+The separator is illegal in the name of an enrolled device, so a gateway cannot write as anything but its own children.
 """
 
 from __future__ import annotations
@@ -11,15 +14,22 @@ from edgewater import limits
 from edgewater.errors import RejectError, quote_value
 
 __all__ = [
+    "CHILD_SEPARATOR",
     "EPOCH_MAX",
+    "check_child",
     "check_device",
+    "check_device_or_child",
     "check_function",
     "check_stream",
+    "child_device",
     "describe_name_hazard",
     "epoch_created_s",
+    "get_gateway",
     "new_epoch",
     "sanitize_device_name",
 ]
+
+CHILD_SEPARATOR = "~"
 
 _DEVICE = re.compile(rf"[A-Za-z0-9_.-]{{1,{limits.DEVICE_ID_CHARACTERS_MAX}}}\Z")
 _NOT_IN_A_DEVICE = re.compile(r"[^A-Za-z0-9_.-]")
@@ -37,14 +47,56 @@ The id has 63 bits because the tables have no unsigned 64-bit type.
 EPOCH_MAX = (1 << 63) - 1
 
 
+def _is_device_name(name: str) -> bool:
+    return _DEVICE.match(name) is not None and name not in (".", "..")
+
+
 def check_device(name: str) -> str:
-    """Return `name` if it is a valid device name. Otherwise raise RejectError."""
-    if _DEVICE.match(name) is None or name in (".", ".."):
+    """Return `name` if it is valid for a device that connects by itself. Otherwise raise RejectError."""
+    if _is_device_name(name):
+        return name
+    gateway, _, child = name.partition(CHILD_SEPARATOR)
+    if _is_device_name(gateway) and _is_device_name(child):
         raise RejectError(
-            f"device name {quote_value(name)} is not allowed; use 1 to {limits.DEVICE_ID_CHARACTERS_MAX} "
-            "letters, digits, '_', '.', '-'"
+            f"device name {quote_value(name)} is not allowed here: with {CHILD_SEPARATOR!r} it names a child of the "
+            f"gateway {gateway}, and a child has no connection, certificate or functions of its own; use {gateway}, "
+            f"or a name without {CHILD_SEPARATOR!r}"
         )
+    raise RejectError(
+        f"device name {quote_value(name)} is not allowed; use 1 to {limits.DEVICE_ID_CHARACTERS_MAX} "
+        "letters, digits, '_', '.', '-'"
+    )
+
+
+def check_child(name: str) -> str:
+    """Return `name` if it is a valid short name of a child, such as `meter-7`. Otherwise raise RejectError."""
+    if not _is_device_name(name):
+        raise RejectError(f"child name {quote_value(name)} is not allowed; use letters, digits, '_', '.', '-'")
     return name
+
+
+def child_device(gateway: str, name: str) -> str:
+    """Return the full name of the child `name` of `gateway`. Raise RejectError if it is invalid or too long."""
+    device = check_device(gateway) + CHILD_SEPARATOR + name
+    if len(device) > limits.DEVICE_ID_CHARACTERS_MAX:
+        raise RejectError(
+            f"child name {quote_value(name)} is too long: with the name of its gateway it has {len(device)} "
+            f"characters, and at most {limits.DEVICE_ID_CHARACTERS_MAX} are allowed; use a shorter one"
+        )
+    check_child(name)
+    return device
+
+
+def check_device_or_child(name: str) -> str:
+    """Return `name` if it is valid for a device or is the full name of a child. Otherwise raise RejectError."""
+    gateway, separator, child = name.partition(CHILD_SEPARATOR)
+    return child_device(gateway, child) if separator else check_device(name)
+
+
+def get_gateway(device: str) -> str:
+    """Return the name of the gateway if `device` is a child, and otherwise an empty string."""
+    gateway, separator, _ = device.partition(CHILD_SEPARATOR)
+    return gateway if separator else ""
 
 
 def sanitize_device_name(text: str) -> str:

@@ -18,6 +18,8 @@ from functools import lru_cache
 from edgewater import limits
 from edgewater.errors import RejectError, quote_value
 
+from .names import get_gateway
+
 __all__ = ["HashRing", "shard_of", "shard_table"]
 
 _VIRTUAL_NODES = 128
@@ -31,8 +33,8 @@ def _hash_to_point(text: str) -> int:
 
 @lru_cache(_DEVICE_CACHE_SIZE)
 def shard_of(device: str) -> int:
-    """Return the device's shard, from 0 to SHARDS - 1. It never changes."""
-    return _hash_to_point(device) % limits.SHARDS
+    """Return the device's shard, from 0 to SHARDS - 1. It never changes, and a child has its gateway's."""
+    return _hash_to_point(get_gateway(device) or device) % limits.SHARDS
 
 
 class HashRing:
