@@ -31,6 +31,8 @@ BATCH_ROWS_MAX = 65_536
 BATCH_COLUMNS_MAX = 256
 DICTIONARY_ENTRIES_MAX = 65_536
 STRING_BYTES_MAX = 64 * KIB
+ROW_BYTES_MAX = 448 * KIB
+"""The size limit of the values of one row, including its arrays and bytes. Such a row fits a message uncompressed."""
 TIME_US_MIN, TIME_US_MAX = -62_135_596_800_000_000, 253_402_300_799_999_999
 """The years 1 to 9999 in microseconds since 1970 UTC. Every reader of the tables supports this range."""
 SKIP_SPAN_MAX = 65_536
@@ -64,6 +66,7 @@ most of that time for a device to be offline. A lower value would add more sessi
 
 assert HEADER_BYTES_MAX > 64 + DEVICE_ID_CHARACTERS_MAX + STREAM_NAME_CHARACTERS_MAX + FUNCTION_NAME_CHARACTERS_MAX
 assert BATCH_BYTES_MAX + HEADER_BYTES_MAX < LOG_RECORD_BYTES_MAX < 1_048_588
+assert ROW_BYTES_MAX + HEADER_BYTES_MAX + BATCH_COLUMNS_MAX * (COLUMN_NAME_CHARACTERS_MAX + 64) < BATCH_BYTES_MAX
 assert BATCH_BYTES_MAX < BODY_RAW_BYTES_MAX
 assert EPOCH_EARLY_S + EPOCH_IDLE_S < EPOCH_FORGET_AFTER_S / 2
 assert UNACKED_BYTES_MAX_DEFAULT >= 2 * BATCH_BYTES_MAX

@@ -29,10 +29,12 @@ from .messages import MessageRow, MessageTable, PendingChanges
 from .metadata import write_properties
 from .sessions import SessionTable, SpoolSession
 
-__all__ = ["BatchRewriter", "BodyTransform"]
+__all__ = ["BatchRewriter", "BodyTransform", "DroppedValueHandler"]
 
 BodyTransform: TypeAlias = Callable[[wire.Header, bytes], bytes]
 """Receives a batch's header and uncompressed body, and returns a new body, or the same object to leave it unchanged."""
+DroppedValueHandler: TypeAlias = Callable[[str, str, int], None]
+"""Receives the stream and the column of a value that was dropped to fit a message, and the message's size limit."""
 RENUMBER_BYTES_MAX = 16 * MIB
 """The most that one renumbering may rewrite. An SD card writes this much in a few seconds.
 
@@ -94,11 +96,11 @@ class BatchRewriter:
             compress=self._compress,
         )
 
-    def split_batch(self, session: SpoolSession, seq: int, bytes_max: int) -> bool:
+    def split_batch(self, session: SpoolSession, seq: int, bytes_max: int, on_dropped: DroppedValueHandler) -> bool:
         """Split the batch at `seq` into messages of at most `bytes_max` bytes.
 
         The first rows stay at `seq` and the others move to the end of the session, so the messages in between do not
-        change. Return False if the message is not a batch, or if a single row is too large.
+        change. Return False if the message is not a batch, or if a row is too large even without its arrays and bytes.
         """
         stored = self._messages.find_covering(session.epoch, seq)
         if stored is None or stored.kind != Kind.BATCH.value:
@@ -108,9 +110,10 @@ class BatchRewriter:
         def encoded_size(body: bytes, rows: int) -> int:
             return len(self._encode_message(header, body, rows, seq))
 
+        dropped_columns: list[str] = []
         try:
             (body, rows), *other_parts = split_body(
-                wire.batch_body(header, encoded_body), header.rows, encoded_size, bytes_max
+                wire.batch_body(header, encoded_body), header.rows, encoded_size, bytes_max, dropped_columns.append
             )
         except RejectError:
             return False
@@ -126,6 +129,8 @@ class BatchRewriter:
         change.counts.accepted_batches = len(other_parts)
         self._messages.apply_committed(change)
         session.last_seq = last_seq
+        for column in dropped_columns:
+            on_dropped(header.stream, column, bytes_max)
         return True
 
     def renumber_sessions(self, epochs: Collection[int], properties: Mapping[str, str | None]) -> None:

@@ -35,7 +35,7 @@ from edgewater.protocol.wire import GapReason, Kind
 from edgewater.system.clock import Clock
 from edgewater.system.crash_points import crash_point
 
-from .batch_rewriting import BatchRewriter
+from .batch_rewriting import BatchRewriter, DroppedValueHandler
 from .messages import OVERHEAD_BYTES, MessageRow, MessageTable, PendingChanges, SpoolCounters, SpooledMessage
 from .metadata import read_properties, write_properties
 from .overflow import OverflowPolicy
@@ -122,6 +122,8 @@ class Spool:
         """Rewrites batches that have never been sent."""
         self.message_bytes_max: int | None = None
         """The largest message that the brokers accept, if they announce a limit. Larger batches are split on append."""
+        self.on_value_dropped: DroppedValueHandler = lambda *_: None
+        """Called when a row loses an array or bytes to fit `message_bytes_max`. Set it together with that limit."""
         self.message_bytes_target = limits.BATCH_BYTES_MAX
         """Larger batches are split on append where that is possible, so that none occupies a slow link for long."""
         try:
@@ -263,9 +265,12 @@ class Spool:
         def encoded_size(body: _Message, rows: int) -> int:
             return len(self._encode_part(batch, 1, body, rows, 1))
 
+        def report_dropped(column: str) -> None:
+            self.on_value_dropped(batch.stream, column, bytes_max)
+
         return [
             replace(batch, body=body, rows=rows)
-            for body, rows in split_body(batch.body, batch.rows, encoded_size, bytes_max)
+            for body, rows in split_body(batch.body, batch.rows, encoded_size, bytes_max, report_dropped)
         ]
 
     def _encode_part(self, batch: NewBatch, epoch: int, body: _Message, rows: int, seq: int) -> _Message:

@@ -11,7 +11,7 @@ import itertools
 from contextlib import suppress
 
 from edge_agent.spool.spool import Spool, SpooledMessage
-from edgewater.errors import RetryError
+from edgewater.errors import RetryError, quote_value
 from edgewater.limits import KIB
 from edgewater.protocol import topics
 
@@ -39,9 +39,11 @@ class MessageSizeLimit:
         self._problems = problems
         self._topic = topics.batch_topic(spool.device)
         self._several = several
+        self._dropping_activities: set[str] = set()
         self._limits = spool.properties(_PREFIX)
         self._apply_smallest_limit()
         spool.message_bytes_target = TARGET_BYTES_MIN
+        spool.on_value_dropped = self._report_dropped_value
 
     def update_target(self, connection: UplinkConnection) -> None:
         """Adapt the size of new batches to the measured speed of the link."""
@@ -50,6 +52,9 @@ class MessageSizeLimit:
     def on_connected(self, connection: UplinkConnection) -> None:
         """Record the limit that the broker announced for this connection, or that it announced none."""
         self._problems.clear("size")
+        for activity in self._dropping_activities:
+            self._problems.clear(activity)
+        self._dropping_activities.clear()
         previous = self._limits
         name = _PREFIX + connection.name
         self._limits = {key: value for key, value in previous.items() if self._several and key != name}
@@ -76,7 +81,7 @@ class MessageSizeLimit:
         first = messages[0]
         session = next(item for item in self._spool.list_sessions() if item.epoch == first.epoch)
         if not self._send_window.may_have_been_sent(first.epoch, first.seq_first) and self._spool.rewriter.split_batch(
-            session, first.seq_first, bytes_max
+            session, first.seq_first, bytes_max, self._report_dropped_value
         ):
             self._send_window.on_appended(session.epoch, session.priority, session.last_seq)
             return []
@@ -90,6 +95,15 @@ class MessageSizeLimit:
             "raise the broker's limit. New rows are still sent",
         )
         return []
+
+    def _report_dropped_value(self, stream: str, column: str, bytes_max: int) -> None:
+        activity = f"size of {stream}.{column}"
+        self._dropping_activities.add(activity)
+        self._problems.record(
+            activity,
+            f"rows of stream {stream} are sent without their value of column {quote_value(column)}, because a broker "
+            f"accepts messages of up to {bytes_max} bytes; send smaller values, or raise the broker's limit",
+        )
 
     def _apply_smallest_limit(self) -> None:
         # A corrupt row may not hold a number.

@@ -1,4 +1,4 @@
-"""Split a batch into smaller batches by slicing its column buffers, without decoding or changing any value."""
+"""Split a batch into smaller batches by slicing its column buffers, without decoding any value."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from edgewater.errors import DecodeError, LimitError
 
-from .columns import Column
+from .columns import ARRAY_TYPECODES, ITEM_BYTES, Column, build_column
 from .wire import decode_body, encode_columns
 
 __all__ = ["EncodedPart", "slice_column", "split_body", "split_to_target"]
@@ -67,46 +67,65 @@ def slice_column(column: Column, start: int, end: int) -> Column:
     """Return the rows from `start` up to but excluding `end`. The range must not be empty."""
     validity = None if column.validity is None else _slice_bitmap(column.validity, start, end)
     part = replace(column, rows=end - start, validity=validity)
-    (data, *texts) = column.buffers
+    (data, *items) = column.buffers
     if column.type == "bool":
         return replace(part, buffers=(_slice_bitmap(data, start, end),))
-    if column.type == "string":
+    if column.type in ITEM_BYTES:
         offsets = _to_array("i", data[start * _OFFSET_BYTES : (end + 1) * _OFFSET_BYTES])
         rebased = array("i", [offset - offsets[0] for offset in offsets])
         if sys.byteorder == "big":
             rebased.byteswap()
-        return replace(part, buffers=(rebased.tobytes(), texts[0][offsets[0] : offsets[-1]]))
+        item_bytes = ITEM_BYTES[column.type]
+        return replace(part, buffers=(rebased.tobytes(), items[0][offsets[0] * item_bytes : offsets[-1] * item_bytes]))
     width = column.width or 8
     part = replace(part, buffers=(data[start * width : end * width],))
     return _drop_unused_entries(part) if column.type == "dictionary" else part
 
 
-def split_body(body: bytes, rows: int, size: Callable[[bytes, int], int], bytes_max: int) -> list[tuple[bytes, int]]:
+def split_body(
+    body: bytes, rows: int, size: Callable[[bytes, int], int], bytes_max: int, on_dropped: Callable[[str], None]
+) -> list[tuple[bytes, int]]:
     """Halve a batch's body recursively until each part fits in a message of `bytes_max`. Return (body, rows) pairs.
 
     `size(body, rows)` returns the size of the resulting message. Parts of several rows stay below the largest power of
     two within `bytes_max`, because some brokers (AWS IoT Core) announce a higher limit than they accept.
 
+    If a single row is too large, its arrays and bytes become null, largest first, until it fits. `on_dropped` gets the
+    name of each such column.
+
     Raises:
-        LimitError: A single row is too large.
+        LimitError: A single row is too large even without its arrays and bytes.
     """
     message_bytes = size(body, rows)
     if message_bytes < 1 << (bytes_max.bit_length() - 1) or (rows == 1 and message_bytes <= bytes_max):
         return [(body, rows)]
     if rows == 1:
-        raise LimitError(
-            "bytes of a row", message_bytes, bytes_max, "send shorter texts, or raise the broker's limit on messages"
-        )
+        return [(_drop_large_values(body, size, bytes_max, on_dropped), 1)]
     columns = decode_body(body, rows)
     middle = rows // 2
-    halves = [(0, middle), (middle, rows)]
-    return [
-        part
-        for start, end in halves
-        for part in split_body(
-            encode_columns([slice_column(column, start, end) for column in columns]), end - start, size, bytes_max
-        )
-    ]
+    parts = []
+    for start, end in ((0, middle), (middle, rows)):
+        half = encode_columns([slice_column(column, start, end) for column in columns])
+        parts += split_body(half, end - start, size, bytes_max, on_dropped)
+    return parts
+
+
+def _drop_large_values(
+    body: bytes, size: Callable[[bytes, int], int], bytes_max: int, on_dropped: Callable[[str], None]
+) -> bytes:
+    columns = {column.name: column for column in decode_body(body, 1)}
+    candidates = [column for column in columns.values() if column.type == "bytes" or column.type in ARRAY_TYPECODES]
+    candidates.sort(key=lambda column: len(column.buffers[1]), reverse=True)
+    for count, column in enumerate(candidates, 1):
+        columns[column.name] = build_column(column.name, column.type, [None])
+        smaller_body = encode_columns(list(columns.values()))
+        if size(smaller_body, 1) <= bytes_max:
+            for dropped in candidates[:count]:
+                on_dropped(dropped.name)
+            return smaller_body
+    raise LimitError(
+        "bytes of a row", size(body, 1), bytes_max, "send shorter texts, or raise the broker's limit on messages"
+    )
 
 
 def split_to_target(body: bytes, rows: int, seq: int, encode: PartEncoder, bytes_target: int) -> list[EncodedPart]:

@@ -1,6 +1,6 @@
 """Decode a batch into rows of Python values, for `on_stream` functions and tests. The lake does not use this slow path.
 
-The values are exactly those that were encoded, so timestamps are integer microseconds.
+The values are exactly those that were encoded, so timestamps are integer microseconds. An array is an `array.array`.
 """
 
 from __future__ import annotations
@@ -13,29 +13,34 @@ from typing import Any
 from edgewater.errors import DecodeError
 
 from . import wire
-from .columns import Column
+from .columns import ARRAY_TYPECODES, Column
 
 __all__ = ["decode_column_values", "decode_rows"]
 
 _TYPECODE_BY_WIDTH = {1: "B", 2: "h", 4: "i"}
 
 
-def _decode_numbers(typecode: str, data: bytes) -> list[Any]:
+def _decode_array(typecode: str, data: bytes) -> array[Any]:
     numbers: array[Any] = array(typecode)
     numbers.frombytes(data)
     if sys.byteorder == "big":
         numbers.byteswap()
-    return numbers.tolist()
+    return numbers
+
+
+def _decode_numbers(typecode: str, data: bytes) -> list[Any]:
+    return _decode_array(typecode, data).tolist()
 
 
 def _decode_bits(data: bytes, count: int) -> list[bool]:
     return [bool(data[index >> 3] >> (index & 7) & 1) for index in range(count)]
 
 
-def _decode_strings(column: Column) -> list[str]:
+def _cut_at_offsets(column: Column, items: bytes | array[float]) -> list[Any]:
     offsets = _decode_numbers("i", column.buffers[0])
-    data = column.buffers[1]
-    return [data[start:end].decode() for start, end in itertools.pairwise(offsets)]
+    if offsets[0] < 0 or offsets[-1] > len(items) or offsets != sorted(offsets):
+        raise IndexError(f"the offsets of column {column.name} do not fit its data")
+    return [items[start:end] for start, end in itertools.pairwise(offsets)]
 
 
 def decode_column_values(column: Column) -> list[Any]:
@@ -47,7 +52,11 @@ def decode_column_values(column: Column) -> list[Any]:
     elif column.type == "bool":
         values = _decode_bits(column.buffers[0], column.rows)
     elif column.type == "string":
-        values = _decode_strings(column)
+        values = [encoded.decode() for encoded in _cut_at_offsets(column, column.buffers[1])]
+    elif column.type == "bytes":
+        values = _cut_at_offsets(column, column.buffers[1])
+    elif column.type in ARRAY_TYPECODES:
+        values = _cut_at_offsets(column, _decode_array(ARRAY_TYPECODES[column.type], column.buffers[1]))
     else:
         values = [column.names[code] for code in _decode_numbers(_TYPECODE_BY_WIDTH[column.width], column.buffers[0])]
     if column.validity is None:

@@ -3,13 +3,16 @@
 A column has a name, a type, an optional validity bitmap and its buffers. The bitmap is Arrow's: one bit for each row,
 least significant bit first, with 1 for valid.
 
-    type         buffers
-    timestamp    int64 microseconds since 1970 UTC, 8 bytes a row
-    float64      8 bytes a row
-    int64        8 bytes a row
-    bool         bitmap, 1 bit a row
-    string       int32 offsets (rows + 1), then UTF-8 data
-    dictionary   one code a row (uint8, int16 or int32 by `width`), which is an index into `Column.names`
+    type            buffers
+    timestamp       int64 microseconds since 1970 UTC, 8 bytes a row
+    float64         8 bytes a row
+    int64           8 bytes a row
+    bool            bitmap, 1 bit a row
+    string          int32 offsets (rows + 1), then UTF-8 data
+    dictionary      one code a row (uint8, int16 or int32 by `width`), which is an index into `Column.names`
+    bytes           int32 offsets (rows + 1), then the bytes
+    float32_array   int32 offsets (rows + 1), which count numbers, then 4 bytes a number
+    float64_array   the same, with 8 bytes a number
 
 Decoding checks a column's name length, type, buffer sizes and number of dictionary entries, but not the buffers'
 contents. Those are validated later, vectorised, when the column is converted to Arrow.
@@ -22,6 +25,7 @@ from __future__ import annotations
 import sys
 from array import array
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -30,11 +34,15 @@ from edgewater import limits
 from edgewater.errors import DecodeError, LimitError, RejectError, quote_value
 
 __all__ = [
+    "ARRAY_TYPECODES",
     "FIXED_WIDTH",
+    "ITEM_BYTES",
     "TYPES",
     "Column",
+    "array_column",
     "boolean_column",
     "build_column",
+    "bytes_column",
     "choose_code_type",
     "dictionary_column",
     "float_column",
@@ -44,9 +52,15 @@ __all__ = [
     "validity_bitmap",
 ]
 
-TYPES = ("timestamp", "float64", "int64", "bool", "string", "dictionary")
+TYPES = ("timestamp", "float64", "int64", "bool", "string", "dictionary", "bytes", "float32_array", "float64_array")
+"""The position of a type is its number on the wire. A release that lacks a number keeps the batch as a dead letter."""
 FIXED_WIDTH = {"timestamp": 8, "float64": 8, "int64": 8}
 """The bytes per row of the types whose one buffer may hold any bytes."""
+ITEM_BYTES = {"string": 1, "bytes": 1, "float32_array": 4, "float64_array": 8}
+"""For the types that have offsets and data, the bytes of data that one step of an offset stands for."""
+ARRAY_TYPECODES = {"float32_array": "f", "float64_array": "d"}
+"""The typecode of the `array.array` values of each array type."""
+_ARRAY_TYPES = {typecode: name for name, typecode in ARRAY_TYPECODES.items()}
 _INT64_MIN, _INT64_MAX = -(1 << 63), (1 << 63) - 1
 
 
@@ -79,8 +93,8 @@ def check_column(column: Column) -> Column:
         sizes_match = sizes == (column.rows * FIXED_WIDTH[column.type],)
     elif column.type == "bool":
         sizes_match = sizes == (bitmap_bytes,)
-    elif column.type == "string":
-        sizes_match = len(sizes) == 2 and sizes[0] == 4 * (column.rows + 1)
+    elif column.type in ITEM_BYTES:
+        sizes_match = len(sizes) == 2 and sizes[0] == 4 * (column.rows + 1) and sizes[1] % ITEM_BYTES[column.type] == 0
     elif column.type == "dictionary":
         sizes_match = column.width in (1, 2, 4) and sizes == (column.rows * column.width,)
         if len(column.names) > limits.DICTIONARY_ENTRIES_MAX:
@@ -170,21 +184,49 @@ def string_column(name: str, values: Sequence[str | None]) -> Column:
     if len(distinct) * 2 <= len(values) or len(distinct) == 1:
         codes = {value: code for code, value in enumerate(distinct)}
         return dictionary_column(name, [None if value is None else codes[value] for value in values], tuple(distinct))
+    encoded_values = (b"" if value is None else _utf8(name, value) for value in values)
+    return _variable_width_column(name, "string", encoded_values, validity_bitmap(values))
+
+
+def bytes_column(name: str, values: Sequence[bytes | None]) -> Column:
+    """Build a column of byte strings, such as pictures."""
+    return _variable_width_column(name, "bytes", (value or b"" for value in values), validity_bitmap(values))
+
+
+def array_column(name: str, values: Sequence[array[float] | None], typecode: str) -> Column:
+    """Build a column of arrays of float32 (`typecode` "f") or float64 ("d"). They may differ in length.
+
+    An array('f') in a column of float64 is widened. Any other mismatch raises RejectError.
+    """
+    encoded_values = (b"" if value is None else _encode_array(name, value, typecode) for value in values)
+    return _variable_width_column(name, _ARRAY_TYPES[typecode], encoded_values, validity_bitmap(values))
+
+
+def _encode_array(name: str, value: array[float], typecode: str) -> bytes:
+    if value.typecode == typecode:
+        return _little_endian(value)
+    if value.typecode != "f":
+        raise RejectError(f"column {name}: array of type {value.typecode!r}; use array({typecode!r})")
+    return _little_endian(array(typecode, value))
+
+
+def _variable_width_column(name: str, kind: str, encoded_values: Iterable[bytes], validity: bytes | None) -> Column:
+    is_text = kind == "string"
+    value_bytes_max = limits.STRING_BYTES_MAX if is_text else limits.ROW_BYTES_MAX
+    item_bytes = ITEM_BYTES[kind]
     offsets = array("i", [0])
-    encoded_values = []
+    chunks = []
     total = 0
-    for value in values:
-        encoded = b"" if value is None else _utf8(name, value)
-        if len(encoded) > limits.STRING_BYTES_MAX:
-            raise LimitError(f"column {name} text bytes", len(encoded), limits.STRING_BYTES_MAX, "shorten it")
-        encoded_values.append(encoded)
+    for encoded in encoded_values:
+        if len(encoded) > value_bytes_max:
+            subject = f"column {name} text bytes" if is_text else f"column {name} value bytes"
+            raise LimitError(subject, len(encoded), value_bytes_max, "shorten it")
+        chunks.append(encoded)
         total += len(encoded)
         if total > limits.BODY_RAW_BYTES_MAX:
             raise LimitError(f"column {name} bytes", total, limits.BODY_RAW_BYTES_MAX, "return fewer rows")
-        offsets.append(total)
-    return Column(
-        name, "string", len(values), validity_bitmap(values), (_little_endian(offsets), b"".join(encoded_values))
-    )
+        offsets.append(total // item_bytes)
+    return Column(name, kind, len(chunks), validity, (_little_endian(offsets), b"".join(chunks)))
 
 
 def _utf8(name: str, value: str) -> bytes:
@@ -230,6 +272,9 @@ _BUILDERS: dict[str, Callable[[str, Sequence[Any]], Column]] = {
     "bool": boolean_column,
     "string": string_column,
     "dictionary": string_column,
+    "bytes": bytes_column,
+    "float32_array": partial(array_column, typecode="f"),
+    "float64_array": partial(array_column, typecode="d"),
 }
 
 

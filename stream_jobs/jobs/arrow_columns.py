@@ -13,8 +13,9 @@ The table has the stream's columns, followed by the provenance columns, which sa
                                          set (edge_agent/clock/unsynced_rows.py)
 
 A stream declares its columns with the type names of the wire format. The types `string` and `dictionary` each accept
-both encodings on the wire, and become `string` and `dictionary<int32, string>`. The buffers are untrusted, so Arrow
-validates offsets, dictionary codes and UTF-8 before they are used.
+both encodings on the wire, and become `string` and `dictionary<int32, string>`. The type `float64_array` also accepts
+arrays of float32. The buffers are untrusted, so Arrow validates offsets, dictionary codes and UTF-8 before they are
+used.
 
 Guarantees: the same batches always give the same table. Invalid bytes raise DecodeError and no other exception.
 
@@ -37,7 +38,7 @@ import pyarrow.compute as pc
 
 from edgewater import limits
 from edgewater.errors import DecodeError, RejectError, quote_value
-from edgewater.protocol.columns import FIXED_WIDTH, TYPES, Column, dictionary_column
+from edgewater.protocol.columns import ARRAY_TYPECODES, FIXED_WIDTH, ITEM_BYTES, TYPES, Column, dictionary_column
 from edgewater.protocol.streams import DEVICE, UNSET_CLOCK
 from edgewater.protocol.wire import MULTI_DEVICE_VERSION, Header
 
@@ -64,9 +65,14 @@ _ARROW_TYPES = {
     "bool": pa.bool_(),
     "string": pa.string(),
     "dictionary": _DICTIONARY,
+    "bytes": pa.binary(),
+    "float32_array": pa.list_(pa.float32()),
+    "float64_array": pa.list_(pa.float64()),
 }
 _CODE_TYPES_BY_WIDTH = {1: pa.uint8(), 2: pa.int16(), 4: pa.int32()}
 _STRING_TYPES = ("string", "dictionary")
+_CONVERTIBLE_TYPES = {("string", "dictionary"), ("dictionary", "string"), ("float32_array", "float64_array")}
+"""The pairs of a sent type and another declared type that holds all of its values."""
 _NO_VERSION = bytes(limits.FUNCTION_VERSION_BYTES)
 _INT64 = struct.Struct("<q")
 _INT32 = struct.Struct("<i")
@@ -154,7 +160,7 @@ def match_declared_columns(columns: list[Column], declared: StreamColumns) -> li
         )
     for name, type_name in declared.items():
         sent_type = by_name[name].type
-        if sent_type != type_name and not (sent_type in _STRING_TYPES and type_name in _STRING_TYPES):
+        if sent_type != type_name and (sent_type, type_name) not in _CONVERTIBLE_TYPES:
             raise DecodeError(
                 f"column {quote_value(name)} has type {sent_type}, the stream's is {type_name}; fix the function"
             )
@@ -193,6 +199,10 @@ def _build_unset_clock_column(batches: Sequence[DecodedBatch], rows: int) -> Any
 def _build_column(parts: list[Column], type_name: str, rows: int) -> Any:
     if type_name in FIXED_WIDTH and all(part.validity is None for part in parts):
         return _wrap_buffers(_ARROW_TYPES[type_name], rows, [None, b"".join([part.buffers[0] for part in parts])])
+    if type_name == "bytes":
+        return _concat_arrays([_build_validated_values(part) for part in parts])
+    if type_name in ARRAY_TYPECODES:
+        return _concat_arrays([_build_validated_lists(part).cast(_ARROW_TYPES[type_name]) for part in parts])
     if rows <= _SMALL_BATCH_ROWS * len(parts):
         distinct = list(dict.fromkeys(parts))
         if len(distinct) < len(parts):
@@ -216,6 +226,26 @@ def _convert_parts(parts: list[Column], type_name: str) -> Any:
     return _concat_arrays(
         [_wrap_buffers(_ARROW_TYPES[type_name], chunk.rows, [chunk.validity, chunk.buffers[0]]) for chunk in parts]
     )
+
+
+def _build_validated_values(part: Column) -> Any:
+    """Convert a column of the type `string` or `bytes`."""
+    values = _wrap_buffers(_ARROW_TYPES[part.type], part.rows, [part.validity, *part.buffers])
+    values.validate(full=True)
+    return values
+
+
+def _build_validated_lists(part: Column) -> Any:
+    list_type = _ARROW_TYPES[part.type]
+    offsets, data = part.buffers
+    numbers = _wrap_buffers(list_type.value_type, len(data) // ITEM_BYTES[part.type], [None, data])
+    validity = None if part.validity is None else pa.py_buffer(part.validity)
+    lists = pa.Array.from_buffers(list_type, part.rows, [validity, pa.py_buffer(offsets)], children=[numbers])
+    lists.validate(full=True)
+    # Arrow allows a null list to span numbers, but its Parquet writer does not.
+    if lists.null_count and len(lists.flatten()) != len(numbers):
+        raise DecodeError("it has numbers that belong to no array")
+    return lists
 
 
 def _wrap_buffers(type_: Any, rows: int, buffers: list[bytes | None]) -> Any:
@@ -261,7 +291,7 @@ def _build_dictionary_array(codes: Any, entries: list[str]) -> Any:
 
 def _build_string_column(parts: list[Column], type_name: str) -> Any:
     if type_name == "string" and all(part.type == "string" for part in parts):
-        return _concat_arrays([_build_validated_strings(part) for part in parts])
+        return _concat_arrays([_build_validated_values(part) for part in parts])
     entries = _DictionaryBuilder()
     arrays: list[Any] = []
     # Most traffic is consecutive batches with the same dictionary (one function on many devices). Their codes are
@@ -281,14 +311,8 @@ def _build_string_column(parts: list[Column], type_name: str) -> Any:
     return merged if type_name == "dictionary" else merged.cast(pa.string())
 
 
-def _build_validated_strings(part: Column) -> Any:
-    strings = _wrap_buffers(pa.string(), part.rows, [part.validity, *part.buffers])
-    strings.validate(full=True)
-    return strings
-
-
 def _encode_strings(part: Column, entries: _DictionaryBuilder) -> Any:
-    encoded = _build_validated_strings(part).dictionary_encode()
+    encoded = _build_validated_values(part).dictionary_encode()
     mapping = entries.add_entries(tuple(encoded.dictionary.to_pylist()))
     return encoded.indices if mapping is None else mapping.take(encoded.indices)
 

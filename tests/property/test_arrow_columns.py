@@ -5,17 +5,23 @@ from __future__ import annotations
 import math
 import struct
 import zlib
+from array import array
+from functools import partial
 from typing import Any
 
 import pyarrow as pa
+import pyarrow.parquet as pq
 from hypothesis import given
 from hypothesis import strategies as st
 
 from edgewater.errors import DecodeError
 from edgewater.protocol import wire
+from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.protocol.columns import (
     Column,
+    array_column,
     boolean_column,
+    bytes_column,
     float_column,
     integer_column,
     string_column,
@@ -29,6 +35,7 @@ from tests.support.fakes.worker_world import ALL_MINE, NOW_US, epoch, readings_b
 
 INT64 = st.integers(-(1 << 63), (1 << 63) - 1)
 TEXT = st.text(max_size=12)
+FLOAT32 = st.floats(width=32)
 MAKERS: dict[str, tuple[Any, Any]] = {
     "timestamp": (timestamp_column, INT64),
     "float64": (float_column, st.floats(width=64)),
@@ -36,6 +43,12 @@ MAKERS: dict[str, tuple[Any, Any]] = {
     "bool": (boolean_column, st.booleans()),
     "string": (string_column, TEXT),
     "dictionary": (string_column, st.sampled_from(["a", "b", "", "ü"])),
+    "bytes": (bytes_column, st.binary(max_size=12)),
+    "float32_array": (partial(array_column, typecode="f"), st.builds(array, st.just("f"), st.lists(FLOAT32))),
+    "float64_array": (
+        partial(array_column, typecode="d"),
+        st.builds(array, st.just("d"), st.lists(st.floats())) | st.builds(array, st.just("f"), st.lists(FLOAT32)),
+    ),
 }
 
 
@@ -57,6 +70,8 @@ def batches_of_values(draw: st.DrawFn) -> tuple[dict[str, str], list[dict[str, l
 
 
 def _same(left: Any, right: Any) -> bool:
+    if isinstance(right, array):
+        return len(left) == len(right) and all(map(_same, left, right))
     return left == right or (isinstance(left, float) and math.isnan(left) and math.isnan(right))
 
 
@@ -111,6 +126,27 @@ def test_arbitrary_text_buffers_give_a_valid_table_or_decode_error(
     table.validate(full=True)
     assert table.num_rows == 2 * rows
     table["c"].to_pylist()
+
+
+@given(
+    kind=st.sampled_from(["bytes", "float32_array", "float64_array"]),
+    offsets=st.lists(st.integers(-1, 5), min_size=2, max_size=5),
+    data=st.sampled_from([0, 8, 16, 32]).map(bytes),
+    validity=st.one_of(st.none(), st.binary(min_size=1, max_size=1)),
+)
+def test_arbitrary_offsets_give_the_same_storable_values_in_both_decoders_or_decode_error(
+    *, kind: str, offsets: list[int], data: bytes, validity: bytes | None
+) -> None:
+    rows = len(offsets) - 1
+    body = wire.encode_columns([Column("c", kind, rows, validity, (array("i", offsets).tobytes(), data))])
+    header, raw = wire.decode_header(wire.encode_batch(body, device="pi", epoch=epoch(), seq=1, rows=rows, stream="s"))
+    try:
+        table = build_arrow_table([DecodedBatch(header, wire.decode_columns(header, raw), NOW_US)], {"c": kind})
+    except DecodeError:
+        return
+    pq.write_table(table, pa.BufferOutputStream())
+    expected = [row["c"] for row in decode_rows(body, rows)]
+    assert all(_same(left, right) for left, right in zip(table["c"].to_pylist(), expected, strict=True))
 
 
 GOOD = readings_message("pi", 2)

@@ -22,7 +22,7 @@ from edge_agent.settings import (
     resolve_device_name,
     validate_agent_settings,
 )
-from edge_agent.spool.spool import SpoolSettings
+from edge_agent.spool.spool import NewBatch, SpoolSettings
 from edge_agent.uplink.broker_failover import BRIDGE_RESPONSE_TIMEOUT_S
 from edge_agent.uplink.mqtt_connection import (
     Connected,
@@ -39,10 +39,11 @@ from edge_agent.uplink.spool_writer import SubmittedBatch
 from edgewater.errors import SettingsError, StopError
 from edgewater.limits import EPOCH_IDLE_S
 from edgewater.protocol import acknowledgements
+from edgewater.protocol.columns import bytes_column
 from edgewater.protocol.health_reports import HealthReport, decode_report
 from edgewater.protocol.load_balancing import parse_endpoints
 from edgewater.protocol.names import epoch_created_s
-from edgewater.protocol.wire import Kind, parse_message_header
+from edgewater.protocol.wire import Kind, encode_columns, parse_message_header
 from edgewater.settings.loading import load_settings
 from edgewater.system.clock import ManualClock
 from tests.support.data.spooled import batch, open_spool
@@ -451,6 +452,19 @@ class TestSmallBrokers:
         assert self.sent(bench) == [(1, 2500), (2, 1), (3, 2500), (4, 2500), (5, 2500)]
         bench.sender.run_once([SubmittedBatch(2, batch(rows=10_000))])
         assert self.sent(bench)[5:] == [(seq, 2500) for seq in range(6, 10)]
+
+    @pytest.mark.parametrize("is_limit_known", [True, False])
+    def test_row_with_oversized_picture_is_sent_with_a_warning(self, bench: Bench, is_limit_known: bool) -> None:
+        body = encode_columns([bytes_column("photo", [random.Random(1).randbytes(80_000)])])
+        if is_limit_known:
+            self.connected(bench, 70_000)
+        bench.sender.run_once([SubmittedBatch(0, NewBatch("camera", 1, body))])
+        if not is_limit_known:
+            self.connected(bench, 70_000)
+        for _ in range(2):
+            bench.sender.run_once([])
+        assert self.sent(bench) == [(1, 1)]
+        assert "stream camera are sent without their value of column" in bench.sender.status.last_error
 
     def test_oversized_batch_that_may_have_been_sent_is_held_back_while_new_rows_flow(self, bench: Bench) -> None:
         """If it were split, the log could get both the original and the parts."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import random
+from array import array
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -22,6 +24,9 @@ TYPES = [
     columns.boolean_column("open", [None if row % 5 == 2 else row % 3 == 0 for row in range(ROWS)]),
     columns.string_column("text", [None if row % 7 == 3 else f"ü{row}" for row in range(ROWS)]),
     columns.string_column("state", [None if row % 6 == 5 else "on" if row % 9 else "off" for row in range(ROWS)]),
+    columns.bytes_column("photo", [None if row % 4 == 2 else bytes([255 - row]) * (row % 5) for row in range(ROWS)]),
+    columns.array_column("wave", [None if row % 3 == 1 else array("f", range(row % 4)) for row in range(ROWS)], "f"),
+    columns.array_column("spectrum", [array("d", [row / 3] * (row % 6)) for row in range(ROWS)], "d"),
 ]
 
 
@@ -73,8 +78,8 @@ def test_splitting_a_spooled_batch_keeps_first_part_in_place_and_appends_the_res
     spool = open_spool(tmp_path, settings=settings)
     accepted(spool, notes(1000), batch(7.0))
     (epoch,) = spool.list_sessions()
-    assert not spool.rewriter.split_batch(epoch, 2, 100), "a single row"
-    assert spool.rewriter.split_batch(epoch, 1, 40_000)
+    assert not spool.rewriter.split_batch(epoch, 2, 100, spool.on_value_dropped), "a single row"
+    assert spool.rewriter.split_batch(epoch, 1, 40_000, spool.on_value_dropped)
     assert spool.batches == epoch.last_seq == 5
     spool.close()
     spool = open_spool(tmp_path, settings=settings)
@@ -82,3 +87,31 @@ def test_splitting_a_spooled_batch_keeps_first_part_in_place_and_appends_the_res
     assert rows_in(held) == list(range(1000))
     assert [each.rows for each in held] == [250, 1, 250, 250, 250]
     spool.close()
+
+
+@pytest.mark.parametrize("is_limit_known", [True, False])
+def test_row_over_the_brokers_limit_loses_only_its_largest_value(tmp_path: Path, is_limit_known: bool) -> None:
+    photos = [random.Random(1).randbytes(size) for size in (100, 50_000, 30_000)]
+    waves = [array("f", [row] * 100) for row in range(3)]
+    body = wire.encode_columns(
+        [
+            columns.timestamp_column("ts", [0, 1, 2]),
+            columns.array_column("wave", waves, "f"),
+            columns.bytes_column("photo", photos),
+        ]
+    )
+    dropped: list[tuple[str, str, int]] = []
+    spool = open_spool(tmp_path)
+    spool.on_value_dropped = lambda *report: dropped.append(report)
+    spool.message_bytes_max = 40_000 if is_limit_known else None
+    (place,) = accepted(spool, NewBatch("events", 3, body))
+    if not is_limit_known:
+        assert spool.rewriter.split_batch(spool.list_sessions()[0], 1, 40_000, spool.on_value_dropped)
+    messages = [wire.decode_header(held.message) for held in spool.read(place.epoch, 1, 1 << 30, 100)]
+    spool.close()
+    assert [row for header, coded in messages for row in decode_rows(wire.batch_body(header, coded), header.rows)] == [
+        {"ts": 0, "wave": waves[0], "photo": photos[0]},
+        {"ts": 1, "wave": waves[1], "photo": None},
+        {"ts": 2, "wave": waves[2], "photo": photos[2]},
+    ]
+    assert dropped == [("events", "photo", 40_000)]
