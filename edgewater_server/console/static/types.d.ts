@@ -170,6 +170,18 @@ declare namespace Api {
     chart: { plots: QueryPlot[]; rows: number; left_out: number };
     count: number;
     more: boolean;
+    /** The arrays and bytes by "row:column". A panel's result has none. */
+    values?: Record<string, LargeValue>;
+    values_left_out?: number;
+  }
+  interface LargeValue {
+    kind: "JPEG" | "PNG" | "bytes" | "float32" | "float64";
+    base64: string;
+  }
+  interface NewestValue extends LargeValue {
+    table: string;
+    column: string;
+    at: number;
   }
   interface ListedTable {
     name: string;
