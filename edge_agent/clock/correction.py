@@ -8,7 +8,7 @@ The states, which are stored in the spool under these names, are:
     learned   The clock was set during the wait. The spooled timestamps are corrected a slice at a time, and so are the
     epoch numbers, which contain their creation time. Then the rows are sent.
     set       Nothing is left to do in this boot. If flagged rows were sent, a row in `clock_corrections` gives their
-    error.
+    error, for the device and for each of its children that had such rows.
 
 All epochs created since the boot are held back as a whole. So rows keep their order, and a message that may have been
 sent is never changed. If the clock is set when the agent starts, no corrector is created.
@@ -18,12 +18,14 @@ the next start in the same boot resumes, and each row is sent once, either flagg
 clock's error cannot be known, so rows keep their flags.
 
 Limits: the last OFFSETS_MAX wrong clock settings of a boot are tracked, and rows from older ones stay uncorrected. A
-slice has SLICE_BYTES. Rows that arrive more than LATE_ROWS_S after the clock was set are not corrected.
+slice has SLICE_BYTES. Rows that arrive more than LATE_ROWS_S after the clock was set are not corrected. At most
+CHILDREN_MAX children get a row in `clock_corrections`.
 """
 
 from __future__ import annotations
 
 import logging
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Protocol
 
@@ -36,12 +38,12 @@ from edgewater.protocol import columns, wire
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.names import EPOCH_MAX
-from edgewater.protocol.streams import CLOCK_CORRECTIONS
+from edgewater.protocol.streams import CLOCK_CORRECTIONS, DEVICE
 from edgewater.system.crash_points import crash_point
 
 from .sync_check import ClockEvidence, is_clock_set, is_set_only_since_boot
 from .system_clock import read_boot_id
-from .unsynced_rows import ClockRange, correct_rows, flag_rows, format_clock_flag
+from .unsynced_rows import ClockRange, correct_rows, flag_rows, format_clock_flag, list_flagged_children
 
 __all__ = ["ClockCorrector", "DeviceClocks", "create_clock_corrector", "release_held_rows"]
 
@@ -49,6 +51,7 @@ STEP_US = 100_000
 """A larger change of the offset means that the clock was stepped. A smaller one is noise from reading two clocks."""
 SLACK_US = 1_000_000
 OFFSETS_MAX = 16
+CHILDREN_MAX = 10_000
 SLICE_BYTES = 1 << 20
 LATE_ROWS_S = 600.0
 SYNC_CHECK_INTERVAL_S = 0.5
@@ -83,7 +86,7 @@ class _BootClockRecord(msgspec.Struct, frozen=True):
     """The clock state of one boot, as stored in the spool.
 
     Epochs above `after_epoch` belong to this boot. `offsets_us` has the boot time according to each wrong setting of
-    the clock, and `set_offset_us` has the true boot time.
+    the clock, and `set_offset_us` has the true boot time. `children` have flagged rows.
     """
 
     boot: str
@@ -91,6 +94,7 @@ class _BootClockRecord(msgspec.Struct, frozen=True):
     after_epoch: int = 0
     offsets_us: tuple[int, ...] = ()
     set_offset_us: int | None = None
+    children: tuple[str, ...] = ()
 
     @property
     def properties(self) -> dict[str, str | None]:
@@ -203,7 +207,10 @@ class ClockCorrector:
     # -- rows --------------------------------------------------------------------------------------------------
 
     def flag_or_correct(self, batch: NewBatch) -> NewBatch:
-        """Return `batch` with the rows from an unset clock flagged, or corrected if the clock has been set since."""
+        """Return `batch` with the rows from an unset clock flagged, or corrected if the clock has been set since.
+
+        Raise RetryError if the spool cannot be written now.
+        """
         if not self._clock_ranges:
             return batch  # The clock was set before this process started.
         record = self._record
@@ -214,7 +221,18 @@ class ClockCorrector:
             return batch
         if record.set_offset_us is not None:
             body = correct_rows(body, batch.rows, record.boot, record.set_offset_us)
+        else:
+            self._save_children(list_flagged_children(body, batch.rows))
         return replace(batch, body=body)
+
+    def _save_children(self, flagged: set[str]) -> None:
+        """Remember the children that will need a correction, before their flagged rows are spooled."""
+        saved = self._record.children
+        if len(saved) >= CHILDREN_MAX or not (new_children := flagged.difference(saved)):
+            return
+        self._save_state(self._record.state, children=(*saved, *sorted(new_children))[:CHILDREN_MAX])
+        if len(self._record.children) == CHILDREN_MAX:
+            log.warning("children beyond the first %d get no clock correction; use the gateway's", CHILDREN_MAX)
 
     def step(self, now_s: float, *, answered: bool) -> SpoolPosition | None:
         """Check the clock and take the next step. Return the position of the batch that this appended, if any.
@@ -328,16 +346,30 @@ class ClockCorrector:
         record = msgspec.structs.replace(self._record, state="set")
         assert record.set_offset_us is not None, "it was learned"
         offsets = record.offsets_us
-        body = wire.encode_columns(
-            [
-                columns.timestamp_column("ts", [self._clocks.time_us()] * len(offsets)),
-                columns.string_column("clock", [format_clock_flag(record.boot, offset_us) for offset_us in offsets]),
-                columns.integer_column("shift_us", [record.set_offset_us - offset_us for offset_us in offsets]),
+        body = wire.encode_columns(self._build_correction_columns(offsets))
+        followers = []
+        for offset_us in offsets if record.children else ():
+            rows = len(record.children)
+            child_columns = [
+                columns.string_column(DEVICE, record.children),
+                *self._build_correction_columns([offset_us] * rows),
             ]
+            followers.append(NewBatch(CLOCK_CORRECTIONS, rows, wire.encode_columns(child_columns)))
+        batch = NewBatch(
+            CLOCK_CORRECTIONS, len(offsets), body, followers=tuple(followers), properties=record.properties
         )
-        (result,) = self._spool.append([NewBatch(CLOCK_CORRECTIONS, len(offsets), body, properties=record.properties)])
+        (result,) = self._spool.append([batch])
         if isinstance(result, EdgewaterError):
             raise result
         self._record = record
         self._set_at_s = now_s
         return result
+
+    def _build_correction_columns(self, offsets_us: Sequence[int]) -> list[columns.Column]:
+        record = self._record
+        assert record.set_offset_us is not None, "it was learned"
+        return [
+            columns.timestamp_column("ts", [self._clocks.time_us()] * len(offsets_us)),
+            columns.string_column("clock", [format_clock_flag(record.boot, offset_us) for offset_us in offsets_us]),
+            columns.integer_column("shift_us", [record.set_offset_us - offset_us for offset_us in offsets_us]),
+        ]

@@ -18,9 +18,9 @@ from dataclasses import dataclass
 from edgewater.protocol import columns, wire
 from edgewater.protocol.batch_to_rows import decode_column_values
 from edgewater.protocol.columns import Column
-from edgewater.protocol.streams import UNSET_CLOCK
+from edgewater.protocol.streams import DEVICE, UNSET_CLOCK
 
-__all__ = ["ClockRange", "correct_rows", "flag_rows", "format_clock_flag"]
+__all__ = ["ClockRange", "correct_rows", "flag_rows", "format_clock_flag", "list_flagged_children"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +65,16 @@ def flag_rows(body: bytes, rows: int, ranges: Sequence[ClockRange]) -> bytes:
     else:
         marks = [_find_flag(time_us, ranges) for time_us in times]
     return _encode_with_flags(batch_columns, marks) if any(marks) else body
+
+
+def list_flagged_children(body: bytes, rows: int) -> set[str]:
+    """Return the short names of the children that have flagged rows in a body to which `flag_rows` has added flags."""
+    if not wire.has_child_column(body):
+        return set()
+    batch_columns = {column.name: column for column in wire.decode_body(body, rows)}
+    names = decode_column_values(batch_columns[DEVICE])
+    marks = decode_column_values(batch_columns[UNSET_CLOCK])
+    return {name for name, mark in zip(names, marks, strict=True) if mark is not None}
 
 
 def _find_flag(time_us: int | None, ranges: Sequence[ClockRange]) -> str | None:

@@ -93,6 +93,7 @@ class BatchRewriter:
             function=header.function,
             function_version=header.function_version,
             trace=header.trace,
+            children=header.body_version == wire.CHILDREN_VERSION,
             compress=self._compress,
         )
 

@@ -284,6 +284,7 @@ class Spool:
             function=batch.function,
             function_version=batch.function_version,
             trace=batch.trace,
+            children=wire.has_child_column(body),
             compress=self._settings.compress,
         )
 

@@ -52,7 +52,7 @@ DEAD_LETTER_COLUMNS: Mapping[str, str] = {"ts": "timestamp", "payload": "string"
 DEAD_LETTER_CHARACTERS_MAX = 4000
 
 DEVICE = "device"
-"""The column that names each row's device, in a batch with rows of several devices (`wire.MULTI_DEVICE_VERSION`)."""
+"""The column that names each row's device, in a batch with rows of several devices or of a gateway's children."""
 UNSET_CLOCK = "unset_clock"
 """An optional column in any stream. It names the device's clock if that was not yet set when the row got its `ts`, and
 is null otherwise.

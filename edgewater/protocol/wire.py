@@ -49,6 +49,7 @@ from .columns import FIXED_WIDTH, TYPES, Column, check_column
 from .names import EPOCH_MAX, check_device, check_function, check_stream
 
 __all__ = [
+    "CHILDREN_VERSION",
     "MULTI_DEVICE_VERSION",
     "Coding",
     "GapReason",
@@ -65,7 +66,9 @@ __all__ = [
     "encode_close",
     "encode_columns",
     "encode_marker",
+    "encode_part",
     "encode_skip",
+    "has_child_column",
     "locate_fixed_width_values",
     "parse_message_header",
     "replace_epoch",
@@ -84,6 +87,15 @@ MULTI_DEVICE_VERSION = 2
 The device in its header is the producer that collected the rows. Such batches occur only in the log, because a device
 may send only its own rows.
 """
+CHILDREN_VERSION = 3
+"""The body version of a batch with rows of the sender's children, whose short names are in its first column, `device`.
+
+An older bridge acknowledges such a batch, which then becomes a dead letter. It would never acknowledge version 2.
+"""
+_CHILD_COLUMN_START = b"\x96\xa6device"
+"""How msgpack encodes the start of a column (an array of six) with the name `device`."""
+_ARRAY_16 = b"\xdc"
+"""The first of three bytes with which msgpack starts an array of 16 items or more. A shorter one has a single byte."""
 _NO_VERSION = bytes(limits.FUNCTION_VERSION_BYTES)
 _SEQ_MAX = 1 << 62
 _COMPRESS_FROM_BYTES = 512
@@ -262,9 +274,18 @@ def encode_batch(
     function_version: bytes = _NO_VERSION,
     trace: bytes = b"",
     shared: bool = False,
+    children: bool = False,
     compress: bool = True,
 ) -> bytes:
-    """Encode a batch around a `body` from `encode_columns`. Set `shared` if its rows are from several devices."""
+    """Encode a batch around a `body` from `encode_columns`.
+
+    Set `shared` if its rows are from several devices, or `children` if they are from the children of `device`.
+    """
+    body_version = _BODY_VERSION
+    if shared:
+        body_version = MULTI_DEVICE_VERSION
+    elif children:
+        body_version = CHILDREN_VERSION
     return _encode_message(
         Kind.BATCH,
         body,
@@ -277,8 +298,33 @@ def encode_batch(
         function=check_function(function) if function else "",
         function_version=function_version,
         trace=trace,
-        body_version=MULTI_DEVICE_VERSION if shared else _BODY_VERSION,
+        body_version=body_version,
         compress=compress,
+    )
+
+
+def has_child_column(body: bytes) -> bool:
+    """Return True if the first column of a `body` from `encode_columns` is `device`. Nothing is decoded."""
+    return body.startswith(_CHILD_COLUMN_START, 3 if body.startswith(_ARRAY_16) else 1)
+
+
+def encode_part(header: Header, body: bytes, rows: int) -> bytes:
+    """Encode some rows of a batch under its header, for a dead letter. They may compress less well than the whole."""
+    return _encode_message(
+        Kind.BATCH,
+        body,
+        device=header.device,
+        epoch=header.epoch,
+        seq_first=header.seq_first,
+        seq_last=header.seq_last,
+        rows=rows,
+        stream=header.stream,
+        function=header.function,
+        function_version=header.function_version,
+        trace=header.trace,
+        body_version=header.body_version,
+        compress=True,
+        bytes_max=limits.LOG_RECORD_BYTES_MAX,
     )
 
 
@@ -464,8 +510,8 @@ def replace_epoch(message: bytes, epoch: int) -> bytes:
 
 def batch_body(header: Header, body: bytes | memoryview) -> bytes:
     """Verify and decompress the body of a message. Raise DecodeError if it does not match the header."""
-    if header.body_version not in (_BODY_VERSION, MULTI_DEVICE_VERSION):
-        raise DecodeError(f"body of version {header.body_version}; this program knows 1 and 2: upgrade it, then replay")
+    if header.body_version not in (_BODY_VERSION, MULTI_DEVICE_VERSION, CHILDREN_VERSION):
+        raise DecodeError(f"body of version {header.body_version}; this program knows 1 to 3: upgrade it, then replay")
     if len(body) != header.body_bytes:
         raise DecodeError(f"body of {len(body)} bytes; its header says {header.body_bytes}")
     if zlib.crc32(body) != header.body_crc32:

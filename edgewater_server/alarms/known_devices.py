@@ -17,7 +17,7 @@ from edgewater.protocol.decoding_types import prepare_type
 from edgewater_server.status.device_stats import DevicePresence
 from lake.devices.expectation import may_be_silent
 from stream_jobs.jobs.state_store import TOMBSTONE, StateEntries
-from stream_jobs.presence.tracker import GONE_US
+from stream_jobs.presence.tracked_device import is_decommissioned
 
 from .config_types import DeviceDetails
 
@@ -40,7 +40,11 @@ class KnownDevices:
         self, listed: Mapping[str, DevicePresence], now_s: float, device_details: DeviceDetails
     ) -> dict[str, DevicePresence]:
         """Remember the complete list `listed`, and return it with the remembered devices that it lacks."""
-        devices = {name: item for name, item in self._devices.items() if item["seen_at"] > now_s - GONE_US / 1e6}
+        devices = {
+            name: item
+            for name, item in self._devices.items()
+            if not is_decommissioned((now_s - item["seen_at"]) * 1e6, item["usual_s"] * 1e6)
+        }
         devices.update(listed)
         self._devices = {
             name: item for name, item in devices.items() if not (item["ended"] or may_be_silent(device_details(name)))

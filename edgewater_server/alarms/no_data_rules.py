@@ -8,6 +8,9 @@ The alarm of a device that belongs to a site is delayed until another device the
 which proves that the site is online. If none is seen, one alarm is raised for the whole site. When the site is back,
 the timeouts of all its devices restart.
 
+Likewise, a child's alarm is delayed until its gateway is seen after the child was due, and its timeout restarts when
+the gateway returns. So a dead gateway raises one alarm. A rule that watches a child therefore watches its gateway too.
+
 The input comes from status files. A service that does not report its status counts as disconnected.
 """
 
@@ -15,7 +18,7 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import NamedTuple
@@ -23,6 +26,10 @@ from typing import NamedTuple
 import msgspec
 
 from edgewater.protocol.decoding_types import prepare_type
+from edgewater.protocol.names import get_gateway
+from edgewater.settings.unmatched_names import WARNINGS_MAX
+from edgewater.system.notices import Notice
+from edgewater.text.units import format_duration
 from edgewater_server.status.device_stats import DevicePresence
 from lake.devices.expectation import may_be_silent
 from stream_jobs.jobs.state_store import StateEntries
@@ -58,6 +65,19 @@ class _Listening(msgspec.Struct):
     """The steady time at which a silent site was seen again, by rule name and site."""
 
 
+class _Watches:
+    """Says whether `rule` watches a device, by itself or as the gateway of one of the expected `children`."""
+
+    def __init__(self, rule: AlarmRule, device_details: DeviceDetails, children: Collection[str]) -> None:
+        self.rule = rule
+        self.all_gateways = {get_gateway(name) for name in children}
+        self._device_details = device_details
+        self._gateways = {get_gateway(name) for name in children if rule.watches(name, device_details(name))}
+
+    def __call__(self, device: str) -> bool:
+        return device in self._gateways or self.rule.watches(device, self._device_details(device))
+
+
 class NoDataEvaluator:
     """Evaluates the no-data rules of one stack."""
 
@@ -69,6 +89,11 @@ class NoDataEvaluator:
         seen = stored["silence", "seen"].get("seen")
         self._seen = msgspec.msgpack.decode(seen, type=prepare_type(dict[str, _Time])) if seen else {}
         self._known = KnownDevices(stored["silence", "device"])
+        self._rule_names: list[str] = []
+        self._gateways_back_s: dict[str, float] = {}
+        """The steady time at which a gateway with an alarm was seen again."""
+        self.notices: list[Notice] = []
+        """A warning for each rule whose `silent` is too short for a device's send interval."""
         self._stored_listening = self._listening
         self._stored_era = timeline.era
         self.is_changed = False
@@ -93,6 +118,8 @@ class NoDataEvaluator:
         """
         rules = [alarm for alarm in alarms if alarm.kind == "silence"]
         self._update_listening(document, is_needed=bool(rules))
+        self._rule_names = [rule.name for rule in rules]
+        self.notices = []
         if not rules:
             return []
         now = self._convert(document["devices"]["at"])
@@ -105,20 +132,29 @@ class NoDataEvaluator:
         self._update_seen(devices)
         last_seen = dict.fromkeys(registered, listening.since if listening and is_complete else now)
         last_seen |= {name: self._seen[name] for name in devices}
+        children = [name for name in last_seen if get_gateway(name) and not may_be_silent(device_details(name))]
+        for child in set(children).difference(devices):  # It may be registered before its gateway has ever connected.
+            last_seen.setdefault(get_gateway(child), last_seen[child])
         ended = []
         for alarm in rules:
+            watches = _Watches(alarm, device_details, children)
             sites = defaultdict[str, dict[str, _Time]](dict)
             for name, at in last_seen.items():
                 if not may_be_silent(device_details(name)) and not (name in devices and devices[name]["ended"]):
                     sites[device_details(name).get(alarm.together, "")][name] = at
             for occurrence in [item for item in self._silent.values() if item.alarm.name == alarm.name]:
                 members = sites.get(occurrence.site, {}) if is_complete or occurrence.site in sites else None
-                if end := self._find_end(alarm, occurrence, devices, members, now, device_details):
+                if occurrence.device and (is_complete or occurrence.device in devices):
+                    members = {occurrence.device: now}
+                if end := self._find_end(watches, occurrence, devices, members, now, device_details):
                     ended.append(replace(self._silent.pop(occurrence.key), until=_to_datetime(end[0]), reason=end[1]))
             for site in sites if alarm.is_active_at(_to_datetime(now.wall_s)) else ():
-                self._evaluate_site(alarm, site, sites[site], devices, now.steady_s, device_details)
+                self._evaluate_site(watches, site, sites[site], devices, now.steady_s)
+            if len(self.notices) < WARNINGS_MAX and (notice := _check_send_intervals(watches, devices.values())):
+                self.notices.append(notice)
         if is_complete:
             self._seen = {name: self._seen[name] for name in devices}
+            self._gateways_back_s = {name: at_s for name, at_s in self._gateways_back_s.items() if name in devices}
         return [*self._silent.values(), *ended]
 
     def _update_seen(self, devices: Mapping[str, DevicePresence]) -> None:
@@ -140,14 +176,15 @@ class NoDataEvaluator:
 
     def _find_end(
         self,
-        alarm: AlarmRule,
+        watches: _Watches,
         occurrence: Occurrence,
         devices: Mapping[str, DevicePresence],
         members: Iterable[str] | None,
         now: _Time,
         device_details: DeviceDetails,
     ) -> tuple[float, str | None] | None:
-        """Return the wall time and the reason if the alarm has ended. `members` are those of its site, if known."""
+        """Return the wall time and the reason if the alarm has ended. `members` are its devices, if known."""
+        alarm = watches.rule
         names = [occurrence.device] if occurrence.device else [*(members or ())]
         since = _get_start(occurrence)
         seen = max((self._seen[name] for name in names if name in devices), default=since)
@@ -155,11 +192,11 @@ class NoDataEvaluator:
             if occurrence.site and self._listening is not None:
                 self._listening.recovered_s[alarm.name, occurrence.site] = seen.steady_s
                 self.is_changed = True
+            self._gateways_back_s |= dict.fromkeys(watches.all_gateways.intersection(names), seen.steady_s)
             return seen.wall_s, None
-        if occurrence.device:
-            if may_be_silent(device_details(occurrence.device)):
-                return now.wall_s, NOT_EXPECTED
-        elif members is not None and not any(alarm.watches(name, device_details(name)) for name in names):
+        if occurrence.device and may_be_silent(device_details(occurrence.device)):
+            return now.wall_s, NOT_EXPECTED
+        if members is not None and not any(map(watches, names)):
             return now.wall_s, NOT_WATCHED if names else NOT_EXPECTED
         if not alarm.is_active_at(_to_datetime(now.wall_s)):
             return now.wall_s, OUTSIDE_HOURS
@@ -169,22 +206,19 @@ class NoDataEvaluator:
 
     def _evaluate_site(
         self,
-        alarm: AlarmRule,
+        watches: _Watches,
         site: str,
         last_seen: Mapping[str, _Time],
         devices: Mapping[str, DevicePresence],
         now_s: float,
-        device_details: DeviceDetails,
     ) -> None:
         """Open an alarm for each overdue device of `site`, or one for the whole site."""
         if self._listening is None:
             return
+        alarm = watches.rule
         from_s = max(self._listening.since.steady_s, self._listening.recovered_s.get((alarm.name, site), 0.0))
-        due = {
-            name: max(at.steady_s, from_s) + (alarm.silent_s or _usual_timeout_s(devices.get(name)))
-            for name, at in last_seen.items()
-        }
-        late = [name for name, at in due.items() if at < now_s and alarm.watches(name, device_details(name))]
+        due = {name: self._get_due_s(alarm, name, max(at.steady_s, from_s), devices) for name, at in last_seen.items()}
+        late = [name for name, at in due.items() if at < now_s and watches(name)]
         if not late or (alarm.name, "", site, "") in self._silent:
             return
         newest = max(last_seen.values())
@@ -205,6 +239,21 @@ class NoDataEvaluator:
         for occurrence in occurrences:
             self._silent.setdefault(occurrence.key, occurrence)
 
+    def _get_due_s(self, alarm: AlarmRule, name: str, since_s: float, devices: Mapping[str, DevicePresence]) -> float:
+        """Return the steady time at which a device is overdue. It is infinite while its gateway may be the cause."""
+        gateway_name = get_gateway(name)
+        timeout_s = alarm.silent_s or _usual_timeout_s(devices.get(name))
+        if not gateway_name:
+            return since_s + timeout_s
+        gateway = devices.get(gateway_name)
+        if gateway is None or gateway["ended"] or gateway["silent"]:
+            return math.inf
+        if "back_at" in gateway:
+            since_s = max(since_s, self._convert(gateway["back_at"]).steady_s)
+        due_s = max(since_s, self._gateways_back_s.get(gateway_name, 0.0)) + timeout_s
+        has_alarm = any((rule, gateway_name, "", "") in self._silent for rule in self._rule_names)
+        return due_s if self._seen[gateway_name].steady_s > due_s and not has_alarm else math.inf
+
     def take_changes(self) -> dict[str, StateEntries]:
         """Return the state to store, by step name."""
         self.is_changed = False
@@ -215,6 +264,23 @@ class NoDataEvaluator:
             entries["seen"] = msgspec.msgpack.encode(self._seen)  # These times will soon occur a second time.
         self._stored_era = self._timeline.era
         return {"silence": entries}
+
+
+def _check_send_intervals(watches: _Watches, devices: Iterable[DevicePresence]) -> Notice | None:
+    """Return a warning if the rule would raise an alarm between two transmissions of a device."""
+    rule = watches.rule
+    if not rule.silent_s:
+        return None
+    for device in devices:
+        interval_s = device.get("send_interval_s", 0.0)
+        if interval_s >= rule.silent_s and not device["ended"] and watches(device["device"]):
+            text = (
+                f"alarm rule {rule.name} allows {format_duration(rule.silent_s)} of silence, but device "
+                f"{device['device']} sends only every {format_duration(interval_s)}; raise silent or lower "
+                "send_interval_s"
+            )
+            return Notice(level="warning", kind="alarm rule", name=rule.name, text=text)
+    return None
 
 
 def _begin_silence(alarm: AlarmRule, device: str, site: str, since: _Time) -> Occurrence:

@@ -388,6 +388,7 @@ class AlarmService:
             "messages_waiting": sum(map(len, self._outbox.waiting.values())),
             "waiting_for": "; ".join(filter(None, problems))[:2000],
             "failing_receivers": [text[:500] for text in failing[:_FAILING_IN_STATUS_MAX]],
+            "notices": self._no_data.notices,
             "rules": [[text[:100] for text in (item.name, item.condition, ", ".join(item.to))] for item in rules],
         }
 

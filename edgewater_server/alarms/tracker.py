@@ -119,12 +119,11 @@ class AlarmTracker:
         for entry in [alarm for alarm in self._list_holding() if alarm.kind != "own"]:
             rule = rules.alarms.get(entry.rule)
             same = rule is not None and rule.kind == entry.kind and rule.reading in ("", entry.reading)
-            if (
-                rule is None
-                or not same
-                or (entry.device and not rule.watches(entry.device, device_details(entry.device)))
-            ):
-                self._end(entry, now, RETIRED_DEVICE if is_retired(device_details(entry.device)) else NOT_WATCHED)
+            details = device_details(entry.device)
+            # A no-data rule also watches the gateways of its devices, and only its evaluator knows those.
+            is_unwatched = rule is not None and entry.kind != "silence" and not rule.watches(entry.device, details)
+            if not same or (entry.device and (is_unwatched or is_retired(details))):
+                self._end(entry, now, RETIRED_DEVICE if is_retired(details) else NOT_WATCHED)
 
     def _list_holding(self) -> list[AlarmRecord]:
         return [*self.open.values(), *self.closed.values()]

@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from edgewater.cli.confirmation import add_yes_option, confirm
-from edgewater.errors import StopError
-from edgewater.protocol.names import check_device
+from edgewater.errors import RejectError, StopError
+from edgewater.protocol.names import check_device_or_child, get_gateway
 from edgewater.system.clock import format_utc_minute
 from edgewater.text.plurals import count_of
 from edgewater_server.cli.device_registry import add_subcommand, check_devices_exist
@@ -54,11 +54,14 @@ def add_lifecycle_commands(commands: Any) -> None:
 def _remove(arguments: argparse.Namespace) -> int:
     from edgewater_server.status.expectations import change_registry
 
-    device = check_device(arguments.device)
-    authority = _open_authority(arguments)
+    device = check_device_or_child(arguments.device)
+    gateway = get_gateway(device)
+    authority = None if gateway else _open_authority(arguments)
     with open_stack_lake(arguments.dir) as lake:
         _confirm_revocation(arguments, lake, authority, f"Retire {device}?")
-        if authority is None:
+        if gateway:
+            print(f"{device} has no certificate. Make the function on {gateway} stop reporting it.")
+        elif authority is None:
             print(f"There is no CA in {arguments.dir}. If you run one elsewhere: edgewater ca revoke {device}")
         is_complete = authority is None or _revoke(authority, device)
         change_registry(arguments.dir, lake, {device: {"expected": RETIRED}})
@@ -71,7 +74,12 @@ def _replace(arguments: argparse.Namespace) -> int:
     from edgewater_server.status.expectations import change_registry
     from lake.devices.registry import read_registry
 
-    device = check_device(arguments.device)
+    device = check_device_or_child(arguments.device)
+    if gateway := get_gateway(device):
+        raise RejectError(
+            f"{device} is a child of {gateway}, and has no certificate to replace. New hardware takes over its name "
+            f"when {gateway} reports it under that name. If it is retired: edgewater devices set {device} expected=yes"
+        )
     authority = _open_authority(arguments)
     if authority is None or not authority.store.setting("url"):
         raise StopError(
@@ -116,11 +124,14 @@ def _confirm_revocation(
     cluster = find_cluster(arguments.dir, None)
     is_stack = cluster is not None or (arguments.dir / "run").is_dir()
     with follow_cluster(arguments.dir, cluster, reads_registry=False):
-        live = collect_all_devices(observe_stack(arguments.dir)).get(device) if is_stack else None
+        live_devices = collect_all_devices(observe_stack(arguments.dir)) if is_stack else {}
+    live = live_devices.get(device)
     if live is None and not (
         authority and (authority.store.certificates(device) or device in authority.reserved_names())
     ):
         check_devices_exist(arguments.dir, lake, {device: ""}, new=False, advice="`edgewater devices` lists all")
+    if children := sum(get_gateway(name) == device for name in live_devices):
+        print(f"{device} is the gateway of {count_of(children, 'child', 'children')}, to which this applies too.")
     if live is not None and live["backlog_batches"]:
         batches = count_of(live["backlog_batches"], "batch", "batches")
         print(f"At its last report, {device} had not sent {batches}. It cannot send anything once it is revoked.")

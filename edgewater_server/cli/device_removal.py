@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from edgewater.cli.confirmation import add_yes_option, confirm
 from edgewater.errors import RejectError, StopError, quote_value
-from edgewater.protocol.names import check_device
+from edgewater.protocol.names import check_device_or_child, get_gateway
 from edgewater.system.import_folders import DeletionNote, find_import_folders, noting_deletion
 from edgewater.text.plurals import count_of
 from edgewater.text.suggestions import find_closest_name
@@ -62,7 +62,7 @@ def _delete_readings(arguments: argparse.Namespace) -> int:
     start, end = parse_since(arguments.start, now, "--from"), parse_since(arguments.end, now, "--to")
     if start >= end:
         raise RejectError(f"--from ({_format_time(start)}) must be before --to ({_format_time(end)})")
-    period = DevicePeriod(check_device(arguments.device), start, end)
+    period = DevicePeriod(check_device_or_child(arguments.device), start, end)
     subject = f"{period.device} from {_format_time(start)} to {_format_time(end)}"
     with open_stack_lake(arguments.dir) as lake:
         snapshot = lake.snapshot(merged=False)
@@ -84,7 +84,7 @@ def _erase(arguments: argparse.Namespace) -> int:
     from edgewater.system.clock import SystemClock
     from stream_jobs.engine.erasure import count_device_rows, erase_device
 
-    device = check_device(arguments.device)
+    device = check_device_or_child(arguments.device)
     with open_stack_lake(arguments.dir) as lake:
         snapshot = lake.snapshot(merged=False)
         if counts := count_device_rows(snapshot, device):
@@ -92,6 +92,8 @@ def _erase(arguments: argparse.Namespace) -> int:
             _print_counts(counts)
         else:
             print(f"No table has rows of {device}, but the message log may.{_suggest_device(snapshot, device)}")
+        if children := _list_children(snapshot, device):
+            print(f"{device} is the gateway of {count_of(len(children), 'child', 'children')}, whose rows stay.")
         confirm(f"Erase {device}? This cannot be undone.", arguments.yes)
         with noting_deletion(arguments.dir, DeletionNote(device)):
             number = erase_device(lake, device, SystemClock())
@@ -111,9 +113,19 @@ def _erase_from_imports(folder: Path, device: str) -> None:
         raise StopError(f"{device} is erased from the tables, but not yet from {folder}; erase it again: {reason}")
 
 
+def _list_children(snapshot: InternalSnapshot, device: str) -> list[str]:
+    from lake.devices.last_seen import list_seen_devices
+
+    if get_gateway(device):
+        return []
+    return sorted(
+        name for name in {*snapshot.devices(), *list_seen_devices(snapshot)[0]} if get_gateway(name) == device
+    )
+
+
 def _list_remains(snapshot: InternalSnapshot, device: str, directory: Path) -> list[str]:
     """Return a line for each place that may still have data of an erased device."""
-    from stream_jobs.engine.erasure import find_unerasable_tables
+    from stream_jobs.engine.erasure import count_shared_letters, find_unerasable_tables
 
     remains = [
         "its messages in the message log, until the log is trimmed (`log_kept_s`, a day by default); jobs skip them",
@@ -127,9 +139,19 @@ def _list_remains(snapshot: InternalSnapshot, device: str, directory: Path) -> l
         remains.append("the names, columns and periods of imported files (`edgewater imports list`)")
     if letters := snapshot.query("SELECT count(*) AS n FROM dead_letters WHERE device IS NULL").dicts()[0]["n"]:
         remains.append(f"{count_of(letters, 'dead letter')} of unknown devices (`edgewater dead-letters list`)")
+    gateway = get_gateway(device)
+    if children := _list_children(snapshot, device):
+        remains.append(f"the rows of its {count_of(len(children), 'child', 'children')}; erase each, as {children[0]}")
+    if shared := count_shared_letters(snapshot, device):
+        contents = f"its rows, which a replay drops, in {count_of(shared, 'dead letter')} of {gateway}"
+        if not gateway:
+            contents = f"{count_of(shared, 'dead letter')} with rows of its children"
+        remains.append(f"{contents} (`edgewater dead-letters list --device {gateway or device}`)")
     if tables := find_unerasable_tables(snapshot):
         remains.append(f"results and state that are not keyed by device, in {', '.join(tables)}")
     remains.append("its name and counters, in the tombstone, in service logs, and in the state of bridges and alarms")
+    if gateway:
+        return [*remains, f"its rows in the spool of {gateway}, and whatever {gateway} goes on reporting for it"]
     if (directory / "controller").is_dir():
         remains.append("its name in the history of deployments, and the configuration and secrets that were set for it")
     remains.append(f"its certificate or password, if it has one (`edgewater ca revoke {device}`)")

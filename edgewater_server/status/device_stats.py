@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from typing import TypedDict, cast
+from typing import NotRequired, TypedDict, cast
 
 from .presence_lists import index_entries, merge_entries, read_service_devices
 from .raw_values import (
@@ -31,6 +31,10 @@ class DevicePresence(TypedDict):
     silent: bool
     regular: bool
     usual_s: float
+    send_interval_s: NotRequired[float]
+    """The interval that a metered or sleeping device has reported."""
+    back_at: NotRequired[float]
+    """When a gateway last returned after having been away."""
 
 
 class PresenceList(TypedDict):
@@ -136,14 +140,23 @@ def _parse_presence(entry: StatusFields) -> DevicePresence | None:
     seen_at = as_number(entry.get("seen_at"))
     if seen_at is None or entry.get("indirect"):
         return None
-    return {
+    presence: DevicePresence = {
         "device": as_string(entry.get("device")),
         "seen_at": seen_at,
         "ended": entry.get("ended") is True,
-        "silent": entry.get("silent") is True or entry.get("excused") is True,
+        "silent": entry.get("silent") is True or _is_excused(entry),
         "regular": entry.get("regular") is True,
         "usual_s": as_number(entry.get("usual_s")) or 0,
     }
+    if send_interval_s := as_number(entry.get("send_interval_s")):
+        presence["send_interval_s"] = send_interval_s
+    if back_at := as_number(entry.get("back_at")):
+        presence["back_at"] = back_at
+    return presence
+
+
+def _is_excused(entry: StatusFields) -> bool:
+    return entry.get("excused") is True or entry.get("gateway_away") is True
 
 
 def _parse_device(entry: StatusFields) -> DeviceStats:
@@ -160,9 +173,12 @@ def _parse_device(entry: StatusFields) -> DeviceStats:
         "dropped_at": as_number(entry.get("dropped_at")),
         "problem": as_string(entry.get("problem")),
         "stuck_call": as_string(entry.get("stuck_call")),
-        "ended": entry.get("ended") is True or entry.get("excused") is True,
+        "ended": entry.get("ended") is True or _is_excused(entry),
         "silent": entry.get("silent") is True,
         "usual_s": as_number(entry.get("usual_s")),
+        "send_interval_s": as_number(entry.get("send_interval_s")),
+        "agent_version": as_string(entry.get("agent_version")),
+        "reconnects": as_int(entry.get("reconnects")),
     }
 
 

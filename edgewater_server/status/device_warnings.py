@@ -1,4 +1,4 @@
-"""Warn of calls that do not return, and of rows that a device has just dropped."""
+"""Warn of calls that do not return, of rows that a device has just dropped, and of rows that come too late."""
 
 from __future__ import annotations
 
@@ -7,11 +7,13 @@ from collections import defaultdict
 from edgewater.protocol.health_reports import RECENT_DROP_S
 from edgewater.settings.unmatched_names import WARNINGS_MAX
 from edgewater.text.plurals import count_of
+from edgewater.text.units import format_duration
 
+from .raw_values import StackObservation, as_mappings, as_number, as_string
 from .report_types import DeviceSection, DeviceStats, WarningEntry
 from .warnings import make_warning
 
-__all__ = ["list_drop_warnings", "list_stuck_call_warnings"]
+__all__ = ["list_drop_warnings", "list_grace_warnings", "list_stuck_call_warnings"]
 
 
 def list_stuck_call_warnings(section: DeviceSection) -> list[WarningEntry]:
@@ -40,3 +42,27 @@ def list_drop_warnings(section: DeviceSection, now_s: float) -> list[WarningEntr
             text = f"device {device['device']} has dropped {rows} from its spool; see the table `skipped`"
             warnings.append(make_warning(device["part"], "device", device["device"], text))
     return sorted(warnings, key=lambda warning: warning["name"])[:WARNINGS_MAX]
+
+
+def list_grace_warnings(observation: StackObservation, section: DeviceSection) -> list[WarningEntry]:
+    """Return a warning for each final table whose grace period is no longer than some device's send interval."""
+    files = {service: file for service, file in observation.files.items() if observation.alive.get(service)}
+    longest_s = max((as_number(file.get("longest_send_interval_s")) or 0.0 for file in files.values()), default=0.0)
+    if not longest_s:
+        return []
+    names = [f"device {device['device']}" for device in section["devices"] if device["send_interval_s"] == longest_s]
+    warnings = {}
+    for service, file in files.items():
+        for table in as_mappings(file.get("tables")):
+            grace_s = as_number(table.get("final_s"))
+            if grace_s is None or grace_s > longest_s:
+                continue
+            name = as_string(table.get("table"))
+            job = as_string(table.get("job"))
+            text = (
+                f"table {name} of job {job} is final after {format_duration(grace_s)}, but "
+                f"{min(names, default='a device')} sends only every {format_duration(longest_s)}, so its rows may come "
+                "too late; raise final= or lower send_interval_s"
+            )
+            warnings[name] = make_warning(service, "grace of table", name, text, job)
+    return [warnings[name] for name in sorted(warnings)[:WARNINGS_MAX]]

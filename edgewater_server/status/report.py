@@ -11,7 +11,7 @@ from collections.abc import Iterable
 
 from .alarm_summary import count_alarm_rules, count_open_alarms, list_failing_receivers, list_open_alarms
 from .device_stats import collect_device_stats
-from .device_warnings import list_drop_warnings, list_stuck_call_warnings
+from .device_warnings import list_drop_warnings, list_grace_warnings, list_stuck_call_warnings
 from .problems import find_problems
 from .raw_values import (
     DEVICES_SUFFIX,
@@ -73,6 +73,7 @@ def build_status_report(now: StackObservation, before: StackObservation | None) 
             *list_table_warnings(tables),
             *list_stuck_call_warnings(devices),
             *list_drop_warnings(devices, now.at_s),
+            *list_grace_warnings(now, devices),
         ],
         "notes": collect_notices(now, "note"),
         "stack": _describe_stack(stack, running=running),

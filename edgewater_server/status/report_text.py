@@ -275,7 +275,11 @@ class StatusRenderer:
             "DROPPED",
             "" if _is_last_column_empty(rows) else "PROBLEM",
         ]
-        self._add_table(titles, rows, "lrrrrl")
+        if any(device["reconnects"] for device in entries[:DEVICE_ROWS_MAX]):
+            titles.insert(-1, "RECONNECTS")
+            for row, device in zip(rows, entries, strict=False):
+                row.insert(-1, _format_count(device["reconnects"]))
+        self._add_table(titles, rows, "l" + "r" * (len(titles) - 2) + "l")
         if devices["known"] > len(rows):
             self._lines.append(
                 f"({len(rows)} of {devices['known']:,} devices; {devices['with_backlog']:,} with a backlog, "

@@ -242,6 +242,11 @@ class DeviceStats(TypedDict):
     ended: bool
     silent: bool
     usual_s: float | None
+    send_interval_s: float | None
+    """The interval that a metered or sleeping device has reported."""
+    agent_version: str
+    reconnects: int
+    """The connections after the first one since its agent started."""
 
 
 class DeviceCounts(TypedDict):

@@ -11,6 +11,7 @@ from dataclasses import fields
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
+from edgewater.protocol.names import get_gateway
 from edgewater.text.suggestions import find_closest_name
 from edgewater.text.units import format_duration
 from lake.cli.shared_options import add_command, open_selected_commits, print_json, print_table
@@ -55,7 +56,7 @@ def _run_status(arguments: argparse.Namespace) -> None:
     gaps = status.gaps
     if arguments.device is not None:
         devices = [_find_device(status, arguments.device)]
-        gaps = [gap for gap in gaps if gap["device"] == arguments.device]
+        gaps = [gap for gap in gaps if gap["device"] == (get_gateway(arguments.device) or arguments.device)]
     if arguments.json:
         print_json([_status_to_json(status, devices, gaps)])
         return

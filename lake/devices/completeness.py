@@ -6,6 +6,9 @@ or as a gap with its reason in the table `skipped`. `complete_until` is the time
 lake. All rows that the device accepted before it in the same session are in the lake, except for those gaps. The
 backlog on the device is not known here; `edgewater status` shows it.
 
+A child's rows travel in its gateway's batches, so it has the gateway's epochs and gaps. A gap may have held rows of any
+of the gateway's children.
+
 This module reads one snapshot and the default job's state, and changes nothing.
 
 Limits: it never scans all readings. The newest reading comes from the partial rows of `readings_1m`. The receive time
@@ -22,7 +25,7 @@ from typing import Any
 
 from edgewater.limits import TIME_US_MAX, TIME_US_MIN
 from edgewater.protocol.dedup import PartitionDedup
-from edgewater.protocol.names import epoch_created_s
+from edgewater.protocol.names import epoch_created_s, get_gateway
 from lake.commits import Commits
 from lake.devices.last_seen import find_start_of_future, query_seen_times
 from lake.internal_snapshot import InternalSnapshot
@@ -107,6 +110,11 @@ def read_lake_status(commits: Commits) -> LakeStatus:
         devices[row["device"]].missing_rows[row["reason"]] = int(row["rows"] or 0)
     for row in _query_rows(snapshot, "SELECT device, count(*) AS letters FROM dead_letters GROUP BY device"):
         devices[row["device"]].dead_letters = row["letters"]
+    for name, child in devices.items():
+        if (gateway_name := get_gateway(name)) and (gateway := devices.get(gateway_name)):
+            child.epochs = gateway.epochs
+            child.batches = gateway.batches
+            child.missing_rows = gateway.missing_rows
     gaps = f"SELECT * FROM skipped ORDER BY received_at DESC, device, epoch, seq_first DESC LIMIT {GAPS_MAX}"  # noqa: S608
     (total,) = _query_rows(snapshot, "SELECT count(*) AS gaps FROM skipped")
     return LakeStatus(
@@ -165,18 +173,22 @@ def _add_receive_times(snapshot: InternalSnapshot, devices: _DeviceStatuses) -> 
 
 def _add_times_from_other_streams(snapshot: InternalSnapshot, devices: _DeviceStatuses) -> None:
     """Set both times for devices that send no readings, from the newest files of their other streams' tables."""
-    others = {name: device for name, device in devices.items() if device.complete_until is None and device.batches}
+    senders = {name for name, device in devices.items() if device.batches}
+    with_readings = {name for name, device in devices.items() if device.complete_until is not None}
+    # A child that has no readings is unknown so far, and any sender may have one.
     for table in [name for name in snapshot.tables if name not in BUILTIN_TABLES or name == "readings_text"][
         :TABLES_READ_MAX
     ]:
         types = {column.name: column.type for column in snapshot.columns(table)}
-        if not others or not types.items() >= _RAW_STREAM_COLUMNS:
+        if not senders or not types.items() >= _RAW_STREAM_COLUMNS:
             continue
         relation, _ = snapshot.relation_of_newest_files(table, "received_at", FILES_READ_MAX)
         times = f"max(received_at) AS received, {_build_newest_time_sql(SEEN_AT_SQL)}"
         sql = f'SELECT device, {times} FROM "{table}" WHERE unset_clock IS NULL GROUP BY device'  # noqa: S608 - checked
         for row in run_query([relation], sql).dicts():
-            if (device := others.get(row["device"] or "")) is not None:
+            name = row["device"] or ""
+            if name not in with_readings and (get_gateway(name) or name) in senders:
+                device = devices[name]
                 device.received_at = _latest_of(device.received_at, row["received"])
                 device.complete_until = _latest_of(device.complete_until, row["newest"])
 

@@ -25,8 +25,9 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 
 from edgewater.errors import LimitError, RejectError, quote_value
+from edgewater.protocol.names import get_gateway
 from edgewater.text.suggestions import find_closest_name
-from lake.devices.expectation import RETIRED
+from lake.devices.expectation import RETIRED, is_retired, may_be_silent
 from lake.devices.registry_tables import (
     ALL_DEVICES,
     DEVICE_FIELDS,
@@ -70,13 +71,17 @@ class RegistryEntry:
 
 
 def read_registry(snapshot: InternalSnapshot, devices: str | list[str] | None = None) -> dict[str, RegistryEntry]:
-    """Return the registry's entries by device. If `devices` is given, return only theirs and that of `ALL_DEVICES`."""
+    """Return the registry's entries by device.
+
+    If `devices` is given, return only their entries, those of their gateways, and that of `ALL_DEVICES`.
+    """
     if devices is None:
         names = []
     elif isinstance(devices, str):
         names = [ALL_DEVICES, devices]
     else:
         names = [ALL_DEVICES, *devices]
+    names += {get_gateway(name) for name in names} - {""}
     where = f"WHERE device IN ({', '.join('?' * len(names))})" if names else ""
     by_device = defaultdict[str, RegistryEntry](RegistryEntry)
     for table in (DEVICES, LIMITS):
@@ -140,10 +145,22 @@ def add_units(snapshot: InternalSnapshot, rows: pa.Table, computed: Collection[s
 
 
 def make_metadata_lookup(entries: Mapping[str, RegistryEntry]) -> Callable[[str], Mapping[str, str]]:
-    """Return a function that gives a device's metadata by its name, including the defaults for all devices."""
+    """Return a function that gives a device's metadata by its name, including the defaults for all devices.
+
+    While a gateway is retired or not expected, so are its children.
+    """
     defaults = entries[ALL_DEVICES].values if ALL_DEVICES in entries else {}
     by_device = {name: {**defaults, **entry.values} for name, entry in entries.items()}
-    return lambda device: by_device.get(device, defaults)
+
+    def get_values(device: str) -> Mapping[str, str]:
+        values = by_device.get(device, defaults)
+        if (gateway := get_gateway(device)) and not is_retired(values):
+            gateway_values = by_device.get(gateway, defaults)
+            if may_be_silent(gateway_values):
+                return {**values, "expected": gateway_values["expected"]}
+        return values
+
+    return get_values
 
 
 def update_registry(lake: Commits, changes: Mapping[str, Mapping[str, str]], now: datetime) -> None:

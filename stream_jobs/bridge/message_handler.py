@@ -2,6 +2,9 @@
 
 A message that cannot be decoded, or that names a different device than its topic, becomes a dead letter as long as its
 sender is within its quota. An import uses a device's name, but is no sign that the device is online.
+
+The only bodies that are decoded here are those of a gateway's children, for presence. They are appended even if that
+fails.
 """
 
 from __future__ import annotations
@@ -20,15 +23,16 @@ from edgewater.protocol.acknowledgements import (
     decode_hello,
     make_hello,
 )
+from edgewater.protocol.child_batches import count_child_rows
 from edgewater.protocol.dead_letter_records import TokenBucket, encode_dead_letter, partition_for
 from edgewater.protocol.health_reports import decode_report
 from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.streams import IMPORTED
 from edgewater.protocol.topics import LOG_BATCHES, split_device_topic
-from edgewater.protocol.wire import MULTI_DEVICE_VERSION, Kind, parse_message_header
+from edgewater.protocol.wire import CHILDREN_VERSION, MULTI_DEVICE_VERSION, Kind, parse_message_header
 from edgewater.system.clock import Clock
 from stream_jobs.dead_letter_quotas import DEAD_LETTER_BURST, DEAD_LETTERS_PER_S, DeadLetterQuotas
-from stream_jobs.presence.tracker import PresenceTracker
+from stream_jobs.presence.tracker import CHILDREN_MAX, PresenceTracker
 
 from .acknowledgements import AcknowledgementQueue
 from .counters import BridgeCounters
@@ -149,7 +153,10 @@ class BridgeMessageHandler:
         is_live = header.function != IMPORTED
         if isinstance(decision, AppendTicket):
             rows = header.rows if header.kind is _BATCH else 0
-            if is_live:
+            if rows and header.body_version == CHILDREN_VERSION:
+                self._devices.record_batch(device, self._clock.time_us(), 0, header.seq_last)
+                self._track_children(device, payload)
+            elif is_live:
                 self._devices.record_batch(device, self._clock.time_us(), rows, header.seq_last)
             else:
                 self._devices.record_indirect_rows(device, self._clock.time_us(), rows)
@@ -171,6 +178,20 @@ class BridgeMessageHandler:
             self._counters.void += 1
             return
         self._acknowledgements.schedule_repeat(device, header.epoch, self._clock.monotonic_s())
+
+    def _track_children(self, gateway: str, payload: bytes) -> None:
+        problem = ""
+        try:
+            rows_by_child = count_child_rows(payload)
+        except DecodeError as error:
+            problem = f"its batch cannot be read ({error}); see `edgewater dead-letters list`"
+        else:
+            if rows_by_child.pop("", 0):
+                problem = "their names are invalid; see `edgewater dead-letters list`"
+            if not self._devices.record_children(gateway, self._clock.time_us(), rows_by_child):
+                problem = f"it has more than {CHILDREN_MAX:,}. Their rows are stored; retire those that are gone"
+        if problem and self._quotas.allow_alert(gateway, self._clock.monotonic_s()):
+            self._counters.alert(f"some children of device {gateway} are not watched for silence: {problem}")
 
     def _report_device_mismatch(self, device: str, claimed_device: str) -> None:
         """Report a message on the topic of `device` that claims to be from another device. It counts for neither."""

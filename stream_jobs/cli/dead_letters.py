@@ -71,7 +71,8 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
 def _run_replay(arguments: argparse.Namespace) -> int:
     from lake.api import Lake
     from lake.dead_letters.search import get_dead_letter, list_dead_letters
-    from stream_jobs.dead_letters.decode import DeadLetterConverter, IsBatchWritten
+    from lake.devices.tombstones import TOMBSTONES_POSITION, decode_tombstones
+    from stream_jobs.dead_letters.decode import DeadLetterConverter, FindWritten
     from stream_jobs.dead_letters.replay import replay_dead_letters
     from stream_jobs.jobs.loader import load_job
     from stream_jobs.mappings.config import load_mappings
@@ -92,8 +93,9 @@ def _run_replay(arguments: argparse.Namespace) -> int:
     else:
         letters = list_dead_letters(snapshot, letter_filter, arguments.limit)[0][::-1]
 
-    def create_converter(written: IsBatchWritten) -> DeadLetterConverter:
-        return DeadLetterConverter(jobs, mappings, settings.payload_bytes_max, lake.check, written)
+    def create_converter(written: FindWritten) -> DeadLetterConverter:
+        tombstones = decode_tombstones(commits.read_position(*TOMBSTONES_POSITION).state)
+        return DeadLetterConverter(jobs, mappings, settings.payload_bytes_max, lake.check, written, tombstones)
 
     with lake:
         outcome = replay_dead_letters(lake, letters, create_converter, dry_run=arguments.dry_run)
@@ -131,7 +133,7 @@ def _print_outcome(outcome: ReplayOutcome, *, dry_run: bool) -> None:
     print(f"{count_of(outcome.written, 'dead letter')} {verb}{f': {tables}' if tables else ''}")
     if outcome.known:
         print(
-            f"{count_of(outcome.known, 'dead letter')} already in the lake, "
+            f"{count_of(outcome.known, 'dead letter')} already in the lake or erased, "
             f"{'would be deleted' if dry_run else 'deleted'}"
         )
     if outcome.gone:

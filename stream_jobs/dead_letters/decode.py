@@ -4,7 +4,8 @@ An agent's batch goes through the step that failed for it. If no job could read 
 jobs. A third-party device's message goes through its mapping, and the resulting rows go through all the jobs. The epoch
 of those rows is derived from the message's time and position in the log.
 
-Guarantees: the same dead letter always gives the same rows, provided that the jobs' steps are deterministic.
+Guarantees: the same dead letter always gives the same rows, provided that the jobs' steps are deterministic. Rows
+that a device sent before it was erased are dropped.
 
 Limits: one dead letter is decoded at a time, within the limits of the wire format.
 """
@@ -16,11 +17,15 @@ import zlib
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from edgewater.errors import DecodeError, RejectError, quote_value
+from edgewater.protocol.child_batches import count_child_rows, is_child_batch, split_children
 from edgewater.protocol.dedup import Outcome, Verdict
 from edgewater.protocol.names import new_epoch
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.protocol.wire import Header, Kind, encode_batch, parse_message_header
+from lake.devices.tombstones import Tombstones
 from stream_jobs.jobs.append_buffer import AppendBuffer, SchemaCheck, concat_chunks
 from stream_jobs.jobs.job import KNOWN_STREAMS, Job, parse_failed_step
 from stream_jobs.mappings.batch_rows import BatchColumns
@@ -28,13 +33,14 @@ from stream_jobs.mappings.decode import DecodedItem, MessageDecoder
 from stream_jobs.mappings.rules import READINGS_TEXT, Mapping
 from stream_jobs.worker.dead_letter_rows import DEAD_LETTERS
 from stream_jobs.worker.decoding import AcceptedRecord, DeduplicationResult
+from stream_jobs.worker.erased_devices import is_erased
 from stream_jobs.worker.record_buffer import ConsumedRecord
 from stream_jobs.worker.step import PhaseTimer, process_deduplicated
 
-__all__ = ["DeadLetterConverter", "IsBatchWritten", "StoredDeadLetter"]
+__all__ = ["DeadLetterConverter", "FindWritten", "StoredDeadLetter"]
 
-IsBatchWritten = Callable[[str, Header], bool]
-"""A function that takes a table name and a batch's header, and returns True if the table has rows of that batch."""
+FindWritten = Callable[[Header, Sequence[str]], set[str]]
+"""A function that returns those of the given devices whose rows of a batch are in the table of the batch's stream."""
 
 _BATCH_ROWS = 5000
 _MAPPING_REASON_PATTERN = re.compile(r"mapping (\S+): ")
@@ -62,7 +68,8 @@ class DeadLetterConverter:
         mappings: Sequence[Mapping],
         payload_bytes_max: int,
         check: SchemaCheck,
-        written: IsBatchWritten,
+        written: FindWritten,
+        tombstones: Tombstones,
     ) -> None:
         """Create a converter.
 
@@ -75,42 +82,49 @@ class DeadLetterConverter:
         self._payload_bytes_max = payload_bytes_max
         self._check = check
         self._written = written
+        self._tombstones = tombstones
         self._added_batches: set[tuple[str, int, int]] = set()
 
     def add(self, letter: StoredDeadLetter) -> int:
-        """Convert `letter` and append its rows. Return the number of input rows, or 0 if the lake already has them.
+        """Convert `letter` and append its rows. Return the number of input rows, or 0 if none is to be written.
 
         Raise RejectError, and append nothing, if the dead letter still cannot be processed.
         """
         appends = AppendBuffer()
-        added = set()
+        added: set[tuple[str, int, int]] = set()
         rows = 0
         for record in self._rebuild_records(letter):
             try:
                 header = parse_message_header(record.value)
+                devices = [*count_child_rows(record.value)] if is_child_batch(header) else [header.device]
             except DecodeError as error:
                 raise RejectError(f"it cannot be decoded: {error}") from None
             if header.kind is not Kind.BATCH:
                 raise RejectError("it is a gap record, which has no rows; the gap is in the table skipped")
             failed_job = self._find_failed_job(letter, header)
+            due = {device for device in devices if not is_erased(self._tombstones, device, letter.received_at_us)}
             if failed_job is None and letter.topic == LOG_BATCHES:
-                # An old copy of a spool can resend batches that were written before their epoch was forgotten.
-                batch_id = header.device, header.epoch, header.seq_last
-                if batch_id in self._added_batches or self._written(header.stream.lower(), header):
-                    continue
-                added.add(batch_id)
-            accepted = AcceptedRecord(record, header, Verdict(Outcome.ACCEPTED, header.seq_first, header.seq_last))
+                due -= self._find_duplicates(header, devices)
+                added |= {(device, header.epoch, header.seq_last) for device in due}
+            if not due:
+                continue
+            accepted = _accept_rows(record if len(due) == len(devices) else _select_children(record, due))
             for job in self._jobs.values() if failed_job is None else [failed_job]:
                 result = process_deduplicated(
-                    job, DeduplicationResult([accepted]), PhaseTimer(), AppendBuffer(self._check)
+                    job, DeduplicationResult([accepted]), PhaseTimer(), AppendBuffer(self._check), self._tombstones
                 )
                 if result.dead_letters:
                     raise RejectError(result.appends[DEAD_LETTERS]["reason"][-1].as_py())
                 appends.add(result.appends)
-            rows += header.rows
+            rows += accepted.header.rows
         self.appends.add({table: concat_chunks(parts) for table, parts in appends.tables.items()})
         self._added_batches |= added
         return rows
+
+    def _find_duplicates(self, header: Header, devices: Sequence[str]) -> set[str]:
+        """Return the devices whose rows of this batch are written. An old copy of a spool can send them again."""
+        added = {device for device in devices if (device, header.epoch, header.seq_last) in self._added_batches}
+        return added | self._written(header, devices)
 
     def _find_failed_job(self, letter: StoredDeadLetter, header: Header) -> Job | None:
         """Return the job that rejected the batch, reduced to the failed step, or None if no job has processed it.
@@ -176,6 +190,18 @@ class DeadLetterConverter:
                 stream=rows.stream,
                 function=mapping.function,
             )
+
+
+def _select_children(record: ConsumedRecord, children: set[str]) -> ConsumedRecord:
+    try:
+        return replace(record, value=split_children(record.value, children.__contains__)[True])
+    except DecodeError as error:
+        raise RejectError(f"it cannot be decoded: {error}") from None
+
+
+def _accept_rows(record: ConsumedRecord) -> AcceptedRecord:
+    header = parse_message_header(record.value)
+    return AcceptedRecord(record, header, Verdict(Outcome.ACCEPTED, header.seq_first, header.seq_last))
 
 
 def _group_into_batches(mapping: Mapping, items: Iterable[DecodedItem]) -> Iterator[tuple[str, BatchColumns]]:

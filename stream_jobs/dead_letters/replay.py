@@ -28,14 +28,14 @@ from lake.user_transactions.transaction import Transaction
 from stream_jobs.jobs.append_buffer import concat_chunks
 from stream_jobs.worker.dead_letter_rows import DEAD_LETTERS
 
-from .decode import DeadLetterConverter, IsBatchWritten, StoredDeadLetter
+from .decode import DeadLetterConverter, FindWritten, StoredDeadLetter
 
 __all__ = ["ConverterFactory", "ReplayOutcome", "replay_dead_letters"]
 
 LETTERS_MAX = 1000
 BYTES_MAX = 32 * MIB
 
-ConverterFactory = Callable[[IsBatchWritten], DeadLetterConverter]
+ConverterFactory = Callable[[FindWritten], DeadLetterConverter]
 """Creates the converter for one transaction."""
 _STABLE_KEY_SQL = f"md5(concat_ws('/', {LOG_POSITION_SQL}, coalesce(device, ''), coalesce(job, ''), reason))"
 """Distinguishes dead letters with the same location. Their ids cannot, because #2 and #3 shift when one is deleted."""
@@ -53,7 +53,7 @@ class ReplayOutcome:
 
     Attributes:
         written: The number of dead letters whose rows were written.
-        known: The number whose rows were already in the lake.
+        known: The number whose rows were already in the lake, or belong to erased devices.
         gone: The number that another process deleted during the replay.
         left: The id and the reason of each one that still fails.
         tables: The number of rows written to each table.
@@ -131,11 +131,13 @@ def _convert_chunk(
     """Return the outcome, the converter that holds the rows, and the keys of the dead letters to delete."""
     tables = lake.snapshot().tables
 
-    def written(table: str, header: Header) -> bool:
+    def written(header: Header, devices: Sequence[str]) -> set[str]:
+        table = header.stream.lower()
         if table not in tables:
-            return False
-        sql = f'SELECT 1 FROM "{table}" WHERE device = ? AND epoch = ? AND seq = ? LIMIT 1'  # noqa: S608 - a checked name
-        return len(reader.query(sql, [header.device, header.epoch, header.seq_last])) > 0
+            return set()
+        sql = f'SELECT DISTINCT device FROM "{table}" WHERE device BETWEEN ? AND ? AND epoch = ? AND seq = ?'  # noqa: S608 - a checked name
+        rows = reader.query(sql, [min(devices), max(devices), header.epoch, header.seq_last]).dicts()
+        return {row["device"] for row in rows}.intersection(devices)
 
     outcome = ReplayOutcome()
     converter = create_converter(written)

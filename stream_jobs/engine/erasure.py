@@ -6,6 +6,9 @@ transaction to fence them.
 2. One transaction removes the device from every table with a `device` column and from the state of derived tables. It
 advances the positions of those tables, which fences the engines, and moves the tombstone past all rows that it removes.
 
+A gateway's dead letter with rows of its children is not the gateway's to erase. It stays when either is erased, and a
+replay drops the rows of the erased children.
+
 Guarantees: readers see the device in all tables or in none. After a crash between the transactions, erasing again
 completes the work.
 
@@ -27,7 +30,11 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from msgspec.structs import replace
 
-from edgewater.errors import FencedError, RetryError, StopError
+from edgewater.errors import DecodeError, FencedError, RetryError, StopError
+from edgewater.protocol.child_batches import count_child_rows
+from edgewater.protocol.names import get_gateway
+from edgewater.protocol.streams import DEAD_LETTERS
+from edgewater.protocol.wire import CHILDREN_VERSION, Kind
 from edgewater.system.clock import Clock
 from lake.derived.catalog import find_owners
 from lake.derived.progress import CARRY, REFRESH
@@ -48,7 +55,7 @@ if TYPE_CHECKING:
     from lake.commits import Commits
     from lake.internal_snapshot import InternalSnapshot
 
-__all__ = ["count_device_rows", "erase_device", "find_unerasable_tables"]
+__all__ = ["count_device_rows", "count_shared_letters", "erase_device", "find_unerasable_tables"]
 
 TIMEOUT_S = 120.0
 
@@ -57,6 +64,9 @@ _ATTEMPTS_MIN = 5
 _FENCING_ATTEMPTS = 3
 _OLD_WORKER_WINDOW_S = 600
 """A worker with little traffic commits every five minutes."""
+
+_IS_CHILD_BATCH_SQL = f"coalesce(hex(payload[1:6]) LIKE 'ED47____{Kind.BATCH.value:02X}{CHILDREN_VERSION:02X}', false)"
+"""Matches the magic, the kind and the body version at the start of a dead letter's payload."""
 
 T = TypeVar("T")
 
@@ -68,6 +78,23 @@ def count_device_rows(snapshot: InternalSnapshot, device: str) -> dict[str, int]
         sql = f"SELECT count(*) AS n FROM {quote_identifier(table)} WHERE {match.sql}"  # noqa: S608 - quoted
         counts[table] = snapshot.query(sql, match.parameters).dicts()[0]["n"]
     return {table: count for table, count in counts.items() if count}
+
+
+def count_shared_letters(snapshot: InternalSnapshot, device: str) -> int:
+    """Return the number of a gateway's dead letters that may have rows of `device`, or of its children if it is one."""
+    gateway = get_gateway(device)
+    sql = f"SELECT payload FROM {DEAD_LETTERS} WHERE device = ? AND {_IS_CHILD_BATCH_SQL}"  # noqa: S608 - constants
+    payloads = snapshot.query(sql, [gateway or device]).arrow()["payload"]
+    if not gateway:
+        return len(payloads)
+    return sum(_may_have_child(payload.as_py(), device) for payload in payloads)
+
+
+def _may_have_child(message: bytes, child: str) -> bool:
+    try:
+        return child in count_child_rows(message)
+    except DecodeError:
+        return True
 
 
 def find_unerasable_tables(snapshot: InternalSnapshot) -> list[str]:
@@ -220,7 +247,8 @@ def _match_device(snapshot: InternalSnapshot, device: str, tables: Iterable[str]
             columns = get_filterable_columns(snapshot.stored_columns(table))
             # A loaded table has numbers there if all devices are named by numbers.
             is_text = any(column.name == name and column.type == "string" for column in columns)
-            matches[table] = parse_predicate(
-                table, "device = ?" if is_text else "device::VARCHAR = ?", [device], columns
-            )
+            where = "device = ?" if is_text else "device::VARCHAR = ?"
+            if table == DEAD_LETTERS and not get_gateway(device):
+                where += f" AND NOT {_IS_CHILD_BATCH_SQL}"
+            matches[table] = parse_predicate(table, where, [device], columns)
     return matches

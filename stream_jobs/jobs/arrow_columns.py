@@ -38,9 +38,10 @@ import pyarrow.compute as pc
 
 from edgewater import limits
 from edgewater.errors import DecodeError, RejectError, quote_value
+from edgewater.protocol.child_batches import resolve_children
 from edgewater.protocol.columns import ARRAY_TYPECODES, FIXED_WIDTH, ITEM_BYTES, TYPES, Column, dictionary_column
 from edgewater.protocol.streams import DEVICE, UNSET_CLOCK
-from edgewater.protocol.wire import MULTI_DEVICE_VERSION, Header
+from edgewater.protocol.wire import CHILDREN_VERSION, MULTI_DEVICE_VERSION, Header
 
 __all__ = [
     "PROVENANCE",
@@ -133,7 +134,8 @@ def build_batch(header: Header, columns: list[Column], received_at_us: int) -> D
 
     Raise DecodeError if an added column is invalid or missing.
     """
-    reserved = dict.fromkeys((UNSET_CLOCK, DEVICE) if header.body_version == MULTI_DEVICE_VERSION else (UNSET_CLOCK,))
+    has_devices = header.body_version in (MULTI_DEVICE_VERSION, CHILDREN_VERSION)
+    reserved = dict.fromkeys((UNSET_CLOCK, DEVICE) if has_devices else (UNSET_CLOCK,))
     for column in columns:
         if column.name in reserved:
             if column.type not in _STRING_TYPES:
@@ -142,6 +144,8 @@ def build_batch(header: Header, columns: list[Column], received_at_us: int) -> D
     devices = reserved.get(DEVICE)
     if header.body_version == MULTI_DEVICE_VERSION and (devices is None or devices.validity is not None):
         raise DecodeError("a batch of several devices does not say whose each row is")
+    if header.body_version == CHILDREN_VERSION:
+        devices = resolve_children(header, columns)
     if any(reserved.values()):
         columns = [column for column in columns if column.name not in reserved]
     return DecodedBatch(header, columns, received_at_us, reserved[UNSET_CLOCK], devices)

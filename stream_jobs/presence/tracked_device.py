@@ -10,14 +10,31 @@ import msgspec
 
 from edgewater.protocol.health_reports import RECENT_DROP_S, HealthReport, make_report
 
-__all__ = ["BURST_US", "SILENT_MIN_US", "SILENT_TIMES", "PresenceRecord", "TrackedDevice", "parse_status_entry"]
+__all__ = [
+    "BURST_US",
+    "GONE_US",
+    "SILENT_MIN_US",
+    "SILENT_TIMES",
+    "PresenceRecord",
+    "TrackedDevice",
+    "is_decommissioned",
+    "parse_status_entry",
+]
 
 SILENT_TIMES = 4
 SILENT_MIN_US = 30_000_000
 IRREGULAR_US = 86_400_000_000
 BURST_US = 1_000_000
 """Messages that are closer together than this count as one transmission."""
+GONE_US = 7 * 86_400_000_000
 _REPORT_INTERVAL_US = 10_000_000
+_AWAY_TIMES = 1.5
+"""A gateway that has sent nothing for this many of its intervals has missed a report, and so was away."""
+
+
+def is_decommissioned(unseen_us: float, interval_us: float) -> bool:
+    """Return True if a device has been away for GONE_US. One that sleeps for days must first have been silent."""
+    return unseen_us > max(GONE_US, 2 * SILENT_TIMES * interval_us)
 
 
 class PresenceRecord(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -35,14 +52,20 @@ class PresenceRecord(msgspec.Struct, array_like=True, frozen=True, gc=False):
     report: HealthReport | None = None
     reported_us: int = 0
     dropped_us: int = 0
+    back_us: int = 0
 
     def shift(self, offset_us: int) -> PresenceRecord:
         """Return the record with its times converted to a clock that is `offset_us` ahead."""
         if not offset_us:
             return self
         dropped_us = self.dropped_us + offset_us if self.dropped_us else 0
+        back_us = self.back_us + offset_us if self.back_us else 0
         return msgspec.structs.replace(
-            self, seen_us=self.seen_us + offset_us, reported_us=self.reported_us + offset_us, dropped_us=dropped_us
+            self,
+            seen_us=self.seen_us + offset_us,
+            reported_us=self.reported_us + offset_us,
+            dropped_us=dropped_us,
+            back_us=back_us,
         )
 
 
@@ -61,7 +84,9 @@ class TrackedDevice:
     spread_us: float = 0.0
     """The moving average of the deviation from `usual_us`."""
     recalled_us: int = 0
-    """When the device was loaded from the previous process's status. Silence is measured from then at the earliest."""
+    """When it was loaded from the previous process's status, or its gateway returned. No silence starts earlier."""
+    back_us: int = 0
+    """For a gateway, when it last returned after having been away, or 0."""
     ended: bool = False
     """Whether its last report was that of a clean shutdown."""
     indirect: bool = False
@@ -82,8 +107,26 @@ class TrackedDevice:
         self.indirect = False
         if self.report is None or self.reported_us < self.recalled_us:
             self.ended = False  # The shutdown was reported to the previous process.
-        if gap_us < BURST_US:
-            return
+        if gap_us >= BURST_US:
+            self._learn_gap(gap_us)
+
+    def record_child_message(self, time_us: int, gateway: TrackedDevice) -> None:
+        """Like `record_message`, but without learning from the gaps that the gateway's connection has caused."""
+        gap_us = time_us - self.seen_us
+        spans_outage = self.seen_us < gateway.back_us
+        has_backlog = gateway.report is not None and gateway.report.backlog_batches > 0
+        is_catching_up = has_backlog and gap_us < self.usual_us / 2
+        self.seen_us = time_us
+        if gap_us >= BURST_US and not spans_outage and not is_catching_up:
+            self._learn_gap(max(gap_us, gateway.send_interval_us))
+        if self.usual_us:
+            self.usual_us = max(self.usual_us, gateway.send_interval_us)
+
+    def is_returning(self, time_us: int) -> bool:
+        """Return True if a message at `time_us` is the first one after a shutdown or a missed report."""
+        return self.ended or time_us - self.seen_us > _AWAY_TIMES * max(self.interval_us, _REPORT_INTERVAL_US)
+
+    def _learn_gap(self, gap_us: float) -> None:
         if not self.usual_us:
             self.usual_us = self.spread_us = gap_us
             return
@@ -93,9 +136,17 @@ class TrackedDevice:
         self.usual_us += deviation_us / 8
 
     @property
+    def send_interval_us(self) -> float:
+        """The interval that a metered or sleeping device has reported, or 0 if it reports as often as agents do."""
+        reported_us = 0.0 if self.report is None else self.report.interval_s * 1e6
+        return reported_us if reported_us > _REPORT_INTERVAL_US else 0.0
+
+    @property
     def interval_us(self) -> float:
         """The expected time between messages, or 0 if it is unknown."""
-        return self.usual_us if self.report is None else max(self.usual_us, _REPORT_INTERVAL_US)
+        if self.report is None:
+            return self.usual_us
+        return max(self.usual_us, self.report.interval_s * 1e6, _REPORT_INTERVAL_US)
 
     @property
     def regular(self) -> bool:
@@ -143,6 +194,14 @@ class TrackedDevice:
             }
             if self.report.stuck_call:
                 fields["stuck_call"] = self.report.stuck_call
+            if self.report.agent_version:
+                fields["agent_version"] = self.report.agent_version
+            if self.report.reconnects:
+                fields["reconnects"] = self.report.reconnects
+            if self.send_interval_us:
+                fields["send_interval_s"] = self.report.interval_s
+        if self.back_us:
+            fields["back_at"] = self.back_us / 1e6
         if self.dropped_us:
             fields["dropped_at"] = self.dropped_us / 1e6
         if self.ended:
@@ -164,6 +223,9 @@ def parse_status_entry(entry: Any) -> PresenceRecord | None:
                 rows_dropped=int(entry["rows_dropped"]),
                 problem=str(entry.get("own_problem", entry["problem"])),
                 stuck_call=str(entry.get("stuck_call", "")),
+                interval_s=float(entry.get("send_interval_s", 0)),
+                agent_version=str(entry.get("agent_version", "")),
+                reconnects=int(entry.get("reconnects", 0)),
             )
         return PresenceRecord(
             str(entry["device"]),
@@ -176,6 +238,7 @@ def parse_status_entry(entry: Any) -> PresenceRecord | None:
             report=report,
             reported_us=round(entry.get("reported_at", 0) * 1e6),
             dropped_us=round(entry.get("dropped_at", 0) * 1e6),
+            back_us=round(entry.get("back_at", 0) * 1e6),
         )
     except (KeyError, TypeError, ValueError, OverflowError, AttributeError):
         return None

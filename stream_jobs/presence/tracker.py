@@ -1,8 +1,12 @@
 """Track when each device was last seen, what it sent, its last health report, and whether it has gone silent.
 
-A device is silent once it has missed SILENT_TIMES of its usual intervals. An agent sends a health report every 10 s. A
-device that sends on events rather than on a schedule is silent only after IRREGULAR_US. A device is never silent if it
-reported a clean shutdown, was seen only once, or sent everything in one burst, as a replayed file does.
+A device is silent once it has missed SILENT_TIMES of its usual intervals. An agent sends a health report every 10 s, or
+at the longer interval that the report names. A device that sends on events rather than on a schedule is silent only
+after IRREGULAR_US. A device is never silent if it reported a clean shutdown, was seen only once, or sent everything in
+one burst, as a replayed file does.
+
+A child is silent only once its gateway has been seen after the child was due. It is excused while the gateway is away
+or not expected, and its timeout restarts when the gateway returns.
 
 The silence of a device that is not expected is `excused`, and counts as no problem. A retired device is forgotten. If
 it sends again, that is its problem.
@@ -24,24 +28,41 @@ import heapq
 import itertools
 import json
 import math
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from collections.abc import Iterable, Mapping
 from typing import Any
 
 from edgewater.protocol.health_reports import HealthReport
+from edgewater.protocol.names import get_gateway
 from edgewater.settings.unmatched_names import WARNINGS_MAX
 from edgewater.system.status_file import STATUS_BYTES_MAX
 
 from .expectations import Expectations
-from .tracked_device import BURST_US, SILENT_MIN_US, SILENT_TIMES, PresenceRecord, TrackedDevice, parse_status_entry
+from .tracked_device import (
+    BURST_US,
+    SILENT_MIN_US,
+    SILENT_TIMES,
+    PresenceRecord,
+    TrackedDevice,
+    is_decommissioned,
+    parse_status_entry,
+)
 
-__all__ = ["SHOWN_BYTES_MAX", "SHOWN_MAX", "SILENT_MIN_US", "SILENT_TIMES", "PresenceRecord", "PresenceTracker"]
+__all__ = [
+    "CHILDREN_MAX",
+    "SHOWN_BYTES_MAX",
+    "SHOWN_MAX",
+    "SILENT_MIN_US",
+    "SILENT_TIMES",
+    "PresenceRecord",
+    "PresenceTracker",
+]
 
+CHILDREN_MAX = 1000
+"""The most children that are tracked for one gateway, so that it cannot evict all other devices."""
 SHOWN_MAX = 500
 SHOWN_BYTES_MAX = STATUS_BYTES_MAX - 16 * 1024
 """The size limit for the device entries. It leaves space for the rest of the status file."""
-GONE_US = 7 * 86_400_000_000
-"""A device that has been silent for this long is assumed to be decommissioned."""
 _CLOCK_OFFSET_MAX_US = 120_000_000
 _CLOCK_JITTER_US = 10_000_000
 _IN_FLIGHT_US = 30_000_000
@@ -68,6 +89,12 @@ class PresenceTracker:
         self._watches = itertools.count()
         self._silent: dict[str, TrackedDevice] = {}
         self._wrong_clocks_us: dict[str, int] = {}
+        self._children: dict[str, set[str]] = {}
+        """The full names of each gateway's children."""
+        self._awaited_gateways: set[str] = set()
+        """The gateways with an overdue child, whose next message shows whether that child is silent."""
+        self._send_intervals_us: Counter[float] = Counter()
+        """The number of metered or sleeping devices with each interval."""
         self.expectations = Expectations()
         self._excused: set[str] = set()
         """The silent devices that are not expected, as of the last status."""
@@ -104,6 +131,7 @@ class PresenceTracker:
                 device.report,
                 device.reported_us,
                 device.dropped_us,
+                device.back_us,
             )
             for name, device in self._devices.items()
             if not only_changed or name in changed
@@ -113,10 +141,11 @@ class PresenceTracker:
         """Continue from what another process has seen. A device that was not silent gets a new timeout from now."""
         for record in sorted(records, key=lambda record: record.seen_us, reverse=True):
             device = self._devices.get(record.device)
+            is_gone = is_decommissioned(now_us - record.seen_us, record.usual_ms * 1000)
             if device is not None and device.seen_us > record.seen_us:
                 if not device.usual_us:
                     device.copy_interval(record)
-            elif record.seen_us >= now_us - GONE_US and (device is not None or len(self) < self._devices_max):
+            elif not is_gone and (device is not None or len(self) < self._devices_max):
                 device = self._replace_device(record)
                 device.rows = 0
                 device.recalled_us = now_us
@@ -138,7 +167,10 @@ class PresenceTracker:
         )
         device.ended = record.ended
         device.indirect = record.indirect
+        device.back_us = record.back_us
         device.copy_interval(record)
+        if gateway := get_gateway(name):
+            self._children.setdefault(gateway, set()).add(name)
         self._count_report(device, 1)
         if record.silent:
             self._silent[name] = device
@@ -150,22 +182,42 @@ class PresenceTracker:
     def __len__(self) -> int:
         return len(self._devices)
 
-    def _touch_device(self, name: str, time_us: int) -> TrackedDevice:
+    def _touch_device(self, name: str, time_us: int, gateway: TrackedDevice | None = None) -> TrackedDevice:
         if self._changed is not None:
             self._changed.add(name)
         device = self._devices.get(name)
+        is_gateway = name in self._children
+        is_returning = is_gateway and (device is None or device.is_returning(time_us))
         if device is None:
             device = self._devices[name] = TrackedDevice(name, time_us)
             if len(self._devices) > self._devices_max:
                 self.forget(next(iter(self._devices)))
                 self.has_evicted = True
         else:
-            device.record_message(time_us)
+            if gateway is None:
+                device.record_message(time_us)
+            else:
+                device.record_child_message(time_us, gateway)
             self._devices.move_to_end(name)
             if self._silent:
                 self._silent.pop(name, None)
             self._schedule_silence_check(device, time_us)
+        if is_returning:
+            device.back_us = time_us
+        if is_returning or (is_gateway and name in self._awaited_gateways):
+            self._recheck_children(device, time_us)
         return device
+
+    def _recheck_children(self, gateway: TrackedDevice, now_us: int) -> None:
+        self._awaited_gateways.discard(gateway.name)
+        for name in self._children.get(gateway.name, set()).difference(self._silent):
+            child = self._devices[name]
+            child.recalled_us = max(child.recalled_us, gateway.back_us)
+            self._schedule_silence_check(child, now_us)
+
+    def _is_away(self, gateway: str) -> bool:
+        device = self._devices.get(gateway)
+        return device is None or device.ended or gateway in self._silent
 
     def forget(self, name: str) -> None:
         """Remove a device, if it is known."""
@@ -177,6 +229,11 @@ class PresenceTracker:
         self._silent.pop(name, None)
         self._wrong_clocks_us.pop(name, None)
         self._count_report(device, -1)
+        if gateway := get_gateway(name):
+            self._children[gateway].remove(name)
+            if not self._children[gateway]:
+                del self._children[gateway]
+                self._awaited_gateways.discard(gateway)
 
     def _apply_expectations(self) -> set[str]:
         """Forget retired devices and excuse silent ones. Return the retired devices that send again."""
@@ -190,8 +247,15 @@ class PresenceTracker:
                 self.forget(name)
             else:
                 returned.add(name)
+        for gateway in (self.expectations.retired_us.keys() & self._children.keys()) - returned:
+            for name in [*self._children[gateway]]:
+                self.forget(name)
+                returned.discard(name)
         candidates = expected.keys() & self._silent.keys() if default else self._silent.keys()
         self._excused = {name for name in candidates if not expected.get(name, default)}
+        for gateway, children in self._children.items():
+            if self._is_away(gateway) or not expected.get(gateway, default):
+                self._excused.update(name for name in children if name in self._silent)
         return returned
 
     def _schedule_silence_check(self, device: TrackedDevice, now_us: int) -> None:
@@ -210,14 +274,22 @@ class PresenceTracker:
             device.watched = False
             if device.forgotten:
                 continue
-            if device.silent_at_us <= now_us:
+            if device.silent_at_us > now_us:
+                self._schedule_silence_check(device, now_us)
+            elif (gateway := get_gateway(device.name)) and not self._was_seen_after(gateway, device.silent_at_us):
+                self._awaited_gateways.add(gateway)
+            else:
                 self._silent[device.name] = device
                 if self._changed is not None:
                     self._changed.add(device.name)
-            else:
-                self._schedule_silence_check(device, now_us)
-        while self._silent and (first := next(iter(self._silent.values()))).seen_us < now_us - GONE_US:
+        while self._silent:
+            first = next(iter(self._silent.values()))
+            if not is_decommissioned(now_us - first.seen_us, first.interval_us):
+                break
             del self._silent[first.name]
+
+    def _was_seen_after(self, name: str, time_us: float) -> bool:
+        return name in self._devices and self._devices[name].seen_us > time_us
 
     def _count_report(self, device: TrackedDevice, sign: int) -> None:
         """Add the device's report to the totals and the problem lists (`sign` = 1), or remove it (`sign` = -1)."""
@@ -228,6 +300,10 @@ class PresenceTracker:
         self._backlog_batches += sign * report.backlog_batches
         self._backlog_bytes += sign * report.backlog_bytes
         self._with_dropped_rows += sign * (report.rows_dropped > 0)
+        if (send_interval_us := device.send_interval_us) and not report.ended:
+            self._send_intervals_us[send_interval_us] += sign
+            if not self._send_intervals_us[send_interval_us]:
+                del self._send_intervals_us[send_interval_us]
         if report.problem:
             group = self._with_problem
         elif device.has_warning:
@@ -253,6 +329,19 @@ class PresenceTracker:
         device = self._touch_device(name, time_us)
         device.rows += rows
         device.last_seq = seq
+
+    def record_children(self, gateway: str, time_us: int, rows_by_child: Mapping[str, int]) -> bool:
+        """Record the rows of a gateway's batch by full name. Return False if a child was beyond CHILDREN_MAX."""
+        sender = self._touch_device(gateway, time_us)
+        are_all_tracked = True
+        for name, rows in rows_by_child.items():
+            children = self._children.setdefault(gateway, set())
+            if name in children or len(children) < CHILDREN_MAX:
+                children.add(name)
+                self._touch_device(name, time_us, sender).rows += rows
+            else:
+                are_all_tracked = False
+        return are_all_tracked
 
     def record_indirect_rows(self, name: str, time_us: int, rows: int) -> None:
         """Count rows that are no sign of life, such as those of an import. A new device is listed as `indirect`."""
@@ -308,6 +397,7 @@ class PresenceTracker:
             "with_dropped_rows": self._with_dropped_rows,
             "backlog_batches": self._backlog_batches,
             "backlog_bytes": self._backlog_bytes,
+            "longest_send_interval_s": max(self._send_intervals_us, default=0) / 1e6,
             "wrong_clocks": [
                 {"device": name, "offset_s": round(offset_us / 1e6)}
                 for name, offset_us in itertools.islice(self._wrong_clocks_us.items(), WARNINGS_MAX)
@@ -324,6 +414,8 @@ class PresenceTracker:
         if device.name in self._silent:
             fields["excused" if device.name in self._excused else "silent"] = True
             fields.pop("stuck_call", None)
+        if (gateway := get_gateway(device.name)) and self._is_away(gateway):
+            fields["gateway_away"] = True
         if device.name in self._returned:
             fields["own_problem"] = fields.get("problem", "")  # The next process restores this one.
             fields["problem"] = _RETIRED_PROBLEM.format(device.name)

@@ -6,7 +6,8 @@ join the same group as the earlier one, so only its times and numbers are cut ou
 
 Guarantees: a layout is learned only from a batch that has passed every check. It matches only a batch with the same
 stream, body version and number of rows, and whose body is equal in every byte outside the values of its timestamp,
-float64 and int64 columns. The caller verifies the checksums of every message.
+float64 and int64 columns. A batch of children must also be from the same gateway, whose name is part of theirs. The
+caller verifies the checksums of every message.
 
 Limits: only bodies of up to BODY_BYTES_MAX are matched, and at most LAYOUTS_MAX are examined for their layout.
 """
@@ -20,7 +21,7 @@ from typing import Generic, TypeVar
 from msgspec.structs import replace
 
 from edgewater.limits import KIB
-from edgewater.protocol.wire import Header, locate_fixed_width_values
+from edgewater.protocol.wire import CHILDREN_VERSION, Header, locate_fixed_width_values
 from stream_jobs.jobs.arrow_columns import DecodedBatch
 
 __all__ = ["BodyLayouts"]
@@ -32,6 +33,12 @@ G = TypeVar("G")
 
 _Slots = list[tuple[int, int]]
 """For each fixed-width column, its position in the decoded batch and the index of its values among a body's pieces."""
+_LayoutKey = tuple[str, int, str, int, tuple[bytes, ...]]
+
+
+def _make_key(header: Header, pieces: tuple[bytes, ...]) -> _LayoutKey:
+    gateway = header.device if header.body_version == CHILDREN_VERSION else ""
+    return header.stream, header.body_version, gateway, header.rows, pieces[::2]
 
 
 class BodyLayouts(Generic[G]):
@@ -40,7 +47,7 @@ class BodyLayouts(Generic[G]):
     def __init__(self) -> None:
         self._cutters: dict[tuple[int, int], struct.Struct] = {}
         """By (rows, body size), the format that cuts a body into pieces. The odd pieces are its values."""
-        self._layouts: dict[tuple[str, int, int, tuple[bytes, ...]], tuple[G, DecodedBatch, _Slots]] = {}
+        self._layouts: dict[_LayoutKey, tuple[G, DecodedBatch, _Slots]] = {}
         self._examined = 0
 
     def decode(self, header: Header, body: bytes, received_at_us: int) -> tuple[G, DecodedBatch] | None:
@@ -49,7 +56,7 @@ class BodyLayouts(Generic[G]):
         if cutter is None:
             return None
         pieces = cutter.unpack(body)
-        layout = self._layouts.get((header.stream, header.body_version, header.rows, pieces[::2]))
+        layout = self._layouts.get(_make_key(header, pieces))
         if layout is None:
             return None
         group, example, slots = layout
@@ -74,4 +81,4 @@ class BodyLayouts(Generic[G]):
             return  # Another body of this size has its values in other places.
         positions = {column.name: position for position, column in enumerate(batch.columns)}
         slots = [(positions[name], 2 * index + 1) for index, name in enumerate(spans)]
-        self._layouts[header.stream, header.body_version, header.rows, cutter.unpack(body)[::2]] = group, batch, slots
+        self._layouts[_make_key(header, cutter.unpack(body))] = group, batch, slots

@@ -32,7 +32,7 @@ def build_dead_letter_rows(letters: Sequence[RejectedRecord]) -> Any:
         "topic": [_escape_invalid_utf8(letter.topic) for letter in letters],
         "partition": [letter.record.partition for letter in letters],
         "offset": [letter.record.offset for letter in letters],
-        "device": [None if header is None else header.device for header in headers],
+        "device": [None if letter.header is None else letter.child or letter.header.device for letter in letters],
         "epoch": [None if header is None else header.epoch for header in headers],
         "seq": [None if header is None else header.seq_first for header in headers],
         "received_at": [letter.record.append_time_ms * 1000 for letter in letters],

@@ -22,6 +22,7 @@ from typing import NamedTuple
 import msgspec
 
 from edgewater.errors import DecodeError, RejectError
+from edgewater.protocol.child_batches import ChildNameError, split_children
 from edgewater.protocol.columns import Column
 from edgewater.protocol.dead_letter_records import decode_dead_letter
 from edgewater.protocol.dedup import Outcome, PartitionDedup, Verdict
@@ -69,7 +70,8 @@ class RejectedRecord(NamedTuple):
 
     Without a `header`, the dead letter has no device, epoch or seq. `job` is the job that rejected the message, or None
     if no job is responsible. If a bridge rejected the message, `topic` and `payload` are those of the MQTT message.
-    Otherwise the message log's topic and the record's value are stored.
+    Otherwise the message log's topic and the record's value are stored. A letter with the rows of one `child` is filed
+    under that child, and not under the gateway in its header.
     """
 
     record: ConsumedRecord
@@ -78,6 +80,7 @@ class RejectedRecord(NamedTuple):
     job: str | None = None
     topic: str = LOG_BATCHES
     payload: bytes | None = None
+    child: str = ""
 
 
 class SkippedRows(NamedTuple):
@@ -197,7 +200,12 @@ def _add_batch(item: AcceptedRecord, job: Job, decoded: DecodeResult, layouts: B
     if group_and_batch is not None:
         group, batch = group_and_batch
     else:
-        batch = build_batch(header, decode_body(body, header.rows), record.append_time_ms * 1000)
+        try:
+            batch = build_batch(header, decode_body(body, header.rows), record.append_time_ms * 1000)
+        except ChildNameError as error:
+            if (valid := _reject_invalid_children(item, str(error), job, decoded)) is not None:
+                _add_batch(valid, job, decoded, layouts)
+            return
         try:
             group, batch = _find_group(batch, job, decoded)
         except RejectError as error:
@@ -208,6 +216,19 @@ def _add_batch(item: AcceptedRecord, job: Job, decoded: DecodeResult, layouts: B
         layouts.learn(body, batch, group)
     group.batches.append(batch)
     group.records.append(record)
+
+
+def _reject_invalid_children(
+    item: AcceptedRecord, reason: str, job: Job, decoded: DecodeResult
+) -> AcceptedRecord | None:
+    """Dead-letter the rows that have an invalid child name, and return a batch of the others if there are any."""
+    by_validity = split_children(item.record.value, bool)
+    records = {is_valid: msgspec.structs.replace(item.record, value=part) for is_valid, part in by_validity.items()}
+    if False in records and job.is_default:
+        decoded.dead_letters.append(reject_record(records[False], reason, item.header))
+    if True not in records:
+        return None
+    return AcceptedRecord(records[True], parse_message_header(records[True].value), item.verdict)
 
 
 def _find_group(batch: DecodedBatch, job: Job, decoded: DecodeResult) -> tuple[BatchGroup, DecodedBatch]:

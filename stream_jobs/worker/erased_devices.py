@@ -1,6 +1,7 @@
 """Drop the log records that devices sent before they were erased (see `lake.devices.tombstones`).
 
-Records are dropped after deduplication, which therefore sees no gap and accepts the device's later batches.
+Records are dropped after deduplication, which therefore sees no gap and accepts the device's later batches. A batch
+of children is erased row by row and never by its header, because its rows are not the gateway's.
 
 Limits: a record is compared with a tombstone by the log's append time, so the clocks of the message log and of the
 machine that erased the device must agree.
@@ -15,6 +16,7 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from edgewater.protocol.child_batches import is_child_batch
 from lake.devices.tombstones import Tombstones
 from stream_jobs.jobs.arrow_columns import DecodedBatch
 
@@ -33,7 +35,9 @@ def drop_erased_records(deduplicated: DeduplicationResult, tombstones: Tombstone
         return deduplicated
 
     def stays(item: AcceptedRecord | RejectedRecord) -> bool:
-        return item.header is None or not is_erased(tombstones, item.header.device, item.record.append_time_ms * 1000)
+        if item.header is None or is_child_batch(item.header):
+            return True
+        return not is_erased(tombstones, item.header.device, item.record.append_time_ms * 1000)
 
     return replace(
         deduplicated,

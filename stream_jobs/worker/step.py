@@ -31,6 +31,7 @@ from stream_jobs.jobs.append_buffer import AppendBuffer, concat_chunks
 from stream_jobs.jobs.arrow_columns import DecodedBatch, StreamColumns, build_arrow_table
 from stream_jobs.jobs.job import Job, StepFailure, run_steps
 
+from .child_letters import file_under_children
 from .dead_letter_rows import DEAD_LETTERS, SKIPPED, build_dead_letter_rows, build_skipped_rows
 from .decoding import (
     BatchGroup,
@@ -188,7 +189,7 @@ class _GroupProcessor:
                 self._add_dead_letter(failure, batch, record)
                 rejected_rows = batch.header.rows
             else:
-                rejected_rows = self._retry_per_device(failure.step, group, batch, record)
+                rejected_rows = self._retry_per_device(failure, group, batch, record)
             rejections.setdefault(failure.batch, []).append(rejected_rows)
         rejected_by_all = [min(counts) for counts in rejections.values() if len(counts) == len(names)]
         self._result.rows += rows.num_rows - sum(rejected_by_all)
@@ -201,31 +202,41 @@ class _GroupProcessor:
         count, _ = self._result.failures.get(failure.step, (0, ""))
         self._result.failures[failure.step] = (count + 1, failure.text)
 
-    def _retry_per_device(self, step: str, group: BatchGroup, batch: DecodedBatch, record: ConsumedRecord) -> int:
-        """Rerun a step on each device's rows of the batch, and return the number of rows that still fail."""
-        job = self._job.isolate_step(step)
-        assert job is not None, step
-        parts = [
-            (part, message)
-            for part, message in split_by_device(batch, group.columns)
-            if not is_erased(self._tombstones, part.header.device, part.received_at_us)
-        ]
+    def _retry_per_device(
+        self, failure: StepFailure, group: BatchGroup, batch: DecodedBatch, record: ConsumedRecord
+    ) -> int:
+        """Rerun the failed step on each device's rows of the batch, and return the number of rows that still fail."""
+        job = self._job.isolate_step(failure.step)
+        assert job is not None, failure.step
+        try:
+            parts = [
+                (part, message)
+                for device, part, message in split_by_device(batch, record.value, group.columns)
+                if not is_erased(self._tombstones, device, part.received_at_us)
+            ]
+        except DecodeError:
+            # Arrow accepts a few values that no agent sends and that cannot be encoded again, such as a very long text.
+            self._add_dead_letter(failure, batch, record)
+            return batch.header.rows
         rows = build_arrow_table([part for part, _ in parts], group.columns)
         output = run_steps(job, group.stream, rows, [part.header.rows for part, _ in parts], into=self._appends)
-        for failure in output.failures:
-            part, message = parts[failure.batch]
-            self._add_dead_letter(failure, part, replace(record, value=message))
-        return sum(parts[failure.batch][0].header.rows for failure in output.failures)
+        rejected_rows = 0
+        for part_failure in output.failures:
+            part, message = parts[part_failure.batch]
+            self._add_dead_letter(part_failure, part, replace(record, value=message))
+            rejected_rows += part.header.rows
+        return rejected_rows
 
     def finish(self) -> MicroBatchResult:
         """Append the dead letters and gaps to their tables, and return the result."""
         result = self._result
         skipped = self._decoded.skipped
-        if self._dead_letters:
-            self._appends.add_unchecked(DEAD_LETTERS, build_dead_letter_rows(self._dead_letters))
+        letters = [*file_under_children(self._dead_letters, self._tombstones)]
+        if letters:
+            self._appends.add_unchecked(DEAD_LETTERS, build_dead_letter_rows(letters))
         if skipped:
             self._appends.add_unchecked(SKIPPED, build_skipped_rows(skipped))
-        result.dead_letters = len(self._dead_letters)
+        result.dead_letters = len(letters)
         result.skipped_rows = sum(entry.rows or 0 for entry in skipped)
         result.appends = {name: concat_chunks(parts) for name, parts in self._appends.tables.items()}
         return result

@@ -21,6 +21,7 @@ import msgspec
 
 from edgewater.errors import DecodeError
 from edgewater.protocol.batch_to_rows import decode_column_values
+from edgewater.protocol.child_batches import is_child_batch, resolve_children
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.streams import DEVICE, READINGS
@@ -105,8 +106,12 @@ class ThresholdWatch:
                 return
             times = decode_column_values(columns["ts"])
             values = decode_column_values(columns["value"])
-            is_shared = header.body_version == MULTI_DEVICE_VERSION
-            devices = decode_column_values(columns[DEVICE]) if is_shared else [header.device] * header.rows
+            if is_child_batch(header):
+                devices = decode_column_values(resolve_children(header, [*columns.values()]))
+            elif header.body_version == MULTI_DEVICE_VERSION:
+                devices = decode_column_values(columns[DEVICE])
+            else:
+                devices = [header.device] * header.rows
         except (DecodeError, LookupError, UnicodeDecodeError):
             return  # The micro-batch stores this record as a dead letter, with the reason.
         for device, name, at_us, value in zip(devices, names, times, values, strict=True):

@@ -23,6 +23,7 @@ from typing import Any
 import msgspec
 import pyarrow as pa
 
+from edgewater.protocol.names import get_gateway
 from edgewater.protocol.streams import READINGS
 from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock
@@ -247,6 +248,11 @@ class CallQueue:
             (record.arguments is None, "skipped", "the receiver has no end"),
             (is_end and record.target not in self._started_targets, "skipped", "the start call has not run"),
             (not record.device, "refused", "the alarm has no device; set device in the receiver"),
+            (
+                bool(get_gateway(record.device)),
+                "refused",
+                f"a child takes no calls; set device in the receiver to its gateway, {get_gateway(record.device)}",
+            ),
             (call.expires_s - self._clock.monotonic_s() < TIME_LEFT_S_MIN, "expired", "its time is over"),
         )
         return next(((outcome, reason) for applies, outcome, reason in reasons if applies), None)

@@ -14,6 +14,7 @@ from edgewater.system.notices import NOTICES_MAX, Notice
 from edgewater.text.units import format_duration
 from lake.commits import Commits
 from lake.derived.status import list_notes
+from stream_jobs.engine.final_definitions import get_final_s
 from stream_jobs.engine.table_status import TableDescription, describe_tables
 
 __all__ = ["TableWatch"]
@@ -97,6 +98,7 @@ class TableWatch:
             "job": entry.job_name,
             "job_id": entry.job,
             "kind": entry.kind,
+            "final_s": get_final_s(entry) if entry.kind == "final" else None,
             "refresh": status.refresh[:_TEXT_CHARACTERS_MAX],
             "queries_see": status.queries_see,
             "problem": status.problem[:_TEXT_CHARACTERS_MAX],

@@ -177,7 +177,7 @@ def test_replay_of_a_forgotten_epoch_writes_only_new_batches(world: World, capsy
     assert world.replay("--all") == 0
     out = capsys.readouterr().out
     assert "1 dead letter written: 3 in readings, 3 in readings_1m" in out
-    assert "2 dead letters already in the lake, deleted" in out
+    assert "2 dead letters already in the lake or erased, deleted" in out
     assert sorted({(row["seq"], row["row"]) for row in world.rows("readings")}) == [
         (seq, row) for seq in (1, 2, 3) for row in range(3)
     ]
