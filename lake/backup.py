@@ -235,7 +235,12 @@ def _strip_advice(error: StopError) -> str:
 
 def _verify_parquet_file(location: str) -> None:
     with pq.ParquetFile(location, page_checksum_verification=True) as file:
-        rows = sum(batch.num_rows for batch in file.iter_batches(_CHECK_BATCH_ROWS, use_threads=False))
+        # A batch of several row groups could hold gigabytes of pictures.
+        rows = sum(
+            batch.num_rows
+            for group in range(file.num_row_groups)
+            for batch in file.iter_batches(_CHECK_BATCH_ROWS, [group], use_threads=False)
+        )
         if rows != file.metadata.num_rows:
             raise pa.ArrowInvalid(f"it has {rows:,} of {count_of(file.metadata.num_rows, 'row')}")
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+from array import array
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -14,7 +15,9 @@ import pyarrow.compute as pc
 
 from edgewater.errors import RejectError, quote_value
 from edgewater.text.durations import parse_duration_seconds
+from lake.query.output_formats import is_number
 from lake.stores.paths import check_table_name
+from lake.tables.large_values import is_list_type
 from lake.tables.schema import BUILTIN_TABLES, arrow_schema, columns_from_schema, conform_rows, extend_columns
 from lake.transaction_log.records import Column
 from stream_jobs.jobs.append_buffer import concat_chunks
@@ -42,7 +45,7 @@ _PROVENANCE_TYPES = {
     "trace": _TEXT,
     "unset_clock": _TEXT,
 }
-_SENT_TYPES = (_TIMESTAMP, pa.float64(), pa.int64(), pa.bool_(), pa.string())
+_SENT_TYPES = (_TIMESTAMP, pa.float64(), pa.int64(), pa.bool_(), pa.string(), pa.binary())
 
 InputRows = Any
 """A pyarrow Table, or a list of mappings from column name to value."""
@@ -339,6 +342,8 @@ class JobKit:
         arrays = {}
         for name in names:
             kind = types.get(name, _TIMESTAMP if name == "ts" else None)
+            if kind is None and _are_float32_arrays([row.get(name) for row in rows]):
+                kind = get_arrow_type("float32_array")
             values = [_coerce_value(row.get(name), kind) for row in rows]
             # pyarrow would silently truncate a float to an integer here. The cast that follows rejects it instead.
             kind = None if kind is None or pa.types.is_integer(kind) else kind
@@ -351,8 +356,14 @@ class JobKit:
         return pa.table(arrays)
 
 
+def _are_float32_arrays(values: list[Any]) -> bool:
+    return {getattr(value, "typecode", None) for value in values if value is not None} == {"f"}
+
+
 def _coerce_value(value: Any, kind: Any) -> Any:
     """Treat a naive datetime as UTC, and convert an integer to a float for a float column."""
+    if isinstance(value, array):
+        return value.tolist()
     if isinstance(value, datetime) and value.tzinfo is None:
         return value.replace(tzinfo=UTC)
     return float(value) if kind == pa.float64() and isinstance(value, int) and not isinstance(value, bool) else value
@@ -363,10 +374,12 @@ def _infer_wire_type(stream: str, name: str, kind: Any) -> Any:
         return pa.string()
     if pa.types.is_timestamp(kind):
         return _TIMESTAMP
+    if is_list_type(kind) and (is_number(kind.value_type) or pa.types.is_null(kind.value_type)):
+        return get_arrow_type("float32_array" if pa.types.is_float32(kind.value_type) else "float64_array")
     if kind not in _SENT_TYPES:
         raise RejectError(
             f"column {quote_value(name)} of stream {stream} has type {kind}, which no device sends; use one of "
-            f"{', '.join(map(str, _SENT_TYPES))}"
+            f"{', '.join(map(str, _SENT_TYPES))}, or a list of numbers"
         )
     return kind
 

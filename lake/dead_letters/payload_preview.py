@@ -9,9 +9,10 @@ from typing import Any
 
 from edgewater.errors import DecodeError
 from edgewater.protocol.batch_to_rows import decode_column_values
-from edgewater.protocol.columns import Column
+from edgewater.protocol.columns import ARRAY_TYPECODES, Column
 from edgewater.protocol.wire import Header, Kind, decode_columns, decode_header
 from edgewater.text.tables import escape_text, format_table
+from lake.query.value_summaries import summarize_array, summarize_bytes
 from lake.time_travel import format_record_time
 
 __all__ = ["ROWS_SHOWN", "format_message_preview"]
@@ -64,4 +65,8 @@ def _format_cell(value: Any, type: str) -> str:
         return ""
     if type == "timestamp":
         return format_record_time(value)
+    if type == "bytes":
+        return summarize_bytes(value)
+    if type in ARRAY_TYPECODES:
+        return summarize_array(value, len(value), digits=7)
     return str(value).lower() if type == "bool" else escape_text(str(value))

@@ -40,6 +40,8 @@ def find_cuts(slicer: Slicer, region: Region, rows_max: int | None) -> list[int]
     if not scans or not region:
         return []
     snapshot = slicer.snapshot
+    if rows_max is not None:
+        rows_max = slicer.limit_part_rows(rows_max)
     sizes = [sum(snapshot.rows(table) for table in scan.source.tables if table in snapshot.tables) for scan in scans]
     if rows_max is not None and max(sizes) <= rows_max:
         return []

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 import pyarrow as pa
 
 from lake.query.relations import SQL_TYPES
+from lake.tables.large_values import is_list_type
 from lake.tables.schema import columns_from_schema
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.records import Column
@@ -17,7 +18,8 @@ __all__ = ["cast_results", "find_storable_columns"]
 def find_storable_columns(schema: pa.Schema, table: str) -> tuple[Column, ...]:
     """Return the columns in which `table` stores results with this schema. Raise RejectError if there are none.
 
-    Sums of integers, which DuckDB gives 128 bits, become BIGINT. Decimal fractions become DOUBLE.
+    Sums of integers, which DuckDB gives 128 bits, become BIGINT. Decimal fractions become DOUBLE, and lists of
+    integers or decimals become DOUBLE[].
     """
     fields = []
     for field in schema:
@@ -28,6 +30,8 @@ def find_storable_columns(schema: pa.Schema, table: str) -> tuple[Column, ...]:
             kind = pa.int64()
         elif pa.types.is_null(kind):
             kind = pa.int32()
+        elif is_list_type(kind) and (pa.types.is_integer(kind.value_type) or pa.types.is_decimal(kind.value_type)):
+            kind = pa.list_(pa.float64())
         fields.append((field.name, kind))
     return columns_from_schema(pa.schema(fields), table)
 

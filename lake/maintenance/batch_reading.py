@@ -4,7 +4,8 @@ A file's size says little about the size of its rows, because a long text that r
 are read as dictionaries, and expanded only one batch at a time.
 
 Limits: a batch has about `BATCH_BYTES`, or one row. Where a text column is too large for a dictionary, its average
-length decides the number of rows. An open file also holds its footer, and one page and dictionary of each column.
+length decides the number of rows, and so does that of an array column. An open file also holds its footer, and one page
+and dictionary of each column.
 """
 
 from __future__ import annotations
@@ -40,7 +41,9 @@ _NUMBER_PAGE_BYTES = 160_000
 _FOOTER_BYTES_PER_COLUMN = KIB
 _VALUE_BYTES = 8
 _TEXT = "BYTE_ARRAY"
-_TEXT_TYPE_IDS = (pa.string().id, pa.binary().id)
+_VARIABLE_WIDTH_TYPE_IDS = (pa.string().id, pa.binary().id, pa.list_(pa.float64()).id)
+_ARRAY_SUFFIX = ".list.element"
+"""Parquet stores the numbers of an array column under the column's name with this suffix."""
 
 
 def read_batches(path: str, schema: pa.Schema) -> Generator[pa.RecordBatch, None, None]:
@@ -61,15 +64,17 @@ def read_stored_batches(path: str, names: Collection[str]) -> Generator[pa.Recor
     import pyarrow.parquet as pq  # Readers do not need this import.
 
     wanted = set(names)
+    wanted_paths = wanted | {name + _ARRAY_SUFFIX for name in wanted}
     with _translate_errors(path), pa.OSFile(path) as file:
         metadata = pq.read_metadata(file)
         for index in range(metadata.num_row_groups):
             group = metadata.row_group(index)
-            columns = [column for column in _list_columns(group) if column.path_in_schema in wanted]
+            columns = [column for column in _list_columns(group) if column.path_in_schema in wanted_paths]
             texts = {c.path_in_schema: c.total_uncompressed_size for c in columns if c.physical_type == _TEXT}
             dictionaries = [name for name, size in texts.items() if size <= _DICTIONARY_BYTES_MAX]
             rows = max(_BATCH_ROWS_MIN, BATCH_BYTES // (_VALUE_BYTES * len(wanted)))
-            rows = max(1, min(rows, BATCH_BYTES * group.num_rows // (sum(texts.values()) + 1)))
+            array_bytes = sum(column.total_uncompressed_size for column in columns if _is_array(column))
+            rows = max(1, min(rows, BATCH_BYTES * group.num_rows // (sum(texts.values()) + array_bytes + 1)))
             reader = pq.ParquetFile(
                 file, metadata=metadata, read_dictionary=dictionaries, buffer_size=_BUFFER_BYTES, pre_buffer=False
             )
@@ -96,12 +101,16 @@ def estimate_reader_bytes(path: str) -> int:
 
 def count_bytes(batch: pa.RecordBatch) -> int:
     """Return about the size of a batch without dictionaries, or of a slice. `nbytes` is slow for each column."""
-    texts = [batch.column(index).nbytes for index in _find_text_columns(batch.schema)]
-    return int(_VALUE_BYTES * (batch.num_columns - len(texts)) * batch.num_rows + sum(texts))
+    sizes = [batch.column(index).nbytes for index in _find_variable_width_columns(batch.schema)]
+    return int(_VALUE_BYTES * (batch.num_columns - len(sizes)) * batch.num_rows + sum(sizes))
 
 
-def _find_text_columns(schema: pa.Schema) -> list[int]:
-    return [index for index, kind in enumerate(schema.types) if kind.id in _TEXT_TYPE_IDS]
+def _find_variable_width_columns(schema: pa.Schema) -> list[int]:
+    return [index for index, kind in enumerate(schema.types) if kind.id in _VARIABLE_WIDTH_TYPE_IDS]
+
+
+def _is_array(column: pq.ColumnChunkMetaData) -> bool:
+    return bool(column.path_in_schema.endswith(_ARRAY_SUFFIX))
 
 
 def _list_columns(group: pq.RowGroupMetaData) -> list[pq.ColumnChunkMetaData]:
@@ -110,6 +119,8 @@ def _list_columns(group: pq.RowGroupMetaData) -> list[pq.ColumnChunkMetaData]:
 
 def _estimate_page_bytes(column: pq.ColumnChunkMetaData) -> int:
     size = int(column.total_uncompressed_size)
+    if _is_array(column):
+        return size
     # Text is held three times: as a page, as the file's dictionary, and as the batch's.
     return 3 * size if column.physical_type == _TEXT else min(size, _NUMBER_PAGE_BYTES)
 

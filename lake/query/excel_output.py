@@ -28,6 +28,7 @@ from xlsxwriter.exceptions import FileCreateError
 from edgewater.errors import RejectError, StopError, quote_value
 from edgewater.system.time_zones import WORKBOOK_ZONE_PROPERTY
 from lake.query.output_formats import convert_for_csv
+from lake.tables.large_values import is_large_type
 
 __all__ = ["CELL_CHARACTERS_MAX", "COLUMNS_MAX", "ROWS_MAX", "write_excel"]
 
@@ -172,7 +173,13 @@ def _convert_column(column: pa.Array, name: str) -> list[_Cell]:
 
 
 def _convert_like_csv(column: pa.Array, name: str) -> list[_Cell]:
-    return list(convert_for_csv(pa.table([column], names=[name]))[0].to_pylist())
+    cells = list(convert_for_csv(pa.table([column], names=[name]))[0].to_pylist())
+    if is_large_type(column.type) and any(cell and len(cell) > CELL_CHARACTERS_MAX for cell in cells):
+        raise RejectError(
+            f"column {quote_value(name)} has an array or bytes that need more than the {CELL_CHARACTERS_MAX:,} "
+            f"characters of an Excel cell; leave it out with SELECT * EXCLUDE (...), or {_INSTEAD}"
+        )
+    return cells
 
 
 def _convert_float(value: float) -> _Cell:

@@ -24,6 +24,7 @@ import pyarrow as pa
 import lake.lazy_imports.pyarrow_compute as pc
 from edgewater.errors import RejectError, quote_value
 from edgewater.text.tables import escape_text
+from lake.query.value_summaries import summarize_column
 
 __all__ = [
     "FORMULA_CHARACTERS",
@@ -142,11 +143,13 @@ class _CountingWriter(io.RawIOBase):
 
 
 def format_cells(table: pa.Table) -> Iterator[list[str]]:
-    """Yield each row of `table` as strings for a terminal."""
+    """Yield each row of `table` as strings for a terminal. Pictures and long arrays are only described."""
     for index, field in enumerate(table.schema):
         if pa.types.is_interval(field.type):
             texts = [None if interval is None else format_interval(*interval) for interval in table[index].to_pylist()]
             table = table.set_column(index, field.name, pa.array(texts, pa.string()))
+        elif (summaries := summarize_column(table[index])) is not None:
+            table = table.set_column(index, field.name, pa.array(summaries, pa.string()))
     for row in _iter_json_rows(table):
         yield [_format_cell(value) for value in row]
 

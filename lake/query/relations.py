@@ -38,6 +38,8 @@ SQL_TYPES = {
     "binary": "BLOB",
     "date": "DATE",
     "timestamp": "TIMESTAMPTZ",
+    "array<float>": "FLOAT[]",
+    "array<double>": "DOUBLE[]",
 }
 _GLOB_ESCAPES = str.maketrans({character: f"[{character}]" for character in "*?["})
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any
 
@@ -14,10 +14,13 @@ from lake.query.duckdb_library import duckdb
 from lake.query.exact_types import build_exact_projection
 from lake.query.limits import QueryLimits
 from lake.query.relations import Relation, build_view_definitions
+from lake.tables.large_values import READ_ROWS
 
 __all__ = ["BATCH_ROWS", "QueryParameters", "Statement", "describe_statements"]
 
 BATCH_ROWS = 1_000_000
+_LARGE_BATCH_BYTES = 8_000_000
+"""A batch with arrays or bytes ends at this size, because even a few thousand pictures take a gigabyte."""
 _CHANGES = ("CREATE", "DELETE", "INSERT", "MERGE_INTO", "UPDATE")
 _CHANGE_ADVICE = "; to change a table, use `lake.transaction()` in Python, as docs/tables.md shows"
 
@@ -57,6 +60,9 @@ class Statement:
         if projection := build_exact_projection(relation.columns, [str(sql_type) for sql_type in relation.types]):
             relation = self._connection.sql(_remove_semicolons(sql), params=self._parameters).project(projection)
         if not schema_only:
+            if batch_rows > READ_ROWS and any(map(_is_large_sql_type, relation.types)):
+                reader = relation.to_arrow_reader(READ_ROWS)
+                return pa.RecordBatchReader.from_batches(reader.schema, _join_batches(reader, batch_rows))
             return relation.to_arrow_reader(batch_rows)
         # LIMIT 0 renames columns that have the same name.
         fields = zip(relation.limit(0).to_arrow_table().schema, relation.columns, strict=True)
@@ -138,3 +144,26 @@ def describe_statements(statements: Sequence[duckdb.Statement]) -> str:
             return "more than one (a PIVOT needs its values: PIVOT ... ON name IN ('a', 'b'))"
         return f"a statement of type {kind}"
     return f"{len(statements)} statements" if statements else "empty"
+
+
+def _is_large_sql_type(sql_type: Any) -> bool:
+    return sql_type.id in ("blob", "list", "array")
+
+
+def _join_batches(batches: Iterable[pa.RecordBatch], batch_rows: int) -> Iterator[pa.RecordBatch]:
+    """Join small batches until they have `batch_rows` rows or `_LARGE_BATCH_BYTES`."""
+    parts: list[pa.RecordBatch] = []
+    rows = 0
+    size = 0
+    for batch in batches:
+        parts.append(batch)
+        rows += batch.num_rows
+        size += batch.get_total_buffer_size()
+        if rows >= batch_rows or size >= _LARGE_BATCH_BYTES:
+            joined = pa.concat_batches(parts)
+            yield joined.slice(0, batch_rows)
+            parts = [joined.slice(batch_rows)] if rows > batch_rows else []
+            rows = max(0, rows - batch_rows)
+            size = 0
+    if parts:
+        yield pa.concat_batches(parts)

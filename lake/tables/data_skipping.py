@@ -17,13 +17,13 @@ from typing import Any
 import pyarrow as pa
 
 import lake.lazy_imports.pyarrow_compute as pc
-from lake.transaction_log.records import Column, File
+from lake.transaction_log.records import ARRAY_TYPES, Column, File
 
 __all__ = ["PROPERTY", "bounded_in_file_list", "bounded_in_files", "eligible_columns", "parse_columns"]
 
 PROPERTY = "delta.dataSkippingStatsColumns"
 
-_UNSUPPORTED_TYPES = ("boolean", "binary")
+_UNSUPPORTED_TYPES = ("boolean", "binary", *ARRAY_TYPES)
 """Spark does not accept these in the list."""
 _PLAIN_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 """Other names would need quotes, which Delta readers do not parse alike."""

@@ -465,9 +465,13 @@ def delete_versions_before(storage: Storage, folder: str, version: int) -> None:
 
 def _widens(narrower: Any, wider: Any) -> bool:
     """Return True if the Delta type `narrower` may be widened to `wider`."""
-    names = str(getattr(narrower, "type", "")), str(getattr(wider, "type", ""))
-    old, new = (Column("", name) for name in names)
+    old, new = (Column("", _format_delta_type(kind)) for kind in (narrower, wider))
     return merge_schemas((old,), (new,)) == (new,)
+
+
+def _format_delta_type(kind: Any) -> str:
+    """Return the name that the transaction log has for a type of deltalake."""
+    return f"array<{_format_delta_type(kind.element_type)}>" if kind.type == "array" else str(kind.type)
 
 
 def _is_complete_log_file(content: bytes) -> bool:

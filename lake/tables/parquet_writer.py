@@ -8,9 +8,11 @@ zstd level 5. That saves up to an eighth of their bytes, whereas other columns w
 Guarantees: none until `Storage.sync_files()`, which must be called before the file is committed. An unsynced file may
 be lost or truncated by a power loss. A file that is never committed is an orphan.
 
-Limits: statistics omit strings longer than `STATISTIC_CHARACTERS_MAX`, and float columns that contain NaN or infinity
-(see `data_skipping.py` for the consequences). A file with a time outside the years 1 to 9999 has no bounds for any
-column. Parquet's own statistics omit NaN, yet readers assume that they cover all values. So floats get them only if the
+Limits: statistics omit arrays, bytes, strings longer than `STATISTIC_CHARACTERS_MAX`, and float columns that contain
+NaN or infinity (see `data_skipping.py` for the consequences). A file with a time outside the years 1 to 9999 has no
+bounds for any column.
+
+Parquet's own statistics omit NaN, yet readers assume that they cover all values. So floats get them only if the
 file is known to have no NaN before it is written.
 """
 
@@ -29,6 +31,7 @@ from edgewater.limits import MIB
 from edgewater.protocol.time_units import us_to_datetime
 from lake.stores import paths
 from lake.stores.storage import Storage, to_retry_error
+from lake.tables.large_values import is_bytes_type, is_large_type, is_list_type, split_by_value_bytes
 from lake.tables.schema import MERGE_RULE_KEY
 from lake.transaction_log.records import File
 
@@ -39,12 +42,15 @@ __all__ = [
     "EXACT_DICTIONARIES",
     "PARTIAL_GROUP_ROWS",
     "ROW_GROUP_ROWS",
+    "ROW_GROUP_VALUE_BYTES",
     "STATISTIC_CHARACTERS_MAX",
     "write_file",
     "write_parts",
 ]
 
 ROW_GROUP_ROWS = 262_144
+ROW_GROUP_VALUE_BYTES = 8_000_000
+"""The limit on the arrays and bytes in one row group, because a reader loads the whole group for one picture."""
 PARTIAL_GROUP_ROWS = 65_536
 """The row group size for partial rows, which are mostly queried for one device. Such a query then needs 60 % of the CPU
 time, and files are 4 % larger. For other tables, smaller groups would slow down full scans.
@@ -55,6 +61,7 @@ EXACT_DICTIONARIES = "edgewater.exact_dictionaries"
 rows. An Arrow dictionary is written as it is instead: with its unused entries, and without those of later chunks."""
 
 _SAMPLE_ROWS = 8192
+_DICTIONARY_VALUE_BYTES_MAX = 4096
 _FAST_LEVEL = 1
 _COMPACT_LEVEL = 5
 _BUFFERED_BYTES = 4 * MIB
@@ -78,8 +85,10 @@ def _suits_delta_encoding(kind: pa.DataType) -> bool:
 
 def _suits_dictionary(column: pa.ChunkedArray) -> bool:
     """Return True if dictionary encoding pays: nearly always for strings, and for floats if a sample repeats."""
-    if pa.types.is_boolean(column.type):
+    if pa.types.is_boolean(column.type) or is_list_type(column.type):
         return False
+    if is_bytes_type(column.type):
+        return bool(column.nbytes <= _DICTIONARY_VALUE_BYTES_MAX * len(column))
     if not pa.types.is_floating(column.type):
         return True
     sample = column.slice(0, _SAMPLE_ROWS)
@@ -165,9 +174,10 @@ def _write_parquet(
 
 
 def _write_part(writer: pq.ParquetWriter, part: pa.Table, group_rows: int) -> None:
-    # Make the groups equal, so that a few surplus rows do not form a tiny group.
-    groups = max(1, round(part.num_rows / group_rows))
-    writer.write_table(part, row_group_size=max(1, math.ceil(part.num_rows / groups)))
+    for rows in split_by_value_bytes(part, ROW_GROUP_VALUE_BYTES):
+        # Make the groups equal, so that a few surplus rows do not form a tiny group.
+        groups = max(1, round(rows.num_rows / group_rows))
+        writer.write_table(rows, row_group_size=max(1, math.ceil(rows.num_rows / groups)))
 
 
 def _choose_encodings(rows: pa.Table, *, is_whole: bool) -> dict[str, Any]:
@@ -205,7 +215,7 @@ class _StatisticsCollector:
         return [
             field.name
             for index, field in enumerate(self._schema)
-            if index not in floats or (is_whole and floats[index].is_ordered)
+            if not is_large_type(field.type) and (index not in floats or (is_whole and floats[index].is_ordered))
         ]
 
     def statistics(self, metadata: Any) -> dict[str, Any]:

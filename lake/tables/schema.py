@@ -7,7 +7,7 @@ with a merge rule. Every column is nullable.
 
 A column's merge rule is in its Arrow field's metadata under `edgewater.fold` (see `aggregate.py`).
 
-Limits: only the flat types in `_TYPES` are supported. A table has at most `COLUMNS_MAX` columns, with names of at most
+Limits: only the types in `_TYPES` are supported. A table has at most `COLUMNS_MAX` columns, with names of at most
 128 characters.
 """
 
@@ -20,6 +20,7 @@ import pyarrow as pa
 
 from edgewater.errors import LimitError, RejectError, quote_value
 from edgewater.limits import COLUMN_NAME_CHARACTERS_MAX
+from lake.tables.large_values import is_list_type
 from lake.tables.type_promotion import cast_exactly, common_type
 from lake.transaction_log.records import Column
 from lake.transaction_log.schema_rules import COLUMNS_MAX, evolve_schema, widens
@@ -65,6 +66,8 @@ _TYPES: dict[str, pa.DataType] = {
     "binary": pa.binary(),
     "date": pa.date32(),
     "timestamp": _TIMESTAMP,
+    "array<float>": pa.list_(pa.float32()),
+    "array<double>": pa.list_(pa.float64()),
 }
 _TYPE_NAMES = {arrow: name for name, arrow in _TYPES.items()}
 _EQUIVALENT_TYPES = {
@@ -73,6 +76,8 @@ _EQUIVALENT_TYPES = {
     pa.large_binary(): "binary",
     pa.binary_view(): "binary",
 }
+_ARRAY_TYPES_BY_ITEM = {pa.float32(): "array<float>", pa.float64(): "array<double>", pa.null(): "array<float>"}
+"""Lists that are all empty have the item type null. They get the type that can be widened to the other."""
 
 _PROVENANCE = [
     ("device", pa.string()),
@@ -208,7 +213,10 @@ def _arrow_schema(columns: tuple[Column, ...]) -> pa.Schema:
 
 def _get_delta_type(field: pa.Field, table: str) -> str:
     arrow = field.type.value_type if pa.types.is_dictionary(field.type) else field.type
-    name = _TYPE_NAMES.get(arrow) or _EQUIVALENT_TYPES.get(arrow)
+    if is_list_type(arrow):
+        name = _ARRAY_TYPES_BY_ITEM.get(arrow.value_type)
+    else:
+        name = _TYPE_NAMES.get(arrow) or _EQUIVALENT_TYPES.get(arrow)
     if name is None:
         raise RejectError(
             f"column {quote_value(field.name)} of table {table} has type {arrow}, which a lake does not store; "

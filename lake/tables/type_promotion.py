@@ -1,6 +1,6 @@
 """Rules for widening numeric types, and lossless conversion of values.
 
-    byte -> short -> integer -> long -> double        float -> double
+    byte -> short -> integer -> long -> double        float -> double        array<float> -> array<double>
 
 A wider type holds every value of a narrower one, except for `long` to `double`. There each value is checked, and an
 integer beyond 2^53 that has no exact double is rejected.
@@ -16,6 +16,7 @@ __all__ = ["cast_exactly", "common_type"]
 
 _INTEGER_TYPES = (pa.int8(), pa.int16(), pa.int32(), pa.int64())
 _FLOAT_TYPES = (pa.float32(), pa.float64())
+_ARRAY_TYPES = (pa.list_(pa.float32()), pa.list_(pa.float64()))
 _EXACT_BELOW = float(1 << 63)
 
 
@@ -23,7 +24,7 @@ def common_type(first: pa.DataType, second: pa.DataType) -> pa.DataType | None:
     """Return the narrowest type to which both types can be widened, or None if there is none."""
     if first == second:
         return first
-    for kinds in (_INTEGER_TYPES, _FLOAT_TYPES):
+    for kinds in (_INTEGER_TYPES, _FLOAT_TYPES, _ARRAY_TYPES):
         if first in kinds and second in kinds:
             return kinds[max(kinds.index(first), kinds.index(second))]
     numbers = _INTEGER_TYPES + _FLOAT_TYPES

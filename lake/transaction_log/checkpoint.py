@@ -26,13 +26,13 @@ from lake.transaction_log.log_state import (
 )
 from lake.transaction_log.records import (
     CHECKPOINT_FORMAT,
-    VERSION,
     Column,
     Decision,
     JobState,
     Lease,
     Outbox,
     Record,
+    choose_version,
     decode_checksummed,
     encode_checksummed,
 )
@@ -103,7 +103,7 @@ def encode_checkpoint(log_state: LogState) -> bytes:
     return encode_checksummed(
         _Checkpoint(
             format=CHECKPOINT_FORMAT,
-            version=VERSION,
+            version=choose_version(column for table in log_state.tables.values() for column in table.schema),
             number=log_state.number,
             clock_us=log_state.clock_us,
             lease=_StoredLease(lease.number, lease.lease, lease.sign_number, lease.sign_us) if lease else None,

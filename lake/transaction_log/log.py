@@ -30,7 +30,15 @@ from lake.stores import paths
 from lake.stores.storage import Storage
 from lake.transaction_log.checkpoint import decode_checkpoint, encode_checkpoint, is_checkpoint_due
 from lake.transaction_log.log_state import LakeParameters, LogState
-from lake.transaction_log.records import RECORD_FORMAT, VERSION, Lease, Record, RecordBody, decode_record, encode_record
+from lake.transaction_log.records import (
+    RECORD_FORMAT,
+    Lease,
+    Record,
+    RecordBody,
+    choose_record_version,
+    decode_record,
+    encode_record,
+)
 
 __all__ = ["CLOCK_AHEAD_S_MAX", "TransactionLog"]
 
@@ -148,7 +156,8 @@ class TransactionLog:
                 at_us = self.time_us() if isinstance(record_body, Lease) else self._clock.time_us()
                 if at_us > self.state.clock_us + CLOCK_AHEAD_S_MAX * 1e6:
                     self._check_clock()
-                record = Record(RECORD_FORMAT, VERSION, number, identifier, at_us, self._writer, record_body)
+                version = choose_record_version(record_body)
+                record = Record(RECORD_FORMAT, version, number, identifier, at_us, self._writer, record_body)
                 if not self._create(record, point):
                     continue
             if self._checkpoints()[0] >= number:

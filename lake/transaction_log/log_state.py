@@ -61,6 +61,7 @@ _WIDER_TYPES = {
     "integer": ("long", "double"),
     "long": ("double",),
     "float": ("double",),
+    "array<float>": ("array<double>",),
 }
 
 

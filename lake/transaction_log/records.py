@@ -1,8 +1,9 @@
 """The records of the transaction log and their encoding. The specification is docs/internals/transaction-log.md.
 
 A record is one line of JSON that ends with its CRC-32. Records and checkpoints carry a format name and a version. This
-module reads version 1 and rejects newer versions, because an unknown rule might invalidate a record that it would
-accept.
+module reads versions 1 and 2 and rejects newer versions, because an unknown rule might invalidate a record that it
+would accept. Version 2 adds array columns. It is written only where one occurs, so that earlier releases can still use
+a lake that has none.
 
 Guarantees: a truncated or damaged record does not decode.
 
@@ -14,6 +15,7 @@ from __future__ import annotations
 
 import re
 import zlib
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any, TypeVar
 
@@ -26,6 +28,7 @@ from edgewater.protocol.decoding_types import prepare_type
 from lake.transaction_log.regions import Region
 
 __all__ = [
+    "ARRAY_TYPES",
     "CHECKPOINT_FORMAT",
     "FILES_MAX",
     "INLINE_CHANGE_BYTES_MAX",
@@ -48,6 +51,8 @@ __all__ = [
     "RemovedFile",
     "StoredPositionUpdate",
     "TableChange",
+    "choose_record_version",
+    "choose_version",
     "decode_checksummed",
     "decode_record",
     "encode_checksummed",
@@ -57,6 +62,10 @@ __all__ = [
 VERSION = 1
 RECORD_FORMAT = "edgewater-transaction"
 CHECKPOINT_FORMAT = "edgewater-checkpoint"
+ARRAY_TYPES = ("array<float>", "array<double>")
+_ARRAYS_VERSION = 2
+_NEWEST_VERSIONS = {RECORD_FORMAT: _ARRAYS_VERSION, CHECKPOINT_FORMAT: _ARRAYS_VERSION}
+"""The formats that have a later version than `VERSION`."""
 
 RECORD_BYTES_MAX = 64 * MIB
 FILES_MAX = 100_000
@@ -72,7 +81,7 @@ _CHECKSUM_SUFFIX_BYTES = 21
 
 
 class Column(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A table's column: its name, its Delta primitive type and, in a mergeable table, its merge rule (`fold`)."""
+    """A table's column: its name, its Delta type and, in a mergeable table, its merge rule (`fold`)."""
 
     name: str
     type: str
@@ -212,6 +221,17 @@ T = TypeVar("T")
 """A struct that has the fields of `_FormatHeader`."""
 
 
+def choose_version(columns: Iterable[Column]) -> int:
+    """Return the lowest version of a record or checkpoint that can hold `columns`."""
+    return _ARRAYS_VERSION if any(column.type in ARRAY_TYPES for column in columns) else VERSION
+
+
+def choose_record_version(body: RecordBody) -> int:
+    """Return the lowest version of a record with this body."""
+    changes = body.changes.values() if isinstance(body, Decision) else ()
+    return choose_version(column for change in changes for column in change.schema or ())
+
+
 def encode_checksummed(value: object) -> bytes:
     """Encode a struct as one line of JSON. Its last member is the CRC-32 of everything before `,"crc32"`."""
     text = msgspec.json.encode(value)[:-1]
@@ -252,9 +272,10 @@ def _check_head(head: _FormatHeader, format: str, name: str) -> None:
         )
     if head.version < 1:
         raise StopError(f"{name} is in version {head.version} of {format}; versions are numbered from 1")
-    if head.version > VERSION:
+    newest = _NEWEST_VERSIONS.get(format, VERSION)
+    if head.version > newest:
         raise StopError(
-            f"{name} is in version {head.version} of {format}, this Edgewater reads up to {VERSION}; "
+            f"{name} is in version {head.version} of {format}, this Edgewater reads up to {newest}; "
             "upgrade Edgewater wherever it uses this lake"
         )
 

@@ -116,11 +116,12 @@ class Feeder:
         region = _find_unread_region(source, keys, starts)
         self._cuts = [cut for cut in self._cuts if region and cut > region[0].start]
         end = self._cuts[0] if self._cuts else AFTER_ALL
-        rows = source.read(clip_region(region, end=end), starts, PART_ROWS + 1)
-        if rows.num_rows <= PART_ROWS:
+        rows_max = source.slicer.limit_part_rows(PART_ROWS)
+        rows = source.read(clip_region(region, end=end), starts, rows_max + 1)
+        if rows.num_rows <= rows_max:
             return rows, end
         # With known cuts, the following parts need not scan all later rows.
-        self._cuts = self._cuts or evaluation.find_cuts(source.slicer, region, PART_ROWS // 2 or 1)
+        self._cuts = self._cuts or evaluation.find_cuts(source.slicer, region, rows_max // 2 or 1)
         times = rows[TIME].to_pylist()
         end = max(times)
         if min(times) < end:

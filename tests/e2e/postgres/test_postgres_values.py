@@ -18,6 +18,7 @@ import pyarrow as pa
 import pytest
 
 import lake
+from tests.support.data.pictures import build_events
 from tests.support.required import requires
 from tests.support.services import postgres_clients
 from tests.support.services.postgres_port import serve_postgres
@@ -244,3 +245,20 @@ def test_odbc_reads_times_without_a_zone_and_booleans_as_text(port) -> None:
         sql = "SELECT id FROM plant WHERE ts = ? AND state = ? AND counter = ? AND value = ? AND day = ?"
         found = connection.execute(sql, expected[0][2], "größe 'x'", 2**63 - 1, 0.1, date(1969, 12, 31))
         assert normalize(found) == [(1,)]
+
+
+@pytest.mark.parametrize("binary", [False, True])
+def test_stored_arrays_arrive_as_json_and_pictures_as_bytea(tmp_path: Path, binary: bool) -> None:
+    events = build_events("a", range(40))
+    with lake.open(tmp_path, create=True) as here:
+        here.commit({"events": events})
+    with serve_postgres(tmp_path) as served, psycopg.connect(served.uri) as connection:
+        rows = connection.execute("SELECT wave, spectrum, photo FROM events ORDER BY ts", binary=binary).fetchall()
+        listed = (
+            "SELECT data_type FROM information_schema.columns WHERE table_name = 'events' ORDER BY ordinal_position"
+        )
+        assert connection.execute(listed).fetchall()[1:4] == [("json",), ("json",), ("bytea",)]
+    waves, spectra, photos = map(list, zip(*rows, strict=True))
+    # A float32 is written with the fewest digits that identify it.
+    assert pa.array(waves, events["wave"].type).to_pylist() == events["wave"].to_pylist()
+    assert (spectra, photos) == (events["spectrum"].to_pylist(), events["photo"].to_pylist())
