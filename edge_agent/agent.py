@@ -32,7 +32,7 @@ from typing import TYPE_CHECKING, Any
 
 from edge_agent.calls.handler import CallHandler
 from edge_agent.clock.system_clock import LinuxClocks
-from edge_agent.enrollment.renewal import CertificateRenewer
+from edge_agent.enrollment.renewal import create_renewer
 from edge_agent.functions.fork_server_client import ForkServerClient
 from edge_agent.functions.ipc_messages import FunctionBatch
 from edge_agent.uplink.mqtt_connection import ConnectionEvent, MessageCallback, UplinkConnection, ignore_message
@@ -48,6 +48,7 @@ from edgewater.system.status_file import StatusFile
 from edgewater.system.stop_signals import handle_stop_signals
 from edgewater.text.plurals import count_of
 from edgewater.tls.certificate_names import MQTT_SERVICE
+from edgewater.tls.http_proxy import parse_proxy
 from edgewater.tls.identity import client_context
 from edgewater.tls.server_check import create_anonymous_context
 
@@ -132,7 +133,9 @@ class Agent:
         self._connect = AgentConnectionFactory(settings, self.device)
         sources = resolve_sources(files, settings.functions, accepts_deployments=settings.accept_deployments)
         rng = random.SystemRandom()
-        self._identity = CertificateRenewer(Path(settings.identity), self._clock, rng) if settings.identity else None
+        self._identity = None
+        if settings.identity:
+            self._identity = create_renewer(Path(settings.identity), settings.proxy, self._clock)
         endpoints = parse_mqtt_endpoints(settings.mqtt, "mqtt")
         reconnect = ReconnectPolicy(endpoints, settings.balancing, rng, settings.broker_return_s)
         spool_settings = SpoolSettings(
@@ -152,7 +155,7 @@ class Agent:
             self._submit,
             self._clock,
             batch_rows=settings.batch_rows,
-            flush_interval_s=settings.flush_interval_s,
+            flush_interval_s=settings.send_interval_s or settings.flush_interval_s,
             want=functools.partial(self._set_topic_filters, "functions"),
             http=HttpSettings(
                 settings.http_host, settings.http_port, settings.http_body_bytes_max, settings.http_connections_max
@@ -170,6 +173,7 @@ class Agent:
             answer=self._supervisor.acknowledge_batch,
             subscribed=self._on_subscription_result,
             commit_interval_s=settings.spool_commit_interval_s,
+            send_interval_s=settings.send_interval_s,
             clock_keeper=create_clock_corrector(self._spool, LinuxClocks(), settings.clock_wait_s),
         )
         self._calls = CallHandler(settings, self._supervisor, self.sender, lambda: self.get_status_fields("running"))
@@ -376,6 +380,7 @@ class Agent:
             "connected": sender.connected_url,
             "bridge_answered": sender.session_answered,
             "connections": sender.connections,
+            "reconnects": sender.reconnects,
             "hellos": sender.hellos,
             "last_error": sender.last_error,
             "stalled": self.sender.delivery.stalled,
@@ -410,6 +415,7 @@ class AgentConnectionFactory:
         self.on_message: MessageCallback = ignore_message
         """The callback that receives messages for functions."""
         self._topic = topics.ack_topic(device)
+        self._proxy = parse_proxy(settings.proxy)
         self._tls: ssl.SSLContext | None = None
         urls = [endpoint.url for endpoint in parse_mqtt_endpoints(settings.mqtt, "mqtt")]
         if any(parse_mqtt_url(url).tls for url in urls):
@@ -431,6 +437,9 @@ class AgentConnectionFactory:
             deliver=deliver,
             take=self.on_message,
             tls=self._tls,
+            proxy=self._proxy,
+            # A hello repairs the loss of an acknowledgement, so a metered link need not confirm each one.
+            topic_qos=0 if self._settings.send_interval_s else 1,
             queued_bytes_max=self._settings.unacked_bytes_max,
             version=self._settings.mqtt_version,
         )

@@ -14,12 +14,14 @@ from typing import Any
 from edge_agent.spool.sessions import PRIORITIES
 from edgewater import limits
 from edgewater.errors import RejectError, SettingsError, quote_value
+from edgewater.protocol.health_reports import INTERVAL_MAX_S
 from edgewater.protocol.load_balancing import STRATEGIES
 from edgewater.protocol.mqtt_url import MQTT_URL_DEFAULT, parse_mqtt_endpoints, parse_mqtt_url
 from edgewater.protocol.names import check_device, check_stream, sanitize_device_name
 from edgewater.settings.loading import setting
 from edgewater.system.container import get_stable_hostname
 from edgewater.system.listen_addresses import is_loopback
+from edgewater.tls.http_proxy import parse_proxy
 from edgewater.tls.identity import read_certificate_info
 
 from .spool.overflow import POLICIES
@@ -54,6 +56,9 @@ class AgentSettings:
     identity: str = setting(
         "",
         help="folder with this device's key and certificate for mqtts, from `edgewater agent enroll`; empty: none",
+    )
+    proxy: str = setting(
+        "", help="HTTP proxy for the brokers and the CA, http://[user:password@]host:port; empty: none", secret=True
     )
     balancing: str = setting("round-robin", help="how to choose among several brokers", choices=STRATEGIES)
     broker_return_s: float = setting(
@@ -98,6 +103,13 @@ class AgentSettings:
     )
     stall_s: float = setting(2.0, help="query the bridge after this long without progress", minimum=0.1, maximum=60)
     flush_interval_s: float = setting(0.2, help="maximum time that a batch waits for more rows", minimum=0, maximum=60)
+    send_interval_s: float = setting(
+        0.0,
+        help="on a metered link, send rows and reports this rarely; replaces flush_interval_s, and a power cut loses "
+        "the rows of one interval; with --once, the time between two runs; 0: off",
+        minimum=0,
+        maximum=INTERVAL_MAX_S,
+    )
     spool_commit_interval_s: float = setting(
         1.0,
         help="minimum time between writes to the spool's disk, unless a function would have to wait; rows are not "
@@ -152,7 +164,10 @@ def accepts_gateway_calls(settings: AgentSettings) -> bool:
     With `calls = "auto"`, calls are rejected if any broker might let a stranger pose as a gateway.
     """
     brokers = [parse_mqtt_url(endpoint.url) for endpoint in parse_mqtt_endpoints(settings.mqtt, "mqtt")]
-    trusted = all(is_loopback(broker.host) or (broker.tls and settings.identity) for broker in brokers)
+    # Through a proxy, a loopback address means the proxy's machine.
+    trusted = all(
+        (is_loopback(broker.host) and not settings.proxy) or (broker.tls and settings.identity) for broker in brokers
+    )
     return trusted if settings.calls == "auto" else settings.calls == "on"
 
 
@@ -239,5 +254,8 @@ def validate_agent_settings(settings: AgentSettings, *, is_device: bool = True) 
             f"spool_bytes_max is {settings.spool_bytes_max}, less than twice unacked_bytes_max "
             f"({settings.unacked_bytes_max}); raise it, or lower unacked_bytes_max"
         )
+    if 0 < settings.send_interval_s < 1:
+        raise SettingsError(f"send_interval_s is {settings.send_interval_s:g}; use at least 1, or 0 to turn it off")
+    parse_proxy(settings.proxy)
     parse_function_config(settings.function_config)
     return parse_priorities(settings.stream_priorities)

@@ -78,6 +78,7 @@ class DiagnosticsHandler(logging.Handler):
         self._settings = {
             **asdict(settings),
             "mqtt": redact_url(settings.mqtt),
+            "proxy": redact_url(settings.proxy),
             "join": settings.join.partition("#")[0],
             "function_config": settings.function_config and "***",
         }

@@ -38,20 +38,25 @@ def add_identity_commands(subcommands: argparse._SubParsersAction[argparse.Argum
         subparser.add_argument(
             "--identity", type=Path, required=True, metavar="DIR", help="folder of the key and certificate"
         )
+        subparser.add_argument(
+            "--proxy", default="", metavar="URL", help="HTTP proxy, http://[user:password@]host:port"
+        )
 
 
 def _enroll(arguments: argparse.Namespace) -> int:
     from edge_agent.enrollment.client import enroll
+    from edgewater.tls.http_proxy import parse_proxy
 
     token = sys.stdin.read(10_000) if arguments.token == "-" else arguments.token  # noqa: S105 - the argument for stdin
-    _print_certificate(enroll(token, arguments.identity), arguments.identity)
+    _print_certificate(enroll(token, arguments.identity, parse_proxy(arguments.proxy)), arguments.identity)
     return 0
 
 
 def _renew(arguments: argparse.Namespace) -> int:
     from edge_agent.enrollment.client import renew
+    from edgewater.tls.http_proxy import parse_proxy
 
-    _print_certificate(renew(arguments.identity), arguments.identity)
+    _print_certificate(renew(arguments.identity, parse_proxy(arguments.proxy)), arguments.identity)
     return 0
 
 

@@ -10,8 +10,13 @@ import json
 import os
 import sys
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from edgewater.text.plurals import count_of
+
+if TYPE_CHECKING:
+    from edge_agent.install.paths import InstallLayout
+    from edge_agent.settings import AgentSettings
 
 __all__ = ["add_install_commands"]
 
@@ -77,6 +82,14 @@ def _add_install(subcommands: argparse._SubParsersAction[argparse.ArgumentParser
     )
     parser.add_argument("--token", default="", metavar="TOKEN", help="enrollment token from `edgewater enroll NAME`")
     parser.add_argument(
+        "--proxy",
+        metavar="URL",
+        help="HTTP proxy, http://[user:password@]host:port; '' removes it (default: as before)",
+    )
+    parser.add_argument(
+        "--send-interval-s", metavar="N", help="on a metered link, send this rarely; 0: off (default: as before)"
+    )
+    parser.add_argument(
         "--identity", type=Path, default=None, metavar="DIR", help="copy the key and certificate from this folder"
     )
     parser.add_argument(
@@ -114,6 +127,27 @@ def _choose_python(chosen: Path | None, system: bool) -> Path:
     return chosen or (Path("/usr/bin/python3") if system else Path(getattr(sys, "_base_executable", sys.executable)))
 
 
+def _choose_link_settings(arguments: argparse.Namespace, layout: InstallLayout) -> AgentSettings:
+    """Return settings with the `proxy` and `send_interval_s` of the options, or else of the previous installation.
+
+    They describe the device's site, so they outlast a change of the broker.
+    """
+    from edge_agent.install.install import read_installed_settings
+    from edge_agent.settings import AgentSettings
+    from edgewater.errors import SettingsError
+    from edgewater.settings.loading import load_settings
+
+    try:
+        installed = read_installed_settings(layout) or AgentSettings()
+    except (SettingsError, PermissionError):
+        installed = AgentSettings()  # The file is about to be replaced, or this is a dry run without root.
+    flags = {
+        "proxy": installed.proxy if arguments.proxy is None else arguments.proxy,
+        "send_interval_s": arguments.send_interval_s or installed.send_interval_s,
+    }
+    return load_settings(AgentSettings, "agent", environment={}, flags=flags)
+
+
 def _install(arguments: argparse.Namespace) -> int:
     from edge_agent.enrollment.join import parse_join_line
     from edge_agent.install.function_files import read_function_files
@@ -147,6 +181,7 @@ def _install(arguments: argparse.Namespace) -> int:
         )
     if joining is not None and arguments.token:
         raise SettingsError("--join has a token of its own; leave out --token")
+    link = _choose_link_settings(arguments, layout)
     options = InstallOptions(
         device=arguments.device or default_device_name(),
         mqtt=arguments.mqtt if joining is None else str(joining.broker),
@@ -159,6 +194,10 @@ def _install(arguments: argparse.Namespace) -> int:
         ),
         check_functions=not arguments.no_check,
         accept_deployments=False if arguments.no_accept_deployments else arguments.accept_deployments or None,
+        proxy=link.proxy,
+        send_interval_s=link.send_interval_s,
+        sets_link=bool(link.proxy or link.send_interval_s)
+        or (arguments.proxy, arguments.send_interval_s) != (None, None),
         keep_settings=kept is not None,
         start=not arguments.no_start,
         python=_choose_python(arguments.python, layout.system),

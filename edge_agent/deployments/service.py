@@ -6,7 +6,7 @@ The main thread calls `poll()` whenever it wakes, which is at least twice a seco
 thread of their own while nothing changes.
 
 Guarantees: a desired state takes effect only if it is signed for this device and its present nonce. The nonce changes
-at each start, after each accepted state and every NONCE_LIFE_S.
+at each start, after each accepted state and every NONCE_LIFE_S, or with the next report after that time.
 
 Limits: reports other than the last are at least REPORT_GAP_S apart, and one signature is checked at a time.
 """
@@ -15,19 +15,19 @@ from __future__ import annotations
 
 import functools
 import logging
-import random
+import math
 import secrets
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
-from edge_agent.enrollment.renewal import CertificateRenewer
+from edge_agent.enrollment.renewal import CertificateRenewer, create_renewer
 from edge_agent.functions.supervisor import FunctionSupervisor
 from edge_agent.settings import AgentSettings, resolve_device_name
 from edgewater.errors import DecodeError, EdgewaterError, SettingsError, quote_value
 from edgewater.protocol import deployments as protocol
-from edgewater.protocol.deployments import DeploymentReport, Report, ReportRequest, SignedState
+from edgewater.protocol.deployments import CertificateReceipt, DeploymentReport, Report, ReportRequest, SignedState
 from edgewater.system.clock import Clock
 from edgewater.tls.identity import read_certificate_info
 from edgewater.tls.identity_files import CERTIFICATE
@@ -50,7 +50,7 @@ NONCE_LIFE_S = 600.0
 REPORT_GAP_S = 1.0
 PROGRESS_INTERVAL_S = 10.0
 REPEAT_MIN_S = 5.0
-"""After connecting, reports start this far apart. A controller that starts with the broker may miss the first ones."""
+"""Until a receipt arrives, reports start this far apart. A controller that starts with the broker may miss some."""
 _STEP_S = 0.25
 _SETTLED_STEP_S = 5.0
 
@@ -77,6 +77,10 @@ class DeploymentService:
         installer = ReleaseInstaller(ReleaseStore(folder, self._platform), self._downloader, Worker(self._wake), clock)
         self._reconciler = Reconciler(folder, supervisor, installer, Worker(self._wake), clock)
         self._refusal = ""
+        self._send_interval_s = settings.send_interval_s
+        self._idle_interval_s = settings.send_interval_s or protocol.REPORT_INTERVAL_S
+        self._stored_certificate_id: bytes | None = None
+        """The certificate that the controller has confirmed on this connection."""
         self._change_nonce()
         self._incoming: SignedState | None = None
         self._reported: object = None
@@ -94,7 +98,7 @@ class DeploymentService:
                 f"this device is {quote_value(self._device)}, but the certificate in deployments_identity is for "
                 f"{quote_value(name)}; set device to that name, or enroll under the device's name"
             )
-        return CertificateRenewer(self._identity, clock, random.SystemRandom())
+        return create_renewer(self._identity, settings.proxy, clock)
 
     # -- from other threads ------------------------------------------------------------------------------------
 
@@ -111,6 +115,8 @@ class DeploymentService:
             self._wake()
         elif isinstance(message, SignedState | ReportRequest):
             self._request_report()
+        elif isinstance(message, CertificateReceipt):
+            self._stored_certificate_id = message.certificate_id
         else:
             self._downloader.on_reply(message)
 
@@ -122,6 +128,7 @@ class DeploymentService:
         self._request_report()
 
     def _request_report(self) -> None:
+        self._stored_certificate_id = None
         self._report_requested = True
         self._wake()
 
@@ -181,7 +188,9 @@ class DeploymentService:
         self._refusal = ""
         self._report_requested = True
         self._nonce = secrets.token_bytes(protocol.NONCE_BYTES)
-        self._nonce_expires_at_s = self._clock.monotonic_s() + NONCE_LIFE_S
+        # After a whole number of intervals, the new nonce costs no report of its own.
+        life_s = math.ceil(NONCE_LIFE_S / self._idle_interval_s) * self._idle_interval_s
+        self._nonce_expires_at_s = self._clock.monotonic_s() + life_s
 
     def _report_if_due(self, now_s: float) -> None:
         if now_s >= self._nonce_expires_at_s:
@@ -192,18 +201,32 @@ class DeploymentService:
             (item.name, item.revision, item.state, item.version, item.reason, item.strikes)
             for item in self._deployments
         ]
-        in_progress = any(item.state in (protocol.DOWNLOADING, protocol.TRIAL) for item in self._deployments)
-        interval_s = PROGRESS_INTERVAL_S if in_progress else protocol.REPORT_INTERVAL_S
-        interval_s = min(interval_s, max(REPEAT_MIN_S, self._reported_at_s - self._subscribed_at_s))
+        interval_s = PROGRESS_INTERVAL_S if self.is_in_progress else self._idle_interval_s
+        if self._stored_certificate_id is None:
+            interval_s = min(interval_s, max(REPEAT_MIN_S, self._reported_at_s - self._subscribed_at_s))
         self._report_requested |= essentials != self._reported or now_s >= self._reported_at_s + interval_s
         if self._report_requested and now_s >= self._reported_at_s + REPORT_GAP_S:
             self._report_requested = False
             self._reported = essentials
             self._reported_at_s = now_s
-            state_id = self._reconciler.state.id
-            certificate = self._read_certificate()
-            self._last_report = Report(self._nonce, self._platform, state_id, self._deployments, certificate, problem)
+            self._last_report = self._build_report(problem)
             self.link.send(self._last_report)
+
+    def _build_report(self, problem: str) -> Report:
+        certificate = self._read_certificate()
+        certificate_id = protocol.identify_certificate(certificate)
+        short_report = Report(
+            nonce=self._nonce,
+            state_id=self._reconciler.state.id,
+            deployments=self._deployments,
+            problem=problem,
+            certificate_id=certificate_id,
+        )
+        if certificate_id == self._stored_certificate_id:
+            return short_report
+        return msgspec.structs.replace(
+            short_report, certificate=certificate, platform=self._platform, send_interval_s=self._send_interval_s
+        )
 
     def _read_certificate(self) -> str:
         try:
@@ -211,6 +234,11 @@ class DeploymentService:
         except OSError as error:
             log.warning("cannot read the certificate in %s: %s", self._identity, error.strerror)
             return ""
+
+    @property
+    def is_in_progress(self) -> bool:
+        """Whether a revision is being downloaded or is on trial."""
+        return any(item.state in (protocol.DOWNLOADING, protocol.TRIAL) for item in self._deployments)
 
     @property
     def problem(self) -> str:

@@ -46,7 +46,8 @@ from edgewater.tls.enrollment_messages import (
     encode,
     parse_ca_url,
 )
-from edgewater.tls.handshake_errors import ServerRefusedError
+from edgewater.tls.handshake_errors import ServerRefusedError, is_unknown_ca
+from edgewater.tls.http_proxy import HttpProxy, ProxyError, open_connection
 from edgewater.tls.identity import client_context, read_certificate_info
 from edgewater.tls.identity_files import (
     AUTHORITIES,
@@ -60,6 +61,7 @@ from edgewater.tls.identity_files import (
 )
 from edgewater.tls.join_token import JoinToken
 from edgewater.tls.server_check import ServerCheck
+from edgewater.tls.sockets import start_tls
 
 from .openssl import make_key, make_request
 
@@ -71,7 +73,7 @@ _PEM_END = "-----END CERTIFICATE-----\n"
 log = logging.getLogger("edgewater.identity")
 
 
-def enroll(text: str, directory: Path) -> CertificateInfo:
+def enroll(text: str, directory: Path, proxy: HttpProxy | None = None) -> CertificateInfo:
     """Obtain the client certificate that the token `text` allows, and store it in `directory`.
 
     Raise StopError if the user must fix something, and RetryError if the same token can be tried again.
@@ -86,7 +88,7 @@ def enroll(text: str, directory: Path) -> CertificateInfo:
     if _read_if_exists(directory / RENEWAL) == origin:
         # An earlier call with this token succeeded, but may have been interrupted before it returned.
         return read_certificate_info(directory)
-    return _enroll(token, directory, origin)
+    return _enroll(token, directory, origin, proxy)
 
 
 def _format_renewal_file(url: str, secret: str) -> str:
@@ -94,21 +96,21 @@ def _format_renewal_file(url: str, secret: str) -> str:
     return f"{url}\ntoken {hashlib.sha256(secret.encode()).hexdigest()}\n"
 
 
-def join(joining: JoinToken, directory: Path, device: str) -> CertificateInfo:
+def join(joining: JoinToken, directory: Path, device: str, proxy: HttpProxy | None = None) -> CertificateInfo:
     """Enroll `device` with a join token, unless `directory` has a valid certificate from that CA. Errors are as for
     `enroll`.
     """
     install_staged_identity(directory)
     token = joining.token
     origin = _format_renewal_file(token.url, token.secret.hex())
-    if _has_joined(joining, directory, origin):
+    if _has_joined(joining, directory, origin, proxy):
         # The server's address may have changed.
         replace_file(directory / RENEWAL, origin)
         return read_certificate_info(directory)
-    return _enroll(token, directory, origin, device)
+    return _enroll(token, directory, origin, proxy, device)
 
 
-def _has_joined(joining: JoinToken, directory: Path, origin: str) -> bool:
+def _has_joined(joining: JoinToken, directory: Path, origin: str, proxy: HttpProxy | None) -> bool:
     """Return True if `directory` has a certificate from this CA that is still usable."""
     stored_origin = _read_if_exists(directory / RENEWAL)
     try:
@@ -124,7 +126,7 @@ def _has_joined(joining: JoinToken, directory: Path, origin: str) -> bool:
         return False
     # This is a new token from the same CA, perhaps because the old certificate was revoked. Ask the CA.
     try:
-        _store_renewal(_request_renewal(directory, joining.token.url), directory)
+        _store_renewal(_request_renewal(directory, joining.token.url, proxy), directory)
     except StopError as error:
         log.warning("%s; joining again", error)
         return False
@@ -133,17 +135,19 @@ def _has_joined(joining: JoinToken, directory: Path, origin: str) -> bool:
     return True
 
 
-def _enroll(token: EnrollmentToken, directory: Path, origin: str, device: str = "") -> CertificateInfo:
+def _enroll(
+    token: EnrollmentToken, directory: Path, origin: str, proxy: HttpProxy | None, device: str = ""
+) -> CertificateInfo:
     staging = make_staging_folder(directory)
     if not (staging / KEY).exists():
         replace_file(staging / KEY, make_key())
     request = make_request(staging / KEY)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.load_verify_locations(cadata=_fetch_pinned_ca_certificate(token))
+    context.load_verify_locations(cadata=_fetch_pinned_ca_certificate(token, proxy))
     # A machine that enrolls for the first time has no revocation list yet, which is not worth a warning.
     folders = (directory,) if (directory / REVOKED).exists() else ()
     ServerCheck(CA_SERVICE, folders).install(context)
-    granted = _ask(context, token.url, "/enrol", encode(EnrollRequest(token.secret, request, device)))
+    granted = _ask(context, token.url, "/enrol", encode(EnrollRequest(token.secret, request, device)), proxy)
     for name, content in ((REVOKED, granted.revoked), (AUTHORITIES, granted.authorities), (RENEWAL, origin)):
         replace_file(staging / name, content)
     replace_file(
@@ -155,7 +159,7 @@ def _enroll(token: EnrollmentToken, directory: Path, origin: str, device: str = 
     return read_certificate_info(directory)
 
 
-def renew(directory: Path) -> CertificateInfo:
+def renew(directory: Path, proxy: HttpProxy | None = None) -> CertificateInfo:
     """Fetch the current revocation list and CA certificates, and a new client certificate if one is due.
 
     Raise RetryError if the call should be repeated later, and StopError if the user must fix something.
@@ -167,9 +171,9 @@ def renew(directory: Path) -> CertificateInfo:
     if not lines:
         raise StopError(f"{directory / RENEWAL} is missing or empty; write the authority's URL into it")
     url = lines[0]
-    if _store_renewal(_request_renewal(directory, url), directory):
+    if _store_renewal(_request_renewal(directory, url, proxy), directory):
         # A second request shows the CA that the new certificate works and that the new CA certificates are trusted.
-        _store_renewal(_request_renewal(directory, url), directory)
+        _store_renewal(_request_renewal(directory, url, proxy), directory)
     return read_certificate_info(directory)
 
 
@@ -177,9 +181,9 @@ def _read_if_exists(path: Path) -> str:
     return path.read_text("utf-8", "replace") if path.exists() else ""
 
 
-def _request_renewal(directory: Path, url: str) -> CertificateGrant:
+def _request_renewal(directory: Path, url: str, proxy: HttpProxy | None) -> CertificateGrant:
     trusted_digest = authorities_digest((directory / AUTHORITIES).read_text("utf-8"))
-    return _ask(client_context(directory, CA_SERVICE), url, "/renew", encode(RenewRequest(trusted_digest)))
+    return _ask(client_context(directory, CA_SERVICE), url, "/renew", encode(RenewRequest(trusted_digest)), proxy)
 
 
 def describe_expired_certificate(holder: CertificateInfo, directory: Path) -> str:
@@ -220,12 +224,12 @@ def _check_certificate_matches_key(certificate: Path, key: Path) -> None:
         raise StopError(f"the authority sent a certificate that does not match {key}; please report this") from None
 
 
-def _fetch_pinned_ca_certificate(token: EnrollmentToken) -> str:
+def _fetch_pinned_ca_certificate(token: EnrollmentToken, proxy: HttpProxy | None) -> str:
     """Return the CA certificate that has the token's fingerprint. The connection itself cannot be verified yet."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
-    for pem in _split_pem(_ask(context, token.url, "/authorities", None).authorities):
+    for pem in _split_pem(_ask(context, token.url, "/authorities", None, proxy).authorities):
         if _matches_fingerprint(pem, token):
             return pem
     raise StopError(
@@ -246,11 +250,14 @@ def _matches_fingerprint(pem: str, token: EnrollmentToken) -> bool:
         return False
 
 
-def _ask(context: ssl.SSLContext, url: str, path: str, body: bytes | None) -> CertificateGrant:
+def _ask(context: ssl.SSLContext, url: str, path: str, body: bytes | None, proxy: HttpProxy | None) -> CertificateGrant:
     """POST `body` to the CA, or send a GET if it is None, and return the decoded response."""
     host, port = parse_ca_url(url)
     connection = http.client.HTTPSConnection(host, port, timeout=TIMEOUT_S, context=context)
+    # A server with a single port tells these requests from MQTT by the protocol that they announce.
+    context.set_alpn_protocols(["http/1.1"])
     try:
+        connection.sock = start_tls(open_connection(host, port, proxy, TIMEOUT_S), context, host, TIMEOUT_S)
         connection.request("GET" if body is None else "POST", path, body)
         response = connection.getresponse()
         data = response.read(RESPONSE_BYTES_MAX)
@@ -259,11 +266,18 @@ def _ask(context: ssl.SSLContext, url: str, path: str, body: bytes | None) -> Ce
         return decode(data, CertificateGrant)
     except ServerRefusedError as error:
         raise RetryError(f"the server at {url} is not the CA service: {error}. No request was sent") from None
+    except ProxyError as error:
+        raise RetryError(f"{url}: {error}") from None
     except ssl.SSLError as error:
+        if proxy is not None and is_unknown_ca(error):
+            raise RetryError(f"{url}: {proxy.describe_interception(host)}") from None
         raise RetryError(f"{url}: {_describe_tls_error(error)}") from None
     except socket.gaierror:
         raise RetryError(f"{url}: there is no host {host}; check the network and its name service") from None
     except (OSError, http.client.HTTPException, DecodeError) as error:
+        if proxy is not None and isinstance(error, DecodeError) and context.verify_mode == ssl.CERT_NONE:
+            # Such a proxy does not trust the CA either, and answers with its own error page.
+            raise RetryError(f"{url}: {proxy.describe_interception(host)}") from None
         reason = getattr(error, "strerror", None) or str(error) or type(error).__name__
         raise RetryError(
             f"the authority at {url} does not answer: {reason}; check that `edgewater up` or `edgewater ca serve` runs "

@@ -11,6 +11,7 @@ lifetime has passed without a renewal.
 
 from __future__ import annotations
 
+import functools
 import logging
 import random
 import threading
@@ -22,11 +23,12 @@ from edgewater.errors import EdgewaterError, RetryError, StopError
 from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock, format_utc_minute
 from edgewater.tls.certificate import CertificateInfo
+from edgewater.tls.http_proxy import parse_proxy
 from edgewater.tls.identity import identity_file_versions, read_certificate_info
 
 from .client import describe_expired_certificate, renew
 
-__all__ = ["CertificateRenewer"]
+__all__ = ["CertificateRenewer", "create_renewer"]
 
 INTERVAL_S = 24 * 3600.0
 RENEW_AT = 2 / 3
@@ -36,6 +38,12 @@ _JITTER_MAX_S = 60.0
 _DISCONNECTED_INTERVAL_S = 600.0
 
 log = logging.getLogger("edgewater.identity")
+
+
+def create_renewer(directory: Path, proxy_url: str, clock: Clock) -> CertificateRenewer:
+    """Return a renewer that reaches the CA through the proxy at `proxy_url`, or directly if that is empty."""
+    renew_through_proxy = functools.partial(renew, proxy=parse_proxy(proxy_url))
+    return CertificateRenewer(directory, clock, random.SystemRandom(), renew_through_proxy)
 
 
 class CertificateRenewer:

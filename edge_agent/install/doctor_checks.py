@@ -34,6 +34,8 @@ class BrokerEvidence:
     name: str
     host: str
     port: int
+    proxy_host: str = ""
+    """The host of the HTTP proxy, if there is one. `addresses` and `resolving` are then about this name."""
     addresses: tuple[str, ...] = ()
     resolving: str | None = None
     connecting: str | None = None
@@ -162,16 +164,20 @@ def _check_permissions(evidence: DeviceEvidence) -> Finding:
 
 
 def _check_broker(evidence: DeviceEvidence, broker: BrokerEvidence) -> Iterator[Finding]:
+    first_hop = broker.proxy_host or broker.host
     if broker.resolving:
-        fix = f"getent hosts {broker.host}; cat /etc/resolv.conf   # or write an address into {evidence.settings}"
-        yield Finding("name", "fail", f"{broker.host}: {broker.resolving}", fix)
+        fix = f"getent hosts {first_hop}; cat /etc/resolv.conf   # or write an address into {evidence.settings}"
+        yield Finding("name", "fail", f"{first_hop}: {broker.resolving}", fix)
         return
-    yield Finding("name", "ok", f"{broker.host} is {', '.join(broker.addresses[:4])}")
+    yield Finding("name", "ok", f"{first_hop} is {', '.join(broker.addresses[:4])}")
     if broker.connecting:
         fix = f"ping -c 3 {broker.host}; ip route   # then check the broker and firewalls for port {broker.port}"
+        if broker.proxy_host:
+            fix = f"sudoedit {evidence.settings}   # the setting proxy"
         yield Finding("network", "fail", f"{broker.host}:{broker.port}: {broker.connecting}", fix)
         return
-    yield Finding("network", "ok", f"{broker.host}:{broker.port} answers in {broker.connect_ms:.0f} ms")
+    route = f" through the proxy {broker.proxy_host}" if broker.proxy_host else ""
+    yield Finding("network", "ok", f"{broker.host}:{broker.port} answers{route} in {broker.connect_ms:.0f} ms")
     if broker.tls:
         yield _check_tls(broker)
     if broker.session:

@@ -34,6 +34,7 @@ from edge_agent.uplink.mqtt_connection import (
     MessageReceived,
     SendQueueReady,
     UplinkConnection,
+    explain_handshake_failure,
 )
 from edgewater.errors import DecodeError, EdgewaterError
 from edgewater.protocol import acknowledgements, topics
@@ -43,7 +44,7 @@ from edgewater.settings.loading import load_settings
 from edgewater.system.status_file import read_status
 from edgewater.text.plurals import count_of
 from edgewater.tls.certificate_names import MQTT_SERVICE
-from edgewater.tls.handshake_errors import explain_tls_error
+from edgewater.tls.http_proxy import HttpProxy, open_connection, parse_proxy
 from edgewater.tls.identity import AUTHORITIES, CERTIFICATE, KEY, REVOKED, client_context, read_certificate_info
 from edgewater.tls.server_check import create_anonymous_context
 from edgewater.tls.sockets import start_tls
@@ -122,10 +123,13 @@ def _probe_deployments(
         if settings.identity and any(broker.tls and broker.session == "" for broker in brokers)
         else None
     )
+    proxy = parse_proxy(settings.proxy)
     return DeploymentEvidence(
         has_identity=bool(identity),
         **(_probe_openssl(layout.resolve(Path(identity))) if identity else {}),
-        refusing_brokers=tuple(name for url, name in reached if _refuses_deployment_topics(url, device, context)),
+        refusing_brokers=tuple(
+            name for url, name in reached if _refuses_deployment_topics(url, device, context, proxy)
+        ),
         agent_accepts=None if status is None else "deployments" in status,
         agent_problem=str((status or {}).get("deployments", {}).get("problem", "")),
     )
@@ -157,7 +161,7 @@ def _probe_openssl(identity: Path) -> dict[str, Any]:
     return {}
 
 
-def _refuses_deployment_topics(url: str, device: str, context: ssl.SSLContext | None) -> bool:
+def _refuses_deployment_topics(url: str, device: str, context: ssl.SSLContext | None, proxy: HttpProxy | None) -> bool:
     """Return True if the broker refuses the subscription or the report.
 
     Mosquitto accepts every subscription, and says that it drops a message only in MQTT 5, which not all brokers speak.
@@ -172,6 +176,7 @@ def _refuses_deployment_topics(url: str, device: str, context: ssl.SSLContext | 
             queued_bytes_max=0,
             version=version,
             tls=context,
+            proxy=proxy,
         )
         connection.start()
         try:
@@ -309,16 +314,20 @@ def _probe_broker(
     address = parse_mqtt_url(url)
     fields: dict[str, Any] = {"name": address.host_and_port, "host": address.host, "port": address.port}
     fields["tls"] = address.tls
+    proxy = parse_proxy(settings.proxy)
+    # Behind a proxy, a device often cannot resolve any other name.
+    first_hop = proxy or address
+    fields["proxy_host"] = "" if proxy is None else proxy.host
     context: ssl.SSLContext | None = None
     try:
         fields["resolving"] = ""
-        names = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
+        names = socket.getaddrinfo(first_hop.host, first_hop.port, type=socket.SOCK_STREAM)
         fields["addresses"] = tuple(dict.fromkeys(str(name[4][0]) for name in names))[:_ADDRESSES_MAX]
     except OSError as error:
         return _build_broker_evidence(fields | {"resolving": error.strerror or str(error)}), None
     try:
         started_s = time.monotonic()
-        plain = socket.create_connection((address.host, address.port), STEP_TIMEOUT_S)
+        plain = open_connection(address.host, address.port, proxy, STEP_TIMEOUT_S)
         fields |= {"connecting": "", "connect_ms": (time.monotonic() - started_s) * 1000}
     except OSError as error:
         return _build_broker_evidence(fields | {"connecting": error.strerror or str(error)}), None
@@ -332,7 +341,9 @@ def _probe_broker(
                     if "notAfter" in certificate:
                         fields["tls_days"] = _days_until(str(certificate["notAfter"]))
             except ssl.SSLError as error:
-                return _build_broker_evidence(fields | {"handshake": explain_tls_error(error)}), None
+                return _build_broker_evidence(
+                    fields | {"handshake": explain_handshake_failure(error, address.host, proxy)}
+                ), None
             except (OSError, ValueError, EdgewaterError) as error:
                 return _build_broker_evidence(fields | {"handshake": str(error)}), None
     session, answered, time_s = _probe_mqtt_session(url, settings, device, context, ask=ask)
@@ -356,6 +367,7 @@ def _probe_mqtt_session(
         queued_bytes_max=1 << 16,
         version=settings.mqtt_version,
         tls=context,
+        proxy=parse_proxy(settings.proxy),
     )
     connection.start()
     try:

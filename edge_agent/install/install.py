@@ -2,7 +2,7 @@
 
 Guarantees: every step is idempotent, so running the command again resumes an interrupted installation or repairs a
 damaged one. The user's edits are preserved. A settings file with the same device, brokers, spool and identity is left
-unchanged. Any other is saved next to the new one.
+unchanged, apart from the lines for `proxy` and `send_interval_s`. Any other is saved next to the new one.
 
 The agent's resource limits are in `systemd_unit.py`.
 """
@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
@@ -22,6 +23,7 @@ from edgewater.errors import EdgewaterError, SettingsError, StopError, redact_ur
 from edgewater.protocol.mqtt_url import parse_mqtt_endpoints, parse_mqtt_url
 from edgewater.settings.loading import load_settings
 from edgewater.system.durable_folders import sync_folder
+from edgewater.tls.http_proxy import parse_proxy
 from edgewater.tls.identity import CERTIFICATE
 from edgewater.tls.join_token import JoinToken
 
@@ -92,6 +94,10 @@ class InstallOptions:
     check_functions: bool = True
     accept_deployments: bool | None = None
     """None keeps the choice of the previous installation."""
+    proxy: str = field(default="", repr=False)
+    send_interval_s: float = 0.0
+    sets_link: bool = False
+    """Whether the settings file may need a change for `proxy` and `send_interval_s`."""
     keep_settings: bool = False
     start: bool = True
     load_failures: list[str] = field(default_factory=list)
@@ -102,7 +108,11 @@ def validate_install_options(options: InstallOptions, layout: InstallLayout, *, 
     """Raise SettingsError or StopError if the installation cannot work. Call this before changing anything."""
     if layout.system and os.geteuid() != 0 and not dry_run:
         raise StopError("an installation for the system needs root: put sudo before this command, or add --user")
-    validate_agent_settings(AgentSettings(device=options.device, mqtt=options.mqtt))
+    validate_agent_settings(
+        AgentSettings(
+            device=options.device, mqtt=options.mqtt, proxy=options.proxy, send_interval_s=options.send_interval_s
+        )
+    )
     uses_tls = [parse_mqtt_url(endpoint.url).tls for endpoint in parse_mqtt_endpoints(options.mqtt, "--mqtt")]
     if (options.token or options.joining) and options.identity:
         raise SettingsError("--token and --join request a certificate and --identity copies one; give one of them")
@@ -193,6 +203,10 @@ def install_steps(options: InstallOptions, layout: InstallLayout, program: Progr
     if not options.keep_settings:
         yield InstallAction(
             f"write the settings, {at(layout.settings)}", lambda: _write_settings(options, layout, owner())
+        )
+    if options.sets_link:
+        yield InstallAction(
+            f"set proxy and send_interval_s in {at(layout.settings)}", lambda: _set_link(options, layout, owner())
         )
     if options.accept_deployments is not None:
         yield _deployments_step(at(layout.deployments_marker), accept=options.accept_deployments)
@@ -321,15 +335,16 @@ def _copy_identity(source: Path | None, folder: Path, owner: FileOwner | None) -
 
 def _enroll(options: InstallOptions, folder: Path) -> None:
     """Request the client certificate. A token works only once, so a certificate from an earlier attempt is kept."""
+    proxy = parse_proxy(options.proxy)
     if options.joining is not None:
-        name = join(options.joining, folder, options.device).name
+        name = join(options.joining, folder, options.device, proxy).name
         if name != options.device:
             raise StopError(f"this machine is already enrolled as {name}; run this command again with --device {name}")
         return
     if (folder / CERTIFICATE).is_file() and certificate_days_left(folder) > 0:
         print(f"  a valid certificate exists; `edgewater agent enroll TOKEN --identity {folder}` replaces it")
         return
-    holder = enroll(options.token, folder)
+    holder = enroll(options.token, folder, proxy)
     if holder.name != options.device:
         raise StopError(
             f"the token was made for {holder.name}, not for {options.device}; run this command again with "
@@ -351,9 +366,31 @@ def _write_settings(options: InstallOptions, layout: InstallLayout, owner: FileO
         backup = path.with_name(f"{path.name}.before")
         shutil.copy2(path, backup)
         print(f"  the previous settings are in {backup}")
-    # The file is not world-readable, because broker URLs may contain passwords.
+    _write_settings_file(path, render_settings(options, layout), owner)
+
+
+def _write_settings_file(path: Path, text: str, owner: FileOwner | None) -> None:
+    # The file is not world-readable, because URLs may contain passwords.
     group = None if owner is None else FileOwner(0, owner.group)
-    write_file(path, render_settings(options, layout), 0o640, group)
+    write_file(path, text, 0o640, group)
+
+
+def _set_link(options: InstallOptions, layout: InstallLayout, owner: FileOwner | None) -> None:
+    """Replace the lines for `proxy` and `send_interval_s`. One that is off gets no line, as older versions need."""
+    path = layout.resolve(layout.settings)
+    values = {"proxy": options.proxy, "send_interval_s": options.send_interval_s}
+    installed = load_settings(AgentSettings, "agent", file=path, environment={})
+    text = path.read_text("utf-8")
+    for name, value in values.items():
+        if value == getattr(installed, name):
+            continue
+        text = re.sub(rf"(?m)^[ \t]*{name}[ \t]*=.*\n?", "", text)
+        header = re.search(r"(?m)^[ \t]*\[agent\].*\n", text)
+        if header is None:
+            raise StopError(f"{path} has no line [agent]; set {name} there by hand")
+        if value:
+            text = f"{text[: header.end()]}{name} = {json.dumps(value, ensure_ascii=False)}\n{text[header.end() :]}"
+    _write_settings_file(path, text, owner)
 
 
 def _write_unit(options: InstallOptions, layout: InstallLayout) -> None:

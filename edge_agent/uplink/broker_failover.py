@@ -8,6 +8,8 @@ A connection is abandoned if a PUBACK is overdue while the link carries nothing.
 packets as life, and a proxy can hide that bytes still move. So if a connection ends after a long wait for a large
 message, the next one gets twice the keep-alive, up to KEEPALIVE_MAX_S.
 
+With a send interval, the keep-alive is a little longer than that interval, so the health reports replace all pings.
+
 Limits: there are at most two connections. `ReconnectPolicy` sets the backoff. A rejected new certificate is tried again
 after CERTIFICATE_RETRY_S.
 """
@@ -51,6 +53,7 @@ class BrokerFailover:
         connect: ConnectionFactory,
         deliver: Callable[[ConnectionEvent], None],
         problems: ProblemTracker,
+        send_interval_s: float = 0.0,
     ) -> None:
         self.connection: UplinkConnection | None = None
         self.usable = False
@@ -70,7 +73,8 @@ class BrokerFailover:
         """When the broker received the first hello that no bridge has responded to."""
         self._hello_number = 0
         """That hello's number in the send queue."""
-        self._keepalive_s = KEEPALIVE_S
+        self._usual_keepalive_s = min(KEEPALIVE_MAX_S, round(send_interval_s) + KEEPALIVE_S)
+        self._keepalive_s = self._usual_keepalive_s
 
     def request_reconnect(self, now_s: float) -> None:
         """Reconnect with a new certificate. The current connection stays open until the new one is accepted."""
@@ -134,9 +138,12 @@ class BrokerFailover:
         if ended.send_queue.has_large_message:
             if ended.send_queue.waited_s >= ended.keepalive_s:
                 self._keepalive_s = min(KEEPALIVE_MAX_S, 2 * ended.keepalive_s)
-        elif self.usable or ended.connect_refused:
-            # The long keep-alive was not needed, or it may be above this broker's limit.
+        elif ended.connect_refused:
+            # The keep-alive may be above this broker's limit.
             self._keepalive_s = max(KEEPALIVE_S, self._keepalive_s // 2)
+        elif self.usable:
+            # A doubled keep-alive was not needed. One that was shortened must not cause pings for good.
+            self._keepalive_s = max(self._usual_keepalive_s, self._keepalive_s // 2)
 
     def on_hello_sent(self, now_s: float) -> None:
         """Start the timeout for a bridge's response to the message just published, unless it is already running."""

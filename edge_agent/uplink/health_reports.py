@@ -1,9 +1,16 @@
 """Periodically publish a short report on this device's health, for fleet monitoring.
 
 Reports are not acknowledged or resent. The next report replaces a lost one.
+
+Limits: a changed problem is reported at once. With a send interval, that happens at most EARLY_REPORTS_MAX times in an
+interval, so that a problem that comes and goes cannot use up a data plan.
 """
 
 from __future__ import annotations
+
+import math
+import sys
+from pathlib import Path
 
 from edge_agent.spool.spool import Spool
 from edgewater.protocol import health_reports, topics
@@ -17,18 +24,34 @@ __all__ = ["REPORT_INTERVAL_S", "HealthReporter"]
 REPORT_INTERVAL_S = 10.0
 _INTERVAL_MIN_S = 1.0
 """The minimum time between two reports, however often the problem changes."""
+EARLY_REPORTS_MAX = 4
+
+
+def _find_agent_version() -> str:
+    """Return the installed version, or an empty string. `importlib.metadata` would cost the agent too much memory."""
+    for folder in sys.path:
+        for path in Path(folder).glob("edgewater-*.dist-info"):
+            return path.stem.removeprefix("edgewater-")
+    return ""
 
 
 class HealthReporter:
     """Publishes one agent's reports. Use it from the sender's thread."""
 
-    def __init__(self, spool: Spool, clock: Clock, problems: ProblemTracker) -> None:
+    def __init__(self, spool: Spool, clock: Clock, problems: ProblemTracker, send_interval_s: float = 0.0) -> None:
         self._spool = spool
         self._clock = clock
         self._problems = problems
         self._topic = topics.report_topic(spool.device)
         self._reported_state = ("", False)
+        self._interval_s = send_interval_s or REPORT_INTERVAL_S
+        self._early_reports_max = EARLY_REPORTS_MAX if send_interval_s else math.inf
+        self._early_report_times_s: list[float] = []
+        self._version = _find_agent_version()
+        self._reconnects = 0
         self.is_enabled = True
+        self.will_wake_again = False
+        """Whether the agent is started again within the interval, so that it must be missed if it stays away."""
         self.next_report_s = float("inf")
         """When the next report is due. The first one is sent on connecting."""
         self.other_problem = ""
@@ -36,23 +59,29 @@ class HealthReporter:
         self.stuck_call = ""
         """Describes the calls that do not return. The main thread sets it."""
 
+    def on_connected(self, reconnects: int, now_s: float) -> None:
+        """Make a report due, because earlier ones may be lost."""
+        self._reconnects = reconnects
+        self.next_report_s = now_s
+
     def send_final_report(self, failover: BrokerFailover, now_s: float) -> None:
         """Report a clean shutdown, so that the device is not considered offline. Its backlog is safe in the spool."""
         self.next_report_s = now_s
-        self.send_if_due(failover, now_s, ended=True)
+        self.send_if_due(failover, now_s, ended=not self.will_wake_again)
 
     def send_if_due(self, failover: BrokerFailover, now_s: float, *, ended: bool = False) -> None:
         """Send a report if the interval has passed or the problem has changed."""
         problem = self._problems.latest or self.other_problem
         stuck_call = "" if ended else self.stuck_call
         state = (problem, bool(stuck_call))  # The text of a stuck call changes every second.
-        problem_changed = (
-            state != self._reported_state and now_s >= self.next_report_s - REPORT_INTERVAL_S + _INTERVAL_MIN_S
-        )
-        if not failover.usable or (now_s < self.next_report_s and not problem_changed):
+        if not failover.usable:
             return
+        if now_s < self.next_report_s:
+            if state == self._reported_state or not self._may_report_early(now_s):
+                return
+            self._early_report_times_s.append(now_s)
         self._reported_state = state
-        self.next_report_s = now_s + REPORT_INTERVAL_S
+        self.next_report_s = now_s + self._interval_s
         if not self.is_enabled:
             return
         report = health_reports.make_report(
@@ -63,5 +92,13 @@ class HealthReporter:
             problem=problem,
             ended=ended,
             stuck_call=stuck_call,
+            interval_s=self._interval_s,
+            agent_version=self._version,
+            reconnects=self._reconnects,
         )
         failover.publish(self._topic, health_reports.encode_report(report))
+
+    def _may_report_early(self, now_s: float) -> bool:
+        self._early_report_times_s = [at_s for at_s in self._early_report_times_s if at_s > now_s - self._interval_s]
+        reported_at_s = self.next_report_s - self._interval_s
+        return now_s >= reported_at_s + _INTERVAL_MIN_S and len(self._early_report_times_s) < self._early_reports_max

@@ -38,7 +38,8 @@ from edgewater.protocol.mqtt_reason_codes import advice_for_reason_code, advice_
 from edgewater.protocol.mqtt_url import parse_mqtt_url
 from edgewater.system.paho_adapter import TruncatingPahoClient
 from edgewater.tls.certificate_names import MQTT_SERVICE
-from edgewater.tls.handshake_errors import explain_tls_error
+from edgewater.tls.handshake_errors import explain_tls_error, is_unknown_ca
+from edgewater.tls.http_proxy import HttpProxy, ProxyError
 from edgewater.tls.server_check import create_anonymous_context
 
 from .send_queue import SendQueue
@@ -55,6 +56,7 @@ __all__ = [
     "SendQueueReady",
     "SubscriptionResult",
     "UplinkConnection",
+    "explain_handshake_failure",
     "ignore_message",
 ]
 
@@ -129,6 +131,13 @@ def ignore_message(_topic: str, _payload: bytes, _retained: bool, _filters: tupl
     """Discard the message. This is the default where no function subscribes."""
 
 
+def explain_handshake_failure(error: ssl.SSLError, host: str, proxy: HttpProxy | None) -> str:
+    """Return the cause and the next step for a failed TLS handshake with the broker on `host`."""
+    if proxy is not None and is_unknown_ca(error):
+        return proxy.describe_interception(host)
+    return explain_tls_error(error)
+
+
 def _defer_writes_to_loop(_client: paho.Client, _userdata: Any, _sock: Any) -> None:
     # While this callback is set, paho leaves all writing to the thread that runs the loop.
     return None
@@ -152,16 +161,19 @@ class UplinkConnection:
         take: MessageCallback = ignore_message,
         version: str = "3.1.1",
         tls: ssl.SSLContext | None = None,
+        proxy: HttpProxy | None = None,
+        topic_qos: int = 1,
     ) -> None:
         """Prepare a connection to `url`. The attribute `name` is that URL without credentials.
 
-        `topic` is the device's own topic and is subscribed on connecting. Messages on other topics go to `take`. `tls`
-        is used for mqtts URLs; None means the system's CA certificates.
+        `topic` is the device's own topic and is subscribed on connecting, with `topic_qos`. Messages on other topics go
+        to `take`. `tls` is used for mqtts URLs; None means the system's CA certificates.
         """
         self.url = url
         self._address = parse_mqtt_url(url)
         self.name = str(self._address)
         self._topic = topic
+        self._topic_qos = topic_qos
         self._deliver = deliver
         self._on_function_message = take
         self._own_message_id: int | None = None
@@ -181,6 +193,7 @@ class UplinkConnection:
         self.refused = ""
         """The latest reason for which the broker rejected a message. Only MQTT 5 brokers report this."""
         self._client = self._make_client(client_id, version, tls)
+        self._client.proxy = proxy
         self._thread = threading.Thread(target=self._run, name="mqtt", daemon=True)
 
     def _make_client(self, client_id: str, version: str, tls: ssl.SSLContext | None) -> TruncatingPahoClient:
@@ -297,7 +310,9 @@ class UplinkConnection:
             )
             self._loop_until_closed()
         except ssl.SSLError as error:
-            self._disconnect_reason = explain_tls_error(error)
+            self._disconnect_reason = explain_handshake_failure(error, self._address.host, self._client.proxy)
+        except ProxyError as error:
+            self._disconnect_reason = str(error)
         except (OSError, ValueError) as error:
             self._disconnect_reason = (
                 f"{getattr(error, 'strerror', None) or error}; check the broker's address, and that it runs"
@@ -355,7 +370,7 @@ class UplinkConnection:
             self._client.limit_in_flight(min(_IN_FLIGHT_MAX, getattr(properties, "ReceiveMaximum", 65_535)))
             identifiers = getattr(properties, "SubscriptionIdentifierAvailable", 1)
             self._subscriptions.has_identifiers = self._version == "5" and identifiers == 1
-            _, self._own_message_id = client.subscribe(self._topic, qos=1)
+            _, self._own_message_id = client.subscribe(self._topic, qos=self._topic_qos)
 
     def _on_subscribe(
         self, client: paho.Client, _userdata: Any, mid: int, reasons: list[ReasonCode], _properties: Any

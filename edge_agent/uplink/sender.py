@@ -93,6 +93,10 @@ class SenderStatus:
     problems: ProblemTracker = field(default_factory=ProblemTracker)
 
     @property
+    def reconnects(self) -> int:
+        return max(0, self.connections - 1)
+
+    @property
     def last_error(self) -> str:
         """The most recent problem that is still unresolved."""
         return self.problems.latest
@@ -113,6 +117,7 @@ class Sender:
         subscribed: SubscriptionCallback = _ignore_subscription_result,
         clock_keeper: ClockCorrector | None = None,
         commit_interval_s: float = 0.0,
+        send_interval_s: float = 0.0,
         closes: bool = True,
     ) -> None:
         """Set `closes` only if this is the device's only spool.
@@ -127,7 +132,7 @@ class Sender:
         """Increases while the loop makes progress. The main thread reads it for the watchdog."""
         self.failure: BaseException | None = None
         self._problems = self.status.problems
-        self.failover = BrokerFailover(reconnect, connect, self.deliver, self._problems)
+        self.failover = BrokerFailover(reconnect, connect, self.deliver, self._problems, send_interval_s)
         self._clock = clock
         self._subscribed = subscribed
         self.clock_corrector = clock_keeper
@@ -140,7 +145,7 @@ class Sender:
         self._session_rotator = SessionRotator(spool, uplink, clock)
         self.spool_writer = SpoolWriter(spool, uplink, self._problems, answer, commit_interval_s)
         self._trimmer = SpoolTrimmer(spool, uplink, self._problems, commit_interval_s, closes=closes)
-        self.health_reporter = HealthReporter(spool, clock, self._problems)
+        self.health_reporter = HealthReporter(spool, clock, self._problems, send_interval_s)
         self.delivery = DeliveryMonitor(uplink, self._problems)
         self._inbox: queue.Queue[SubmittedBatch | ConnectionEvent | _Wake] = queue.Queue(INBOX_MAX)
         self._sent_up_to: dict[int, int] = {}
@@ -339,7 +344,7 @@ class Sender:
             self.status.connected_url = event.connection.name
             self.status.session_answered = False
             self._send_hello(self.send_window.on_connected(now_s))
-            self.health_reporter.next_report_s = now_s
+            self.health_reporter.on_connected(self.status.reconnects, now_s)
         elif isinstance(event, SubscriptionResult):
             for topic_filter in event.connection.settled(event):
                 self._subscribed(topic_filter, event.refused)

@@ -1,10 +1,14 @@
 """The messages between devices and the controller. They are msgpack maps, sent at QoS 0, never retained.
 
-    edgewater/reported/<device>   Report, ChunkRequest                              from the device
-    edgewater/desired/<device>    SignedState, Chunk, ChunkRefusal, ReportRequest   to the device
+    edgewater/reported/<device>   Report, ChunkRequest                                                  from the device
+    edgewater/desired/<device>    SignedState, Chunk, ChunkRefusal, ReportRequest, CertificateReceipt   to the device
 
 A device reports on connect, on change and every REPORT_INTERVAL_S. If the report's `state_id` is not the current one,
 the controller answers with the device's whole desired state. Repetition repairs the loss of any message.
+
+The certificate is most of a report. After a CertificateReceipt, a device leaves it out, along with its platform and its
+send interval, until it reconnects, renews the certificate or gets a ReportRequest. An older controller needs them in
+every report, and never sends a receipt.
 
 Readers ignore fields that they do not know, so a later version may add optional fields. It may also add device states.
 
@@ -16,6 +20,7 @@ Limits: a message has at most MESSAGE_BYTES_MAX, which fits brokers that allow 1
 
 from __future__ import annotations
 
+import hashlib
 from typing import Annotated, Any, TypeVar
 
 import msgspec
@@ -23,6 +28,7 @@ import msgspec
 from edgewater.errors import DecodeError, LimitError, RejectError, quote_value
 from edgewater.limits import KIB
 from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater.protocol.health_reports import INTERVAL_MAX_S
 from edgewater.protocol.names import check_device
 from edgewater.protocol.releases import Blob, DeploymentName, Digest, Platform
 from edgewater.protocol.topics import DESIRED_TOPIC_PREFIX, REPORTED_TOPIC_PREFIX
@@ -44,6 +50,7 @@ __all__ = [
     "SIGNER_NAME",
     "TEXT_CHARACTERS_MAX",
     "TRIAL",
+    "CertificateReceipt",
     "Chunk",
     "ChunkRefusal",
     "ChunkRequest",
@@ -65,6 +72,7 @@ __all__ = [
     "device_of_reported_topic",
     "encode",
     "encode_secrets",
+    "identify_certificate",
     "reported_topic",
 ]
 
@@ -95,12 +103,14 @@ INCONCLUSIVE = "inconclusive"
 """Its trial has ended without a verdict."""
 
 _SIGNATURE_PREFIX = b"edgewater desired state 1\0"
+_CERTIFICATE_ID_BYTES = 8
 _T = TypeVar("_T")
 _Count = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
 _Seconds = Annotated[float, msgspec.Meta(ge=0, le=1e10)]
 _Text = Annotated[str, msgspec.Meta(max_length=TEXT_CHARACTERS_MAX)]
 _Id = Annotated[str, msgspec.Meta(pattern=r"\A[A-Za-z0-9_.-]{0,64}\Z")]
 _Nonce = Annotated[bytes, msgspec.Meta(min_length=NONCE_BYTES, max_length=NONCE_BYTES)]
+_CertificateId = Annotated[bytes, msgspec.Meta(max_length=_CERTIFICATE_ID_BYTES)]
 _Pem = Annotated[str, msgspec.Meta(max_length=16 * KIB)]
 
 
@@ -157,15 +167,25 @@ class Report(msgspec.Struct, tag="report", frozen=True, omit_defaults=True):
             encrypts secrets to it.
         problem: Why the device refused the last desired state, or cannot store it.
         stopping: Whether this is the last report of an agent that is shutting down.
+        certificate_id: The result of `identify_certificate`, also if `certificate` is left out. Older agents send none.
+        send_interval_s: The time between the reports of an idle device, or 0 for REPORT_INTERVAL_S.
     """
 
     nonce: _Nonce
-    platform: Platform
+    platform: Platform = Platform()
     state_id: _Id = ""
     deployments: Annotated[tuple[DeploymentReport, ...], msgspec.Meta(max_length=DEPLOYMENTS_MAX)] = ()
     certificate: _Pem = ""
     problem: _Text = ""
     stopping: bool = False
+    certificate_id: _CertificateId = b""
+    send_interval_s: Annotated[float, msgspec.Meta(ge=0, le=INTERVAL_MAX_S)] = 0.0
+
+
+class CertificateReceipt(msgspec.Struct, tag="receipt", frozen=True):
+    """The controller has a complete report with this certificate, so later reports may be short."""
+
+    certificate_id: _CertificateId
 
 
 class ReportRequest(msgspec.Struct, tag="ask", frozen=True):
@@ -245,7 +265,7 @@ class SignedState(msgspec.Struct, tag="state", frozen=True):
     certificate: _Pem
 
 
-ControllerMessage = SignedState | Chunk | ChunkRefusal | ReportRequest
+ControllerMessage = SignedState | Chunk | ChunkRefusal | ReportRequest | CertificateReceipt
 
 _device_decoder = msgspec.msgpack.Decoder(Report | ChunkRequest)
 _controller_decoder = msgspec.msgpack.Decoder(ControllerMessage)
@@ -267,6 +287,11 @@ def device_of_reported_topic(topic: str) -> str:
     if not topic.startswith(REPORTED_TOPIC_PREFIX):
         raise RejectError(f"MQTT topic {quote_value(topic)} is not {REPORTED_TOPIC_PREFIX}<device>")
     return check_device(topic.removeprefix(REPORTED_TOPIC_PREFIX))
+
+
+def identify_certificate(pem: str) -> bytes:
+    """Return a short id that tells a device's certificates apart. It proves nothing."""
+    return hashlib.sha256(pem.encode()).digest()[:_CERTIFICATE_ID_BYTES] if pem else b""
 
 
 def bytes_to_sign(device: str, nonce: bytes, state: bytes) -> bytes:

@@ -17,6 +17,8 @@ __all__ = ["client_host", "enable_tcp_keepalive", "format_host_port", "is_loopba
 KEEPALIVE_AFTER_S = 60
 KEEPALIVE_EVERY_S = 10
 KEEPALIVE_TRIES = 6
+_KEEPALIVE_AFTER_MAX_S = 32_767
+"""The most that Linux accepts."""
 
 _ADVICE_BY_ERRNO = {
     errno.EADDRINUSE: "another process listens there; end that one, or give another --port (0: any free one)",
@@ -53,11 +55,15 @@ def listen_error(host: str, port: int, error: BaseException) -> StopError:
     return StopError(f"cannot listen on {format_host_port(host, port)}: {reason}; {step}")
 
 
-def enable_tcp_keepalive(connection: socket.socket | None) -> None:
-    """Enable TCP keepalive, so that half-open connections are detected and closed."""
+def enable_tcp_keepalive(connection: socket.socket | None, quiet_s: float = 0.0) -> None:
+    """Enable TCP keepalive, so that half-open connections are detected and closed.
+
+    No probe is sent to a peer that has been silent for less than `quiet_s`.
+    """
     if connection is not None:
+        idle_s = min(max(KEEPALIVE_AFTER_S, round(quiet_s)), _KEEPALIVE_AFTER_MAX_S)
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_AFTER_S)
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, idle_s)
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, KEEPALIVE_EVERY_S)
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, KEEPALIVE_TRIES)
 

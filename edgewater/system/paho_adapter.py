@@ -10,6 +10,7 @@ import socket
 import ssl
 import struct
 import sys
+import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -18,6 +19,7 @@ from paho.mqtt.enums import CallbackAPIVersion
 
 from edgewater.limits import KIB
 from edgewater.tls.handshake_errors import explain_tls_error
+from edgewater.tls.http_proxy import HttpProxy, open_connection
 from edgewater.tls.sockets import start_tls
 
 __all__ = ["BasePahoClient", "PacketFedPahoClient", "TruncatingPahoClient"]
@@ -63,6 +65,8 @@ class BasePahoClient(paho.Client):
         self._tls_context = tls
         if tls is not None:
             self.tls_set_context(tls)
+        self.proxy: HttpProxy | None = None
+        """Set this before connecting."""
         self.tls_error = ""
         """The last TLS error while reading. With TLS 1.3, a rejected certificate is reported after the handshake."""
 
@@ -70,6 +74,10 @@ class BasePahoClient(paho.Client):
         """Set how many messages may be in flight. Call this before the first message of a connection is published."""
         # The public setter refuses once the client is connected, and the broker's limit arrives only in CONNACK.
         self._max_inflight_messages = messages_max
+
+    def _create_socket_connection(self) -> socket.socket:
+        # paho's own support for proxies needs PySocks, and does not say why a proxy has refused.
+        return open_connection(self.host, self.port, self.proxy, self.connect_timeout)
 
     def _ssl_wrap_socket(self, tcp_sock: socket.socket) -> ssl.SSLSocket:
         # paho leaves the socket of a failed handshake to the garbage collector.
@@ -116,6 +124,8 @@ class TruncatingPahoClient(BasePahoClient):
         # paho does not report how much it has written.
         count = super()._sock_send(buf)
         self._written_bytes += count
+        # paho means to note each write, but returns before it does. It would ping a busy connection too.
+        self._last_msg_out = time.monotonic()
         return count
 
     def is_awaiting_puback(self, message_id: int) -> bool:
@@ -152,7 +162,7 @@ class PacketFedPahoClient(BasePahoClient):
 
     def prepare(self) -> None:
         """Open the TCP connection and do the TLS handshake. Raise OSError or ValueError on failure."""
-        sock = socket.create_connection((self.host, self.port), timeout=self.connect_timeout)
+        sock = self._create_socket_connection()
         self.prepared = sock if self._tls_context is None else self._ssl_wrap_socket(sock)
 
     def _create_socket(self) -> Any:

@@ -1,8 +1,8 @@
 """Track the devices that accept deployments: their last reports, and whether they are online.
 
 A device is online until it reports that it is stopping, or has been silent for `offline_after_s` although it was asked
-to report. Silence does not count while the controller itself is away from the brokers, or in the first SETTLE_S after
-it has connected.
+to report. Silence does not count during the device's `send_interval_s`, while the controller itself is away from the
+brokers, or in the first SETTLE_S after it has connected.
 
 Limits: there are at most DEVICES_MAX devices. A changed state is stored within seconds, and mere signs of life every
 few minutes. Losing either does no harm, because the device reports again.
@@ -91,7 +91,7 @@ class DeviceTable:
         device.failed_revisions = _update_failures(device.failed_revisions, report)
         device.seen_at = now_at
         device.seen_s = now_s
-        device.ask_at_s = now_s + self.offline_after_s / 2
+        device.ask_at_s = now_s + report.send_interval_s + self.offline_after_s / 2
         self._awaited.discard(name)
         (self.changed if is_news else self.seen).add(name)
         return is_news
@@ -122,7 +122,11 @@ class DeviceTable:
         """Return True if a device has gone offline. Call this only while settled and connected to a broker."""
         self._awaited.clear()
         limit_s = now_s - self.offline_after_s
-        silent = [device for device in self.by_name.values() if device.online and device.seen_s < limit_s]
+        silent = [
+            device
+            for device in self.by_name.values()
+            if device.online and device.seen_s + device.report.send_interval_s < limit_s
+        ]
         for device in silent:
             device.online = False
             self.changed.add(device.name)

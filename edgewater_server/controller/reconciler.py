@@ -13,6 +13,8 @@ import math
 import random
 from collections.abc import Callable
 
+from msgspec.structs import replace
+
 from edgewater.errors import LimitError, RejectError, RetryError, quote_value
 from edgewater.protocol import deployments as protocol
 from edgewater.protocol.deployments import ChunkRequest, DesiredDeployment, DesiredState, Report, ReportRequest
@@ -85,6 +87,17 @@ class Reconciler:
 
     def _answer_report(self, broker: int, name: str, report: Report) -> None:
         fleet = self._fleet
+        needs_receipt = bool(report.certificate and report.certificate_id)
+        if report.certificate_id and not report.certificate:
+            device = fleet.devices.by_name.get(name)
+            if device is None or device.report.certificate_id != report.certificate_id:
+                self._ask_for_report(broker, name)
+                return
+            # Revocation and secrets depend on the certificate that a short report leaves out.
+            stored = device.report
+            report = replace(
+                report, certificate=stored.certificate, platform=stored.platform, send_interval_s=stored.send_interval_s
+            )
         if fleet.has_left(name, report.certificate, fleet.get_now()):
             return
         try:
@@ -93,6 +106,9 @@ class Reconciler:
             if self._is_due("full", _WARNING_S):
                 log.warning("ignored the report of %s: %s", name, error)
             return
+        if needs_receipt:
+            receipt = protocol.CertificateReceipt(report.certificate_id)
+            self._send(broker, protocol.desired_topic(name), protocol.encode(receipt))
         fleet.discard_plan(name)
         if report.stopping or all(entry.state != protocol.DOWNLOADING for entry in report.deployments):
             self.downloads.finish(name)

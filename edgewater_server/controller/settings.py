@@ -27,6 +27,9 @@ class ControllerSettings:
         "", help="its URL for clients, which on other machines read it from the environment; empty: host and port"
     )
     offline_after_s: float = setting(
-        150.0, help="time without a report after which a device counts as offline", minimum=2, maximum=86_400
+        150.0,
+        help="time without a report after which a device counts as offline, beyond its send_interval_s",
+        minimum=2,
+        maximum=86_400,
     )
     run_dir: str = setting("", help="folder for the status file; empty: none is written")

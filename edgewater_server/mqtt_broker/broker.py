@@ -232,6 +232,7 @@ class EmbeddedBroker(AmqttBroker):
                 await self._refuse(session, writer, reason, _CONNACK_NOT_AUTHORIZED)
         if writer.name is not None:
             session.client_id = f"{writer.name}/{session.client_id}"
+        writer.delay_tcp_probes(session.keep_alive)
         # Every session is clean. CONNACK says "no session present", which MQTT always allows.
         session.clean_session = True
         session.parent = 0

@@ -23,6 +23,7 @@ from amqtt.mqtt import packet_class
 from amqtt.mqtt.packet import PUBACK, PUBLISH, SUBSCRIBE, UNSUBSCRIBE, MQTTFixedHeader
 
 from edgewater.errors import DecodeError, EdgewaterError, LimitError, RejectError
+from edgewater.system.listen_addresses import enable_tcp_keepalive
 
 from .acl import Action
 from .amqtt_adapter import AmqttHandler
@@ -117,6 +118,11 @@ class ConnectionWriter(StreamWriterAdapter):
         self.certified = self.name is not None
         self.trust = trust
         self.open_to_all = open_to_all
+
+    def delay_tcp_probes(self, keep_alive_s: int) -> None:
+        """Send no TCP probes before the client's own keep-alive is over, because it may pay for each packet."""
+        if not self._stream.transport.is_closing():
+            enable_tcp_keepalive(self._stream.get_extra_info("socket"), keep_alive_s * _KEEP_ALIVE_FACTOR)
 
     def waiting(self) -> int:
         return int(self._stream.transport.get_write_buffer_size())

@@ -25,7 +25,9 @@ from tests.repository.sources import PACKAGES, ROOT, list_imports, module_name, 
 INHERITED_NAMES = {
     "edgewater/system/paho_adapter.py": {
         "_create_socket",
+        "_create_socket_connection",
         "_in_packet",
+        "_last_msg_out",
         "_max_inflight_messages",
         "_out_messages",
         "_packet_queue",

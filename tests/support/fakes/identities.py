@@ -47,7 +47,7 @@ def asked_directly(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> TestedAut
     """
     found = TestedAuthority(tmp_path)
 
-    def ask(context: ssl.SSLContext, url: str, path: str, body: bytes | None) -> CertificateGrant:
+    def ask(context: ssl.SSLContext, url: str, path: str, body: bytes | None, proxy: object) -> CertificateGrant:
         if path == "/authorities":
             return CertificateGrant("", found.authority.authorities, "")
         assert body is not None

@@ -132,7 +132,7 @@ def test_server_with_another_fingerprint_never_receives_the_token(
     other = TestedAuthority(tmp_path / "other").authority.authorities
     asked = []
 
-    def ask(_context: object, _url: str, path: str, _body: object) -> CertificateGrant:
+    def ask(_context: object, _url: str, path: str, _body: object, _proxy: None) -> CertificateGrant:
         asked.append(path)
         return CertificateGrant("", other, "")
 

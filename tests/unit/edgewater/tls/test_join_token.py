@@ -105,8 +105,8 @@ def test_join_can_be_retried_after_a_lost_response(
 ) -> None:
     line, ask = line_of(place), client._ask
 
-    def lost(context: object, url: str, path: str, body: bytes | None) -> object:
-        found = ask(context, url, path, body)  # type: ignore[arg-type]
+    def lost(context: object, url: str, path: str, body: bytes | None, proxy: None) -> object:
+        found = ask(context, url, path, body, proxy)  # type: ignore[arg-type]
         if path == "/enrol":
             raise ConnectionError
         return found
