@@ -50,6 +50,7 @@ PROGRESS_S = 2 * DEADLINE_S
 SESSION_S = 2.0
 LINK_HOST = "127.0.0.2"
 CLOCK_JUMP_S_MAX = 366 * 86_400
+CLOCK_FOLDER = (ROOT / "tests" / "support" / "faults" / "chaos_clock").resolve(strict=True)
 STEP_S = 300.0
 """A larger gap between two successive rows of a device means that its clock jumped. No fault lasts this long."""
 
@@ -143,6 +144,11 @@ class Chaos:
         for name in (*self.chain.products, *self.chain.others, *self.chain.devices):
             self._disarm(name)
         self.look_after()
+        # A process may have read its crash point just before, and would then die after the faults have ended.
+        for name in self._armed:
+            self._process(name).kill()
+            self._start(name)
+        self._armed.clear()
 
     def clocks_seen(self, jumps: int) -> None:
         """Count the clock faults, given the number of jumps in the lake. Fail if no moved clock shows there."""
@@ -362,9 +368,7 @@ def chaos_chain(
 ) -> Iterator[tuple[Chain, dict[str, LinkProxy]]]:
     """Start a chain with breakable links to the broker and the log, a spare bridge and worker, and movable clocks."""
     mqtt, log = services.mqtt, services.log
-    environment: dict[str, dict[str, str]] = {
-        "agent": {"PYTHONPATH": f"{ROOT / 'tests' / 'kit' / 'chaos_clock'}:{ROOT}", "KNOWN_ROWS": "5"}
-    }
+    environment: dict[str, dict[str, str]] = {"agent": {"PYTHONPATH": f"{CLOCK_FOLDER}:{ROOT}", "KNOWN_ROWS": "5"}}
     for device in devices:
         clock_file(directory, device).write_bytes(bytes(8))
         environment[device] = {"CHAOS_CLOCK": str(clock_file(directory, device))}
