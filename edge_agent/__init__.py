@@ -38,4 +38,5 @@ def __getattr__(name: str) -> Any:
         return FunctionKit
     from .functions import api
 
-    return getattr(api, name)
+    globals()[name] = value = getattr(api, name)
+    return value

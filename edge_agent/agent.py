@@ -34,6 +34,7 @@ from edge_agent.calls.handler import CallHandler
 from edge_agent.clock.system_clock import LinuxClocks
 from edge_agent.enrollment.renewal import create_renewer
 from edge_agent.functions.fork_server_client import ForkServerClient
+from edge_agent.functions.function_config import STATE_FOLDER
 from edge_agent.functions.ipc_messages import FunctionBatch
 from edge_agent.uplink.mqtt_connection import ConnectionEvent, MessageCallback, UplinkConnection, ignore_message
 from edge_agent.uplink.send_window import SendWindow, SendWindowSettings
@@ -163,6 +164,8 @@ class Agent:
             start=self._fork_server.start,
             accepts_deployments=settings.accept_deployments,
             config=parse_function_config(settings.function_config),
+            state_folder=settings.dir / STATE_FOLDER,
+            device=self.device,
         )
         self.sender = Sender(
             self._spool,

@@ -2,7 +2,8 @@
 
 A test advances a simulated clock, publishes MQTT messages and inspects the resulting rows. The kit calls functions and
 collects their rows with the same code as a device (`functions/invocation.py`). It also encodes and decodes every batch,
-so a test sees exactly what a table would receive.
+so a test sees exactly what a table would receive. Each function has its own copy of its file, as it has its own process
+on a device.
 
 Limits: all rows stay in memory, and nothing is sent anywhere. A chain of `on_stream` functions always terminates,
 because cycles are rejected when the kit is created.
@@ -10,9 +11,15 @@ because cycles are rejected when the kit is created.
 
 from __future__ import annotations
 
+import contextlib
+import os
+import shutil
 import sys
+import tempfile
 import warnings
+import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from types import ModuleType
@@ -27,8 +34,10 @@ from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.system.clock import ManualClock
 
 from .functions import function_config
-from .functions.loader import DeclaredFunction, load_file, load_module
+from .functions.loader import FunctionModule, load_file, load_module
+from .functions.mailbox import MESSAGE_BYTES_MAX
 from .functions.topic_filter import check_topic, matches
+from .kit_checks import RealTimeLimit, SharedVariableCheck, list_helper_modules
 
 __all__ = ["FunctionKit"]
 
@@ -40,11 +49,23 @@ FLUSH_INTERVAL_S = 0.2
 Source = str | Path | ModuleType
 
 
+@dataclass(frozen=True, slots=True)
+class _LoadedFunction:
+    invoker: FunctionInvoker
+    config: function_config.FileConfig
+    path: str
+    location: str
+
+
 class FunctionKit:
     """Runs the functions of some files or modules in a test, as one device would run them.
 
     An exception from a function propagates to the test, with the agent's log message attached as a note. A value that
-    the agent would drop causes a warning. Code that reads the system clock itself sees the real time.
+    the agent would drop causes a warning. Code that reads the system clock itself sees the real time, and a
+    `timeout` counts real time too: a call that exceeds it raises TimeoutError. `state_dir()` is a temporary folder.
+
+    A file is loaded once for each of its functions, so they share no variables. A module that is already imported
+    cannot be loaded again; the kit warns if one function assigns a variable there that another one uses.
 
     Args:
         *sources: Paths of function files, or imported modules.
@@ -83,40 +104,69 @@ class FunctionKit:
         if not sources:
             raise RejectError('FunctionKit needs a function file or a module, as FunctionKit("boiler.py")')
         self._clock = ManualClock(start_us)
-        self._works: dict[str, FunctionInvoker] = {}
-        self._locations: dict[str, tuple[str, str]] = {}
-        self._configs: dict[str, function_config.FileConfig] = {}
+        self._sources = sources
+        self._batch_rows = batch_rows
+        self._overrides = config
+        self._functions: dict[str, _LoadedFunction] = {}
         self._app_config: function_config.FileConfig | None = None
         self._rows: dict[str, list[dict[str, Any]]] = {}
         self.app: Callable[..., Any] | None = None
         """The WSGI application of the first source that has one."""
-        for source in sources:
-            self._load(source, batch_rows, config)
-        if cycle := describe_cycle({name: invoker.declaration for name, invoker in self._works.items()}):
+        self._state_folder = tempfile.mkdtemp(prefix="edgewater-state-")
+        # TemporaryDirectory would warn about a kit that is not closed, which is legal.
+        self._delete_state = weakref.finalize(self, shutil.rmtree, self._state_folder, ignore_errors=True)
+        self._start_functions()
+
+    @property
+    def _invokers(self) -> list[FunctionInvoker]:
+        return [function.invoker for function in self._functions.values()]
+
+    def _start_functions(self) -> None:
+        self._functions = {}
+        shared_modules: list[ModuleType] = []
+        calls: dict[str, object] = {}
+        for source in self._sources:
+            first_copy = self._load(source)
+            for index, name in enumerate(first_copy.functions):
+                program = self._load(source) if index and not isinstance(source, ModuleType) else first_copy
+                self._add_function(source, program, name)
+                calls[name] = program.get_function(name)[1].call
+            if isinstance(source, ModuleType):
+                shared_modules += [source, *list_helper_modules(source)]
+            else:
+                shared_modules += list_helper_modules(sys.modules[Path(source).stem])
+        self._shared_variables = SharedVariableCheck(shared_modules, calls)
+        if cycle := describe_cycle({invoker.name: invoker.declaration for invoker in self._invokers}):
             raise RejectError(cycle)
+        immediate = frozenset(invoker.declaration.reads for invoker in self._invokers if invoker.declaration.immediate)
+        for invoker in self._invokers:
+            invoker.set_immediate_streams(immediate.intersection(invoker.declaration.written_streams))
+        # The test calls the app itself, so the app's values apply whenever no function runs.
+        if self._app_config is not None:
+            function_config.config.active = self._app_config
 
-    def _load(self, source: Source, batch_rows: int, config: Mapping[str, Any] | None) -> None:
-        previous_config = function_config.config.active
-        try:
-            program = load_module(source, config) if isinstance(source, ModuleType) else load_file(Path(source), config)
-            if self.app is None and program.app is not None:
-                self.app = program.app
+    def _load(self, source: Source) -> FunctionModule:
+        if isinstance(source, ModuleType):
+            return load_module(source, self._overrides)
+        with _activate(function_config.config.active):
+            return load_file(Path(source), self._overrides, os.path.join(self._state_folder, Path(source).stem))
+
+    def _add_function(self, source: Source, program: FunctionModule, name: str) -> None:
+        _, declared = program.get_function(name)
+        if declared.declaration.http:
+            if self.app is None:
+                self.app = declared.call
                 self._app_config = program.config
-        finally:
-            # The test calls the app itself, so the app's values apply whenever no function runs.
-            function_config.config.active = self._app_config or previous_config
+            return
+        if name in self._functions:
+            raise RejectError(f"two files have a function {name}; rename one of them")
+        invoker = FunctionInvoker(
+            name, declared, self._clock, batch_rows=self._batch_rows, flush_interval_s=FLUSH_INTERVAL_S
+        )
+        if declared.declaration.timeout_s:
+            invoker.around_call = RealTimeLimit(declared.declaration.timeout_s)
         path = str(getattr(source, "__file__", source)) if isinstance(source, ModuleType) else str(Path(source))
-        for name, declared in program.functions.items():
-            if declared.declaration.http:
-                continue
-            if name in self._works:
-                raise RejectError(f"two files have a function {name}; rename one of them")
-            self._works[name] = self._create_invoker(name, declared, batch_rows)
-            self._configs[name] = program.config
-            self._locations[name] = path, locate_function(path, declared.call)
-
-    def _create_invoker(self, name: str, declared: DeclaredFunction, batch_rows: int) -> FunctionInvoker:
-        return FunctionInvoker(name, declared, self._clock, batch_rows=batch_rows, flush_interval_s=FLUSH_INTERVAL_S)
+        self._functions[name] = _LoadedFunction(invoker, program.config, path, locate_function(path, declared.call))
 
     # -- time --------------------------------------------------------------------------------------------------
 
@@ -128,13 +178,13 @@ class FunctionKit:
     @property
     def functions(self) -> tuple[str, ...]:
         """The names of the functions, in order."""
-        return tuple(self._works)
+        return tuple(self._functions)
 
     def advance(self, seconds: float) -> None:
         """Advance the simulated clock, and call each `every` function at the times when it is due.
 
         The first call of each function is due immediately, so it happens during the first `advance()`. The resulting
-        rows are passed on to `on_stream` functions.
+        rows are passed on to `on_stream` functions. `@continuous` functions run only in `pull()`.
 
         Args:
             seconds: How far to advance the clock.
@@ -146,7 +196,7 @@ class FunctionKit:
         if not seconds >= 0:
             raise RejectError(f"advance({quote_value(seconds)}): the time must not be negative")
         end_s = self._clock.monotonic_s() + seconds
-        while (due_s := min((invoker.due_s for invoker in self._works.values()), default=end_s)) <= end_s:
+        while (due_s := min(map(_get_due_s, self._invokers), default=float("inf"))) <= end_s:
             self._clock.advance(max(0.0, due_s - self._clock.monotonic_s()))
             self._run_due()
         self._clock.advance(max(0.0, end_s - self._clock.monotonic_s()))
@@ -154,14 +204,44 @@ class FunctionKit:
 
     def _run_due(self) -> None:
         now_s = self._clock.monotonic_s()
-        for invoker in self._works.values():
-            if now_s >= invoker.next_call_s:
+        for invoker in self._invokers:
+            if now_s >= invoker.next_call_s and not invoker.declaration.continuous:
                 try:
                     self._invoke(invoker, invoker.call_on_timer)
                 finally:
                     invoker.schedule_next_call()
             if now_s >= invoker.flush_at_s:
-                self._deliver_batches(invoker, invoker.flush())
+                self._deliver_batches(invoker.flush())
+
+    def pull(self, count: int = 1) -> None:
+        """Run each `@continuous` function until it has yielded `count` more times. The simulated clock stands still.
+
+        Args:
+            count: The number of `yield`s.
+
+        Raises:
+            RejectError: There is no such function, or one has ended or yielded something that is not rows.
+            Exception: Anything that a function raises. After that, and after it has ended, call `restart()`.
+        """
+        invokers = [invoker for invoker in self._invokers if invoker.declaration.continuous]
+        if not invokers:
+            raise RejectError("pull() needs a @continuous function; use advance() or publish() for the others")
+        try:
+            for _ in range(count):
+                for invoker in invokers:
+                    self._invoke(invoker, invoker.call_on_timer)
+        finally:
+            self._flush()
+
+    def restart(self) -> None:
+        """Load the files again, as after a restart of the agent. The state folder, the clock and the rows stay.
+
+        Raises:
+            Exception: Anything that a file raises while it is loaded.
+        """
+        self._stop_functions()
+        self.app = self._app_config = None
+        self._start_functions()
 
     # -- messages and rows -------------------------------------------------------------------------------------
 
@@ -181,9 +261,12 @@ class FunctionKit:
             Exception: Anything that a function raises.
         """
         message = TopicInput(check_topic(topic), _encode_payload(payload), self._clock.time_us(), retained)
+        if len(message.payload) > MESSAGE_BYTES_MAX:
+            warnings.warn(f"the agent drops a message of over {MESSAGE_BYTES_MAX:,} bytes", stacklevel=2)
+            return 0
         subscribers = [
             invoker
-            for invoker in self._works.values()
+            for invoker in self._invokers
             if invoker.declaration.topic and matches(invoker.declaration.topic, message.topic)
         ]
         for invoker in subscribers:
@@ -194,7 +277,8 @@ class FunctionKit:
     def rows(self, stream: str = "readings") -> list[dict[str, Any]]:
         """Return all rows written to `stream` so far, in order.
 
-        Each is a dict of `ts` and the columns; null is None.
+        Each is a dict of `ts` and the columns; null is None. A child's row also has `device`, the name that was given
+        to `child()`. An array is an `array.array`.
         """
         return list(self._rows.get(stream, ()))
 
@@ -203,9 +287,16 @@ class FunctionKit:
         self._rows.clear()
 
     def close(self) -> None:
-        """Close the event loops of async functions."""
-        for invoker in self._works.values():
-            invoker.close()
+        """Close the generators and event loops of the functions, and delete the state folder."""
+        try:
+            self._stop_functions()
+        finally:
+            self._delete_state()
+
+    def _stop_functions(self) -> None:
+        for function in self._functions.values():
+            with _activate(function.config):
+                function.invoker.close()
         if self._app_config is not None and function_config.config.active is self._app_config:
             function_config.config.active = None
 
@@ -216,37 +307,54 @@ class FunctionKit:
         self.close()
 
     def __del__(self) -> None:
-        if not sys.is_finalizing() and hasattr(self, "_works"):
+        if not sys.is_finalizing() and hasattr(self, "_delete_state"):
             self.close()
 
     def _flush(self) -> None:
         """Flush all buffered rows, including those that `on_stream` functions produce as a result."""
-        while unflushed := [invoker for invoker in self._works.values() if invoker.flush_at_s < float("inf")]:
+        while unflushed := [invoker for invoker in self._invokers if invoker.flush_at_s < float("inf")]:
             for invoker in unflushed:
-                self._deliver_batches(invoker, invoker.flush())
+                self._deliver_batches(invoker.flush())
 
     def _invoke(self, invoker: FunctionInvoker, call: Callable[[], Iterator[FunctionBatch]]) -> None:
-        previous_config, function_config.config.active = function_config.config.active, self._configs[invoker.name]
+        function = self._functions[invoker.name]
         try:
-            batches = list(call())
+            with _activate(function.config), self._shared_variables.watch(invoker.name):
+                batches = list(call())
         except Exception as error:
-            path, line = self._locations[invoker.name]
-            location = locate_error(error, path, line)
+            location = locate_error(error, function.path, function.location)
             error.add_note(f"the agent would say: function {invoker.name}: {format_user_error(error)} ({location})")
             raise
-        finally:
-            function_config.config.active = previous_config
-        self._deliver_batches(invoker, batches)
+        texts, self._shared_variables.pending = self._shared_variables.pending, []
+        for text in (*texts, *invoker.value_warnings.pop_pending()):
+            warnings.warn(f"function {invoker.name}: {text} ({function.location})", stacklevel=2)
+        for copy in invoker.pop_copies():
+            self._call_readers(StreamInput(copy.stream, copy.rows, copy.body), immediate=True)
+        self._deliver_batches(batches)
 
-    def _deliver_batches(self, invoker: FunctionInvoker, batches: Iterable[FunctionBatch]) -> None:
+    def _deliver_batches(self, batches: Iterable[FunctionBatch]) -> None:
         for batch in batches:
             self._rows.setdefault(batch.stream, []).extend(decode_rows(batch.body, batch.rows))
-            for reader in self._works.values():
-                if reader.declaration.reads == batch.stream:
-                    rows = StreamInput(batch.stream, batch.rows, batch.body)
-                    self._invoke(reader, partial(reader.call_with_input, rows))
-        for text in invoker.value_warnings.pop_pending():
-            warnings.warn(f"function {invoker.name}: {text} ({self._locations[invoker.name][1]})", stacklevel=2)
+            self._call_readers(StreamInput(batch.stream, batch.rows, batch.body), immediate=False)
+
+    def _call_readers(self, rows: StreamInput, *, immediate: bool) -> None:
+        for reader in self._invokers:
+            if reader.declaration.reads == rows.stream and reader.declaration.immediate == immediate:
+                self._invoke(reader, partial(reader.call_with_input, rows))
+
+
+def _get_due_s(invoker: FunctionInvoker) -> float:
+    return invoker.flush_at_s if invoker.declaration.continuous else invoker.due_s
+
+
+@contextlib.contextmanager
+def _activate(file_config: function_config.FileConfig | None) -> Iterator[None]:
+    previous = function_config.config.active
+    function_config.config.active = file_config
+    try:
+        yield
+    finally:
+        function_config.config.active = previous
 
 
 def _encode_payload(payload: object) -> bytes:

@@ -6,8 +6,9 @@
     def boiler():
         return {"temperature": 71.5, "pressure": 1.8}
 
-Use `every`, `on_topic`, `on_stream`, `readings`, `Message` and `config` to write functions that run on a device. Use
-`Job` to write stream jobs, `open` to query the tables, and `edgewater.testing` to test functions and jobs.
+Use `every`, `continuous`, `on_topic`, `on_stream`, `child`, `readings`, `Message`, `config` and `state_dir` to write
+functions that run on a device. Use `Job` to write stream jobs, `open` to query the tables, and `edgewater.testing` to
+test functions and jobs.
 
 `open` returns a `Lake`, whose methods return a `Snapshot`, `Table`, `Result` or `Transaction`. Every error that
 Edgewater raises on purpose is an `EdgewaterError`; `edgewater.errors` draws their tree.
@@ -19,6 +20,7 @@ from __future__ import annotations
 
 # `from edgewater import *` omits `Job`, which a device cannot import, and `open`, which would shadow the builtin.
 # It also omits `config`, which would shadow a user's module or variable of that name, the errors and the lake's types.
+# Names that came later stay out as well, so that they shadow nothing in existing files.
 __all__ = ["Message", "every", "on_stream", "on_topic", "readings"]
 
 _ERRORS = (
@@ -33,11 +35,12 @@ _ERRORS = (
 )
 _LAKE_NAMES = ("ConflictError", "Lake", "Result", "Snapshot", "Table", "Transaction", "open")
 _MODULES = {
-    **dict.fromkeys(__all__, "edge_agent.functions.api"),
+    **dict.fromkeys([*__all__, "child", "continuous"], "edge_agent.functions.api"),
     **dict.fromkeys(_ERRORS, "edgewater.errors"),
     **dict.fromkeys(_LAKE_NAMES, "lake"),
     "Job": "stream_jobs.jobs.job",
     "config": "edge_agent.functions.function_config",
+    "state_dir": "edge_agent.functions.function_config",
     "testing": "",
 }
 _EXTRAS = {"Job": "stream", **dict.fromkeys(_LAKE_NAMES, "lake")}

@@ -1,5 +1,8 @@
 from edge_agent.functions.api import Message, every, on_stream, on_topic, readings
+from edge_agent.functions.api import child as child
+from edge_agent.functions.api import continuous as continuous
 from edge_agent.functions.function_config import config as config
+from edge_agent.functions.function_config import state_dir as state_dir
 from lake import ConflictError as ConflictError
 from lake import Lake as Lake
 from lake import Result as Result

@@ -15,6 +15,8 @@ number.
 RING_WEIGHT_MAX = 1000.0
 
 DEVICE_ID_CHARACTERS_MAX = 128
+CHILDREN_MAX = 1000
+"""The children of one gateway whose presence is tracked. The rows of further ones are stored all the same."""
 STREAM_NAME_CHARACTERS_MAX = 64
 FUNCTION_NAME_CHARACTERS_MAX = 64
 COLUMN_NAME_CHARACTERS_MAX = 128

@@ -83,7 +83,9 @@ class CallHandler:
     def _get_call_targets(self) -> dict[str, CallTarget]:
         targets = {}
         for function in self._supervisor.functions:
-            if function.process is None or function.declaration is None or function.declaration.reads:
+            if function.process is None or function.declaration is None:
+                continue
+            if function.declaration.reads or function.declaration.continuous:
                 continue
             if function.state != "running":
                 capacity = 0

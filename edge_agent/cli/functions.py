@@ -128,6 +128,8 @@ def _load_in_this_process(file: Path) -> Loaded:
 
 def _load_in_subprocess(file: Path) -> Loaded:
     """Load `file` in a function process and return what it declares. Raise StopError if loading fails or times out."""
+    import tempfile
+
     from edge_agent.functions.ipc_messages import (
         FrameReader,
         FunctionFailure,
@@ -140,9 +142,10 @@ def _load_in_subprocess(file: Path) -> Loaded:
 
     process, connection = start_process()
     reader = FrameReader()
+    state = tempfile.TemporaryDirectory(prefix="edgewater-state-", ignore_cleanup_errors=True)
     try:
         connection.setblocking(True)
-        connection.sendall(encode(Load(False, str(file), "", 1, 0.0, check=True)))
+        connection.sendall(encode(Load(False, str(file), "", 1, 0.0, check=True, state_dir=state.name)))
         deadline_s = time.monotonic() + CHECK_TIMEOUT_S
         while (remaining_s := deadline_s - time.monotonic()) > 0:
             connection.settimeout(remaining_s)
@@ -162,6 +165,7 @@ def _load_in_subprocess(file: Path) -> Loaded:
         connection.close()
         process.kill()
         process.wait()
+        state.cleanup()
     raise StopError(
         f"{file} takes more than {CHECK_TIMEOUT_S:g} s to load; move slow work from module level into the functions"
     )

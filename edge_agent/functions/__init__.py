@@ -2,9 +2,10 @@
 
 - `api.py` has the decorators that a function file imports, and `function_config.py` its `config`. `host.py` is the
   built-in function.
-- `loader.py` loads a file, and `invocation.py` calls one function. `readings_collector.py`, `table_collector.py` and
-  `value_conversion.py` turn return values into batches. `edge_agent/testing.py` uses these modules too.
-- `child_main.py` is the main loop of a function's process, which `fork_server.py` forks.
+- `loader.py` loads a file, and `invocation.py` calls one function. The `*_collector.py` modules,
+  `value_conversion.py` and `numeric_arrays.py` turn return values into batches. `edge_agent/testing.py` uses them too.
+- `child_main.py` is the main loop of a function's process, which `fork_server.py` forks. `batch_outbox.py` holds its
+  batches, and `long_calls.py` acts while its user code is busy.
 - `supervisor.py` and `process_handle.py` are the agent's side of those processes. `mailbox.py` queues their input, and
   `ipc_messages.py` defines the protocol between the two sides.
 - `admission.py` connects a loaded function to its trigger, and `reloads.py` replaces a file's processes.

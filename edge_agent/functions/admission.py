@@ -161,6 +161,8 @@ class FunctionAdmission:
         if function.declaration != declaration:
             function.declaration = declaration
             self._open_mailbox(function, declaration.topic, declaration.reads)
+        if function.mailbox is not None:
+            function.mailbox.immediate = declaration.immediate
         return ""
 
     def _open_mailbox(self, function: FunctionProcess, topic: str, reads: str) -> None:

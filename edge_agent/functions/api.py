@@ -1,4 +1,4 @@
-"""The API for function authors: the trigger decorators, `Message`, and `readings()` for bulk data.
+"""The API for function authors: the trigger decorators, `Message`, `child()`, and `readings()` for bulk data.
 
 `readings_collector.py` lists what a function may return. In the tables, a function is identified by its name in the
 module, and its version is the digest of its file.
@@ -12,22 +12,29 @@ and bytes.
 
 from __future__ import annotations
 
+import itertools
 from array import array
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any, TypeVar, overload
 
 from edgewater import limits
 from edgewater.errors import LimitError, RejectError, quote_value
-from edgewater.protocol.streams import READINGS, check_user_stream
+from edgewater.protocol.columns import choose_code_type
+from edgewater.protocol.streams import READINGS, READINGS_TEXT, check_user_stream
 from edgewater.text.plurals import count_of
 
+from .numeric_arrays import to_float_array, to_integer_array, to_time_array
 from .topic_filter import check_filter
 
 __all__ = [
+    "CALL_ROWS_MAX",
+    "ChildResult",
     "FunctionDeclaration",
     "Message",
     "Readings",
+    "child",
+    "continuous",
     "every",
     "get_declaration",
     "on_stream",
@@ -37,10 +44,12 @@ __all__ = [
 
 INTERVAL_MIN_S = 0.001
 INTERVAL_MAX_S = 86_400.0
-_CODE_TYPES = "Bhi"
+CALL_ROWS_MAX = 1_000_000
 _ATTRIBUTE = "__edgewater__"
 _CO_VARARGS = 0x04
 """The flag of a code object whose function takes `*args`."""
+_CO_GENERATORS = 0x20 | 0x200
+"""The flags of a generator's and an async generator's code object."""
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -49,7 +58,8 @@ F = TypeVar("F", bound=Callable[..., Any])
 class FunctionDeclaration:
     """A function's trigger and its output stream.
 
-    Exactly one trigger is set: `interval_s`, `topic` (an MQTT filter), `reads` (a stream) or `http` (a WSGI app).
+    Exactly one trigger is set: `interval_s`, `topic` (an MQTT filter), `reads` (a stream), `continuous` or `http` (a
+    WSGI app). A `timeout_s` of 0 means that there is none.
     """
 
     stream: str = READINGS
@@ -57,6 +67,14 @@ class FunctionDeclaration:
     topic: str = ""
     reads: str = ""
     http: bool = False
+    continuous: bool = False
+    immediate: bool = False
+    timeout_s: float = 0.0
+
+    @property
+    def written_streams(self) -> tuple[str, ...]:
+        """The streams that get the function's rows."""
+        return (READINGS, READINGS_TEXT) if self.stream == READINGS else (self.stream,)
 
     @property
     def trigger(self) -> str:
@@ -65,6 +83,10 @@ class FunctionDeclaration:
             return "HTTP"
         if self.topic:
             return f'on_topic("{self.topic}")'
+        if self.continuous:
+            return "continuous"
+        if self.immediate:
+            return f'on_stream("{self.reads}", immediate=True)'
         return f'on_stream("{self.reads}")' if self.reads else f"every({self.interval_s:g})"
 
 
@@ -117,13 +139,32 @@ class Message:
 class Readings:
     """Readings in columnar form, created by `readings()`. Row i is `(ts[i], names[codes[i]], values[i])`."""
 
-    ts: array[int]
+    ts: array[int] | array[float]
     names: tuple[str, ...]
     codes: array[int]
     values: array[float]
 
 
-def every(seconds: float, stream: str = READINGS) -> Callable[[F], F]:
+class ChildResult:
+    """A result that belongs to a device behind this one, created by `child()`."""
+
+    # A dataclass would be taken for a row.
+    __slots__ = ("name", "result")
+
+    def __init__(self, name: str, result: object) -> None:
+        self.name = name
+        self.result = result
+
+    def __repr__(self) -> str:
+        return f"child({self.name!r}, {self.result!r})"
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, ChildResult) and (self.name, self.result) == (other.name, other.result)
+
+    __hash__ = None  # type: ignore[assignment]  # A result is usually a dict.
+
+
+def every(seconds: float, stream: str = READINGS, *, timeout: float | None = None) -> Callable[[F], F]:
     """Return a decorator that makes the agent call a function periodically, without arguments.
 
     Calls never overlap. If a call takes longer than the interval, the calls that it delays are skipped and counted.
@@ -131,6 +172,7 @@ def every(seconds: float, stream: str = READINGS) -> Callable[[F], F]:
     Args:
         seconds: The interval, from 0.001 to 86,400.
         stream: The stream that receives the function's rows.
+        timeout: The seconds after which a call counts as hung. The function's process is then restarted.
 
     Raises:
         RejectError: The interval or the stream name is invalid, or the decorated object is not a function, requires
@@ -148,10 +190,52 @@ def every(seconds: float, stream: str = READINGS) -> Callable[[F], F]:
         raise RejectError(f"every({quote_value(seconds)}): give a number of seconds, as @every(10)")
     if not INTERVAL_MIN_S <= seconds <= INTERVAL_MAX_S:
         raise RejectError(f"every({seconds}): give {INTERVAL_MIN_S} to {INTERVAL_MAX_S:g} seconds")
-    return _make_decorator(FunctionDeclaration(_validate_stream_name(stream), interval_s=float(seconds)), arguments=0)
+    declaration = FunctionDeclaration(
+        _validate_stream_name(stream), interval_s=float(seconds), timeout_s=_validate_timeout(timeout)
+    )
+    return _make_decorator(declaration, arguments=0)
 
 
-def on_topic(topic: str, stream: str = READINGS) -> Callable[[F], F]:
+@overload
+def continuous(function: F, /) -> F: ...
+@overload
+def continuous(*, stream: str = READINGS, timeout: float | None = None) -> Callable[[F], F]: ...
+def continuous(
+    function: F | None = None, /, *, stream: str = READINGS, timeout: float | None = None
+) -> F | Callable[[F], F]:
+    """Mark a generator that never ends, such as a loop over a serial port. Its rows are taken as they come.
+
+    It may yield anything that a function may return, or a single tuple `(name, value)` or `(ts, name, value)`. If it
+    ends or raises, its process is restarted.
+
+    Args:
+        function: The generator function, if the decorator is used without parentheses.
+        stream: The stream that receives the function's rows.
+        timeout: The longest time from one `yield` to the next, in seconds. After that the process is restarted.
+
+    Raises:
+        RejectError: The stream name or the timeout is invalid, or the decorated object is not a generator function,
+        requires arguments or already has a trigger.
+
+    Example:
+        >>> from edgewater import continuous
+        >>> @continuous(timeout=5)
+        ... def scale():
+        ...     for line in [b"12.5\\n", b"12.6\\n"]:  # This stands for a serial port.
+        ...         yield {"weight": float(line)}
+        >>> next(scale())
+        {'weight': 12.5}
+    """
+    if isinstance(function, str):
+        raise RejectError(f"continuous({quote_value(function)}): name the stream, as stream={quote_value(function)}")
+    declaration = FunctionDeclaration(
+        _validate_stream_name(stream), continuous=True, timeout_s=_validate_timeout(timeout)
+    )
+    declare: Callable[[F], F] = _make_decorator(declaration, arguments=0)
+    return declare if function is None else declare(function)
+
+
+def on_topic(topic: str, stream: str = READINGS, *, timeout: float | None = None) -> Callable[[F], F]:
     """Return a decorator that makes the agent call a function with a `Message` for each matching MQTT message.
 
     The agent subscribes on the broker that it sends to. Each message is delivered at most once.
@@ -160,6 +244,7 @@ def on_topic(topic: str, stream: str = READINGS) -> Callable[[F], F]:
         topic: An MQTT topic filter, which may contain `+` and `#`. It must name at least one level, and must not start
         with `edgewater/` or `$share/`.
         stream: The stream that receives the function's rows.
+        timeout: The seconds after which a call counts as hung. The function's process is then restarted.
 
     Raises:
         RejectError: The filter or the stream name is invalid, or the decorated object is not a function, cannot be
@@ -173,18 +258,27 @@ def on_topic(topic: str, stream: str = READINGS) -> Callable[[F], F]:
         >>> temperature(Message("sensors/kitchen/temperature", b"21.5", time_us=0))
         {'kitchen': 21.5}
     """
-    return _make_decorator(FunctionDeclaration(_validate_stream_name(stream), topic=check_filter(topic)), arguments=1)
+    declaration = FunctionDeclaration(
+        _validate_stream_name(stream), topic=check_filter(topic), timeout_s=_validate_timeout(timeout)
+    )
+    return _make_decorator(declaration, arguments=1)
 
 
-def on_stream(reads: str, stream: str = READINGS) -> Callable[[F], F]:
+def on_stream(
+    reads: str, stream: str = READINGS, *, immediate: bool = False, timeout: float | None = None
+) -> Callable[[F], F]:
     """Return a decorator that makes the agent call a function with the rows of other functions on this device.
 
     The function is called at most once per batch, after the spool has accepted the batch. It receives a list of dicts,
-    each with `ts` (integer microseconds since 1970-01-01 UTC) and the stream's columns.
+    each with `ts` (integer microseconds since 1970-01-01 UTC) and the stream's columns. The rows of a child also
+    have `device`, the name that was given to `child()`.
 
     Args:
         reads: The stream to read.
         stream: The stream that receives the function's rows. It must differ from `reads`.
+        immediate: Get the rows as soon as they are returned, without waiting for the spool. The function may then see
+        rows that never reach the lake, and a full spool pauses neither it nor the functions that write `reads`.
+        timeout: The seconds after which a call counts as hung. The function's process is then restarted.
 
     Raises:
         RejectError: A stream name is invalid, both streams are the same, or the decorated object is not a function,
@@ -200,7 +294,12 @@ def on_stream(reads: str, stream: str = READINGS) -> Callable[[F], F]:
     """
     if not isinstance(reads, str):
         raise RejectError(f'on_stream({quote_value(reads)}): give the name of a stream, as @on_stream("readings")')
-    declaration = FunctionDeclaration(_validate_stream_name(stream), reads=_validate_stream_name(reads))
+    declaration = FunctionDeclaration(
+        _validate_stream_name(stream),
+        reads=_validate_stream_name(reads),
+        immediate=bool(immediate),
+        timeout_s=_validate_timeout(timeout),
+    )
     if declaration.reads == declaration.stream:
         raise RejectError(
             f"a function on_stream({quote_value(reads)}) cannot write {stream} too: "
@@ -216,6 +315,14 @@ def _validate_stream_name(name: object) -> str:
     return check_user_stream(name)
 
 
+def _validate_timeout(timeout: object) -> float:
+    if timeout is None:
+        return 0.0
+    if isinstance(timeout, bool) or not isinstance(timeout, (int, float)) or not 0 < timeout <= INTERVAL_MAX_S:
+        raise RejectError(f"timeout={quote_value(timeout)}: give more than 0 and up to {INTERVAL_MAX_S:g} seconds")
+    return float(timeout)
+
+
 def _make_decorator(declaration: FunctionDeclaration, *, arguments: int) -> Callable[[F], F]:
     def declare(function: F) -> F:
         name = getattr(function, "__name__", quote_value(function))
@@ -225,10 +332,17 @@ def _make_decorator(declaration: FunctionDeclaration, *, arguments: int) -> Call
         if get_declaration(function) is not None:
             raise RejectError(f"function {name} has two triggers; write a function for each")
         _check_arguments(function, name, declaration, arguments)
+        if declaration.continuous and not _may_be_generator(function):
+            raise RejectError(f"function {name} has no yield; a @continuous function yields its rows in a loop")
         setattr(function, _ATTRIBUTE, declaration)
         return function
 
     return declare
+
+
+def _may_be_generator(function: Callable[..., Any]) -> bool:
+    code = getattr(function, "__code__", None)
+    return code is None or hasattr(function, "__wrapped__") or bool(code.co_flags & _CO_GENERATORS)
 
 
 def _check_arguments(
@@ -259,17 +373,51 @@ def get_declaration(value: object) -> FunctionDeclaration | None:
     return declaration if isinstance(declaration, FunctionDeclaration) else None
 
 
-def readings(*, ts: array[int], names: Sequence[str], codes: array[int], values: array[float]) -> Readings:
-    """Wrap arrays of readings, so that a function can return many rows without a Python loop over them.
+def child(name: str, result: object) -> ChildResult:
+    """Assign rows to a device behind this gateway. Return the value, or yield it among others.
+
+    On the gateway `gw1`, the rows of `child("meter-7", ...)` belong to the device `gw1~meter-7`. If the name or the
+    result is invalid, the agent leaves out this child's rows with a warning, and keeps the others.
 
     Args:
-        ts: The timestamps, as an `array("q")` of microseconds since 1970-01-01 UTC.
+        name: The device's own name, in the form of any device name.
+        result: Anything that a function may return, except another child.
+
+    Example:
+        >>> from edgewater import child, every
+        >>> @every(5)
+        ... def meters():
+        ...     for unit in (1, 2):
+        ...         yield child(f"meter-{unit}", {"voltage": 230.0})
+        >>> next(meters())
+        child('meter-1', {'voltage': 230.0})
+    """
+    if isinstance(result, Iterator):
+        # A generator's body is user code, so it must run within the call. One more row lets the collector reject it.
+        result = list(itertools.islice(result, CALL_ROWS_MAX + 1))
+    return ChildResult(name, result)
+
+
+def _convert_argument(label: str, value: object, convert: Callable[[Any], array[Any]]) -> array[Any]:
+    try:
+        return convert(value)
+    except RejectError as error:
+        raise RejectError(f"readings: {label} {error}") from None
+
+
+def readings(*, ts: Any, names: Sequence[str], codes: Any, values: Any) -> Readings:
+    """Wrap arrays of readings, so that a function can return many rows without a Python loop over them.
+
+    Each array may be one of numpy, an `array.array`, another numeric buffer or a list.
+
+    Args:
+        ts: The timestamps, as Unix times or numpy's `datetime64` in UTC. Integer microseconds are the fastest.
         names: The distinct names of the readings.
-        codes: For each row, an index into `names`, as an array of type `"B"`, `"h"` or `"i"`.
-        values: The values, as an `array("d")`.
+        codes: For each row, an index into `names`.
+        values: The values.
 
     Raises:
-        RejectError: An array has the wrong type, the three arrays differ in length, a code is out of range, or a name
+        RejectError: An array has other items, the three arrays differ in length, a code is out of range, or a name
         is invalid.
         LimitError: There are too many names, or a name is too long.
 
@@ -285,11 +433,9 @@ def readings(*, ts: array[int], names: Sequence[str], codes: array[int], values:
         >>> [(rows.names[code], value) for code, value in zip(rows.codes, rows.values)]
         [('x', 0.5), ('y', -0.25)]
     """
-    for label, column, allowed in (("ts", ts, "q"), ("codes", codes, _CODE_TYPES), ("values", values, "d")):
-        if getattr(column, "typecode", None) not in tuple(allowed):
-            raise RejectError(
-                f"readings: {label} is {quote_value(column)}; use an array of type {' or '.join(allowed)}"
-            )
+    ts = _convert_argument("ts", ts, to_time_array)
+    codes = _convert_argument("codes", codes, to_integer_array)
+    values = _convert_argument("values", values, to_float_array)
     if not len(ts) == len(codes) == len(values):
         raise RejectError(
             f"readings: {len(ts)} ts, {count_of(len(codes), 'code')} and {count_of(len(values), 'value')}; "
@@ -299,7 +445,9 @@ def readings(*, ts: array[int], names: Sequence[str], codes: array[int], values:
         raise LimitError("readings names", len(names), limits.DICTIONARY_ENTRIES_MAX, "return fewer rows at once")
     if len(codes) and not (min(codes) >= 0 and max(codes) < len(names)):
         raise RejectError(f"readings: codes from {min(codes)} to {max(codes)} for {count_of(len(names), 'name')}")
-    return Readings(ts, tuple(validate_reading_name(name) for name in names), codes, values)
+    return Readings(
+        ts, tuple(validate_reading_name(name) for name in names), array(choose_code_type(len(names)), codes), values
+    )
 
 
 def validate_reading_name(name: object) -> str:

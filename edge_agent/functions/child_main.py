@@ -10,8 +10,9 @@ gateway calls that have already arrived are run, and the agent keeps the remaini
 Buffered rows are flushed on time and on Stop, even during a long call (`long_calls.py`).
 
 Limits: while UNACKED_BATCHES_MAX batches of a stream are unacknowledged, the function is not called. The backlog is
-then reported to the agent every second, and the delayed calls are skipped and counted. The agent sends at most
-INPUTS_IN_FLIGHT_MAX inputs ahead. Failures are counted, and reported at most once a second.
+then reported to the agent every second, and the delayed calls are skipped and counted. `batch_outbox.py` has the
+exception for immediate readers. The agent sends at most INPUTS_IN_FLIGHT_MAX inputs ahead. Failures are counted, and
+reported at most once a second. The process exits when a `@continuous` function ends, and the agent restarts it.
 """
 
 from __future__ import annotations
@@ -22,6 +23,8 @@ import os
 import signal
 import socket
 import sys
+import time
+from array import array
 from collections import deque
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -33,6 +36,7 @@ from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.system.clock import Clock, SystemClock
 from edgewater.text.plurals import count_of
 
+from .batch_outbox import UNACKED_BATCHES_MAX, BatchOutbox
 from .call_location import locate_coroutine, locate_thread
 from .invocation import FunctionInvoker
 from .ipc_messages import (
@@ -40,9 +44,11 @@ from .ipc_messages import (
     AgentChannel,
     BatchAck,
     CallLocation,
+    CallTimeout,
     CounterReport,
     FunctionBatch,
     FunctionFailure,
+    ImmediateStreams,
     InputAck,
     Load,
     Loaded,
@@ -66,9 +72,10 @@ __all__ = [
     "serve",
 ]
 
-UNACKED_BATCHES_MAX = 8
 INPUTS_IN_FLIGHT_MAX = 16
 REPORT_INTERVAL_S = 1.0
+_LAST_YIELD_S = 0.5
+"""After Stop, how long a `@continuous` function has to reach a `yield`, at which it can be closed in order."""
 _LOAD_POLL_S = 60.0
 _PR_SET_PDEATHSIG = 1
 _prctl = ctypes.CDLL(None).prctl
@@ -82,46 +89,58 @@ class FunctionRunner:
         self._path = load.path
         self._location = locate_function(load.path, declared.call)
         self._invoker = FunctionInvoker(
-            self.name, declared, clock, batch_rows=load.batch_rows, flush_interval_s=load.flush_interval_s
+            self.name,
+            declared,
+            clock,
+            batch_rows=load.batch_rows,
+            flush_interval_s=load.flush_interval_s,
+            device=load.device,
         )
         self._channel = channel
         self._clock = clock
         self._main_thread = _thread.get_ident()
         self._inputs: deque[TopicInput | StreamInput | call_messages.Call] = deque()
-        self._unsent_batches: deque[FunctionBatch] = deque()
-        """Batches that are held back until earlier ones are acknowledged."""
-        self._unacked_streams: deque[str] = deque()
-        """The stream of each unacknowledged batch, oldest first."""
+        self._outbox = BatchOutbox(channel, clock)
+        self._immediate_streams: frozenset[str] = frozenset()
+        """The streams that the agent has last named. The invoker adopts them between calls."""
         self._value_problem = ""
         self._stopping = False
+        self._stop_received_s = float("inf")
         self._failed = 0
-        self._failing = False
+        self._failing = declared.declaration.continuous  # An earlier process's error stands until the first `yield`.
         self._failure_reported_s = float("-inf")
+        self._report_at_s = clock.monotonic_s() + REPORT_INTERVAL_S
+        self._watcher = LongCallWatcher(
+            clock,
+            needs_housekeeping=self._needs_housekeeping,
+            housekeeping=self._do_housekeeping,
+            report_location=lambda: self._channel.send(CallLocation(self._locate_call())),
+            timeout_s=declared.declaration.timeout_s,
+            on_timeout=self._report_timeout,
+        )
 
     def run(self) -> None:
         """Run until Stop, then send the buffered rows. Raise EOFError or OSError if the agent is gone."""
-        invoker = self._invoker
-        invoker.around_call = watcher = LongCallWatcher(
-            self._clock, lambda: invoker.buffered_rows > 0, self._flush_during_call, self._report_location
-        )
+        self._invoker.around_call = self._watcher
         try:
             self._run_until_stop()
             for item in list(self._inputs):
                 if isinstance(item, call_messages.Call):
                     self._handle_gateway_call(item)
         finally:
-            watcher.close()
-        self.flush()
-        self._report_counters()
+            self._watcher.close()
+        self._send_everything()
+        if not self._stopping:
+            os._exit(1)  # The continuous function has ended. Its threads must not delay the restart.
         self._channel.send(Stopped())
-        invoker.close()
+        self._invoker.close()
 
     def _run_until_stop(self) -> None:
         invoker = self._invoker
-        report_at_s = self._clock.monotonic_s() + REPORT_INTERVAL_S
-        while not self._stopping:
+        while not (self._stopping or invoker.has_ended):
             now_s = self._clock.monotonic_s()
-            self._receive(0.0 if self._inputs else min(invoker.due_s, report_at_s) - now_s)
+            self._receive(0.0 if self._inputs else min(invoker.due_s, self._report_at_s) - now_s)
+            self._adopt_immediate_streams()
             now_s = self._clock.monotonic_s()
             if now_s >= invoker.next_call_s and not self._stopping:
                 self.call_on_timer()
@@ -134,25 +153,55 @@ class FunctionRunner:
                     self.call_with_input(item)
                 if self._clock.monotonic_s() - now_s >= LONG_CALL_S:
                     self._receive_pending()  # A Stop must not wait behind more messages that take this long.
+            self._send_copies_if_due()
             if now_s >= invoker.flush_at_s:
                 self.flush()
-            now_s = self._clock.monotonic_s()  # The agent takes a long silence for a call that hangs.
-            if now_s >= report_at_s:
-                self._report_counters()
-                report_at_s = now_s + REPORT_INTERVAL_S
+            self._outbox.send_due()
+            self._report_counters_if_due()  # The agent takes a long silence for a call that hangs.
 
     def _receive_pending(self) -> None:
         while self._receive(0.0):
             pass
 
-    def _flush_during_call(self) -> None:
+    # -- during a long call, in the watcher's thread ---------------------------------------------------------------
+
+    def _needs_housekeeping(self) -> bool:
+        invoker = self._invoker
+        has_rows = invoker.buffered_rows or self._outbox.held_rows or invoker.copy_at_s < float("inf")
+        return bool(has_rows) or invoker.declaration.continuous
+
+    def _do_housekeeping(self) -> None:
         self._receive_pending()
+        self._adopt_immediate_streams()
+        self._send_copies_if_due()
         if self._stopping or self._clock.monotonic_s() >= self._invoker.flush_at_s:
             self.flush()
+        self._outbox.send_due()
+        if not self._invoker.declaration.continuous:
+            return
+        self._report_counters_if_due()
+        if self._clock.monotonic_s() >= self._stop_received_s + _LAST_YIELD_S and self._watcher.is_in_call:
+            self._send_everything()
+            self._channel.send(Stopped())
+            os._exit(0)  # The function may wait forever, and a signal would break into its driver.
 
-    def _report_location(self) -> None:
-        place = locate_thread(self._main_thread, self._path) or locate_coroutine(self._invoker.awaited, self._path)
-        self._channel.send(CallLocation(place))
+    def _locate_call(self) -> str:
+        return locate_thread(self._main_thread, self._path) or locate_coroutine(self._invoker.awaited, self._path)
+
+    def _report_timeout(self) -> None:
+        place = self._locate_call()
+        self._send_copies()
+        self.flush()  # At a full spool this waits, unless an immediate reader needs the restart.
+        if not self._watcher.is_in_call:
+            return  # The call has returned while the earlier rows waited for the spool.
+        self._failed += 1
+        self._failing = True
+        self._report_counters()
+        self._channel.send(CallTimeout(place))
+        while True:
+            time.sleep(_LOAD_POLL_S)  # The agent kills the process group. Until then no other call may start.
+
+    # -- calls -----------------------------------------------------------------------------------------------------
 
     def call_on_timer(self) -> None:
         """Make one timer call. A failure is reported to the agent and does not end this process."""
@@ -194,9 +243,14 @@ class FunctionRunner:
             self._channel.send(call_messages.error_reply(call.id, "done", 500, reason))
             return
         self._failing = False
+        self._send_copies()
         self._send_batches(iter(batches))
         self._report_value_warnings(left_out)
-        rows = [row for batch in batches for row in decode_rows(batch.body, batch.rows)]
+        rows = [
+            {name: value.tolist() if isinstance(value, array) else value for name, value in row.items()}
+            for batch in batches
+            for row in decode_rows(batch.body, batch.rows)
+        ]
         self._channel.send(call_messages.enforce_reply_limits(call_messages.json_reply(call.id, rows)))
 
     def flush(self) -> None:
@@ -211,33 +265,72 @@ class FunctionRunner:
             self._report_failure(error)
             return
         self._failing = False
+        self._send_copies_if_due()
         self._send_batches(batches)
         self._report_value_warnings(left_out)
 
+    def _adopt_immediate_streams(self) -> None:
+        if self._immediate_streams != self._invoker.immediate_streams:
+            streams = self._immediate_streams
+            # The buffered rows have no copy, so a new reader gets them from their batch.
+            self._send_copies()
+            self.flush()
+            self._invoker.set_immediate_streams(streams)
+            self._watcher.is_urgent = bool(streams)
+
+    def _send_copies_if_due(self) -> None:
+        if self._clock.monotonic_s() >= self._invoker.copy_at_s:
+            self._send_copies()
+
+    def _send_copies(self) -> None:
+        for copy in self._invoker.pop_copies():
+            self._channel.send(copy)
+
     def _send_batches(self, batches: Iterator[FunctionBatch]) -> None:
         try:
-            self._unsent_batches.extend(batches)
+            for batch in batches:
+                is_copied = batch.stream in self._invoker.immediate_streams
+                self._outbox.add(FunctionBatch(batch.stream, batch.rows, batch.body, batch.trace, is_copied))
         except RejectError as error:
             self._report_failure(error)
-        while self._unsent_batches:
-            stream = self._unsent_batches[0].stream
-            while self._unacked_streams.count(stream) >= UNACKED_BATCHES_MAX:
-                self._receive(REPORT_INTERVAL_S)
-                if self._unacked_streams.count(stream) >= UNACKED_BATCHES_MAX:
-                    self._report_counters()
-            self._channel.send(self._unsent_batches.popleft())
-            self._unacked_streams.append(stream)
+        self._wait_for_outbox()
+
+    def _send_everything(self) -> None:
+        self._send_copies()
+        self.flush()
+        self._report_counters()
+
+    def _wait_for_outbox(self) -> None:
+        """Wait until the batches are sent. A function that must keep running holds or drops them instead."""
+        outbox = self._outbox
+        outbox.send_due()
+        while outbox.held_rows:
+            if self._must_keep_running and not self._stopping:
+                outbox.drop_excess_if_spool_is_full()
+                if not outbox.is_full:
+                    return
+            self._receive(REPORT_INTERVAL_S)
+            outbox.send_due()
+            if outbox.held_rows:
+                self._report_counters()
+
+    @property
+    def _must_keep_running(self) -> bool:
+        return bool(self._immediate_streams) or self._invoker.declaration.immediate
 
     def _receive(self, timeout_s: float) -> bool:
         message = self._channel.receive(timeout_s)
         if isinstance(message, BatchAck):
-            self._unacked_streams.popleft()
+            self._outbox.record_ack()
             if message.refused:
                 self._report_failure(RejectError(message.refused))
         elif isinstance(message, (TopicInput, StreamInput, call_messages.Call)):
             self._inputs.append(message)
+        elif isinstance(message, ImmediateStreams):
+            self._immediate_streams = message.streams
         elif isinstance(message, Stop):
             self._stopping = True
+            self._stop_received_s = self._clock.monotonic_s()
         return message is not None
 
     def _report_value_warnings(self, left_out_before: int) -> None:
@@ -256,28 +349,41 @@ class FunctionRunner:
         self._failed += 1
         self._failing = True
         now_s = self._clock.monotonic_s()
-        if now_s - self._failure_reported_s >= REPORT_INTERVAL_S:
+        if now_s - self._failure_reported_s >= REPORT_INTERVAL_S or self._invoker.has_ended:
             self._failure_reported_s = now_s
             self._channel.send(
                 FunctionFailure(False, format_user_error(error), locate_error(error, self._path, self._location))
             )
 
+    def _report_counters_if_due(self) -> None:
+        if self._clock.monotonic_s() >= self._report_at_s:
+            self._report_counters()
+
     def _report_counters(self) -> None:
         invoker = self._invoker
-        buffered = sum(batch.rows for batch in self._unsent_batches) + invoker.buffered_rows
+        outbox = self._outbox
+        buffered = outbox.held_rows + invoker.buffered_rows
+        trouble = self._value_problem
+        if outbox.lost_rows and outbox.held_rows:
+            trouble = (
+                f"the spool is full, and the function keeps running for an immediate reader: "
+                f"{count_of(outbox.lost_rows, 'row')} lost"
+            )
+        self._report_at_s = self._clock.monotonic_s() + REPORT_INTERVAL_S
         self._channel.send(
             CounterReport(
                 invoker.calls,
                 self._failed,
                 invoker.missed_by_now,
                 self._failing,
-                held=buffered if self._unsent_batches else 0,
+                held=buffered if outbox.held_rows else 0,
                 left_out=invoker.value_warnings.dropped_count,
-                trouble=self._value_problem,
+                trouble=trouble,
                 buffered=buffered,
                 calls_with_rows=invoker.calls_with_rows,
                 rows=invoker.rows,
                 hint="; ".join(invoker.value_warnings.hints.values()),
+                lost=outbox.lost_rows,
             )
         )
 
@@ -330,7 +436,7 @@ def serve(channel: AgentChannel) -> None:
     try:
         if load.deployed:
             _enter_release(load, channel.descriptors.pop(0))
-        program = load_builtin(load.path) if load.builtin else load_file(Path(load.path), load.config)
+        program = load_builtin(load.path) if load.builtin else load_file(Path(load.path), load.config, load.state_dir)
         name, _ = program.get_function(load.name)
         runner = None if load.check else _create_runner(channel, load, program, name)
     except (Exception, SystemExit) as error:  # noqa: BLE001 - a user's file may raise anything when it is loaded

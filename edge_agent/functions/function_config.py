@@ -1,4 +1,4 @@
-"""`edgewater.config`, the read-only mapping with the configuration and secrets of the running function file.
+"""What the agent gives the running function file: `edgewater.config` and `edgewater.state_dir()`.
 
     from edgewater import config
 
@@ -10,15 +10,19 @@ setting `function_config` or `FunctionKit(config=...)` overrides them. Values ne
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Iterator, Mapping
-from functools import cached_property
+from functools import cache, cached_property
 from pathlib import Path
 from typing import Any
 
 from edgewater.errors import quote_value
 
-__all__ = ["FileConfig", "FunctionConfig", "MissingConfigError", "config"]
+__all__ = ["STATE_FOLDER", "FileConfig", "FunctionConfig", "MissingConfigError", "config", "state_dir"]
+
+STATE_FOLDER = "function-state"
+"""The folder beside the spool that has a folder for each function file."""
 
 
 class MissingConfigError(KeyError):
@@ -31,7 +35,10 @@ class MissingConfigError(KeyError):
 class FileConfig:
     """The values for one function file. Its header is parsed on first use, so other files pay nothing for it."""
 
-    def __init__(self, path: str = "", source: bytes = b"", overrides: Mapping[str, Any] | None = None) -> None:
+    def __init__(
+        self, path: str = "", source: bytes = b"", overrides: Mapping[str, Any] | None = None, state_dir: str = ""
+    ) -> None:
+        self.state_dir = state_dir
         self._path = path
         self._source = source if b"///" in source else b""
         self._overrides = dict(overrides or {})
@@ -95,3 +102,39 @@ class FunctionConfig(Mapping[str, Any]):
 
 
 config = FunctionConfig()
+
+
+@cache
+def _create_temporary_state() -> Path:
+    import atexit
+    import shutil
+    import tempfile
+
+    folder = tempfile.mkdtemp(prefix="edgewater-state-")
+    atexit.register(shutil.rmtree, folder, ignore_errors=True)
+    return Path(folder)
+
+
+def state_dir() -> Path:
+    """Return the folder in which this function file keeps its own files, such as an SQLite database.
+
+    The folder belongs to the file's name on this device. It survives restarts, deployments and rollbacks, and has no
+    quota. A write is not in one transaction with the function's rows. Without an agent the folder is temporary.
+
+    Raises:
+        OSError: The folder cannot be created.
+
+    Example:
+        >>> from edgewater import state_dir
+        >>> _ = (state_dir() / "total.txt").write_text("42")
+        >>> (state_dir() / "total.txt").read_text()
+        '42'
+    """
+    if config.active is None or not config.active.state_dir:
+        return _create_temporary_state()
+    folder = Path(config.active.state_dir)
+    if not os.path.isdir(folder):
+        from edgewater.system.durable_folders import make_folder
+
+        make_folder(folder)
+    return folder

@@ -3,6 +3,8 @@
 A function's process (`child_main.py`) and the test kit (`edge_agent/testing.py`) share this code, so that tests behave
 like a device. A failed call loses only that call's rows, and an invalid value loses only that value. A coroutine is run
 to completion on an event loop that is kept for the function.
+
+For a `@continuous` generator, a call is the run from one `yield` to the next, and the next call is always due.
 """
 
 from __future__ import annotations
@@ -11,16 +13,17 @@ import contextlib
 import itertools
 import types
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.system.clock import Clock
 
-from .api import Message
-from .ipc_messages import FunctionBatch, StreamInput, TopicInput
+from .api import CALL_ROWS_MAX, Message
+from .function_collector import FunctionCollector
+from .ipc_messages import FunctionBatch, RowsCopy, StreamInput, TopicInput
 from .loader import DeclaredFunction
-from .readings_collector import create_collector
-from .table_collector import CALL_ROWS_MAX
 from .value_warnings import ValueWarnings
 
 if TYPE_CHECKING:
@@ -28,14 +31,27 @@ if TYPE_CHECKING:
 
 __all__ = ["FunctionInvoker"]
 
+COPY_INTERVAL_S = 0.02
 _NEVER_S = float("inf")
+_ENDED = object()
+
+
+def _is_single_reading(value: object) -> bool:
+    return type(value) is tuple and len(value) in (2, 3) and isinstance(value[-2], str)
 
 
 class FunctionInvoker:
     """Calls one function and buffers its rows. Callers must exhaust each iterator of batches that it returns."""
 
     def __init__(
-        self, name: str, declared: DeclaredFunction, clock: Clock, *, batch_rows: int, flush_interval_s: float
+        self,
+        name: str,
+        declared: DeclaredFunction,
+        clock: Clock,
+        *,
+        batch_rows: int,
+        flush_interval_s: float,
+        device: str = "",
     ) -> None:
         self.name = name
         self.declaration = declared.declaration
@@ -45,7 +61,16 @@ class FunctionInvoker:
         self.missed = 0
         self._call: Callable[..., Any] = declared.call
         self._clock = clock
-        self._collector = create_collector(name, self.declaration.stream, batch_rows)
+        self._create_collector = partial(FunctionCollector, name, self.declaration.stream, batch_rows, device)
+        self._collector = self._create_collector()
+        self.immediate_streams: frozenset[str] = frozenset()
+        self._copy_collector: FunctionCollector | None = None
+        self._full_copies: list[FunctionBatch] = []
+        self._copied_s = -_NEVER_S
+        self.copy_at_s = _NEVER_S
+        self._generator: Iterator[object] | AsyncIterator[object] | None = None
+        self.has_ended = False
+        """Whether a continuous function has returned or raised."""
         self._flush_interval_s = flush_interval_s
         self._loop: asyncio.Runner | None = None
         self.around_call: contextlib.AbstractContextManager[None] = contextlib.nullcontext()
@@ -53,12 +78,13 @@ class FunctionInvoker:
         self.awaited: object = None
         """The coroutine or async generator of the latest call. While it waits, it is on no thread's stack."""
         self.flush_at_s = _NEVER_S
-        self.next_call_s = clock.monotonic_s() if self.declaration.interval_s else _NEVER_S
+        is_due = self.declaration.interval_s or self.declaration.continuous
+        self.next_call_s = clock.monotonic_s() if is_due else _NEVER_S
 
     @property
     def due_s(self) -> float:
-        """The monotonic time at which the next timer call or flush is due."""
-        return min(self.next_call_s, self.flush_at_s)
+        """The monotonic time at which the next timer call, flush or copy is due."""
+        return min(self.next_call_s, self.flush_at_s, self.copy_at_s)
 
     @property
     def value_warnings(self) -> ValueWarnings:
@@ -80,6 +106,8 @@ class FunctionInvoker:
 
     def call_on_timer(self) -> Iterator[FunctionBatch]:
         """Make one timer call. The function's exceptions propagate, and an invalid result raises RejectError."""
+        if self.declaration.continuous:
+            return self._resume_and_collect()
         return self._call_and_collect(self._call)
 
     def schedule_next_call(self) -> None:
@@ -100,13 +128,65 @@ class FunctionInvoker:
         with self.around_call:
             result = call(*arguments)
             if isinstance(result, (types.CoroutineType, Awaitable, AsyncIterator)):
-                result = self._run_async(result)
+                result = self._run_async(result, result)
             if isinstance(result, Iterator):
                 # A generator's body is user code too. One row over the limit lets the collector reject the call.
                 result = list(itertools.islice(result, CALL_ROWS_MAX + 1))
+        return self._collect(result, started_us)
+
+    def _resume_and_collect(self) -> Iterator[FunctionBatch]:
+        try:
+            with self.around_call:
+                result = self._resume_generator()
+            if result is _ENDED:
+                raise RejectError(f"{self.name} has ended, which a @continuous function must not do")
+        except BaseException:
+            self.has_ended = True
+            raise
+        finally:
+            self.calls += 1
+        # The function may have waited for hours, so its rows get the time of the `yield`.
+        return self._collect([result] if _is_single_reading(result) else result, self._clock.time_us())
+
+    def _resume_generator(self) -> object:
+        if self._generator is None:
+            generator = self._call()
+            if not isinstance(generator, (Iterator, AsyncIterator)):
+                raise RejectError(f"{self.name} returned {quote_value(generator)}; a @continuous function must yield")
+            self._generator = generator
+        if isinstance(self._generator, AsyncIterator):
+            result = self._run_async(anext(self._generator, _ENDED), self._generator)
+        else:
+            result = next(self._generator, _ENDED)
+        return list(itertools.islice(result, CALL_ROWS_MAX + 1)) if isinstance(result, Iterator) else result
+
+    def _collect(self, result: object, ts_us: int) -> Iterator[FunctionBatch]:
         buffered_before = self._collector.rows
-        batches = self._collector.add(result, started_us)
+        batches = self._collector.add(result, ts_us)
+        if self._copy_collector is not None:
+            self._full_copies += self._copy_collector.add(result, ts_us)
+            if self._full_copies or self._copy_collector.rows:
+                self.copy_at_s = self._copied_s + COPY_INTERVAL_S
         return self._yield_and_schedule_flush(batches, buffered_before)
+
+    def set_immediate_streams(self, streams: frozenset[str]) -> None:
+        """Copy the rows of these streams from now on. Call `pop_copies()` and `flush()` first."""
+        self.immediate_streams = streams
+        self._copy_collector = self._create_collector() if streams else None
+
+    def pop_copies(self) -> list[RowsCopy]:
+        """Return the rows for immediate readers that have been collected since the last call of this method."""
+        if self._copy_collector is None:
+            return []
+        batches = [*self._full_copies, *self._copy_collector.flush()]
+        self._full_copies = []
+        self._copied_s = self._clock.monotonic_s()
+        self.copy_at_s = _NEVER_S
+        return [
+            RowsCopy(batch.stream, batch.rows, batch.body)
+            for batch in batches
+            if batch.stream in self.immediate_streams
+        ]
 
     def _yield_and_schedule_flush(
         self, batches: Iterator[FunctionBatch], buffered_before: int
@@ -123,7 +203,7 @@ class FunctionInvoker:
         elif self.flush_at_s == _NEVER_S:
             self.flush_at_s = self._clock.monotonic_s() + self._flush_interval_s
 
-    def _run_async(self, result: object) -> object:
+    def _run_async(self, result: object, awaited: object) -> object:
         # asyncio costs 2 MB, so it is imported only for async functions.
         import asyncio
 
@@ -136,7 +216,7 @@ class FunctionInvoker:
             assert isinstance(result, Awaitable), "the caller has checked the type"
             return await result
 
-        self.awaited = result
+        self.awaited = awaited
         return self._loop.run(await_result())
 
     def flush(self) -> Iterator[FunctionBatch]:
@@ -145,7 +225,10 @@ class FunctionInvoker:
         yield from self._collector.flush()
 
     def close(self) -> None:
-        """Close the event loop, if there is one."""
+        """Close a continuous function's generator, which runs its `finally` blocks, and the event loop."""
+        generator, self._generator = self._generator, None
+        if isinstance(generator, types.GeneratorType):
+            generator.close()
         if self._loop is not None:
             self._loop.close()
             self._loop = None

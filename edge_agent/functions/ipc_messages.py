@@ -2,9 +2,9 @@
 
 A frame is a 4-byte little-endian length followed by a msgpack array whose first element is the message's tag.
 
-    agent -> function   Load, BatchAck, TopicInput, StreamInput, Listen, Call (from a gateway), Stop
-    function -> agent   Loaded, FunctionBatch, InputAck, FunctionFailure, ValueWarning, CounterReport (about once a
-    second), CallLocation, Reply (to a Call), Stopped
+    agent -> function   Load, BatchAck, TopicInput, StreamInput, ImmediateStreams, Listen, Call (from a gateway), Stop
+    function -> agent   Loaded, FunctionBatch, RowsCopy, InputAck, FunctionFailure, ValueWarning, CounterReport (about
+    once a second), CallLocation, CallTimeout, Reply (to a Call), Stopped
 
 Guarantees: a batch is in the spool once its BatchAck reports no rejection. An input is finished once its InputAck is
 sent, whatever the outcome of the call.
@@ -34,16 +34,19 @@ __all__ = [
     "AgentChannel",
     "BatchAck",
     "CallLocation",
+    "CallTimeout",
     "CounterReport",
     "FrameReader",
     "FromAgent",
     "FromFunction",
     "FunctionBatch",
     "FunctionFailure",
+    "ImmediateStreams",
     "InputAck",
     "Listen",
     "Load",
     "Loaded",
+    "RowsCopy",
     "Stop",
     "Stopped",
     "StreamInput",
@@ -63,7 +66,8 @@ class Load(msgspec.Struct, array_like=True, tag="load", frozen=True):
     """Asks the process to run the function `name`, or the first declared function if `name` is empty.
 
     `path` is a file, or the name of a module if `builtin` is set. With `check`, the process only reports the
-    declarations and exits. `config` overrides the defaults in the file's header.
+    declarations and exits. `config` overrides the defaults in the file's header. `state_dir` is the file's state
+    folder, and `device` is the agent's name.
 
     A `deployed` file runs in its own folder with `import_paths` on `sys.path`, and prints to the pipe that is passed
     with this frame (SCM_RIGHTS).
@@ -78,6 +82,8 @@ class Load(msgspec.Struct, array_like=True, tag="load", frozen=True):
     config: dict[str, Any] = msgspec.field(default_factory=dict)
     deployed: bool = False
     import_paths: tuple[str, ...] = ()
+    state_dir: str = ""
+    device: str = ""
 
 
 class BatchAck(msgspec.Struct, array_like=True, tag="answer", frozen=True):
@@ -101,6 +107,12 @@ class StreamInput(msgspec.Struct, array_like=True, tag="rows", frozen=True):
     stream: str
     rows: int
     body: bytes
+
+
+class ImmediateStreams(msgspec.Struct, array_like=True, tag="immediate", frozen=True):
+    """Names those of the function's streams that have an immediate reader from now on."""
+
+    streams: frozenset[str]
 
 
 class Listen(msgspec.Struct, array_like=True, tag="listen", frozen=True):
@@ -127,12 +139,24 @@ class Loaded(msgspec.Struct, array_like=True, tag="loaded", frozen=True):
 
 
 class FunctionBatch(msgspec.Struct, array_like=True, tag="batch", frozen=True):
-    """The encoded body of one batch, with the trace id of the gateway call that produced it, if any."""
+    """The encoded body of one batch, with the trace id of the gateway call that produced it, if any.
+
+    `copied` means that the immediate readers get these rows from a RowsCopy.
+    """
 
     stream: str
     rows: int
     body: bytes
     trace: bytes = b""
+    copied: bool = False
+
+
+class RowsCopy(msgspec.Struct, array_like=True, tag="copy", frozen=True):
+    """Rows for the immediate readers of a stream. They are neither spooled nor acknowledged."""
+
+    stream: str
+    rows: int
+    body: bytes
 
 
 class InputAck(msgspec.Struct, array_like=True, tag="taken", frozen=True):
@@ -160,6 +184,12 @@ class CallLocation(msgspec.Struct, array_like=True, tag="location", frozen=True)
     place: str
 
 
+class CallTimeout(msgspec.Struct, array_like=True, tag="timeout", frozen=True):
+    """A call has exceeded its timeout at `place`. The process has sent its rows and waits to be killed."""
+
+    place: str
+
+
 class CounterReport(msgspec.Struct, array_like=True, tag="report", frozen=True):
     """Counters since the process started.
 
@@ -178,6 +208,7 @@ class CounterReport(msgspec.Struct, array_like=True, tag="report", frozen=True):
         hint: Advice on keys that are probably not meant as readings.
         request_s: The longest time for which a request to a WSGI app has been running without any output.
         request_place: The `file:line` at which that request is.
+        lost: The rows that were dropped at a full spool, because an immediate reader must not be paused.
     """
 
     calls: int
@@ -194,13 +225,24 @@ class CounterReport(msgspec.Struct, array_like=True, tag="report", frozen=True):
     hint: str = ""
     request_s: float = 0.0
     request_place: str = ""
+    lost: int = 0
 
 
-FromAgent: TypeAlias = Load | BatchAck | TopicInput | StreamInput | Listen | Call | Stop
+FromAgent: TypeAlias = Load | BatchAck | TopicInput | StreamInput | ImmediateStreams | Listen | Call | Stop
 FromFunction: TypeAlias = (
-    Loaded | FunctionBatch | InputAck | FunctionFailure | ValueWarning | CounterReport | CallLocation | Reply | Stopped
+    Loaded
+    | FunctionBatch
+    | RowsCopy
+    | InputAck
+    | FunctionFailure
+    | ValueWarning
+    | CounterReport
+    | CallLocation
+    | CallTimeout
+    | Reply
+    | Stopped
 )
-_from_agent = msgspec.msgpack.Decoder(Load | BatchAck | TopicInput | StreamInput | Listen | Call | Stop)
+_from_agent = msgspec.msgpack.Decoder(FromAgent)
 _from_function = msgspec.msgpack.Decoder(FromFunction)
 _encoder = msgspec.msgpack.Encoder()
 

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import contextlib
 import importlib
+import io
 import os
 import sys
 import types
@@ -129,10 +130,13 @@ def _suggest_path(path: Path) -> str:
 def _read_source(path: Path) -> bytes:
     source = locate(path)
     try:
-        size = source.stat().st_size
-        if size > FILE_BYTES_MAX:
-            raise LimitError(f"function file {path} bytes", size, FILE_BYTES_MAX, "keep data in files of its own")
-        return source.read_bytes()
+        # With `pathlib` or a buffered file, each forked process copies more pages.
+        with io.FileIO(source) as file:
+            size = file.seek(0, os.SEEK_END)
+            if size > FILE_BYTES_MAX:
+                raise LimitError(f"function file {path} bytes", size, FILE_BYTES_MAX, "keep data in files of its own")
+            file.seek(0)
+            return file.readall()
     except FileNotFoundError:
         raise StopError(f"function file {path} does not exist; {_suggest_path(path)}") from None
     except OSError as error:
@@ -162,10 +166,11 @@ def _check_stem(path: Path) -> None:
         )
 
 
-def load_file(path: Path, overrides: Mapping[str, Any] | None = None) -> FunctionModule:
+def load_file(path: Path, overrides: Mapping[str, Any] | None = None, state_dir: str = "") -> FunctionModule:
     """Execute the file as a module named after it, with its folder on `sys.path` as for a script.
 
-    From now on, `edgewater.config` has the defaults of the file's header and the `overrides`.
+    From now on, `edgewater.config` has the defaults of the file's header and the `overrides`, and
+    `edgewater.state_dir()` returns `state_dir`.
 
     Raise RejectError if it declares no function, and StopError if it cannot be read. The file's own exceptions
     propagate.
@@ -178,7 +183,7 @@ def load_file(path: Path, overrides: Mapping[str, Any] | None = None) -> Functio
     module = types.ModuleType(path.stem)
     module.__file__ = str(path)
     sys.modules[module.__name__] = module
-    config.active = file_config = FileConfig(str(path), source, overrides)
+    config.active = file_config = FileConfig(str(path), source, overrides, state_dir)
     with _disable_flask_run():
         exec(compile_source(source, path), vars(module))  # noqa: S102 - running the user's file is what this is for
     return _collect_functions(module, source, str(path), file_config)

@@ -2,12 +2,14 @@
 
 The main thread runs user code. Until a call returns, it cannot flush the rows of earlier calls, or read the `Stop`
 message with which the agent asks the process to exit. A second thread does both for it, but only during calls that
-began with rows in the buffer. In any other call, `Stop` is not seen until the call returns.
+began with rows in the buffer, and for `@continuous` functions. In any other call, `Stop` is not seen until the call
+returns. The thread also notices a call that exceeds its timeout, which therefore counts only user code.
 
 The second thread runs alongside user code, but never alongside the main thread's own flushing and reading. It acts only
 during a call, and the main thread waits for it when the call returns.
 
-Limits: an extension that holds the GIL for the whole call blocks the second thread too.
+Limits: an extension that holds the GIL for the whole call blocks the second thread too. The agent then enforces
+the timeout (`process_handle.py`).
 """
 
 from __future__ import annotations
@@ -17,44 +19,55 @@ from collections.abc import Callable
 
 from edgewater.system.clock import Clock
 
-__all__ = ["LONG_CALL_S", "LongCallWatcher"]
+__all__ = ["LOCATE_INTERVAL_S", "LONG_CALL_S", "LongCallWatcher"]
 
 _POLL_S = 0.2
-_LOCATE_INTERVAL_S = 2.0
+_URGENT_POLL_S = 0.04
+LOCATE_INTERVAL_S = 2.0
 LONG_CALL_S = 0.1
 
 
 class LongCallWatcher:
     """A context manager for user code, which runs `housekeeping` in a second thread while that code takes long.
 
-    `housekeeping` runs only in calls that begin while `has_rows()` is true. `report_location` runs in any long call.
+    `housekeeping` runs only in calls that begin while `needs_housekeeping()` is true. `report_location` runs in any
+    long call. `on_timeout` runs when a call has lasted `timeout_s`, if that is set.
     """
 
     def __init__(
         self,
         clock: Clock,
-        has_rows: Callable[[], bool],
+        *,
+        needs_housekeeping: Callable[[], bool],
         housekeeping: Callable[[], None],
         report_location: Callable[[], None],
+        timeout_s: float,
+        on_timeout: Callable[[], None],
     ) -> None:
         self._clock = clock
-        self._has_rows = has_rows
+        self._needs_housekeeping = needs_housekeeping
         self._housekeeping = housekeeping
         self._report_location = report_location
+        self._timeout_s = timeout_s
+        self._on_timeout = on_timeout
         self._lock = _thread.allocate_lock()
         self._wake_up = _thread.allocate_lock()
         self._wake_up.acquire()
-        self._poll_s = _LOCATE_INTERVAL_S
+        self._poll_s = _POLL_S if timeout_s else LOCATE_INTERVAL_S
+        self.is_urgent = False
+        """Whether an immediate reader waits for what `housekeeping` sends."""
         self._call_started_s: float | None = None
-        self._began_with_rows = False
+        self._has_housekeeping = False
         self._started = False
         self._closed = False
 
     def __enter__(self) -> None:
-        self._began_with_rows = self._has_rows()
-        if self._began_with_rows and self._poll_s != _POLL_S:
-            self._poll_s = _POLL_S  # Most functions never need the thread this often.
-            self._wake_up.release()
+        self._has_housekeeping = self._needs_housekeeping()
+        poll_s = _URGENT_POLL_S if self.is_urgent else _POLL_S
+        if self._has_housekeeping and self._poll_s != poll_s:
+            self._poll_s = poll_s  # Most functions never need the thread this often.
+            if self._wake_up.locked():
+                self._wake_up.release()
         if not self._started:
             try:
                 _thread.start_new_thread(self._watch, ())
@@ -68,6 +81,11 @@ class LongCallWatcher:
         with self._lock:
             pass  # Wait for housekeeping that is in progress.
 
+    @property
+    def is_in_call(self) -> bool:
+        """Whether user code is running."""
+        return self._call_started_s is not None
+
     def close(self) -> None:
         """Let the thread exit."""
         self._closed = True
@@ -80,12 +98,15 @@ class LongCallWatcher:
                 with self._lock:
                     started_s = self._call_started_s
                     now_s = self._clock.monotonic_s()
-                    if started_s is None or now_s - started_s < LONG_CALL_S:
-                        continue
-                    if now_s - located_s >= _LOCATE_INTERVAL_S:
+                    running_s = 0.0 if started_s is None else now_s - started_s
+                    is_long = running_s >= min(LONG_CALL_S, self._poll_s)
+                    # With a timeout, the agent takes the lack of any message for native code that holds the GIL.
+                    if (is_long or self._timeout_s) and now_s - located_s >= LOCATE_INTERVAL_S:
                         located_s = now_s
                         self._report_location()
-                    if self._began_with_rows:
+                    if self._timeout_s and running_s >= self._timeout_s:
+                        self._on_timeout()
+                    elif is_long and self._has_housekeeping:
                         self._housekeeping()
         except (EOFError, OSError):
             pass  # The agent is gone. The main thread gets the same error after its call and ends the process.

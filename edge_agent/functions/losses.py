@@ -27,6 +27,13 @@ class LossCounters:
                 "lost %s of function %s that the spool had not accepted: %s", count_of(count, "row"), function, reason
             )
 
+    def add_dropped_rows(self, count: int, function: str, *, is_first: bool) -> None:
+        """Record rows that a function has dropped at a full spool. That goes on, so only the first are logged."""
+        if is_first:
+            self.add_rows(count, function, "it is full, and the function keeps running for an immediate reader")
+        else:
+            self.rows += count
+
     def add_messages(self, count: int, function: str, reason: str) -> None:
         """Record messages that the agent received and that a function will never process."""
         if count:

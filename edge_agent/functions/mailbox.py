@@ -44,6 +44,8 @@ class Mailbox:
         self._latest_payload_hashes: OrderedDict[str, int] = OrderedDict()
         """The hash of each topic's latest payload. The most recently used topic comes last."""
         self.missed = 0
+        self.immediate = False
+        """Whether the function reads its stream without waiting for the spool."""
 
     def __len__(self) -> int:
         return len(self._items)
@@ -163,6 +165,11 @@ class MailboxRegistry:
         """Return True if any function reads `stream`."""
         return any(reads == stream for reads, _ in tuple(self._streams.values()))
 
+    @property
+    def immediate_streams(self) -> frozenset[str]:
+        """The streams that have an immediate reader."""
+        return frozenset(reads for reads, mailbox in tuple(self._streams.values()) if mailbox.immediate)
+
     def route_message(self, message: TopicInput, filters: tuple[str, ...] = ()) -> bool:
         """Queue a message for each function whose filter matches, and return True if there was one.
 
@@ -177,11 +184,11 @@ class MailboxRegistry:
                     mailbox.put_message(message)
         return matched
 
-    def route_rows(self, rows: StreamInput) -> None:
-        """Queue an accepted batch for each function that reads its stream."""
+    def route_rows(self, rows: StreamInput, *, immediate: bool = False) -> None:
+        """Queue rows for the immediate readers of their stream, or an accepted batch for its other readers."""
         with self._lock:
             for reads, mailbox in self._streams.values():
-                if reads == rows.stream:
+                if reads == rows.stream and mailbox.immediate == immediate:
                     mailbox.put(rows)
 
     def pop(self, mailbox: Mailbox) -> TopicInput | StreamInput | None:

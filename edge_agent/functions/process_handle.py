@@ -38,6 +38,7 @@ from .ipc_messages import (
     FromAgent,
     FromFunction,
     FunctionBatch,
+    ImmediateStreams,
     InputAck,
     Listen,
     Load,
@@ -48,6 +49,7 @@ from .ipc_messages import (
     decode_from_function,
     encode,
 )
+from .long_calls import LOCATE_INTERVAL_S
 from .mailbox import Mailbox
 from .output_capture import OutputCapture
 
@@ -58,6 +60,8 @@ RESTART_MAX_S = 30.0
 HEALTHY_RUN_S = 10.0
 _EXIT_TIMEOUT_S = 2.0
 _LOADING_GRACE_S = 0.2
+_FROZEN_AFTER_S = LOCATE_INTERVAL_S + 1.0
+"""How long after its timeout a process that sends nothing at all is taken to be frozen."""
 _RESTART_BACKOFF = Backoff(RESTART_MIN_S, RESTART_MAX_S)
 _RECEIVE_BYTES = 256 * 1024
 _NO_REPORT = CounterReport(0, 0, 0)
@@ -138,6 +142,8 @@ class FunctionProcess:
     """The revision that runs in place of `source`, if any."""
     local_config: Mapping[str, Any] = field(default_factory=dict)
     """The values of `edgewater.config` if the function is not deployed."""
+    state_dir: str = ""
+    device: str = ""
     state: str = "new"
     version: bytes = b""
     run_number: int = 0
@@ -162,6 +168,10 @@ class FunctionProcess:
     report: CounterReport = _NO_REPORT
     """The counters that the current process reported last."""
     silent_since_s: float = 0.0
+    last_message_s: float = 0.0
+    frozen_since_s: float = float("inf")
+    immediate_streams: frozenset[str] = frozenset()
+    """The streams that the current process has been asked to copy."""
     hung_counted_s: float = float("-inf")
     overdue_since_s: float = float("inf")
     stuck_s: float = 0.0
@@ -169,6 +179,8 @@ class FunctionProcess:
     call_place: str = ""
     rows: int = 0
     last_error: str = ""
+    timeout_error: str = ""
+    """Why the current process was killed, if it was for a timeout."""
     load_error: str = ""
     """Why the most recent attempt to start the function failed, if it did."""
     declaration: FunctionDeclaration | None = None
@@ -218,6 +230,8 @@ class FunctionProcess:
             self.start_process,
             self.deployed,
             self.local_config,
+            self.state_dir,
+            self.device,
         )
 
     def start(self, now_s: float, on_output: Callable[[str, list[str]], None]) -> socket.socket:
@@ -231,7 +245,8 @@ class FunctionProcess:
         self.run_number += 1
         self.starts += 1
         self.report = _NO_REPORT
-        self.call_place = ""
+        self.call_place = self.timeout_error = ""
+        self.immediate_streams = frozenset()
         self.held_rows = 0
         self.loaded = self.finished = False
         if self.deployed is None:
@@ -253,6 +268,8 @@ class FunctionProcess:
             config={**deployed.config, **deployed.secrets} if deployed else dict(self.local_config),
             deployed=deployed is not None,
             import_paths=tuple(map(os.path.abspath, deployed.import_paths)) if deployed else (),
+            state_dir=self.state_dir,
+            device=self.device,
         )
 
     def send(self, message: FromAgent) -> None:
@@ -361,7 +378,12 @@ class FunctionProcess:
         self.stuck_s = 0.0
         if self.state != "running" or self.declaration is None:
             return
-        limit_s = max(HUNG_AFTER_S, self.declaration.interval_s)
+        timeout_s = self.declaration.timeout_s
+        if timeout_s:
+            self._kill_if_frozen(now_s, timeout_s)
+        elif self.declaration.continuous:
+            return
+        limit_s = max(HUNG_AFTER_S, self.declaration.interval_s, timeout_s)
         silent_s = now_s - self.silent_since_s
         self.overdue_since_s = min(self.overdue_since_s, now_s) if silent_s >= limit_s else float("inf")
         # The call may have begun a while after the last report, or the process was suspended along with the agent.
@@ -373,6 +395,33 @@ class FunctionProcess:
             totals.hung += 1
             totals.last_error = f"a call has not returned for over {limit_s:g} s"
             self.hung_counted_s = now_s
+
+    def _kill_if_frozen(self, now_s: float, timeout_s: float) -> None:
+        """Enforce the timeout for a process that cannot do so itself, because native code holds the GIL."""
+        is_silent = now_s - self.last_message_s >= timeout_s + _FROZEN_AFTER_S
+        self.frozen_since_s = min(self.frozen_since_s, now_s) if is_silent else float("inf")
+        # The process may only have been suspended along with the agent.
+        if now_s - self.frozen_since_s >= REPORT_INTERVAL_S:
+            self.kill_for_timeout("")
+
+    def kill_for_timeout(self, place: str) -> None:
+        """Kill the process because a call has exceeded its timeout. It is restarted like any that has ended."""
+        if self.declaration is not None:
+            verb = "yield" if self.declaration.continuous else "return"
+            place = place or os.path.basename(self.path)
+            self.timeout_error = f"it did not {verb} within its timeout of {self.declaration.timeout_s:g} s ({place})"
+            self.record_error(self.timeout_error)
+        self.kill()
+
+    def announce_immediate_streams(self, streams: frozenset[str]) -> None:
+        """Tell the process which of its own streams are among `streams`, if that has changed."""
+        if self.state != "running" or self.declaration is None or self.declaration.http:
+            return
+        if streams:
+            streams = streams.intersection(self.declaration.written_streams)
+        if streams != self.immediate_streams:
+            self.immediate_streams = streams
+            self.send(ImmediateStreams(streams))
 
     def send_input(self, item: TopicInput | StreamInput) -> None:
         """Send a message or rows to the process. Check `can_accept_input` first."""
@@ -454,7 +503,7 @@ class FunctionProcess:
         """Note that the process has loaded its file and may be calling the function."""
         self.loaded = True
         self.load_error = ""
-        self.silent_since_s = now_s
+        self.silent_since_s = self.last_message_s = now_s
         self.version = version if self.deployed is None else self.deployed.source.version
         if (totals := self.totals) is not None and self.declaration is not None:
             totals.interval_s = self.declaration.interval_s

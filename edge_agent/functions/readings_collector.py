@@ -8,6 +8,7 @@ For the stream `readings` (`ts`, `name`, and `value` as float64), a call may ret
     [(name, value), ...]             the same; any iterable or generator works
     [(ts, name, value), ...]         readings with their own timestamps: Unix times or aware datetimes
     readings(...)                    columns, for thousands of rows that are already in arrays
+    child(name, ...)                 any of these for a device behind this one; see `function_collector.py`
 
 `edgewater/protocol/reading_values.py` defines the valid values. Strings go to the stream `readings_text`.
 
@@ -26,22 +27,23 @@ from __future__ import annotations
 import itertools
 import math
 from array import array
-from collections.abc import Iterable, Iterator
-from typing import Protocol, SupportsFloat, SupportsIndex
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any
 
 from edgewater.errors import LimitError, RejectError, quote_value
 from edgewater.protocol import columns, wire
 from edgewater.protocol.columns import choose_code_type
-from edgewater.protocol.reading_values import to_reading_value
+from edgewater.protocol.reading_values import is_numpy_float, to_reading_value
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 
-from .api import Readings, validate_reading_name
+from .api import CALL_ROWS_MAX, Readings, validate_reading_name
 from .ipc_messages import FunctionBatch
-from .table_collector import CALL_ROWS_MAX, TableCollector, get_row_fields, is_row
+from .numeric_arrays import is_array_like
+from .table_collector import TableCollector, get_row_fields, is_row
 from .value_conversion import convert_row_timestamp
 from .value_warnings import ValueWarnings
 
-__all__ = ["BULK_ROWS_MAX", "ReadingsCollector", "RowCollector", "create_collector"]
+__all__ = ["BULK_ROWS_MAX", "ReadingsCollector"]
 
 BULK_ROWS_MAX = 16_384
 """The rows per batch for `readings(...)`. At 17 bytes per row this is 278 KiB, below BATCH_BYTES_MAX even uncompressed.
@@ -50,34 +52,8 @@ _NAME_BYTES_MAX = 256 * 1024
 _MICROSECOND_TIMESTAMPS = range(10**14, 10**17)
 """The range of timestamps whose magnitude shows that they are in microseconds."""
 
-RawReading = tuple[object, object, object]
+RawReading = tuple[object, object, Any]
 """An unvalidated (timestamp, name, value). A timestamp of None means the time of the call."""
-
-
-class RowCollector(Protocol):
-    """Buffers the rows of one function until they fill a batch."""
-
-    notes: ValueWarnings
-
-    @property
-    def rows(self) -> int:
-        """The number of buffered rows."""
-        ...
-
-    def add(self, result: object, ts_us: int) -> Iterator[FunctionBatch]:
-        """Add the result of a call that started at `ts_us`, and yield the batches that become full."""
-        ...
-
-    def flush(self) -> Iterator[FunctionBatch]:
-        """Yield the buffered rows as one batch per stream."""
-        ...
-
-
-def create_collector(function: str, stream: str, batch_rows: int) -> RowCollector:
-    """Return the appropriate collector for `stream`."""
-    if stream == READINGS:
-        return ReadingsCollector(batch_rows, function)
-    return TableCollector(function, stream, batch_rows)
 
 
 def _not_a_reading_error(what: str, function: str) -> RejectError:
@@ -93,9 +69,8 @@ def iterate_raw_readings(result: object, function: str) -> Iterator[RawReading]:
         for name, value in get_row_fields(result).items():
             yield None, name, value
         return
-    if isinstance(result, (str, SupportsFloat, SupportsIndex)) and (
-        isinstance(result, str) or not isinstance(result, Iterable)
-    ):
+    is_number = hasattr(result, "__float__") or hasattr(result, "__index__")
+    if isinstance(result, str) or (is_number and not isinstance(result, Iterable)):
         yield None, function, result
         return
     if isinstance(result, bytes) or not isinstance(result, Iterable):
@@ -114,10 +89,11 @@ def _narrow_codes(codes: array[int], entries: int) -> array[int]:
 
 
 def encode_readings_batch(
-    ts: array[int], names: tuple[str, ...], codes: array[int], values: array[float]
+    ts: array[int], names: tuple[str, ...], codes: array[int], values: array[float], children: Sequence[str] = ()
 ) -> FunctionBatch:
     body = wire.encode_columns(
         [
+            *([columns.string_column("device", children)] if children else []),
             columns.timestamp_column("ts", ts),
             columns.dictionary_column("name", codes, names),
             columns.float_column("value", values),
@@ -129,8 +105,8 @@ def encode_readings_batch(
 class ReadingsCollector:
     """Buffers numbers for the stream `readings` and strings for `readings_text` until they fill a batch."""
 
-    def __init__(self, batch_rows: int, function: str) -> None:
-        self.notes = ValueWarnings(function)
+    def __init__(self, batch_rows: int, function: str, notes: ValueWarnings | None = None) -> None:
+        self.notes = notes or ValueWarnings(function)
         self._batch_rows = batch_rows
         self._function = function
         self._texts = TableCollector(function, READINGS_TEXT, batch_rows, self.notes)
@@ -141,6 +117,7 @@ class ReadingsCollector:
         self._values = array("d")
         self._codes = array("i")
         self._names: dict[str, int] = {}
+        self._children: list[str] = []
         self._name_bytes = 0
 
     @property
@@ -148,15 +125,16 @@ class ReadingsCollector:
         """The number of buffered rows."""
         return len(self._ts) + self._texts.rows
 
-    def add(self, result: object, ts_us: int) -> Iterator[FunctionBatch]:
+    def add(self, result: object, ts_us: int, child: str = "") -> Iterator[FunctionBatch]:
         """Add the result of a call, and yield the batches that become full.
 
-        All rows are validated before the first batch is yielded. The caller must exhaust the iterator.
+        All rows are validated before the first batch is yielded. The caller must exhaust the iterator. A collector
+        takes either only rows with the name of a `child`, or only rows without.
         """
         if result is None:
             return iter(())
         if isinstance(result, Readings):
-            return self._add_columns(result, ts_us)
+            return self._add_columns(result, self._convert_times(result.ts, ts_us), child)
         if is_row(result):
             result = get_row_fields(result)
             self.notes.check_reading_names(result)
@@ -172,11 +150,11 @@ class ReadingsCollector:
                 numbers.append((ts, name, number))
             if text is not None:
                 texts.append((ts, name, text))
-        return itertools.chain(self._add_numeric_rows(numbers), self._add_text_rows(texts))
+        return itertools.chain(self._add_numeric_rows(numbers, child), self._add_text_rows(texts, child))
 
-    def _add_text_rows(self, rows: list[tuple[int, str, str]]) -> Iterator[FunctionBatch]:
+    def _add_text_rows(self, rows: list[tuple[int, str, str]], child: str) -> Iterator[FunctionBatch]:
         for ts, name, text in rows:
-            yield from self._texts.add({"name": name, "value": text}, ts)
+            yield from self._texts.add({"name": name, "value": text}, ts, child)
 
     def _validate_reading(self, raw_reading: RawReading, clock_us: int) -> tuple[int, str, float | None, str | None]:
         ts, name, value = raw_reading
@@ -190,15 +168,19 @@ class ReadingsCollector:
                     f"time stamp {quote_value(ts)} of {quote_value(name)} of function {self._function} {error}"
                 ) from None
         name = validate_reading_name(name)
-        if type(value) is float and not math.isnan(value):
-            return ts, name, value, None
+        kind: type = type(value)
+        if (kind is float or is_numpy_float(kind)) and not math.isnan(value):
+            return ts, name, float(value), None
         try:
             number, text = to_reading_value(value)
         except RejectError as error:
-            raise RejectError(f"reading {quote_value(name)} of function {self._function}: {error}") from None
+            advice = ""
+            if is_array_like(value) or isinstance(value, (bytes, bytearray)):
+                advice = f" (arrays and bytes need a stream of their own, as stream={quote_value(self._function)})"
+            raise RejectError(f"reading {quote_value(name)} of function {self._function}: {error}{advice}") from None
         return ts, name, number, text
 
-    def _add_numeric_rows(self, rows: list[tuple[int, str, float]]) -> Iterator[FunctionBatch]:
+    def _add_numeric_rows(self, rows: list[tuple[int, str, float]], child: str) -> Iterator[FunctionBatch]:
         for ts, name, value in rows:
             code = self._names.get(name)
             if code is None:
@@ -207,17 +189,29 @@ class ReadingsCollector:
             self._ts.append(ts)
             self._codes.append(code)
             self._values.append(value)
+            if child:
+                if not self._children or child != self._children[-1]:
+                    self._name_bytes += len(child)
+                self._children.append(child)
             if len(self._ts) >= self._batch_rows or self._name_bytes >= _NAME_BYTES_MAX:
                 yield self._pop_batch()
 
-    def _add_columns(self, rows: Readings, clock_us: int) -> Iterator[FunctionBatch]:
+    def _convert_times(self, times: array[Any], clock_us: int) -> array[int]:
+        if times.typecode == "q" and (
+            not times or (min(times) in _MICROSECOND_TIMESTAMPS and max(times) in _MICROSECOND_TIMESTAMPS)
+        ):
+            return times
+        try:
+            return array("q", [self.notes.convert_timestamp(time, clock_us) for time in times])
+        except RejectError as error:
+            raise RejectError(f"a time stamp in the readings() of function {self._function} {error}") from None
+
+    def _add_columns(self, rows: Readings, times: array[int], child: str) -> Iterator[FunctionBatch]:
         yield from self.flush()
-        times = rows.ts
-        if times and not (min(times) in _MICROSECOND_TIMESTAMPS and max(times) in _MICROSECOND_TIMESTAMPS):
-            times = array("q", [self.notes.convert_timestamp(time, clock_us) for time in times])
         for start in range(0, len(times), BULK_ROWS_MAX):
             part = slice(start, start + BULK_ROWS_MAX)
-            yield encode_readings_batch(times[part], rows.names, rows.codes[part], rows.values[part])
+            children = [child] * len(times[part]) if child else []
+            yield encode_readings_batch(times[part], rows.names, rows.codes[part], rows.values[part], children)
 
     def flush(self) -> Iterator[FunctionBatch]:
         """Yield the buffered rows as one batch for each of the two streams."""
@@ -227,6 +221,8 @@ class ReadingsCollector:
 
     def _pop_batch(self) -> FunctionBatch:
         names = tuple(self._names)
-        batch = encode_readings_batch(self._ts, names, _narrow_codes(self._codes, len(names)), self._values)
+        batch = encode_readings_batch(
+            self._ts, names, _narrow_codes(self._codes, len(names)), self._values, self._children
+        )
         self._clear()
         return batch

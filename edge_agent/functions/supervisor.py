@@ -19,10 +19,12 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import os
 import selectors
 import socket
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
+from pathlib import PurePath
 from typing import Any, NamedTuple
 
 from edgewater.errors import DecodeError
@@ -35,11 +37,13 @@ from .function_status import describe_function
 from .http_ports import HttpPorts, HttpSettings
 from .ipc_messages import (
     CallLocation,
+    CallTimeout,
     CounterReport,
     FromFunction,
     FunctionBatch,
     FunctionFailure,
     Loaded,
+    RowsCopy,
     Stopped,
     StreamInput,
     TopicInput,
@@ -84,7 +88,8 @@ class FunctionSupervisor:
     """Runs the functions of the given sources and of deployments until `stop()` is called.
 
     `config` has the values of `edgewater.config` for the given sources. With `accepts_deployments`, no error of a
-    function is fatal, so that a deployment can still repair the device.
+    function is fatal, so that a deployment can still repair the device. Each source gets a state folder in
+    `state_folder`.
     """
 
     def __init__(
@@ -100,7 +105,11 @@ class FunctionSupervisor:
         start: ProcessFactory = start_process,
         config: Mapping[str, Any] | None = None,
         accepts_deployments: bool = False,
+        state_folder: PurePath | None = None,
+        device: str = "",
     ) -> None:
+        self._state_folder = state_folder
+        self._device = device
         self._sources = SourceTable(sources)
         self._config = config or {}
         self._accepts_deployments = accepts_deployments
@@ -145,8 +154,20 @@ class FunctionSupervisor:
 
     def _create_first_function(self, source: FunctionSource) -> FunctionProcess:
         deployed = self._sources.get_run(source)
+        state_dir = ""
+        if self._state_folder is not None:
+            # A deployment has the name of the local file that it replaces, so it continues with that file's state.
+            state_dir = os.path.abspath(self._state_folder / PurePath(source.path).stem)
         return FunctionProcess(
-            source, "", self._batch_rows, self._flush_interval_s, self._start, deployed, self._config
+            source,
+            "",
+            self._batch_rows,
+            self._flush_interval_s,
+            self._start,
+            deployed,
+            self._config,
+            state_dir,
+            self._device,
         )
 
     # -- from other threads ------------------------------------------------------------------------------------
@@ -214,8 +235,10 @@ class FunctionSupervisor:
         if not self._stopping:
             for source in self._reloads.advance(self.functions, self._clock.monotonic_s()):
                 self._replace_functions(source)
+        immediate_streams = self._mailboxes.immediate_streams
         for function in self.functions:
             function.check_for_stuck_call(now_s)
+            function.announce_immediate_streams(immediate_streams)
             self.send_queued_inputs(function)
 
     def _replace_functions(self, source: FunctionSource) -> None:
@@ -296,6 +319,7 @@ class FunctionSupervisor:
 
     def _read_messages(self, function: FunctionProcess) -> None:
         try:
+            function.last_message_s = self._clock.monotonic_s()
             for message in function.receive():
                 if not function.rejected:
                     self._handle_message(function, message)
@@ -310,6 +334,8 @@ class FunctionSupervisor:
             function.submitted_rows += message.rows
             function.held_rows = max(0, function.held_rows - message.rows)
             function.buffered_rows = max(0, function.buffered_rows - message.rows)
+            if not message.copied:
+                self._mailboxes.route_rows(StreamInput(message.stream, message.rows, message.body), immediate=True)
             batch_for_readers = message if self._mailboxes.has_reader(message.stream) else None
             self._submit(
                 BatchToken(function, function.run_number, message.rows, batch_for_readers),
@@ -317,12 +343,18 @@ class FunctionSupervisor:
                 function.version,
                 message,
             )
+        elif isinstance(message, RowsCopy):
+            self._mailboxes.route_rows(StreamInput(message.stream, message.rows, message.body), immediate=True)
         elif isinstance(message, Reply):
             self.on_reply(message)
         elif isinstance(message, CounterReport):
+            lost_before = function.report.lost
+            self.losses.add_dropped_rows(message.lost - lost_before, function.name, is_first=not lost_before)
             function.record_report(message, self._clock.monotonic_s())
         elif isinstance(message, CallLocation):
             function.call_place = message.place
+        elif isinstance(message, CallTimeout):
+            function.kill_for_timeout(message.place)
         elif isinstance(message, FunctionFailure):
             text = f"{message.text} ({message.place})" if message.place else message.text
             function.record_error(function.clean_error(text))
@@ -354,7 +386,10 @@ class FunctionSupervisor:
             restart_delay_s = function.start_at_s - self._clock.monotonic_s()
             name = function.label
             log.warning(
-                "function %s: process ended (%s); next start in %.1f s", name, protocol_error or status, restart_delay_s
+                "function %s: process ended (%s); next start in %.1f s",
+                name,
+                protocol_error or function.timeout_error or status,
+                restart_delay_s,
             )
             if not self._loaded_once and not function.name:
                 self._load_errors.setdefault(function.source.path, f"{name}: {function.last_error}")

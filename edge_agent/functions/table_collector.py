@@ -7,13 +7,14 @@ row is null.
 Guarantees: a value that its column cannot hold becomes null, with a warning. If the result does not have the shape of
 rows, `TableCollector.add` raises RejectError and keeps none of the call's rows.
 
-Limits: a batch is full at `batch_rows` rows or BATCH_BYTES. A row is limited by ROW_BYTES_MAX and _COLUMNS_MAX, a
-function to FUNCTION_COLUMNS_MAX columns, and a call to CALL_ROWS_MAX rows.
+Limits: a batch is full at `batch_rows` rows or BATCH_BYTES. A row over ROW_BYTES_MAX loses its largest values, and one
+over _ROW_VALUES_MAX its last ones. A function has at most FUNCTION_COLUMNS_MAX columns, and a call CALL_ROWS_MAX rows.
 """
 
 from __future__ import annotations
 
 import dataclasses
+from array import array
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
@@ -24,28 +25,42 @@ from edgewater.protocol.columns import Column
 from edgewater.protocol.reading_values import exact_float
 from edgewater.protocol.streams import UNSET_CLOCK
 
+from .api import CALL_ROWS_MAX
 from .ipc_messages import FunctionBatch
 from .value_conversion import convert_row_timestamp, convert_value, utf8_size
 from .value_warnings import ValueWarnings
 
-__all__ = ["CALL_ROWS_MAX", "TableCollector", "get_row_fields", "is_row"]
+__all__ = ["TableCollector", "get_row_fields", "is_row"]
 
-CALL_ROWS_MAX = 1_000_000
-ROW_BYTES_MAX = 128 * limits.KIB
 BATCH_BYTES = 256 * limits.KIB
 FUNCTION_COLUMNS_MAX = 1024
 _COLUMNS_MAX = limits.BATCH_COLUMNS_MAX - 1
 """One column is reserved, because the agent may add a flag for an unset clock."""
+_ROW_VALUES_MAX = _COLUMNS_MAX - 1
+"""The most values in a row beside `ts`. A child's name counts as one."""
 _RESERVED_COLUMNS = frozenset(
     ("device", "epoch", "seq", "row", "function", "function_version", "received_at", "trace", UNSET_CLOCK)
 )
 """The provenance columns that every table already has."""
-_TYPES_BY_ANNOTATION = {"float": "float64", "int": "int64", "bool": "bool", "str": "string", "datetime": "timestamp"}
+_TYPES_BY_ANNOTATION = {
+    "float": "float64",
+    "int": "int64",
+    "bool": "bool",
+    "str": "string",
+    "datetime": "timestamp",
+    "bytes": "bytes",
+}
 _VALUE_BYTES = 9
 
-assert BATCH_BYTES + ROW_BYTES_MAX < limits.BATCH_BYTES_MAX, "a batch fits its message although it does not compress"
-
 Row = tuple[int, dict[str, Any]]
+
+
+def _get_size(value: object) -> int:
+    if isinstance(value, str):
+        return _VALUE_BYTES + utf8_size(value)
+    if isinstance(value, (bytes, array)):
+        return _VALUE_BYTES + memoryview(value).nbytes
+    return _VALUE_BYTES
 
 
 def is_row(value: object) -> bool:
@@ -104,6 +119,7 @@ class TableCollector:
         self._values: dict[str, list[Any]] = {}
         self._integer_columns: set[str] = set()
         """The columns with buffered integers, which must be widened if a float arrives."""
+        self._array_typecodes: dict[str, str] = {}
         self._bytes = 0
 
     @property
@@ -113,10 +129,11 @@ class TableCollector:
 
     # -- checking ----------------------------------------------------------------------------------------------
 
-    def add(self, result: object, ts_us: int) -> Iterator[FunctionBatch]:
+    def add(self, result: object, ts_us: int, child: str = "") -> Iterator[FunctionBatch]:
         """Add the result of a call that started at `ts_us`, and yield the batches that become full.
 
-        All rows are validated before the first batch is yielded. The caller must exhaust the iterator.
+        All rows are validated before the first batch is yielded. The caller must exhaust the iterator. A collector
+        takes either only rows with the name of a `child`, or only rows without.
         """
         if result is None:
             return iter(())
@@ -127,7 +144,7 @@ class TableCollector:
             set(self._seen_row_types),
         )
         try:
-            rows = [self._validate_row(row, ts_us) for row in list(self._iterate_rows(result))]
+            rows = [self._validate_row(row, ts_us, child) for row in list(self._iterate_rows(result))]
         except BaseException:
             self._types, self._annotated_columns, self._column_names, self._seen_row_types = saved_schema
             raise
@@ -154,15 +171,15 @@ class TableCollector:
                 )
             yield row
 
-    def _validate_row(self, row: object, ts_us: int) -> tuple[int, dict[str, Any], int] | None:
+    def _validate_row(self, row: object, ts_us: int, child: str) -> tuple[int, dict[str, Any], int] | None:
         row_type = type(row)
         if row_type not in self._seen_row_types:
             self._register_row_type(row_type)
         fields = get_row_fields(row)
         if not fields:
             return None
-        values = {}
-        size = 8
+        values: dict[str, Any] = {"device": child} if child else {}
+        size = 8 + (_get_size(child) if child else 0)
         for name, value in fields.items():
             try:
                 if name == "ts":
@@ -170,6 +187,13 @@ class TableCollector:
                     continue
                 if name not in self._column_names:
                     self._check_name(name)
+                if len(values) >= _ROW_VALUES_MAX:
+                    raise LimitError(
+                        f"columns of a row of function {self._function} with {quote_value(name)}",
+                        len(values) + 1,
+                        _ROW_VALUES_MAX,
+                        "send an array, split them over several streams, or send name and value as rows",
+                    )
                 typed = self._convert_to_column_type(name, value)
             except RejectError as error:
                 self.notes.record_dropped_value(name, error)
@@ -177,22 +201,23 @@ class TableCollector:
                     return None
                 continue
             values[name] = typed
-            size += _VALUE_BYTES + (utf8_size(typed) if isinstance(typed, str) else 0)
-        if len(values) >= _COLUMNS_MAX:
-            limit_error = LimitError(
-                f"columns of a row of function {self._function}",
-                len(values),
-                _COLUMNS_MAX - 1,
-                "split them over several streams, or send name and value as rows",
-            )
-        elif size > ROW_BYTES_MAX:
-            limit_error = LimitError(
-                f"bytes of a row of function {self._function}", size, ROW_BYTES_MAX, "shorten its texts, or split it"
-            )
-        else:
-            return ts_us, values, size
-        self.notes.record_dropped_value(None, limit_error)
-        return None
+            size += _VALUE_BYTES if type(typed) is float else _get_size(typed)
+        while size > limits.ROW_BYTES_MAX:
+            size -= self._drop_largest_value(values, size)
+        return ts_us, values, size
+
+    def _drop_largest_value(self, values: dict[str, Any], row_size: int) -> int:
+        """Remove the largest value of a row that is too large, and return its size."""
+        name = max(values, key=lambda name: _get_size(values[name]))
+        size = _get_size(values.pop(name))
+        error = LimitError(
+            f"bytes of a row of function {self._function} with column {quote_value(name)}",
+            row_size,
+            limits.ROW_BYTES_MAX,
+            "make that value smaller, or put it in an object store and send its URL",
+        )
+        self.notes.record_dropped_value(name, error)
+        return size
 
     def _register_row_type(self, row_type: type) -> None:
         for name, column_type in get_annotated_types(row_type).items():
@@ -271,7 +296,7 @@ class TableCollector:
 
     def _append_rows(self, rows: list[tuple[int, dict[str, Any], int]]) -> Iterator[FunctionBatch]:
         for ts_us, values, size in rows:
-            if self._ts and not (self._columns_fit(values) and self._try_widen_columns(values)):
+            if self._ts and not (self._row_fits(values, size) and self._try_widen_columns(values)):
                 yield self._pop_batch()
             count = len(self._ts)
             for name, value in values.items():
@@ -281,6 +306,8 @@ class TableCollector:
                 column.append(value)
                 if type(value) is int:
                     self._integer_columns.add(name)
+                elif type(value) is array:
+                    self._array_typecodes[name] = value.typecode
             self._ts.append(ts_us)
             if len(values) < len(self._values):
                 for column in self._values.values():
@@ -290,8 +317,13 @@ class TableCollector:
             if len(self._ts) >= self._batch_rows or self._bytes >= BATCH_BYTES:
                 yield self._pop_batch()
 
-    def _columns_fit(self, values: dict[str, Any]) -> bool:
-        """Return True if the buffered columns and this row's columns fit into one batch."""
+    def _row_fits(self, values: dict[str, Any], size: int) -> bool:
+        """Return True if this row can share a batch with the buffered rows."""
+        if self._bytes + size > limits.ROW_BYTES_MAX:
+            return False
+        for name, typecode in self._array_typecodes.items():
+            if getattr(values.get(name), "typecode", typecode) != typecode:
+                return False
         if len(self._values) + len(values) < _COLUMNS_MAX:
             return True
         return len(self._values.keys() | values.keys()) < _COLUMNS_MAX
@@ -317,6 +349,8 @@ class TableCollector:
         batch_columns += [
             column for name, values in self._values.items() if (column := self._build_column(name, values)) is not None
         ]
+        if "device" in self._values:
+            batch_columns.insert(0, batch_columns.pop(1))  # By its place, the spool knows a batch of children's rows.
         batch = FunctionBatch(self._stream, len(self._ts), wire.encode_columns(batch_columns))
         self._clear()
         return batch
@@ -332,6 +366,10 @@ class TableCollector:
             return columns.string_column(name, values)
         if kinds == {bool}:
             return columns.boolean_column(name, values)
+        if kinds == {bytes}:
+            return columns.bytes_column(name, values)
+        if kinds == {array}:
+            return columns.array_column(name, values, self._array_typecodes[name])
         if self._types[name] == "timestamp":
             return columns.timestamp_column(name, values)
         return columns.integer_column(name, values)

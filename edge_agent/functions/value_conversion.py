@@ -7,26 +7,31 @@ int, objects with __index__     int64 (an error beyond 64 bits)
 float, objects with __float__   float64 (numpy scalars, Decimal, Fraction)
 str                             string
 datetime with a time zone       timestamp (microseconds, UTC)
+bytes, bytearray                bytes
+a buffer of float32             array, as array("f")
+another buffer, list or tuple   array, as array("d")
 """
 
 from __future__ import annotations
 
+from array import array
 from datetime import date, datetime
-from typing import SupportsFloat
+from typing import Any
 
 from edgewater import limits
 from edgewater.errors import LimitError, RejectError, quote_value
-from edgewater.protocol.reading_values import as_integer
+from edgewater.protocol.reading_values import as_integer, is_numpy_float
 from edgewater.protocol.time_units import datetime_to_us
 
+from .numeric_arrays import is_array_like, to_float_array
 from .value_warnings import ValueWarnings
 
 __all__ = ["TypedValue", "convert_row_timestamp", "convert_value", "datetime_to_microseconds", "utf8_size"]
 
 _INT64_MIN, _INT64_MAX = -(1 << 63), (1 << 63) - 1
 
-TypedValue = tuple[str, bool | int | float | str]
-"""The name of a column type in the wire format, and a value of that type."""
+TypedValue = tuple[str, "bool | int | float | str | bytes | array[float]"]
+"""The name of a column type, and a value of that type."""
 
 
 def utf8_size(text: str) -> int:
@@ -39,17 +44,19 @@ def utf8_size(text: str) -> int:
         raise RejectError("has a lone surrogate, which is not UTF-8") from None
 
 
-def convert_row_timestamp(value: object, clock_us: int, value_warnings: ValueWarnings) -> int:
+def convert_row_timestamp(value: Any, clock_us: int, value_warnings: ValueWarnings) -> int:
     """Convert a row's timestamp to microseconds since 1970-01-01 UTC. Raise RejectError if it is invalid.
 
     `value` is a datetime with a time zone, or a Unix time whose unit is inferred from its magnitude (see
     `ValueWarnings.convert_timestamp`).
     """
+    if type(value) is float:
+        return value_warnings.convert_timestamp(value, clock_us)
     if isinstance(value, datetime):
         return datetime_to_microseconds(value)
     number = as_integer(value)
     if number is None:
-        if isinstance(value, (bool, str)) or not isinstance(value, SupportsFloat):
+        if isinstance(value, (bool, str)) or not hasattr(value, "__float__"):
             raise RejectError("is neither a number since 1970 nor a datetime with a time zone")
         try:
             return value_warnings.convert_timestamp(float(value), clock_us)
@@ -90,21 +97,30 @@ def _convert_string(value: str, column: str, function: str) -> TypedValue:
     return "string", value if type(value) is str else str.__str__(value)
 
 
+def _convert_array(value: object, column: str, function: str) -> TypedValue:
+    try:
+        return "array", to_float_array(value, keep_float32=True)
+    except RejectError as error:
+        raise RejectError(f"{_describe_value(value, column, function)} {error}") from None
+
+
 def _describe_value(value: object, column: str, function: str) -> str:
     return f"value {quote_value(value)} of column {quote_value(column)} of function {function}"
 
 
-def convert_value(value: object, column: str, function: str) -> TypedValue | None:
+def convert_value(value: Any, column: str, function: str) -> TypedValue | None:
     """Return the column type and the wire value, or None for null. Raise RejectError if no column type can hold it."""
-    kind = type(value)
+    kind: type = type(value)
     if kind is float:
-        return "float64", value  # type: ignore[return-value]  # `kind` has narrowed the type
+        return "float64", value
     if value is None:
         return None
-    if kind is int and _INT64_MIN <= value <= _INT64_MAX:  # type: ignore[operator]  # likewise
-        return "int64", value  # type: ignore[return-value]
+    if kind is int and _INT64_MIN <= value <= _INT64_MAX:
+        return "int64", value
     if kind is bool:
-        return "bool", value  # type: ignore[return-value]
+        return "bool", value
+    if is_numpy_float(kind):
+        return "float64", float(value)
     if isinstance(value, str):
         return _convert_string(value, column, function)
     if isinstance(value, bool) or _is_numpy_bool(value):
@@ -114,6 +130,10 @@ def convert_value(value: object, column: str, function: str) -> TypedValue | Non
             return "timestamp", datetime_to_microseconds(value)
         except RejectError as error:
             raise RejectError(f"{_describe_value(value, column, function)} {error}") from None
+    if isinstance(value, (bytes, bytearray)) or (isinstance(value, memoryview) and value.format == "B"):
+        return "bytes", bytes(value)
+    if is_array_like(value):
+        return _convert_array(value, column, function)
     number = as_integer(value)
     if number is not None:
         if not _INT64_MIN <= number <= _INT64_MAX:
@@ -121,7 +141,7 @@ def convert_value(value: object, column: str, function: str) -> TypedValue | Non
                 f"{_describe_value(value, column, function)} is beyond 64 bits; send it as text: str(value)"
             )
         return "int64", number
-    if isinstance(value, SupportsFloat) and not isinstance(value, complex):
+    if hasattr(value, "__float__") and not isinstance(value, complex):
         try:
             return "float64", float(value)
         except Exception as error:  # noqa: BLE001 - a user's __float__ may raise anything
@@ -139,10 +159,8 @@ def _type_name_with_article(kind: type) -> str:
 
 
 def _suggest_alternative(value: object) -> str:
-    if isinstance(value, (bytes, bytearray, memoryview)):
-        return "a column takes numbers, text, booleans, times or None: send value.hex() or text"
-    if isinstance(value, (dict, list, tuple, set)):
+    if isinstance(value, (dict, set)):
         return "a column takes one value a row: give each part a column or row of its own, or send text (json.dumps)"
     if isinstance(value, date):
         return "send a datetime with a time zone, or text: value.isoformat()"
-    return "a column takes numbers, text, booleans, times or None: send text, as str(value)"
+    return "a column takes numbers, text, booleans, times, bytes, arrays of numbers or None: send text, as str(value)"

@@ -22,8 +22,9 @@ __all__ = ["ValueWarnings"]
 WARNINGS_MAX = 100
 SET_CLOCK_US = 10**14
 """A device clock that shows a time before this one (March 1973) has not been set."""
+_SECONDS_MIN, _SECONDS_MAX = 1e9, 1e10
 _TIME_HINT = "does not set the time (for that, return tuples of ts, name and value)"
-_DEVICE_HINT = "does not set the device (all rows belong to the agent's; put the source into the readings' names)"
+_DEVICE_HINT = "does not set the device (for a device behind this one, return child(name, readings))"
 _NAME_HINTS = {
     "ts": _TIME_HINT,
     "timestamp": _TIME_HINT,
@@ -49,6 +50,7 @@ class ValueWarnings:
     def __init__(self, function: str) -> None:
         self._function = function
         self._warned_keys: set[object] = set()
+        self._known_units: set[TimeUnit] = {"us"}
         self._pending: list[str] = []
         self.dropped_count = 0
         self.last_reason = ""
@@ -59,7 +61,7 @@ class ValueWarnings:
     def record_dropped_value(self, name: object, error: RejectError) -> None:
         self.dropped_count += 1
         self.last_reason = str(error)
-        self._warn_once(name if isinstance(name, str) else None, f"{self.last_reason}; it is left out")
+        self.warn_once(name if isinstance(name, str) else None, f"{self.last_reason}; it is left out")
 
     def check_reading_names(self, fields: Mapping[Any, object]) -> None:
         """Warn of keys that seem meant to say when or where the other readings of a mapping were taken."""
@@ -73,20 +75,24 @@ class ValueWarnings:
 
         `clock_us` is the device's time at the call. Raise RejectError if the time is out of range.
         """
+        if _SECONDS_MIN <= number < _SECONDS_MAX and "s" in self._known_units and clock_us >= SET_CLOCK_US:
+            return round(number * 1_000_000)  # This is `time.time()`, which a function may return for every row.
         try:
             unit = guess_time_unit(number) if clock_us >= SET_CLOCK_US else _guess_unit_from_clock(number, clock_us)
             timestamp_us = microseconds_since_1970(number, unit)
         except ValueError:
             raise RejectError("is outside the years 1 to 9999") from None
-        if unit != "us":
-            self._warn_once(
+        if unit not in self._known_units:
+            self._known_units.add(unit)
+            self.warn_once(
                 ("unit", unit),
                 f"timestamps are interpreted as {TIME_UNITS[unit]} since 1970: {quote_value(number)} is "
                 f"{us_to_datetime(timestamp_us):%Y-%m-%d %H:%M:%S} UTC",
             )
         return timestamp_us
 
-    def _warn_once(self, key: object, text: str) -> None:
+    def warn_once(self, key: object, text: str) -> None:
+        """Queue a warning, unless one with this key has been issued."""
         if key not in self._warned_keys and len(self._warned_keys) < WARNINGS_MAX:
             self._warned_keys.add(key)
             self._pending.append(text)

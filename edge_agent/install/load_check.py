@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import sys
+import tempfile
 from pathlib import Path
 
 from edge_agent.functions.loader import load_file
@@ -23,7 +24,8 @@ def _main(path: str, *folders: str) -> int:
     os.dup2(2, 1)
     sys.path[:0] = folders
     try:
-        load_file(Path(path), parse_function_config(sys.stdin.read()))
+        with tempfile.TemporaryDirectory(prefix="edgewater-state-", ignore_cleanup_errors=True) as state_dir:
+            load_file(Path(path), parse_function_config(sys.stdin.read()), state_dir)
     except (Exception, SystemExit) as error:  # noqa: BLE001 - a user's file may raise anything when it is loaded
         reason = format_user_error(error) + (f" ({place})" if (place := locate_error(error, path)) else "")
         if isinstance(error, ModuleNotFoundError):

@@ -2,7 +2,7 @@
 
 Guarantees: unsent rows are never deleted without the user's consent. The agent is stopped first and sends what it can
 within `drain_timeout_s`, and only then is the backlog counted. If the spool is outside the agent's own folder, only the
-spool's files and the deployments are deleted there.
+spool's files, the functions' state and the deployments are deleted there.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import shutil
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+from edge_agent.functions.function_config import STATE_FOLDER
 from edge_agent.settings import AgentSettings
 from edge_agent.spool.inspection import read_spool
 from edge_agent.spool_file import FILE_NAME, LOCK_NAME
@@ -127,7 +128,7 @@ def _remove_unit(layout: InstallLayout) -> None:
 
 
 def _spool_files(spool: Path) -> list[Path]:
-    return [*spool.glob(f"{FILE_NAME}*"), spool / LOCK_NAME, *_find_deployments(spool)]
+    return [*spool.glob(f"{FILE_NAME}*"), spool / LOCK_NAME, spool / STATE_FOLDER, *_find_deployments(spool)]
 
 
 def _find_deployments(spool: Path) -> list[Path]:

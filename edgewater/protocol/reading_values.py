@@ -12,8 +12,10 @@ this.
 from __future__ import annotations
 
 import math
+import operator
 import re
-from typing import NamedTuple, SupportsFloat, SupportsIndex
+from functools import lru_cache
+from typing import Any, NamedTuple, SupportsFloat
 
 from edgewater import limits
 from edgewater.errors import LimitError, RejectError, quote_value
@@ -25,6 +27,7 @@ __all__ = [
     "check_text",
     "convert_declared_string",
     "exact_float",
+    "is_numpy_float",
     "to_reading_value",
 ]
 
@@ -47,7 +50,7 @@ class ReadingValue(NamedTuple):
 NO_READING = ReadingValue(None, None)
 
 
-def to_reading_value(value: object, *, numbers_in_text: bool = False) -> ReadingValue:
+def to_reading_value(value: Any, *, numbers_in_text: bool = False) -> ReadingValue:
     """Convert `value` to a reading. Raise RejectError, whose message starts with the value, if it cannot be one.
 
     >>> to_reading_value("On"), to_reading_value("71.5"), to_reading_value("71.5", numbers_in_text=True)
@@ -60,7 +63,7 @@ def to_reading_value(value: object, *, numbers_in_text: bool = False) -> Reading
     number = int(value) if isinstance(value, bool) else as_integer(value)
     if number is not None:
         return _from_integer(number)
-    if not isinstance(value, SupportsFloat) or isinstance(value, complex):
+    if not hasattr(value, "__float__") or isinstance(value, complex):
         raise RejectError(f"{quote_value(value)} is {type(value).__name__}; a reading is a number or a text")
     return _from_float_like(value)
 
@@ -86,14 +89,21 @@ def exact_float(value: int) -> float | None:
     return number if number is not None and int(number) == value else None
 
 
-def as_integer(value: object) -> int | None:
+@lru_cache(maxsize=64)
+def is_numpy_float(kind: type) -> bool:
+    """Return True for the types of numpy's scalars that `float()` converts without loss."""
+    return kind.__module__ == "numpy" and kind.__name__ in ("float16", "float32", "float64")
+
+
+def as_integer(value: Any) -> int | None:
     """Return `value` as an int if it is a Python or numpy integer but not a boolean. Otherwise return None."""
     if type(value) is int:
         return value
-    if isinstance(value, bool) or not isinstance(value, SupportsIndex):
+    # isinstance() with typing.SupportsIndex takes longer than all the rest of a row's conversion.
+    if isinstance(value, bool) or not hasattr(value, "__index__"):
         return None
     try:
-        return value.__index__()
+        return operator.index(value)
     except Exception:  # noqa: BLE001 - a numpy array has __index__, but calling it raises
         return None
 

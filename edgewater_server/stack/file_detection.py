@@ -2,10 +2,10 @@
 
     detect_file_kinds(Path("boiler.py"))      {"function"}
 
-A file holds functions if it calls Edgewater's `every`, `on_topic` or `on_stream`, or defines a WSGI application named
-`app` or `application`. It holds a job if it calls `Job` or its name ends in `.sql`. Definitions made through the user's
-own helpers cannot be detected, so `--functions` and `--jobs` set the kind explicitly. The services that load the file
-make the final decision.
+A file holds functions if it calls Edgewater's `every`, `continuous`, `on_topic` or `on_stream`, or defines a WSGI
+application named `app` or `application`. It holds a job if it calls `Job` or its name ends in `.sql`. Definitions made
+through the user's own helpers cannot be detected, so `--functions` and `--jobs` set the kind explicitly. The services
+that load the file make the final decision.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from edgewater.errors import StopError
 
 __all__ = ["detect_file_kinds", "parse_source"]
 
-_CALLS = {"every": "function", "on_topic": "function", "on_stream": "function", "Job": "job"}
+_CALLS = {"every": "function", "continuous": "function", "on_topic": "function", "on_stream": "function", "Job": "job"}
 _PACKAGES = ("edgewater", "edge_agent", "stream_jobs")
 _APPLICATIONS = {"app", "application"}
 
@@ -47,8 +47,7 @@ def detect_file_kinds(file: Path) -> set[str]:
     if _is_sql_file(file):
         return {"job"}
     names = _find_edgewater_imports(tree)
-    calls = (_get_dotted_name(node.func) for node in ast.walk(tree) if isinstance(node, ast.Call))
-    kinds = {names[called] for called in calls if called in names}
+    kinds = {names[called] for called in map(_get_dotted_name, _iter_callees(tree)) if called in names}
     if _APPLICATIONS & set(_iter_bound_names(tree.body)):
         kinds.add("function")
     if not kinds:
@@ -58,6 +57,14 @@ def detect_file_kinds(file: Path) -> set[str]:
             f"your files, specify the kind: --functions {file} or --jobs {file}"
         )
     return kinds
+
+
+def _iter_callees(tree: ast.Module) -> Iterator[ast.expr]:
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Call):
+            yield node.func
+        elif isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef)):
+            yield from node.decorator_list
 
 
 def _is_sql_file(file: Path) -> bool:

@@ -9,7 +9,7 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from edge_agent.functions.readings_collector import create_collector
+from edge_agent.functions.function_collector import FunctionCollector
 from edge_agent.functions.table_collector import TableCollector
 from edge_agent.functions.topic_filter import check_filter, matches
 from edgewater import limits
@@ -106,7 +106,7 @@ anything = st.recursive(
 
 @given(results=st.lists(anything, max_size=5), stream=st.sampled_from(["events", "readings"]))
 def test_any_function_result_is_collected_or_rejected_without_side_effects(results: list[Any], stream: str) -> None:
-    made = create_collector("f", stream, 1000)
+    made = FunctionCollector("f", stream, 1000)
     for result in results:
         before = made.rows
         try:

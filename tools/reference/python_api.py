@@ -13,7 +13,17 @@ from edgewater import testing
 __all__ = ["GROUPS", "format_python_page"]
 
 GROUPS = {
-    "Functions on devices": ("every", "on_topic", "on_stream", "readings", "Message", "config"),
+    "Functions on devices": (
+        "every",
+        "continuous",
+        "on_topic",
+        "on_stream",
+        "child",
+        "readings",
+        "Message",
+        "config",
+        "state_dir",
+    ),
     "Jobs": ("Job",),
     "Queries": ("open", "Lake", "Snapshot", "Table", "Result", "Transaction"),
     "Tests": ("testing.FunctionKit", "testing.JobKit"),

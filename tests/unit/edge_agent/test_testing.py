@@ -122,7 +122,7 @@ class TestErrors:
             kit.advance(1)
 
     def test_invalid_value_warns_once_and_other_values_are_kept(self, make: Make) -> None:
-        kit = make('@every(1, stream="s")\ndef a():\n    return {"x": [1], "y": 2}\n')
+        kit = make('@every(1, stream="s")\ndef a():\n    return {"x": {1}, "y": 2}\n')
         with pytest.warns(UserWarning, match=r"column 'x' of function a .*kit_functions_0.py:2\)") as warned:
             kit.advance(1)
         assert len(warned) == 1

@@ -253,7 +253,7 @@ class TestRunner:
         found.call_on_timer()
         found.flush()
         found._receive(0)
-        assert not found._unacked_streams
+        assert not found._outbox._unacked_streams
         assert channel.of(frames.FunctionFailure)[0].text == "too long"
 
     def test_error_inside_a_library_is_located_at_the_users_line(self) -> None:

@@ -207,8 +207,9 @@ class TestReadings:
     @pytest.mark.parametrize(
         "change",
         [
-            {"ts": array("d", [1.0])},
-            {"ts": [1]},
+            {"ts": array("f", [1.0])},
+            {"ts": ["noon"]},
+            {"codes": [0.5]},
             {"codes": array("B", [1])},
             {"codes": array("h", [-1])},
             {"values": array("d", [])},

@@ -13,8 +13,9 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from edge_agent.functions.readings_collector import ReadingsCollector, create_collector
-from edge_agent.functions.table_collector import BATCH_BYTES, ROW_BYTES_MAX, TableCollector
+from edge_agent.functions.function_collector import FunctionCollector
+from edge_agent.functions.readings_collector import ReadingsCollector
+from edge_agent.functions.table_collector import BATCH_BYTES, TableCollector
 from edgewater import limits
 from edgewater.errors import LimitError, RejectError
 from edgewater.protocol import wire
@@ -26,7 +27,7 @@ Row = dict[str, Any]
 
 def batches(*results: Any, batch_rows: int = 1000) -> list[list[Row]]:
     """Return the decoded batches that the results of some calls produce on the stream `events`."""
-    found = create_collector("door", "events", batch_rows)
+    found = FunctionCollector("door", "events", batch_rows)
     made = [batch for result in results for batch in found.add(result, TS)]
     made += found.flush()
     assert not found.notes.pop_pending()
@@ -50,7 +51,7 @@ def types(result: Any) -> dict[str, str]:
 
 def refused(*results: Any) -> str:
     """Return the error that the last result causes. The rows of earlier results must stay buffered."""
-    found = create_collector("door", "events", 1000)
+    found = FunctionCollector("door", "events", 1000)
     for result in results[:-1]:
         list(found.add(result, TS))
     before = found.rows
@@ -62,7 +63,7 @@ def refused(*results: Any) -> str:
 
 def left_out(*results: Any) -> str:
     """Return the warning about the single value that was dropped from the last result."""
-    found = create_collector("door", "events", 1000)
+    found = FunctionCollector("door", "events", 1000)
     for result in results[:-1]:
         list(found.add(result, TS))
     assert not found.notes.pop_pending()
@@ -126,10 +127,12 @@ class TestValues:
         [
             (1 << 63, "beyond 64 bits; send it as text"),
             (-(1 << 63) - 1, "beyond 64 bits"),
-            ([1, 2], "is a list; a column takes one value a row"),
-            ({"a": 1}, "is a dict"),
-            ((1, 2), "is a tuple"),
-            (b"raw", "is a bytes; a column takes numbers, text, booleans, times or None: send value.hex()"),
+            (["a", "b"], "has items that are not real numbers"),
+            ({"a": 1}, "is a dict; a column takes one value a row"),
+            ([[1.0], [2.0]], "has items that are not real numbers"),
+            ([1, (1 << 53) + 1], "has no exact float64"),
+            (np.array([1j]), "has items that are not real numbers"),
+            (np.array(["2025-01-01"], "datetime64[ns]"), "has items that are not real numbers"),
             (object(), "is an object"),
             (1j, "is a complex"),
             (np.complex128(1), "is a complex128"),
@@ -139,7 +142,7 @@ class TestValues:
             (date(2025, 1, 1), "is a date; send a datetime with a time zone"),
             (datetime(2025, 1, 1), "has no time zone; specify one"),  # noqa: DTZ001 - naive on purpose
             ("\ud800", "lone surrogate"),
-            (np.array([1, 2]), "cannot be converted to float"),
+            (np.zeros((2, 2)), "has 2 dimensions; flatten it"),
             (Decimal("sNaN"), "cannot be converted to float"),
         ],
     )
@@ -253,12 +256,24 @@ class TestBounds:
         made = TableCollector("door", "events", 16_384)
         found = list(made.add(({"a": f"{i}{'x' * 1000}"} for i in range(1000)), TS))
         assert len(found) > 2
-        assert max(len(batch.body) for batch in found) < BATCH_BYTES + ROW_BYTES_MAX
+        assert max(len(batch.body) for batch in found) < BATCH_BYTES + 2000
 
-    def test_oversized_row_is_dropped_with_size_and_limit(self) -> None:
-        assert "exceeds its limit of 131072" in left_out([{f"c{i}": "x" * 50_000 for i in range(3)}, {"c0": "x"}])
+    def test_oversized_row_loses_only_its_largest_value(self) -> None:
+        row = {"small": 1.5, "photo": bytes(300_000), "wave": np.zeros(20_000)}
+        assert "column 'photo'" in left_out(row)
+        assert "exceeds its limit of 458752" in left_out(row)
+        collector = TableCollector("door", "events", 1000)
+        (batch,) = [*collector.add(row, TS), *collector.flush()]
+        assert [set(found) for found in decode_rows(batch.body, batch.rows)] == [{"ts", "small", "wave"}]
 
-    def test_more_than_254_columns_drop_a_row_or_split_a_batch(self) -> None:
+    def test_row_of_the_largest_size_travels_alone_within_the_limit_of_a_batch(self) -> None:
+        photo = np.random.default_rng(0).bytes(limits.ROW_BYTES_MAX - 100)
+        collector = TableCollector("door", "events", 1000)
+        found = [*collector.add([{"text": "x" * 60_000}, {"photo": photo}, {"n": 1}], TS), *collector.flush()]
+        assert [batch.rows for batch in found] == [1, 1, 1]
+        assert len(photo) < len(found[1].body) < limits.BATCH_BYTES_MAX
+
+    def test_more_than_254_columns_lose_the_last_values_or_split_a_batch(self) -> None:
         assert len(rows({f"c{i}": i for i in range(254)})[0]) == 254
         assert "exceeds its limit of 254" in left_out({f"c{i}": i for i in range(255)})
         found = batches({f"c{i}": 1 for i in range(200)}, {f"d{i}": 1 for i in range(200)})
@@ -283,7 +298,7 @@ class TestBounds:
 class TestReadings:
     def readings(self, result: Any) -> list[tuple[str, float]]:
         """Return the (name, value) rows that a function `tank` writes to the default stream."""
-        made = create_collector("tank", "readings", 1000)
+        made = FunctionCollector("tank", "readings", 1000)
         found = [*made.add(result, TS), *made.flush()]
         return [(row["name"], row["value"]) for batch in found for row in decode_rows(batch.body, batch.rows)]
 
@@ -305,7 +320,7 @@ class TestReadings:
         assert self.readings(Room(21.5, 3)) == [("temperature", 21.5), ("people", 3.0)]
 
     def test_aware_datetime_is_accepted_as_a_timestamp(self) -> None:
-        made = create_collector("tank", "readings", 1000)
+        made = FunctionCollector("tank", "readings", 1000)
         list(made.add([(datetime(1970, 1, 1, 0, 0, 2, tzinfo=UTC), "a", 1)], TS))
         (batch,) = made.flush()
         assert decode_rows(batch.body, batch.rows)[0]["ts"] == 2_000_000

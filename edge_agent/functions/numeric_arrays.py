@@ -1,0 +1,90 @@
+"""Convert numpy arrays, other numeric buffers and lists of numbers to `array.array`, without importing numpy."""
+
+from __future__ import annotations
+
+import math
+from array import array
+from typing import Any
+
+from edgewater.errors import RejectError
+
+__all__ = ["is_array_like", "to_float_array", "to_integer_array", "to_time_array"]
+
+_EXACT_MAX = 1 << 53
+
+
+def is_array_like(value: object) -> bool:
+    """Return True for a list, a tuple, a buffer, or an array of numpy or pandas. Their scalars are not arrays."""
+    return isinstance(value, (list, tuple, array, memoryview)) or getattr(value, "ndim", 0) > 0
+
+
+def _unwrap(value: Any) -> Any:
+    """Return the one-dimensional array behind `value`. Raise RejectError if it has more dimensions."""
+    if (dimensions := getattr(value, "ndim", 1)) != 1:
+        raise RejectError(
+            f"has {dimensions} dimensions; flatten it with ravel(), or send a picture as JPEG or PNG bytes"
+        )
+    return value.to_numpy() if hasattr(value, "to_numpy") else value
+
+
+def _view_buffer(value: Any) -> memoryview | None:
+    if hasattr(value, "mask"):  # The buffer of a masked array also has the values that are missing.
+        return None
+    try:
+        return memoryview(value)
+    except (TypeError, ValueError):
+        return None
+
+
+def _list_numbers(value: Any) -> list[Any]:
+    # numpy lists times in nanoseconds as integers, which would pass for numbers.
+    if getattr(getattr(value, "dtype", None), "kind", "f") not in "biufO" or isinstance(value, (str, bytes, dict)):
+        raise TypeError("not numbers")
+    return list(value.tolist() if hasattr(value, "tolist") else value)
+
+
+def to_float_array(value: Any, *, keep_float32: bool = False) -> array[float]:
+    """Return a copy of `value` as float64. A missing value becomes NaN. Raise RejectError if a number would change."""
+    value = _unwrap(value)
+    view = _view_buffer(value)
+    is_float32 = keep_float32 and view is not None and view.format.endswith("f") and view.itemsize == 4
+    typecode = "f" if is_float32 else "d"
+    if view is not None and view.format == typecode:
+        return array(typecode, view.tobytes())
+    try:
+        numbers = _list_numbers(value)
+        if None in numbers:
+            numbers = [math.nan if number is None else number for number in numbers]
+        floats = array(typecode, numbers)
+    except (TypeError, ValueError, OverflowError, NotImplementedError):
+        raise RejectError("has items that are not real numbers; use only those, or send text (json.dumps)") from None
+    for index in [index for index, number in enumerate(floats) if abs(number) >= _EXACT_MAX]:
+        if hasattr(numbers[index], "__index__") and int(numbers[index]) != floats[index]:
+            raise RejectError(f"has the integer {numbers[index]}, which has no exact float64")
+    return floats
+
+
+def to_integer_array(value: Any) -> array[int]:
+    """Return a copy of `value` as int64. Raise RejectError if it has other items."""
+    value = _unwrap(value)
+    view = _view_buffer(value)
+    if view is not None and view.format in ("l", "q") and view.itemsize == 8:
+        return array("q", view.tobytes())
+    try:
+        return array("q", _list_numbers(value))
+    except (TypeError, ValueError, OverflowError, NotImplementedError):
+        raise RejectError("has items that are not integers of 64 bits") from None
+
+
+def to_time_array(value: Any) -> array[int] | array[float]:
+    """Return Unix times as int64 or float64, and numpy's datetime64 as microseconds. Raise RejectError otherwise."""
+    value = _unwrap(value)
+    if getattr(getattr(value, "dtype", None), "kind", "") == "M":
+        value = value.astype("datetime64[us]").astype("int64")
+    view = _view_buffer(value)
+    if view is not None and view.format.endswith(("e", "f")):
+        raise RejectError("has floats of under 64 bits, which cannot hold a time to the second; use float64 or int64")
+    try:
+        return to_integer_array(value)
+    except RejectError:
+        return to_float_array(value)
