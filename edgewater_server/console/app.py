@@ -7,6 +7,7 @@
     GET  /api/devices           the device list; ?q= &state= &rows=
     GET  /api/values            the latest readings of the same devices; with ?times each is {"value": ..., "at": ...}
     GET  /api/device            one device; ?id=
+    GET  /api/newest            the newest pictures, arrays and other bytes of one device; ?id=
     GET  /api/series            chart data; ?device= &from= &to= (Unix seconds) &points= &name=
     GET  /api/alarms            open alarms, those of the last 30 days, the rules, and the receivers that fail;
                                 with ?device= only that device's, and with ?from= those since that time
@@ -106,6 +107,7 @@ class ConsoleApp:
             Route("/api/devices", self._get_devices),
             Route("/api/values", self._get_values),
             Route("/api/device", self._get_device),
+            Route("/api/newest", self._get_newest_values),
             Route("/api/series", self._get_series),
             Route("/api/alarms", self._get_alarms),
             *(
@@ -232,6 +234,11 @@ class ConsoleApp:
         values = query_last_values(self.get_snapshot(), name) if device["readings"] else []
         stats = live_status[0] if live_status else self._devices.get_stats(name)
         return JSONResponse({**device, "heard": stats, "functions": functions, "values": values})
+
+    def _get_newest_values(self, request: Request) -> Response:
+        from .large_values import query_newest_values
+
+        return JSONResponse(query_newest_values(self.get_snapshot(), request.query_params.get("id", "")))
 
     def _get_series(self, request: Request) -> Response:
         from .device_history import POINTS_MAX, query_series

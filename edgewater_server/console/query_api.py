@@ -1,8 +1,8 @@
 """Run the SQL queries of the console with resource limits. The lake itself restricts what a query may read.
 
 Limits: CONCURRENT_QUERIES_MAX queries run at a time, each with TIMEOUT_S and MEMORY_BYTES. The page gets ROWS_SHOWN
-rows with cells of up to CELL_CHARACTERS_MAX, and rows are counted up to ROWS_COUNTED_MAX. A download of more than
-CSV_ROWS_MAX rows is rejected.
+rows with cells of up to CELL_CHARACTERS_MAX, and rows are counted up to ROWS_COUNTED_MAX or BYTES_COUNTED_MAX. A
+download of more than CSV_ROWS_MAX rows is rejected.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from edgewater.errors import LimitError, RejectError, RetryError
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.output_formats import format_cells, is_number, write_csv
 
+from .large_values import encode_result_values
 from .query_chart import ROWS_MAX, QueryChart
 
 if TYPE_CHECKING:
@@ -32,6 +33,7 @@ TIMEOUT_S = 30.0
 MEMORY_BYTES = 500_000_000
 ROWS_SHOWN = 100
 ROWS_COUNTED_MAX = 100_000
+BYTES_COUNTED_MAX = 250_000_000
 CSV_ROWS_MAX = 1_000_000
 CELL_CHARACTERS_MAX = 1000
 SQL_CHARACTERS_MAX = 100_000
@@ -59,16 +61,27 @@ def preview_query(snapshot: InternalSnapshot, sql: str) -> dict[str, Any]:
     """Run a query and return its first rows as strings, its row count, and its chart."""
     started_s = time.monotonic()
     with stream_query(snapshot, sql) as result:
-        preview = preview_result(result)
+        preview = preview_result(result, with_values=True)
     return {**preview, "seconds": time.monotonic() - started_s, "transaction": snapshot.transaction}
 
 
-def preview_result(result: ResultStream, chart_rows_max: int = ROWS_MAX) -> dict[str, Any]:
-    """Read a result, and return its first rows as strings, its row count, and its chart."""
+def preview_result(
+    result: ResultStream, chart_rows_max: int = ROWS_MAX, *, with_values: bool = False
+) -> dict[str, Any]:
+    """Read a result, and return its first rows as strings, its row count, and its chart.
+
+    The strings only describe pictures and long arrays. `with_values` adds their contents.
+    """
     first_batches: list[pa.RecordBatch] = []
     rows = 0
     chart = QueryChart(result.schema, chart_rows_max)
+    size = 0
+    is_too_large = False
     for batch in result:
+        is_too_large = size > BYTES_COUNTED_MAX
+        if is_too_large:
+            break
+        size += batch.nbytes
         if rows < ROWS_SHOWN:
             first_batches.append(batch.slice(0, ROWS_SHOWN - rows))
         chart.add(batch)
@@ -81,7 +94,8 @@ def preview_result(result: ResultStream, chart_rows_max: int = ROWS_MAX) -> dict
         "rows": [[_truncate(cell) for cell in row] for row in format_cells(first_rows)],
         "chart": chart.to_dict(),
         "count": min(rows, ROWS_COUNTED_MAX),
-        "more": rows > ROWS_COUNTED_MAX,
+        "more": rows > ROWS_COUNTED_MAX or is_too_large,
+        **(encode_result_values(first_rows) if with_values else {}),
     }
 
 

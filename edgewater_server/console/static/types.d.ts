@@ -171,8 +171,8 @@ declare namespace Api {
     count: number;
     more: boolean;
     /** The arrays and bytes by "row:column". A panel's result has none. */
-    values?: Record<string, LargeValue>;
-    values_left_out?: number;
+    large_values?: Record<string, LargeValue>;
+    large_values_left_out?: number;
   }
   interface LargeValue {
     kind: "JPEG" | "PNG" | "bytes" | "float32" | "float64";

@@ -51,7 +51,7 @@ globalThis.typeInto = (selector, text) => {
 
   /** Return each visible text of the page's content that is cut off, or that leaves its panel or the screen. */
   globalThis.findClippedTexts = () => {
-    const clipped = [...document.querySelectorAll("canvas")]
+    const clipped = [...document.querySelectorAll("canvas:not(.picture)")]
       .flatMap((canvas) => canvas.labels.filter((label) => !label.isWhole))
       .map(({ text }) => text);
     const walker = document.createTreeWalker(document.querySelector("main"), NodeFilter.SHOW_TEXT);

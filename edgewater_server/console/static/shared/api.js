@@ -154,8 +154,16 @@ export function submit(action, body) {
  */
 export async function download(fileName, path, body) {
   const receive = async () => (await send(path, {}, describePost(body))).blob().catch(throwCutOff);
+  saveFile(fileName, await whileLoading(receive()));
+}
+
+/**
+ * @param {string} fileName
+ * @param {Blob} content
+ */
+export function saveFile(fileName, content) {
   const link = document.createElement("a");
-  link.href = URL.createObjectURL(await whileLoading(receive()));
+  link.href = URL.createObjectURL(content);
   link.download = fileName;
   link.click();
   setTimeout(() => URL.revokeObjectURL(link.href), DOWNLOAD_KEPT_MS);

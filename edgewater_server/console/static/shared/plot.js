@@ -18,6 +18,8 @@ import { html, useLayoutEffect, useRef } from "./preact.js";
 
 const BASE_FONT_PIXELS = 14;
 const DRAG_PIXELS_MIN = 4;
+/** @type {import("uplot").Cursor.Sync} */
+const PAGE_CURSOR = { key: "page", filters: { pub: (type) => type === "mousemove" || type === "mouseleave" } };
 const MOUSE_EVENTS_BY_TOUCH = /** @type {const} */ ([
   ["touchstart", "mousedown"],
   ["touchmove", "mousemove"],
@@ -102,7 +104,7 @@ class PlotCanvas {
         y: false,
         points: { size: 7 },
         drag: { x: true, y: false, setScale: false },
-        sync: { key: "page", filters: { pub: (type) => type === "mousemove" || type === "mouseleave" } },
+        sync: this.#props.current.data.isArray ? undefined : PAGE_CURSOR,
       },
       hooks: { setSelect: [(chart) => this.#zoom(chart)], setCursor: [(chart) => this.#reportCursor(chart)] },
     };
@@ -151,10 +153,11 @@ export function Plot(props) {
   useLayoutEffect(() => canvas.current?.update(), [props.data]);
 
   const isEmpty = props.data.lines.every((line) => !line.at.length);
+  const emptyText = props.data.isArray ? "No numbers to draw" : "No values in this time range";
   return html`
     <div class="plot">
       <div class="canvas" role="img" aria-label=${props.label} ref=${element} />
-      ${isEmpty && html`<p class="none">No values in this time range</p>`}
+      ${isEmpty && html`<p class="none">${emptyText}</p>`}
     </div>
   `;
 }

@@ -2,7 +2,7 @@
 
 import { DAY_S } from "./calendar.js";
 import { findRuns } from "./lines.js";
-import { formatTicks } from "./numbers.js";
+import { formatFixed, formatTicks } from "./numbers.js";
 import { formatDay, formatMinute, formatMonth, formatSecond, zone } from "./time.js";
 
 /** @import { Line } from "./lines.js" */
@@ -18,6 +18,7 @@ import { formatDay, formatMinute, formatMonth, formatSecond, zone } from "./time
  * @property {boolean} [includesLimits] Whether the axis extends to the limits.
  * @property {Span[]} [alarms] Times to shade.
  * @property {boolean} [isBars]
+ * @property {boolean} [isArray] Whether the horizontal axis has the positions in an array instead of times.
  */
 
 const COLOURS = 6;
@@ -53,11 +54,17 @@ function formatTimeTicks(ticks, interval) {
   });
 }
 
+/** @param {number[]} ticks */
+function formatPositionTicks(ticks) {
+  return ticks.map((position) => (Number.isInteger(position) ? formatFixed(position) : ""));
+}
+
 /**
+ * @param {PlotData} data
  * @param {number} scale
  * @returns {import("uplot").Axis[]}
  */
-function buildAxes(scale) {
+function buildAxes({ isArray }, scale) {
   const font = `${Math.round(12 * scale)}px ${getComputedStyle(document.body).fontFamily}`;
   const common = { stroke: readColour("soft"), font, ticks: { show: false } };
   const measureLabels = (/** @type {Chart} */ chart, /** @type {string[] | null} */ labels) => {
@@ -73,7 +80,8 @@ function buildAxes(scale) {
       grid: { show: false },
       space: 68 * scale,
       size: 24 * scale,
-      values: (_chart, ticks, _axis, _space, interval) => formatTimeTicks(ticks, interval),
+      values: (_chart, ticks, _axis, _space, interval) =>
+        isArray ? formatPositionTicks(ticks) : formatTimeTicks(ticks, interval),
     },
     {
       ...common,
@@ -216,13 +224,13 @@ export function buildPlotOptions(getData, scale) {
 
   return {
     ...buildSeries(getData(), colours, scale),
-    axes: buildAxes(scale),
+    axes: buildAxes(getData(), scale),
     legend: { show: false },
     // A chart without values has no axis on the left, and then needs room there for half a label too.
     padding: [8 * scale, 30 * scale, 0, (_chart, _side, hasAxis) => (hasAxis[3] ? 0 : 30 * scale)],
     tzDate: (at) => uPlot.tzDate(new Date(at * 1000), zone),
     scales: {
-      x: { range: () => [getData().from, getData().to] },
+      x: { time: !getData().isArray, range: () => [getData().from, getData().to] },
       y: { range: (_chart, min, max) => getValueRange(getData(), min, max) },
     },
     plugins: [{ hooks: { draw: drawMarks } }],

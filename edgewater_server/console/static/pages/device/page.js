@@ -11,6 +11,7 @@ import { listDeviceDelays, useOverview } from "../../shared/status.js";
 import { Table } from "../../shared/table.js";
 import { mark, moment, onPhone, safeLines, safeText, soft } from "../../shared/text.js";
 import { formatAgo, now } from "../../shared/time.js";
+import { NewestValues } from "./newest_values.js";
 import { Readings } from "./readings.js";
 import { RegistryForm } from "./registry_form.js";
 
@@ -131,6 +132,7 @@ function DevicePage() {
     device &&
     html`
     <${Readings} device=${device} />
+    <${NewestValues} device=${id} />
     <${Deployments} ...${deployments} />
     <div class="split"><${Functions} functions=${device.functions} /><${Facts} device=${device} /></div>
     <div class="split"><${RegistryForm} device=${device} onSaved=${reload} /></div>

@@ -15,6 +15,7 @@ import { deviceLink, safeText } from "../../shared/text.js";
 import { configuredZone, zone } from "../../shared/time.js";
 import { changeUrl, useUrlParams } from "../../shared/url.js";
 import { SavePanelDialog } from "./save_panel.js";
+import { ValueCell } from "./value_cell.js";
 
 /** @import { Column } from "../../shared/table.js" */
 /** @import { Sort } from "./text.js" */
@@ -26,16 +27,30 @@ const VIEWS = [
   [true, "Chart"],
 ];
 
+/**
+ * @param {string} name
+ * @param {string} text
+ * @param {Api.LargeValue | undefined} value
+ */
+function formatCell(name, text, value) {
+  if (value) {
+    return html`<${ValueCell} value=${value} name=${name} text=${text} />`;
+  }
+  return name === "device" && text ? deviceLink(text) : safeText(text);
+}
+
 /** @param {{ result: Result, isLakeEmpty: boolean, onSort: (column: number) => void }} props */
-function ResultTable({ result: { columns, rows, count, sort }, isLakeEmpty, onSort }) {
+function ResultTable({ result, isLakeEmpty, onSort }) {
+  const { columns, rows, count, sort, large_values: values = {}, large_values_left_out: leftOut = 0 } = result;
   const direction = sort?.isDescending ? "descending" : "ascending";
   /** @type {Column<string[]>[]} */
   const tableColumns = columns.map(({ name, number }, index) => ({
     heading: html`<${Button} title="Sort" onClick=${() => onSort(index)}>${safeText(name || "(no name)")}<//>`,
     isNumber: number,
     sort: sort?.column === index ? direction : undefined,
-    cell: (row) => (name === "device" && row[index] ? deviceLink(row[index]) : safeText(row[index])),
+    cell: (row, rowIndex) => formatCell(name, row[index], values[`${rowIndex}:${index}`]),
   }));
+  const leftOutNote = `${countOf(leftOut, "large value")} could not be loaded. Select fewer rows to open all of them.`;
   const empty = isLakeEmpty
     ? html`No device has sent anything yet. <a href="./">Show the first steps</a>`
     : "No rows match.";
@@ -44,6 +59,7 @@ function ResultTable({ result: { columns, rows, count, sort }, isLakeEmpty, onSo
       <${Table} label="Rows" columns=${tableColumns} rows=${rows} empty=${empty} folds=${false} />
     </div>
     ${count > rows.length && html`<p class="soft">Showing the first ${rows.length}. A download has all rows.</p>`}
+    ${leftOut > 0 && html`<p class="soft">${leftOutNote}</p>`}
   `;
 }
 
