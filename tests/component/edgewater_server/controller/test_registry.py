@@ -19,6 +19,7 @@ def test_watcher_follows_changes_and_erasures_and_keeps_its_copy_while_the_lake_
         assert (watcher.registry, "there is no lake" in watcher.problem) == (None, True)
         with open_commits(tmp_path / "lake", create=True) as lake:
             update_registry(lake, {"*": {"owner": "anna"}, "pump-7": {"site": "north"}}, datetime.now(UTC))
+            update_registry(lake, {"pump-7~valve": {"site": "north"}}, datetime.now(UTC))  # A child is no target.
             await watcher.refresh()
             first = watcher.registry
             assert (first.devices, watcher.problem) == ({"pump-7": {"owner": "anna", "site": "north"}}, "")
