@@ -19,7 +19,7 @@ clock's error cannot be known, so rows keep their flags.
 
 Limits: the last OFFSETS_MAX wrong clock settings of a boot are tracked, and rows from older ones stay uncorrected. A
 slice has SLICE_BYTES. Rows that arrive more than LATE_ROWS_S after the clock was set are not corrected. At most
-CHILDREN_MAX children get a row in `clock_corrections`.
+CORRECTED_CHILDREN_MAX children get a row in `clock_corrections`.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ STEP_US = 100_000
 """A larger change of the offset means that the clock was stepped. A smaller one is noise from reading two clocks."""
 SLACK_US = 1_000_000
 OFFSETS_MAX = 16
-CHILDREN_MAX = 10_000
+CORRECTED_CHILDREN_MAX = 10_000
 SLICE_BYTES = 1 << 20
 LATE_ROWS_S = 600.0
 SYNC_CHECK_INTERVAL_S = 0.5
@@ -228,11 +228,13 @@ class ClockCorrector:
     def _save_children(self, flagged: set[str]) -> None:
         """Remember the children that will need a correction, before their flagged rows are spooled."""
         saved = self._record.children
-        if len(saved) >= CHILDREN_MAX or not (new_children := flagged.difference(saved)):
+        if len(saved) >= CORRECTED_CHILDREN_MAX or not (new_children := flagged.difference(saved)):
             return
-        self._save_state(self._record.state, children=(*saved, *sorted(new_children))[:CHILDREN_MAX])
-        if len(self._record.children) == CHILDREN_MAX:
-            log.warning("children beyond the first %d get no clock correction; use the gateway's", CHILDREN_MAX)
+        self._save_state(self._record.state, children=(*saved, *sorted(new_children))[:CORRECTED_CHILDREN_MAX])
+        if len(self._record.children) == CORRECTED_CHILDREN_MAX:
+            log.warning(
+                "children beyond the first %d get no clock correction; use the gateway's", CORRECTED_CHILDREN_MAX
+            )
 
     def step(self, now_s: float, *, answered: bool) -> SpoolPosition | None:
         """Check the clock and take the next step. Return the position of the batch that this appended, if any.

@@ -15,6 +15,7 @@ from functools import lru_cache
 
 from edgewater import limits
 from edgewater.errors import DecodeError, quote_value
+from edgewater.limits import CHILDREN_MAX
 from edgewater.protocol.acknowledgements import (
     INVITATION,
     VISITOR_NONCE_PREFIX,
@@ -32,7 +33,7 @@ from edgewater.protocol.topics import LOG_BATCHES, split_device_topic
 from edgewater.protocol.wire import CHILDREN_VERSION, MULTI_DEVICE_VERSION, Kind, parse_message_header
 from edgewater.system.clock import Clock
 from stream_jobs.dead_letter_quotas import DEAD_LETTER_BURST, DEAD_LETTERS_PER_S, DeadLetterQuotas
-from stream_jobs.presence.tracker import CHILDREN_MAX, PresenceTracker
+from stream_jobs.presence.tracker import PresenceTracker
 
 from .acknowledgements import AcknowledgementQueue
 from .counters import BridgeCounters

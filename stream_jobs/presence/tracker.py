@@ -32,6 +32,7 @@ from collections import Counter, OrderedDict
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+from edgewater.limits import CHILDREN_MAX
 from edgewater.protocol.health_reports import HealthReport
 from edgewater.protocol.names import get_gateway
 from edgewater.settings.unmatched_names import WARNINGS_MAX
@@ -48,18 +49,8 @@ from .tracked_device import (
     parse_status_entry,
 )
 
-__all__ = [
-    "CHILDREN_MAX",
-    "SHOWN_BYTES_MAX",
-    "SHOWN_MAX",
-    "SILENT_MIN_US",
-    "SILENT_TIMES",
-    "PresenceRecord",
-    "PresenceTracker",
-]
+__all__ = ["SHOWN_BYTES_MAX", "SHOWN_MAX", "SILENT_MIN_US", "SILENT_TIMES", "PresenceRecord", "PresenceTracker"]
 
-CHILDREN_MAX = 1000
-"""The most children that are tracked for one gateway, so that it cannot evict all other devices."""
 SHOWN_MAX = 500
 SHOWN_BYTES_MAX = STATUS_BYTES_MAX - 16 * 1024
 """The size limit for the device entries. It leaves space for the rest of the status file."""
