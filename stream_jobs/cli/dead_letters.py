@@ -71,6 +71,8 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
 def _run_replay(arguments: argparse.Namespace) -> int:
     from lake.api import Lake
     from lake.dead_letters.search import get_dead_letter, list_dead_letters
+    from lake.derived.catalog import find_job_id
+    from lake.derived.catalog_listing import list_entries
     from lake.devices.tombstones import TOMBSTONES_POSITION, decode_tombstones
     from stream_jobs.dead_letters.decode import DeadLetterConverter, FindWritten
     from stream_jobs.dead_letters.replay import replay_dead_letters
@@ -88,6 +90,9 @@ def _run_replay(arguments: argparse.Namespace) -> int:
     commits = open_selected_commits(arguments)
     lake = Lake(commits)
     snapshot = commits.snapshot()
+    for job in jobs[1:]:
+        # Dead letters and positions have the job's id, which is its name before any renaming.
+        job.name = find_job_id(list_entries(snapshot), job.name) or job.name
     if arguments.ids:
         letters = [_strip_payload(get_dead_letter(snapshot, letter_id)) for letter_id in dict.fromkeys(arguments.ids)]
     else:
@@ -95,7 +100,9 @@ def _run_replay(arguments: argparse.Namespace) -> int:
 
     def create_converter(written: FindWritten) -> DeadLetterConverter:
         tombstones = decode_tombstones(commits.read_position(*TOMBSTONES_POSITION).state)
-        return DeadLetterConverter(jobs, mappings, settings.payload_bytes_max, lake.check, written, tombstones)
+        return DeadLetterConverter(
+            jobs, mappings, settings.payload_bytes_max, lake.check, written, tombstones, commits.list_positions()
+        )
 
     with lake:
         outcome = replay_dead_letters(lake, letters, create_converter, dry_run=arguments.dry_run)
@@ -111,10 +118,12 @@ def _warn_about_stale_jobs(
     letters: Sequence[Mapping[str, Any]],
 ) -> None:
     """Name the jobs whose tables do not pick up the replayed rows automatically."""
+    from stream_jobs.worker.upgrade_offsets import was_too_new
+
     omitted_jobs = sorted(
         {job for (job, _), position in positions.items() if position.topic_id}.difference(replayed_jobs)
     )
-    if omitted_jobs and any(letter["job"] is None for letter in letters):
+    if omitted_jobs and any(letter["job"] is None and not was_too_new(letter["reason"]) for letter in letters):
         print(f"some of these were new to all jobs, but {', '.join(omitted_jobs)} did not get them: not in --jobs")
 
 

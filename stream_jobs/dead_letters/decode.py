@@ -4,6 +4,8 @@ An agent's batch goes through the step that failed for it. If no job could read 
 jobs. A third-party device's message goes through its mapping, and the resulting rows go through all the jobs. The epoch
 of those rows is derived from the message's time and position in the log.
 
+A batch that was too new for an old release goes only to the named jobs that skipped it (`upgrade_offsets.py`).
+
 Guarantees: the same dead letter always gives the same rows, provided that the jobs' steps are deterministic. Rows
 that a device sent before it was erased are dropped.
 
@@ -27,7 +29,7 @@ from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.protocol.wire import Header, Kind, encode_batch, parse_message_header
 from lake.devices.tombstones import Tombstones
 from stream_jobs.jobs.append_buffer import AppendBuffer, SchemaCheck, concat_chunks
-from stream_jobs.jobs.job import KNOWN_STREAMS, Job, parse_failed_step
+from stream_jobs.jobs.job import DEFAULT_JOB, KNOWN_STREAMS, Job, parse_failed_step
 from stream_jobs.mappings.batch_rows import BatchColumns
 from stream_jobs.mappings.decode import DecodedItem, MessageDecoder
 from stream_jobs.mappings.rules import READINGS_TEXT, Mapping
@@ -36,6 +38,7 @@ from stream_jobs.worker.decoding import AcceptedRecord, DeduplicationResult
 from stream_jobs.worker.erased_devices import is_erased
 from stream_jobs.worker.record_buffer import ConsumedRecord
 from stream_jobs.worker.step import PhaseTimer, process_deduplicated
+from stream_jobs.worker.upgrade_offsets import Positions, list_skipping_jobs, was_too_new
 
 __all__ = ["DeadLetterConverter", "FindWritten", "StoredDeadLetter"]
 
@@ -70,6 +73,7 @@ class DeadLetterConverter:
         check: SchemaCheck,
         written: FindWritten,
         tombstones: Tombstones,
+        positions: Positions,
     ) -> None:
         """Create a converter.
 
@@ -83,6 +87,7 @@ class DeadLetterConverter:
         self._check = check
         self._written = written
         self._tombstones = tombstones
+        self._positions = positions
         self._added_batches: set[tuple[str, int, int]] = set()
 
     def add(self, letter: StoredDeadLetter) -> int:
@@ -109,7 +114,7 @@ class DeadLetterConverter:
             if not due:
                 continue
             accepted = _accept_rows(record if len(due) == len(devices) else _select_children(record, due))
-            for job in self._jobs.values() if failed_job is None else [failed_job]:
+            for job in self._list_receiving_jobs(letter, record) if failed_job is None else [failed_job]:
                 result = process_deduplicated(
                     job, DeduplicationResult([accepted]), PhaseTimer(), AppendBuffer(self._check), self._tombstones
                 )
@@ -120,6 +125,15 @@ class DeadLetterConverter:
         self.appends.add({table: concat_chunks(parts) for table, parts in appends.tables.items()})
         self._added_batches |= added
         return rows
+
+    def _list_receiving_jobs(self, letter: StoredDeadLetter, record: ConsumedRecord) -> list[Job]:
+        """Return the jobs for a letter that no single job rejected. Raise RejectError if one is missing."""
+        if not was_too_new(letter.reason):
+            return [*self._jobs.values()]
+        names = list_skipping_jobs(self._positions, record.partition, record.offset)
+        if missing := [name for name in names if name not in self._jobs]:
+            raise RejectError(f"job {missing[0]} skipped it before the upgrade; name its file with --jobs")
+        return [self._jobs[name] for name in (DEFAULT_JOB, *names)]
 
     def _find_duplicates(self, header: Header, devices: Sequence[str]) -> set[str]:
         """Return the devices whose rows of this batch are written. An old copy of a spool can send them again."""

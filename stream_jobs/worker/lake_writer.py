@@ -49,6 +49,7 @@ from .resume_position import (
 from .shard_handover import HandoverTracker, PendingHandover
 from .step import MicroBatchResult, PhaseTimer, process_micro_batch
 from .step_commit import LakeView, build_position_updates, commit_micro_batch, retry_until_aborted
+from .upgrade_offsets import build_upgrade_updates, find_jobs_ahead, list_old_positions
 
 __all__ = ["LakeWriter", "WorkerCounters"]
 
@@ -138,6 +139,7 @@ class LakeWriter:
         """The client generation and that client's connection count at the time the partitions were restored."""
         self._restore_problems: dict[int, str] = {}
         """The problem that was found when each partition was last restored."""
+        self._jobs_ahead: dict[int, dict[str, int]] = {}
         self._first_table: Sequence[int] | None = None
         self._held_s = held_s
         self._open_transaction = OpenTransaction(held_s)
@@ -199,13 +201,32 @@ class LakeWriter:
                 if problem and problem != self._restore_problems.get(number):
                     self._alarm(problem)
                 self._restore_problems[number] = problem
+            partitions = {number: partition for number, (partition, _) in restored.items()}
+            if self._job.is_default:
+                self._find_jobs_ahead(partitions)
+            else:
+                self._store_upgrade_offsets(partitions)
             crash_point("worker.take_up.after")
-            return {number: partition for number, (partition, _) in restored.items()}
+            return partitions
         except (RetryError, FencedError) as error:
             self._close_log_client()
             if isinstance(error, FencedError):
                 raise RetryError(f"the log changed while the partitions were being restored: {error}") from None
             raise
+
+    def _find_jobs_ahead(self, partitions: Mapping[int, AssignedPartition]) -> None:
+        if old_positions := list_old_positions(self._lake.list_positions(), partitions):
+            self._lake.flush_uncommitted(old_positions)
+        positions = self._lake.list_positions()
+        for number, partition in partitions.items():
+            self._jobs_ahead.pop(number, None)
+            if offsets := find_jobs_ahead(positions, partition):
+                self._jobs_ahead[number] = offsets
+
+    def _store_upgrade_offsets(self, partitions: Mapping[int, AssignedPartition]) -> None:
+        updates = build_upgrade_updates(self._lake.list_positions(), self._job.name, partitions.values(), self._link)
+        if updates:
+            self._lake.commit(self._lake.prepare({}, updates))
 
     def _read_partitions(self, log: LogView, numbers: Sequence[int]) -> dict[int, tuple[AssignedPartition, str]]:
         first_table = self._first_table or self._load_first_shard_table(log)
@@ -353,7 +374,9 @@ class LakeWriter:
         tombstones = decode_tombstones(erasures.state if erasures else b"")
         if self._job.is_default:
             transaction.merge_minutes()
-        result = process_micro_batch(self._job, dedups, records, self.phases, transaction.appends, tombstones)
+        result = process_micro_batch(
+            self._job, dedups, records, self.phases, transaction.appends, tombstones, jobs_ahead=self._jobs_ahead
+        )
         for partition in advanced:
             last = records[partition.number][-1]
             partition.last_crc = record_crc32(last.append_time_ms, last.value)

@@ -45,6 +45,7 @@ from .decoding import (
 from .erased_devices import drop_erased_records, drop_erased_rows, is_erased
 from .multi_device_batches import split_by_device
 from .record_buffer import ConsumedRecord
+from .upgrade_offsets import JobsAhead, make_letters_for_jobs_ahead
 
 __all__ = ["MicroBatchResult", "PhaseTimer", "process_deduplicated", "process_micro_batch"]
 
@@ -105,17 +106,19 @@ def process_micro_batch(
     phases: PhaseTimer,
     appends: AppendBuffer | None = None,
     tombstones: Tombstones | None = None,
+    *,
+    jobs_ahead: JobsAhead | None = None,
 ) -> MicroBatchResult:
     """Deduplicate and decode `records`, and run the job's steps on the accepted batches.
 
     `records` are grouped by partition, in offset order. If `appends` is given, the results are added to the rows that
-    it already has. Records that `tombstones` cover are dropped.
+    it already has. Records that `tombstones` cover are dropped. `jobs_ahead` get dead letters for what they skipped.
     """
     deduplicated = DeduplicationResult()
     with phases.measure("fold"):
         for partition, items in records.items():
             deduplicate(dedups[partition], items, deduplicated)
-    result = process_deduplicated(job, deduplicated, phases, appends, tombstones)
+    result = process_deduplicated(job, deduplicated, phases, appends, tombstones, jobs_ahead=jobs_ahead)
     headers = [item.header for item in deduplicated.accepted if item.header.kind is _BATCH]
     result.streams = {header.stream for header in headers}
     if tracing.ON:
@@ -129,12 +132,17 @@ def process_deduplicated(
     phases: PhaseTimer,
     appends: AppendBuffer | None = None,
     tombstones: Tombstones | None = None,
+    *,
+    jobs_ahead: JobsAhead | None = None,
 ) -> MicroBatchResult:
     """Decode records that have passed deduplication, and run the job's steps on them."""
     tombstones = tombstones or {}
     with phases.measure("decode"):
         deduplicated = drop_erased_records(deduplicated, tombstones)
         decoded = decode_accepted(deduplicated.accepted, job)
+        if jobs_ahead:
+            for group in decoded.groups.values():
+                decoded.dead_letters += make_letters_for_jobs_ahead(group, jobs_ahead)
     processor = _GroupProcessor(job, phases, appends or AppendBuffer(), deduplicated, decoded, tombstones)
     for group in decoded.groups.values():
         processor.process(group)
