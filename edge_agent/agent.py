@@ -10,6 +10,9 @@ On SIGTERM or SIGINT, the functions get STOP_TIMEOUT_S to send their buffered ro
 sender then continues until every accepted batch is durable in the message log or the timeout expires. A second signal
 ends the drain. On SIGUSR1, changed function files are reloaded while the functions of other files keep running.
 
+With `once`, the agent stops by itself after one round of calls (`single_run.py`). It then waits for the clock, and
+drains until a bridge has also answered, so that the server sees every wake.
+
 The syntax of each function file is checked before anything starts. If no source can be loaded, the agent exits, because
 the user must fix it. If some sources load, they run and the others are retried. An agent that accepts
 deployments (see `edge_agent/deployments/service.py`) keeps running even if nothing compiles or loads.
@@ -65,6 +68,7 @@ from .settings import (
     resolve_device_name,
     validate_agent_settings,
 )
+from .single_run import SingleRun
 from .spool.spool import NewBatch, Spool, SpoolSettings
 from .stream_names import StreamNameChecker
 from .systemd_notify import SystemdNotifier
@@ -80,6 +84,8 @@ BUILTINS = ("host",)
 EXIT_OK = 0
 EXIT_FAILED = 1
 EXIT_NOT_DRAINED = 3
+ONCE_DRAIN_TIMEOUT_S = 30.0
+"""The drain timeout of a single run if `drain_timeout_s` is not set."""
 _STATUS_INTERVAL_S = 0.5
 
 log = logging.getLogger("edgewater.agent")
@@ -124,7 +130,7 @@ def _hash_source(source: FunctionSource) -> int | None:
 class Agent:
     """The agent of one device. Call `run()` in the main thread."""
 
-    def __init__(self, settings: AgentSettings, files: Sequence[str]) -> None:
+    def __init__(self, settings: AgentSettings, files: Sequence[str], *, once: bool = False) -> None:
         """Validate the settings and open the spool. Raise StopError if the user must fix something."""
         self._settings = settings
         self._priorities: Mapping[str, int] = validate_agent_settings(settings)
@@ -164,6 +170,7 @@ class Agent:
             start=self._fork_server.start,
             accepts_deployments=settings.accept_deployments,
             config=parse_function_config(settings.function_config),
+            once=once,
             state_folder=settings.dir / STATE_FOLDER,
             device=self.device,
         )
@@ -179,6 +186,8 @@ class Agent:
             send_interval_s=settings.send_interval_s,
             clock_keeper=create_clock_corrector(self._spool, LinuxClocks(), settings.clock_wait_s),
         )
+        self.sender.health_reporter.will_wake_again = once and settings.send_interval_s > 0
+        self._single_run = SingleRun(self._supervisor, self._clock) if once else None
         self._calls = CallHandler(settings, self._supervisor, self.sender, lambda: self.get_status_fields("running"))
         self._connect.on_message = self._on_message
         self._topic_filters: dict[str, tuple[str, ...]] = {}
@@ -231,12 +240,15 @@ class Agent:
     # -- running -----------------------------------------------------------------------------------------------
 
     def run(self) -> int:
-        """Run until a signal arrives, and return the exit status."""
+        """Run until a signal arrives or a single run has finished, and return the exit status."""
+        self._renew_for_single_run()
         self._install_signal_handlers()
+        if self._single_run is not None:
+            self.sender.disable_commit_delay()
         self.sender.start()
         log.info("agent %s runs, spool in %s", self.device, self._settings.dir)
         try:
-            self._poll_while(lambda: self._stop_signal_count == 0, "running")
+            self._poll_while(self._should_run, "running")
             self._notifier.notify_stopping()
             if self._deployments is not None:
                 self._deployments.report_stop()
@@ -253,6 +265,14 @@ class Agent:
             self._notifier.close()
             if self.sender.failure is not None:
                 raise _to_exit_error(self.sender.failure)
+
+    def _should_run(self) -> bool:
+        return self._stop_signal_count == 0 and (self._single_run is None or self._single_run.advance())
+
+    def _renew_for_single_run(self) -> None:
+        # A renewal in the background would end with the agent, every time.
+        if self._single_run is not None and self._identity is not None:
+            self._identity.renew_if_due()
 
     def _install_signal_handlers(self) -> None:
         def count_stop_signal() -> None:
@@ -290,12 +310,28 @@ class Agent:
             now_s = self._clock.monotonic_s()
             if now_s >= self._status_at_s:
                 self._status_at_s = now_s + _STATUS_INTERVAL_S
-                if self._identity is not None and self._identity.poll(bool(self.sender.status.connected_url)):
-                    self._connect.rotate_client_id()
-                    self.sender.request_reconnect()
+                self._poll_certificate()
+                if self._settings.send_interval_s:
+                    self._choose_flush_intervals()
                 self._calls.update_subscriptions()
                 self._write_status(state)
                 self._notify_systemd(now_s)
+
+    def _poll_certificate(self) -> None:
+        if self._identity is None or self._single_run is not None:
+            return
+        if self._identity.poll(bool(self.sender.status.connected_url)):
+            self._connect.rotate_client_id()
+            self.sender.request_reconnect()
+
+    def _choose_flush_intervals(self) -> None:
+        """Let rows wait for the send interval, except in streams of priority 0 and while a revision is on trial."""
+        settings = self._settings
+        has_trial = self._deployments is not None and self._deployments.has_trial
+        for function in self._supervisor.functions:
+            streams = function.declaration.written_streams if function.declaration else ()
+            is_urgent = has_trial or any(self._priorities.get(stream) == 0 for stream in streams)
+            function.set_flush_interval(settings.flush_interval_s if is_urgent else settings.send_interval_s)
 
     def _notify_systemd(self, now_s: float) -> None:
         """Report readiness, liveness and status to systemd.
@@ -316,14 +352,12 @@ class Agent:
         self._notifier.notify_status(f"{self.device}: {text}" + (f"; {problem}" if problem else ""), now_s)
 
     def _drain(self) -> int:
-        if self._settings.drain_timeout_s <= 0:
+        if self._single_run is not None:
+            self._drain_single_run()
+        elif self._settings.drain_timeout_s > 0:
+            self._drain_while(lambda: not self.sender.idle, self._settings.drain_timeout_s, self._stop_signal_count)
+        else:
             return EXIT_OK
-        end_s = self._clock.monotonic_s() + self._settings.drain_timeout_s
-        signals = self._stop_signal_count
-        self._poll_while(
-            lambda: not self.sender.idle and self._clock.monotonic_s() < end_s and self._stop_signal_count == signals,
-            "draining",
-        )
         if self.sender.idle:
             log.info("drained: everything accepted is durable in the log")
             return EXIT_OK
@@ -334,13 +368,40 @@ class Agent:
         )
         return EXIT_NOT_DRAINED
 
+    def _drain_while(self, condition: Callable[[], bool], timeout_s: float, signals: int) -> None:
+        """Poll until the condition is false, the time is over, or more than `signals` stop signals have arrived."""
+        end_s = self._clock.monotonic_s() + timeout_s
+        self._poll_while(
+            lambda: condition() and self._clock.monotonic_s() < end_s and self._stop_signal_count == signals,
+            "draining",
+        )
+
+    def _drain_single_run(self) -> None:
+        settings = self._settings
+        sender = self.sender
+        signals = self._stop_signal_count
+        self._write_status("draining")  # The last report must have the outcome of the calls.
+        # After the device is switched off, nothing can correct the rows that it measured with a wrong clock.
+        self._drain_while(lambda: sender.is_waiting_for_clock, settings.clock_wait_s, signals)
+        # The sender counts that wait from a bridge's first answer.
+        self._drain_while(
+            lambda: sender.is_waiting_for_clock and sender.status.session_answered, settings.clock_wait_s, signals
+        )
+        timeout_s = settings.drain_timeout_s or ONCE_DRAIN_TIMEOUT_S
+        self._drain_while(lambda: not (sender.idle and sender.status.session_answered), timeout_s, signals)
+        if not sender.status.session_answered:
+            log.warning("no bridge has answered, so the server may have missed this run")
+        elif not self._stop_signal_count:
+            self._renew_for_single_run()  # The first attempt may have preceded the network or the right time.
+
     # -- status ------------------------------------------------------------------------------------------------
 
     def _write_status(self, state: str) -> None:
         certificate_problem = "" if self._identity is None else self._identity.problem
         deployment_problem = "" if self._deployments is None else self._deployments.problem
+        run_problem = "" if self._single_run is None else self._single_run.problem
         self.sender.health_reporter.other_problem = (
-            certificate_problem or self._supervisor.problem or deployment_problem
+            certificate_problem or self._supervisor.problem or deployment_problem or run_problem
         )
         self._report_stuck_calls()
         self._status.write(**self.get_status_fields(state))

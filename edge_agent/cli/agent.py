@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import argparse
+from dataclasses import replace
 from pathlib import Path
 
 from edge_agent.settings import AgentSettings
+from edgewater.errors import SettingsError
 from edgewater.settings.loading import add_options, flags_from, load_settings
 from edgewater.system.container import prepare_volume
 from edgewater.system.stop_signals import exit_on_sigterm
@@ -26,13 +28,17 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
         help="run functions on this device and send their readings",
         description="Run functions on this device, each in its own process, and send their readings. "
         "Without files, run the built-in function `host`, which measures this machine. Exit status: 0 on success, 1 "
-        "on a fatal error, 3 if batches remain after --drain-timeout-s (they are sent at the next start).",
+        "on a fatal error, 3 if batches remain after --once or --drain-timeout-s (they are sent at the next start).",
         epilog="examples:\n  edgewater agent run boiler.py --join 192.168.1.5:8883#TOKEN\n"
         "  edgewater agent run boiler.py --device pump-7 --mqtt mqtt://10.0.0.5\n"
+        "  edgewater agent run tank.py --once --send-interval-s 3600 --join 192.168.1.5:8883#TOKEN\n"
         "  edgewater agent run --config edgewater.toml\n",
     )
     run.add_argument("files", nargs="*", metavar="FILE.py", help="function files")
     run.add_argument("--config", type=Path, default=None, metavar="FILE.toml", help="settings file, section [agent]")
+    run.add_argument(
+        "--once", action="store_true", help="call each timer once, send the rows and exit, for a device that sleeps"
+    )
     add_options(run, AgentSettings)
     run.set_defaults(run=_run_agent)
     add_replay_command(subcommands)
@@ -45,8 +51,14 @@ def _run_agent(arguments: argparse.Namespace) -> int:
     settings = load_settings(AgentSettings, "agent", file=arguments.config, flags=flags_from(arguments, AgentSettings))
     from edge_agent.agent import EXIT_NOT_DRAINED, EXIT_OK, Agent
 
+    if arguments.once:
+        if settings.accept_deployments:
+            raise SettingsError(
+                "--once cannot accept deployments, because a trial needs a running agent; leave one out"
+            )
+        settings = replace(settings, calls="off")  # A gateway must not choose a device that is about to sleep.
     # With a drain timeout, status 0 says that the spool is empty, which is unknown before the agent has started.
-    with exit_on_sigterm(EXIT_NOT_DRAINED if settings.drain_timeout_s else EXIT_OK):
+    with exit_on_sigterm(EXIT_NOT_DRAINED if settings.drain_timeout_s or arguments.once else EXIT_OK):
         prepare_volume(settings.dir)
         if settings.join:
             from edge_agent.enrollment.join import resolve_join_setting
@@ -56,4 +68,4 @@ def _run_agent(arguments: argparse.Namespace) -> int:
                 for file in arguments.files:
                     check_syntax(Path(file))
             settings = resolve_join_setting(settings)
-        return Agent(settings, arguments.files).run()
+        return Agent(settings, arguments.files, once=arguments.once).run()

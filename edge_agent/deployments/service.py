@@ -201,7 +201,8 @@ class DeploymentService:
             (item.name, item.revision, item.state, item.version, item.reason, item.strikes)
             for item in self._deployments
         ]
-        interval_s = PROGRESS_INTERVAL_S if self.is_in_progress else self._idle_interval_s
+        in_progress = any(item.state in (protocol.DOWNLOADING, protocol.TRIAL) for item in self._deployments)
+        interval_s = PROGRESS_INTERVAL_S if in_progress else self._idle_interval_s
         if self._stored_certificate_id is None:
             interval_s = min(interval_s, max(REPEAT_MIN_S, self._reported_at_s - self._subscribed_at_s))
         self._report_requested |= essentials != self._reported or now_s >= self._reported_at_s + interval_s
@@ -236,9 +237,9 @@ class DeploymentService:
             return ""
 
     @property
-    def is_in_progress(self) -> bool:
-        """Whether a revision is being downloaded or is on trial."""
-        return any(item.state in (protocol.DOWNLOADING, protocol.TRIAL) for item in self._deployments)
+    def has_trial(self) -> bool:
+        """Whether a revision is on trial."""
+        return any(item.state == protocol.TRIAL for item in self._deployments)
 
     @property
     def problem(self) -> str:

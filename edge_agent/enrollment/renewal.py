@@ -5,6 +5,9 @@ shorter. It is also contacted at two thirds of the lifetime, when it issues a ne
 backoff. The CA is contacted sooner while the agent is disconnected, because the broker may have switched to a new CA or
 this certificate may have been revoked.
 
+An agent that runs only briefly calls `renew_if_due()` instead. It keeps the time of its last contact with the CA as the
+modification time of the file RENEWAL.
+
 Limits: there is at most one thread, for the duration of one renewal. A service alert is raised once ALERT_AT of the
 lifetime has passed without a renewal.
 """
@@ -13,6 +16,7 @@ from __future__ import annotations
 
 import functools
 import logging
+import os
 import random
 import threading
 from collections.abc import Callable
@@ -25,6 +29,7 @@ from edgewater.system.clock import Clock, format_utc_minute
 from edgewater.tls.certificate import CertificateInfo
 from edgewater.tls.http_proxy import parse_proxy
 from edgewater.tls.identity import identity_file_versions, read_certificate_info
+from edgewater.tls.identity_files import RENEWAL
 
 from .client import describe_expired_certificate, renew
 
@@ -95,6 +100,24 @@ class CertificateRenewer:
             self._thread = threading.Thread(target=self._attempt_renewal, name="renewal", daemon=True)
             self._thread.start()
         return self._reload_if_changed(now_s)
+
+    def renew_if_due(self) -> None:
+        """Contact the CA if a new certificate or the daily revocation list is due, and wait for its answer."""
+        now_s = self._clock.time_us() / 1e6
+        contact_file = self._directory / RENEWAL
+        if not contact_file.exists():
+            return  # The certificate is from another CA.
+        has_recent_contact = abs(now_s - contact_file.stat().st_mtime) < self._interval_s()
+        if has_recent_contact and now_s < self.holder.time_at_fraction(RENEW_AT):
+            return
+        self._attempt_renewal()
+        self._schedule_next_attempt(self._attempt_error, self._clock.monotonic_s())
+        self._reload_if_changed(self._clock.monotonic_s())
+        if self._attempt_error is None:
+            try:
+                os.utime(contact_file, (now_s, now_s))
+            except OSError as error:
+                log.warning("cannot touch %s: %s; every run asks the CA again", contact_file, error.strerror)
 
     def _attempt_renewal(self) -> None:
         try:

@@ -44,8 +44,10 @@ from .ipc_messages import (
     AgentChannel,
     BatchAck,
     CallLocation,
+    CallOnce,
     CallTimeout,
     CounterReport,
+    FlushInterval,
     FunctionBatch,
     FunctionFailure,
     ImmediateStreams,
@@ -96,6 +98,9 @@ class FunctionRunner:
             flush_interval_s=load.flush_interval_s,
             device=load.device,
         )
+        self._once = load.once
+        if load.once:
+            self._invoker.suspend_timer()
         self._channel = channel
         self._clock = clock
         self._main_thread = _thread.get_ident()
@@ -205,7 +210,11 @@ class FunctionRunner:
 
     def call_on_timer(self) -> None:
         """Make one timer call. A failure is reported to the agent and does not end this process."""
+        if self._once:
+            self._invoker.suspend_timer()
         self._invoke(self._invoker.call_on_timer)
+        if self._once:
+            self._send_everything()
 
     def call_with_input(self, item: TopicInput | StreamInput) -> None:
         """Call the function with a message or rows.
@@ -213,6 +222,8 @@ class FunctionRunner:
         A failure is reported to the agent and does not end this process.
         """
         self._invoke(lambda: self._invoker.call_with_input(item))
+        if self._once:
+            self._send_everything()
         self._channel.send(InputAck())
 
     def _handle_gateway_call(self, call: call_messages.Call) -> None:
@@ -328,6 +339,10 @@ class FunctionRunner:
             self._inputs.append(message)
         elif isinstance(message, ImmediateStreams):
             self._immediate_streams = message.streams
+        elif isinstance(message, FlushInterval):
+            self._invoker.set_flush_interval(message.interval_s)
+        elif isinstance(message, CallOnce):
+            self._invoker.next_call_s = self._clock.monotonic_s()
         elif isinstance(message, Stop):
             self._stopping = True
             self._stop_received_s = self._clock.monotonic_s()

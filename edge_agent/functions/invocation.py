@@ -102,13 +102,23 @@ class FunctionInvoker:
 
     def _count_overdue_calls(self) -> int:
         interval_s = self.declaration.interval_s
-        return max(0, int((self._clock.monotonic_s() - self.next_call_s) / interval_s)) if interval_s else 0
+        return int(max(0.0, self._clock.monotonic_s() - self.next_call_s) / interval_s) if interval_s else 0
 
     def call_on_timer(self) -> Iterator[FunctionBatch]:
         """Make one timer call. The function's exceptions propagate, and an invalid result raises RejectError."""
         if self.declaration.continuous:
             return self._resume_and_collect()
         return self._call_and_collect(self._call)
+
+    def suspend_timer(self) -> None:
+        """Make no timer call due until `next_call_s` is set again."""
+        self.next_call_s = _NEVER_S
+
+    def set_flush_interval(self, interval_s: float) -> None:
+        """Change the time for which rows wait. A shorter one applies to the buffered rows too."""
+        self._flush_interval_s = interval_s
+        if self.flush_at_s != _NEVER_S:
+            self.flush_at_s = min(self.flush_at_s, self._clock.monotonic_s() + interval_s)
 
     def schedule_next_call(self) -> None:
         """Schedule the next timer call, skipping and counting the intervals that have passed completely."""

@@ -2,7 +2,8 @@
 
 A frame is a 4-byte little-endian length followed by a msgpack array whose first element is the message's tag.
 
-    agent -> function   Load, BatchAck, TopicInput, StreamInput, ImmediateStreams, Listen, Call (from a gateway), Stop
+    agent -> function   Load, BatchAck, TopicInput, StreamInput, ImmediateStreams, FlushInterval, CallOnce, Listen,
+    Call (from a gateway), Stop
     function -> agent   Loaded, FunctionBatch, RowsCopy, InputAck, FunctionFailure, ValueWarning, CounterReport (about
     once a second), CallLocation, CallTimeout, Reply (to a Call), Stopped
 
@@ -34,8 +35,10 @@ __all__ = [
     "AgentChannel",
     "BatchAck",
     "CallLocation",
+    "CallOnce",
     "CallTimeout",
     "CounterReport",
+    "FlushInterval",
     "FrameReader",
     "FromAgent",
     "FromFunction",
@@ -67,7 +70,8 @@ class Load(msgspec.Struct, array_like=True, tag="load", frozen=True):
 
     `path` is a file, or the name of a module if `builtin` is set. With `check`, the process only reports the
     declarations and exits. `config` overrides the defaults in the file's header. `state_dir` is the file's state
-    folder, and `device` is the agent's name.
+    folder, and `device` is the agent's name. With `once`, a timer waits for CallOnce, and each call's rows are sent
+    before it is counted or acknowledged.
 
     A `deployed` file runs in its own folder with `import_paths` on `sys.path`, and prints to the pipe that is passed
     with this frame (SCM_RIGHTS).
@@ -84,6 +88,7 @@ class Load(msgspec.Struct, array_like=True, tag="load", frozen=True):
     import_paths: tuple[str, ...] = ()
     state_dir: str = ""
     device: str = ""
+    once: bool = False
 
 
 class BatchAck(msgspec.Struct, array_like=True, tag="answer", frozen=True):
@@ -113,6 +118,16 @@ class ImmediateStreams(msgspec.Struct, array_like=True, tag="immediate", frozen=
     """Names those of the function's streams that have an immediate reader from now on."""
 
     streams: frozenset[str]
+
+
+class FlushInterval(msgspec.Struct, array_like=True, tag="flush", frozen=True):
+    """Replaces the flush interval. The rows that are already buffered wait at most that long too."""
+
+    interval_s: float
+
+
+class CallOnce(msgspec.Struct, array_like=True, tag="once", frozen=True):
+    """Asks a process that was loaded with `once` to call its timer, or to run its generator to the next `yield`."""
 
 
 class Listen(msgspec.Struct, array_like=True, tag="listen", frozen=True):
@@ -228,7 +243,9 @@ class CounterReport(msgspec.Struct, array_like=True, tag="report", frozen=True):
     lost: int = 0
 
 
-FromAgent: TypeAlias = Load | BatchAck | TopicInput | StreamInput | ImmediateStreams | Listen | Call | Stop
+FromAgent: TypeAlias = (
+    Load | BatchAck | TopicInput | StreamInput | ImmediateStreams | FlushInterval | CallOnce | Listen | Call | Stop
+)
 FromFunction: TypeAlias = (
     Loaded
     | FunctionBatch

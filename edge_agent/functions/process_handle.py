@@ -34,6 +34,7 @@ from .deployed_sources import HUNG_AFTER_S, DeployedRun, FunctionCounters
 from .ipc_messages import (
     BatchAck,
     CounterReport,
+    FlushInterval,
     FrameReader,
     FromAgent,
     FromFunction,
@@ -144,6 +145,7 @@ class FunctionProcess:
     """The values of `edgewater.config` if the function is not deployed."""
     state_dir: str = ""
     device: str = ""
+    once: bool = False
     state: str = "new"
     version: bytes = b""
     run_number: int = 0
@@ -232,6 +234,7 @@ class FunctionProcess:
             self.local_config,
             self.state_dir,
             self.device,
+            self.once,
         )
 
     def start(self, now_s: float, on_output: Callable[[str, list[str]], None]) -> socket.socket:
@@ -270,6 +273,7 @@ class FunctionProcess:
             import_paths=tuple(map(os.path.abspath, deployed.import_paths)) if deployed else (),
             state_dir=self.state_dir,
             device=self.device,
+            once=self.once,
         )
 
     def send(self, message: FromAgent) -> None:
@@ -422,6 +426,14 @@ class FunctionProcess:
         if streams != self.immediate_streams:
             self.immediate_streams = streams
             self.send(ImmediateStreams(streams))
+
+    def set_flush_interval(self, interval_s: float) -> None:
+        """Change the time for which the rows of a running function wait for more, also in its later processes."""
+        if self.state != "running" or self.declaration is None or self.declaration.http:
+            return
+        if interval_s != self.flush_interval_s:
+            self.flush_interval_s = interval_s
+            self.send(FlushInterval(interval_s))
 
     def send_input(self, item: TopicInput | StreamInput) -> None:
         """Send a message or rows to the process. Check `can_accept_input` first."""

@@ -89,7 +89,7 @@ class FunctionSupervisor:
 
     `config` has the values of `edgewater.config` for the given sources. With `accepts_deployments`, no error of a
     function is fatal, so that a deployment can still repair the device. Each source gets a state folder in
-    `state_folder`.
+    `state_folder`. With `once`, timers are called only on request (`edge_agent/single_run.py`).
     """
 
     def __init__(
@@ -107,9 +107,11 @@ class FunctionSupervisor:
         accepts_deployments: bool = False,
         state_folder: PurePath | None = None,
         device: str = "",
+        once: bool = False,
     ) -> None:
         self._state_folder = state_folder
         self._device = device
+        self._once = once
         self._sources = SourceTable(sources)
         self._config = config or {}
         self._accepts_deployments = accepts_deployments
@@ -168,6 +170,7 @@ class FunctionSupervisor:
             self._config,
             state_dir,
             self._device,
+            self._once,
         )
 
     # -- from other threads ------------------------------------------------------------------------------------

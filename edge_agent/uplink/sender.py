@@ -27,6 +27,7 @@ from edge_agent.spool.spool import Spool, SpooledMessage
 from edgewater import limits
 from edgewater.errors import DecodeError, EdgewaterError, RetryError
 from edgewater.protocol import acknowledgements, topics
+from edgewater.protocol.names import EPOCH_MAX
 from edgewater.system import tracing
 from edgewater.system.clock import Clock
 from edgewater.system.crash_points import crash_point
@@ -225,6 +226,12 @@ class Sender:
         Read it from the thread that submits.
         """
         return self._submitted_count == self.spool_writer.resolved_count and self.spool.drained
+
+    @property
+    def is_waiting_for_clock(self) -> bool:
+        """Whether rows are held back until the clock is set and their timestamps are corrected."""
+        corrector = self.clock_corrector
+        return corrector is not None and corrector.held_back_above != EPOCH_MAX
 
     # -- the thread --------------------------------------------------------------------------------------------
 

@@ -36,12 +36,21 @@ from tests.support.services.spark import missing_spark
 from tests.support.services.sparkplug import missing_aiospb
 from tests.support.services.two_machines import missing_machines
 
-__all__ = ["MAY_SKIP", "NODE_MODULES", "SHARED_INPUTS", "is_skip_allowed", "own_network", "requires"]
+__all__ = [
+    "MAY_SKIP",
+    "NGINX_STREAM_MODULE",
+    "NODE_MODULES",
+    "SHARED_INPUTS",
+    "is_skip_allowed",
+    "own_network",
+    "requires",
+]
 
 MAY_SKIP = frozenset({"own-network", "root", "shared-inputs", "small-disk", "tc-netem", "two-machines"})
 """Prerequisites that may always be missing. Containers often forbid traffic control, namespaces and mounting."""
 SHARED_INPUTS = Path(os.environ.get("EDGEWATER_SHARED") or ROOT.parent / "shared") / "inputs"
 """Public files and payloads, which are kept outside the repository."""
+NGINX_STREAM_MODULE = Path("/usr/lib/nginx/modules/ngx_stream_module.so")
 NODE_MODULES = ROOT / "node_modules"
 _REASON = "needs {part}: {missing}"
 
@@ -61,6 +70,15 @@ def _node_modules() -> str:
 
 def _nginx() -> str:
     return "" if nginx_binary() else "nginx is missing (apt-get install nginx-light)"
+
+
+def _nginx_stream() -> str:
+    missing = "nginx's stream module is missing (apt-get install libnginx-mod-stream)"
+    return _nginx() or ("" if NGINX_STREAM_MODULE.exists() else missing)
+
+
+def _tinyproxy() -> str:
+    return "" if shutil.which("tinyproxy") else "tinyproxy is missing (apt-get install tinyproxy-bin)"
 
 
 def nginx_binary() -> str | None:
@@ -176,6 +194,7 @@ _CHECKS: dict[str, Callable[[], str]] = {
     "mosquitto": _mosquitto,
     "moto": missing_moto,
     "nginx": _nginx,
+    "nginx-stream": _nginx_stream,
     "node-modules": _node_modules,
     "small-disk": _small_disk,
     "odbc": missing_odbc,
@@ -192,6 +211,7 @@ _CHECKS: dict[str, Callable[[], str]] = {
     "spark": missing_spark,
     "systemd-analyze": _systemd_analyze,
     "tc-netem": _traffic_control,
+    "tinyproxy": _tinyproxy,
     "two-machines": missing_machines,
 }
 

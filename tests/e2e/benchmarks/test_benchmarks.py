@@ -26,6 +26,7 @@ BENCHMARKS = [
     ("soak.py", [], "the jobs' results are right, and no service restarted"),
     ("device_state.py", [], "every component has every device"),
     ("shared_status.py", [], "the reader has every device as the bridge has it"),
+    ("metered_link.py", [], "every row that was sent is in the lake"),
     ("quiet.py", [], "all rows landed"),
     ("flash_writes.py", [], "every batch accepted is in the spool or durable"),
     ("lake_speed.py", [], "each row that was landed is there once"),
@@ -52,6 +53,8 @@ def test_quick_benchmark_exits_0_and_reports_correct_results(
 ) -> None:
     if script in ("gateway.py", "deployments.py"):
         requires("mosquitto")
+    if script == "metered_link.py":
+        requires("two-machines")
     if script == "postgres_port.py":
         requires("postgresql")
     done = run(

@@ -217,3 +217,38 @@ def test_stopping_agent_repeats_its_last_report_at_once_and_says_that_it_stops(w
     world.service.report_stop()
     first, last = world.reports
     assert (first.stopping, last) == (False, msgspec.structs.replace(first, stopping=True))
+
+
+def confirm_certificate(world: World) -> None:
+    world.service.on_message(protocol.encode(protocol.CertificateReceipt(world.reports[-1].certificate_id)))
+
+
+def test_metered_device_reports_once_an_interval_and_without_its_confirmed_certificate(world: World) -> None:
+    world.service = world.start(identity=str(world.identity), send_interval_s=900)
+    world.service.on_subscription_result("")
+    assert world.step(0).send_interval_s == 900
+    confirm_certificate(world)
+    seconds = [second for second in range(1, 2701) if world.reports[-1] is not world.step()]
+    assert seconds == [900, 1800, 2700]
+    assert len({report.nonce for report in world.reports[-4:]}) == 4
+    assert len(protocol.encode(world.reports[-1])) < 80
+
+
+@pytest.mark.parametrize("event", ["connection", "request", "renewal"])
+def test_confirmed_certificate_is_sent_again(world: World, event: str) -> None:
+    confirm_certificate(world)
+    assert world.step(60).certificate == ""
+    if event == "connection":
+        world.service.on_subscription_result("")
+    elif event == "request":
+        world.service.on_message(protocol.encode(protocol.ReportRequest()))
+    else:
+        renewed = world.ca.identity(world.folder / "renewed", "pump-7")
+        (world.identity / "certificate.pem").write_text((renewed / "certificate.pem").read_text())
+    assert world.step(60).certificate == (world.identity / "certificate.pem").read_text()
+
+
+def test_older_controller_which_confirms_nothing_gets_the_certificate_in_every_report(world: World) -> None:
+    for _ in range(20):
+        world.step(60)
+    assert [report.certificate for report in world.reports] == [(world.identity / "certificate.pem").read_text()] * 21

@@ -10,7 +10,18 @@ import pytest
 from msgspec.structs import replace
 
 from edgewater.errors import RetryError
-from edgewater.protocol.deployments import BLOCKED, FAILED, INCONCLUSIVE, SignedState, encode
+from edgewater.protocol.deployments import (
+    BLOCKED,
+    FAILED,
+    INCONCLUSIVE,
+    CertificateReceipt,
+    Report,
+    ReportRequest,
+    SignedState,
+    encode,
+    identify_certificate,
+)
+from edgewater.protocol.releases import Platform
 from edgewater_server.controller import changes, views
 from edgewater_server.controller.health import DeploymentHealth
 from tests.support.fakes.controlled_fleet import NAME, ControlledFleet, ScriptedDevice
@@ -388,3 +399,47 @@ def test_resume_does_not_repeat_a_failed_trial(fleet):
     changes.resume(fleet.state, NAME, None, is_console=False)
     fleet.run()
     assert fleet.list_on_trial() == inconclusive
+
+
+def send_full_report(fleet: ControlledFleet, device: ScriptedDevice, send_interval_s: float = 0.0) -> Report:
+    """Report as today's agents do, and return the short report that follows the receipt."""
+    certificate_id = identify_certificate(device.certificate)
+    report = replace(device.build_report(), certificate_id=certificate_id, send_interval_s=send_interval_s)
+    fleet.send(device, report)
+    fleet.deliver()
+    assert device.received[-1] == CertificateReceipt(certificate_id)
+    return replace(report, certificate="", platform=Platform(), send_interval_s=0.0)
+
+
+def test_short_report_keeps_the_stored_certificate_platform_and_interval(fleet):
+    name, device = next(iter(fleet.devices.items()))
+    fleet.send(device, replace(send_full_report(fleet, device, 600), problem="news"))
+    stored = fleet.state.devices.by_name[name].report
+    assert (stored.problem, stored.certificate) == ("news", device.certificate)
+    assert (stored.platform, stored.send_interval_s) == (device.build_report().platform, 600)
+
+
+def test_short_report_with_an_unknown_certificate_is_answered_with_a_request(fleet):
+    device = next(iter(fleet.devices.values()))
+    short_report = send_full_report(fleet, device)
+    fleet.send(device, replace(short_report, certificate_id=b"renewed"))
+    fleet.deliver()
+    assert device.received[-1] == ReportRequest()
+
+
+def test_older_agent_gets_no_receipt(fleet):
+    fleet.run(300)
+    received = [message for device in fleet.devices.values() for message in device.received]
+    assert received
+    assert not any(isinstance(message, CertificateReceipt) for message in received)
+
+
+def test_metered_device_is_neither_asked_nor_offline_during_its_interval(fleet):
+    name, device = next(iter(fleet.devices.items()))
+    send_full_report(fleet, device, 600)
+    device.received.clear()
+    fleet.run(660)
+    assert (device.received, fleet.state.devices.by_name[name].online) == ([], True)
+    device.online = False
+    fleet.run(120)
+    assert not fleet.state.devices.by_name[name].online

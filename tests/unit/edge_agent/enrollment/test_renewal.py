@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import random
 from pathlib import Path
 
@@ -12,6 +13,7 @@ from edgewater.errors import EdgewaterError, RetryError, StopError
 from edgewater.system.clock import ManualClock
 from edgewater.tls.certificate import CertificateInfo
 from edgewater.tls.identity import read_certificate_info
+from edgewater.tls.identity_files import RENEWAL
 from tests.support.fakes.identities import DAY_S, LIFE_S, TestedAuthority
 from tests.support.wait import until
 
@@ -96,3 +98,32 @@ def test_externally_replaced_certificate_is_detected_and_clears_the_problem(benc
     bench.place.identity(bench.directory, "pump-8")
     assert not bench.upkeep.poll(True)
     assert "is the identity of pump-8 now; start the agent again" in bench.upkeep.problem
+
+
+def wake(bench: Bench, after_s: float) -> CertificateRenewer:
+    """Let a device sleep, and start it for a single run."""
+    bench.clock.advance(after_s)
+    bench.place.now_s = bench.clock.time_us() // 1_000_000
+    renewer = CertificateRenewer(bench.directory, bench.clock, random.Random(0), bench.renew)
+    renewer.renew_if_due()
+    return renewer
+
+
+def test_hourly_single_runs_ask_once_a_day_and_renew_in_time(bench: Bench) -> None:
+    (bench.directory / RENEWAL).touch()
+    os.utime(bench.directory / RENEWAL, (bench.place.now_s, bench.place.now_s))
+    for _ in range(3 * 24):
+        wake(bench, 3600)
+    assert len(bench.asked_s) == 3
+    assert wake(bench, 56.5 * DAY_S).holder.until_s < bench.place.now_s + LIFE_S / 2
+    assert wake(bench, 0.6 * DAY_S).holder.until_s == bench.place.now_s + LIFE_S
+
+
+def test_single_run_that_cannot_reach_the_ca_leaves_the_contact_due(bench: Bench) -> None:
+    (bench.directory / RENEWAL).touch()
+    bench.answer = RetryError("no network")
+    assert wake(bench, 2 * DAY_S).last_error == "no network"
+    bench.answer = None
+    for _ in range(2):
+        assert wake(bench, 60).last_error == ""
+    assert len(bench.asked_s) == 2

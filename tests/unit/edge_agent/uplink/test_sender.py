@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib.metadata
 import random
 import sqlite3
 import threading
@@ -64,6 +65,7 @@ class Bench:
         urls: str = "mqtt://user:secret@a",
         commit_interval_s: float = 0.0,
         closes: bool = True,
+        send_interval_s: float = 0.0,
     ) -> None:
         self.clock = ManualClock()
         self.answers: list[tuple[object, str]] = []
@@ -83,6 +85,7 @@ class Bench:
             subscribed=lambda topic_filter, refused: self.subscriptions.append((topic_filter, refused)),
             commit_interval_s=commit_interval_s,
             closes=closes,
+            send_interval_s=send_interval_s,
         )
 
     def connect(self, url: str, deliver: Any) -> FakeConnection:
@@ -726,3 +729,45 @@ def test_health_report_prefers_a_certificate_problem_to_a_function_problem(
     assert agent.sender.health_reporter.other_problem == told
     agent._supervisor.close()
     agent.sender.spool.close()
+
+
+class TestSendInterval:
+    @pytest.fixture
+    def metered(self, tmp_path: Path) -> Iterator[Bench]:
+        bench = Bench(tmp_path, SpoolSettings(), send_interval_s=600)
+        yield bench
+        bench.spool.close()
+
+    @staticmethod
+    def run_for(bench: Bench, seconds: int) -> None:
+        for _ in range(seconds):
+            bench.connections[-1].send_queue.on_transfer()
+            bench.clock.advance(1)
+            bench.sender.run_once([])
+
+    def test_reports_name_the_interval_and_come_before_a_ping_is_due(self, metered: Bench) -> None:
+        connection = metered.connected()
+        self.run_for(metered, 1800)
+        assert [report.interval_s for report in metered.reports] == [600] * 4
+        assert {report.agent_version for report in metered.reports} == {importlib.metadata.version("edgewater")}
+        assert connection.keepalive_s == 615
+
+    def test_new_problem_is_reported_at_once_but_one_that_flaps_only_four_times(self, metered: Bench) -> None:
+        metered.connected()
+        for number in range(100):
+            metered.sender.health_reporter.other_problem = f"problem {number}"
+            self.run_for(metered, 2)
+        assert [report.problem for report in metered.reports] == ["", *(f"problem {number}" for number in range(4))]
+        self.run_for(metered, 600)
+        assert metered.reports[-1].problem == "problem 99"
+
+    def test_reconnect_is_counted_and_reported_at_once(self, metered: Bench) -> None:
+        metered.sender.run_once([Disconnected(metered.connected(), "the carrier has dropped it")])
+        metered.clock.advance(60)
+        metered.connected()
+        assert [report.reconnects for report in metered.reports] == [0, 1]
+
+    @pytest.mark.parametrize("interval_s", [0.5, -1, 8 * DAY_S])
+    def test_interval_out_of_range_is_rejected(self, interval_s: float) -> None:
+        with pytest.raises(SettingsError, match=r"send.interval.s"):
+            validate_agent_settings(load_settings(AgentSettings, "agent", flags={"send_interval_s": str(interval_s)}))
