@@ -50,6 +50,8 @@ _CO_VARARGS = 0x04
 """The flag of a code object whose function takes `*args`."""
 _CO_GENERATORS = 0x20 | 0x200
 """The flags of a generator's and an async generator's code object."""
+_CO_ASYNC = 0x80 | 0x200
+"""The flags of a coroutine function's and an async generator's code object."""
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -334,6 +336,8 @@ def _make_decorator(declaration: FunctionDeclaration, *, arguments: int) -> Call
         _check_arguments(function, name, declaration, arguments)
         if declaration.continuous and not _may_be_generator(function):
             raise RejectError(f"function {name} has no yield; a @continuous function yields its rows in a loop")
+        if declaration.timeout_s and getattr(getattr(function, "__code__", None), "co_flags", 0) & _CO_ASYNC:
+            import asyncio  # noqa: F401 - on a slow device the import would use up the timeout of the first call
         setattr(function, _ATTRIBUTE, declaration)
         return function
 

@@ -8,8 +8,10 @@ from typing import Any
 
 from edgewater.errors import RejectError
 
-__all__ = ["is_array_like", "to_float_array", "to_integer_array", "to_time_array"]
+__all__ = ["MICROSECOND_TIMESTAMPS", "is_array_like", "to_float_array", "to_integer_array", "to_time_array"]
 
+MICROSECOND_TIMESTAMPS = range(10**14, 10**17)
+"""The range of timestamps whose magnitude shows that they are in microseconds."""
 _EXACT_MAX = 1 << 53
 
 
@@ -76,11 +78,20 @@ def to_integer_array(value: Any) -> array[int]:
         raise RejectError("has items that are not integers of 64 bits") from None
 
 
+def _convert_datetimes(value: Any) -> array[int]:
+    # pandas converts times with a zone to UTC only if it is given the type.
+    convert = value.to_numpy if hasattr(value, "to_numpy") else value.astype
+    times = to_integer_array(convert("datetime64[us]").astype("int64"))
+    if times and not (min(times) in MICROSECOND_TIMESTAMPS and max(times) in MICROSECOND_TIMESTAMPS):
+        raise RejectError("has NaT, or a time outside the years 1974 to 5137; leave out those rows")
+    return times
+
+
 def to_time_array(value: Any) -> array[int] | array[float]:
     """Return Unix times as int64 or float64, and numpy's datetime64 as microseconds. Raise RejectError otherwise."""
-    value = _unwrap(value)
     if getattr(getattr(value, "dtype", None), "kind", "") == "M":
-        value = value.astype("datetime64[us]").astype("int64")
+        return _convert_datetimes(value)
+    value = _unwrap(value)
     view = _view_buffer(value)
     if view is not None and view.format.endswith(("e", "f")):
         raise RejectError("has floats of under 64 bits, which cannot hold a time to the second; use float64 or int64")

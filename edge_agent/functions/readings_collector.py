@@ -33,12 +33,12 @@ from typing import Any
 from edgewater.errors import LimitError, RejectError, quote_value
 from edgewater.protocol import columns, wire
 from edgewater.protocol.columns import choose_code_type
-from edgewater.protocol.reading_values import is_numpy_float, to_reading_value
+from edgewater.protocol.reading_values import as_integer, is_numpy_float, to_reading_value
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 
 from .api import CALL_ROWS_MAX, Readings, validate_reading_name
 from .ipc_messages import FunctionBatch
-from .numeric_arrays import is_array_like
+from .numeric_arrays import MICROSECOND_TIMESTAMPS, is_array_like
 from .table_collector import TableCollector, get_row_fields, is_row
 from .value_conversion import convert_row_timestamp
 from .value_warnings import ValueWarnings
@@ -49,8 +49,7 @@ BULK_ROWS_MAX = 16_384
 """The rows per batch for `readings(...)`. At 17 bytes per row this is 278 KiB, below BATCH_BYTES_MAX even uncompressed.
 """
 _NAME_BYTES_MAX = 256 * 1024
-_MICROSECOND_TIMESTAMPS = range(10**14, 10**17)
-"""The range of timestamps whose magnitude shows that they are in microseconds."""
+_EXACT_INTEGER_MAX = 1 << 53
 
 RawReading = tuple[object, object, Any]
 """An unvalidated (timestamp, name, value). A timestamp of None means the time of the call."""
@@ -160,7 +159,7 @@ class ReadingsCollector:
         ts, name, value = raw_reading
         if ts is None:
             ts = clock_us
-        elif type(ts) is not int or ts not in _MICROSECOND_TIMESTAMPS:
+        elif type(ts) is not int or ts not in MICROSECOND_TIMESTAMPS:
             try:
                 ts = convert_row_timestamp(ts, clock_us, self.notes)
             except RejectError as error:
@@ -171,6 +170,8 @@ class ReadingsCollector:
         kind: type = type(value)
         if (kind is float or is_numpy_float(kind)) and not math.isnan(value):
             return ts, name, float(value), None
+        if (integer := as_integer(value)) is not None and abs(integer) < _EXACT_INTEGER_MAX:
+            return ts, name, float(integer), None
         try:
             number, text = to_reading_value(value)
         except RejectError as error:
@@ -198,7 +199,7 @@ class ReadingsCollector:
 
     def _convert_times(self, times: array[Any], clock_us: int) -> array[int]:
         if times.typecode == "q" and (
-            not times or (min(times) in _MICROSECOND_TIMESTAMPS and max(times) in _MICROSECOND_TIMESTAMPS)
+            not times or (min(times) in MICROSECOND_TIMESTAMPS and max(times) in MICROSECOND_TIMESTAMPS)
         ):
             return times
         try:

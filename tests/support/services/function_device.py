@@ -18,7 +18,7 @@ __all__ = ["HEADER", "Device", "listener"]
 
 HEADER = """\
 import itertools, os, pathlib, time
-from edge_agent import every, on_stream, on_topic
+from edgewater import continuous, every, on_stream, on_topic
 numbers = itertools.count()
 def block(gate):
     path = pathlib.Path(__file__).with_name(gate)

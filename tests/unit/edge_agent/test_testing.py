@@ -18,7 +18,7 @@ from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.system.clock import ManualClock
 
 Make = Callable[..., FunctionKit]
-HEAD = "from edge_agent import every, on_stream, on_topic, readings\n"
+HEAD = "from edgewater import child, continuous, every, on_stream, on_topic, readings, state_dir\n"
 
 
 @pytest.fixture
@@ -153,6 +153,93 @@ class TestErrors:
             FunctionKit(tmp_path / "missing.py")
         with pytest.raises(SyntaxError):
             make("def broken(:\n")
+
+
+SHARED = """\
+level = 0
+@every(1, stream="measured")
+def measure():
+    global level
+    level = 5
+@every(1)
+def act(): return level
+"""
+COUNTER = """\
+path = state_dir() / "count"
+@every(1)
+def count():
+    with path.open("a") as file: file.write("x")
+    return len(path.read_text())
+"""
+
+
+class TestLikeADevice:
+    def test_functions_of_one_file_share_no_variable(self, make: Make) -> None:
+        kit = make(SHARED)
+        kit.advance(1)
+        assert [row["value"] for row in kit.rows()] == [0, 0]
+
+    def test_variable_that_an_imported_module_shares_causes_a_warning(self) -> None:
+        module = types.ModuleType("shared_level")
+        exec(HEAD + SHARED, vars(module))  # noqa: S102 - this is what an import does
+        with FunctionKit(module) as kit, pytest.warns(UserWarning, match="assigns shared_level.level, which act uses"):
+            kit.advance(0)
+
+    def test_state_survives_a_restart_and_belongs_to_one_kit(self, make: Make) -> None:
+        for _ in range(2):
+            with make(COUNTER) as kit:
+                kit.advance(1)
+                kit.restart()
+                kit.advance(0)
+                assert [row["value"] for row in kit.rows()] == [1, 2, 3]
+
+    def test_each_file_has_its_own_state_folder_until_the_kit_is_closed(self, make: Make) -> None:
+        with make(*(f"@every(1)\ndef {name}(): return str(state_dir())\n" for name in "ab")) as kit:
+            kit.advance(0)
+            folders = {Path(row["value"]) for row in kit.rows("readings_text")}
+            assert [folder.is_dir() for folder in folders] == [True, True]
+        assert not any(folder.exists() for folder in folders)
+
+    def test_hung_call_raises_although_the_driver_catches_errors(self, make: Make) -> None:
+        kit = make(
+            "import time\n@every(1, timeout=0.05)\ndef a():\n"
+            "    while True:\n        try: time.sleep(999)\n        except Exception: pass\n"
+        )
+        with pytest.raises(TimeoutError, match=r"timeout of 0\.05 s"):
+            kit.advance(0)
+
+    def test_pull_takes_rows_from_a_continuous_function_and_its_end_is_an_error(self, make: Make) -> None:
+        kit = make("@continuous\ndef a():\n    yield 1\n    yield child('m1', 2)\n")
+        kit.advance(10)
+        assert kit.rows() == []
+        kit.pull(2)
+        assert [(row.get("device"), row["value"]) for row in kit.rows()] == [(None, 1), ("m1", 2)]
+        with pytest.raises(RejectError, match="has ended"):
+            kit.pull()
+
+    @pytest.mark.parametrize(("immediate", "sizes"), [(True, [1, 1, 1]), (False, [3])])
+    def test_only_an_immediate_reader_is_called_for_each_call(
+        self, make: Make, immediate: bool, sizes: list[int]
+    ) -> None:
+        kit = make(
+            "@every(0.0625)\ndef a(): return 1\n"
+            f"@on_stream('readings', stream='s', immediate={immediate})\ndef b(rows): return {{'n': len(rows)}}\n"
+        )
+        kit.advance(0.125)
+        assert [row["n"] for row in kit.rows("s")] == sizes
+
+    @pytest.mark.parametrize(
+        ("text", "message"),
+        [
+            ("@continuous\ndef a(): return 1\n", "has no yield"),
+            ("@continuous('events')\ndef a(): yield 1\n", "stream='events'"),
+            ("@every(1, timeout=0)\ndef a(): pass\n", "more than 0"),
+            ("@on_topic('a', timeout='5')\ndef a(message): pass\n", "more than 0"),
+        ],
+    )
+    def test_wrong_declaration_is_refused(self, make: Make, text: str, message: str) -> None:
+        with pytest.raises(RejectError, match=message):
+            make(text)
 
 
 class TestSources:

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Iterator
-from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from edge_agent.functions import http_errors, http_server, process_handle
-from edge_agent.functions.fork_server_client import ForkServerClient
 from edgewater.system.clock import ManualClock
 from tests.support.services.function_device import HEADER, Device
 from tests.support.services.http import HttpCaller
@@ -50,15 +48,6 @@ def reader(rows):
 def holds_gil():
     ctypes.PyDLL(None).sleep(999)
 """
-
-
-@pytest.fixture
-def device(tmp_path: Path) -> Iterator[Device]:
-    fork_server = ForkServerClient()
-    device = Device(tmp_path, fork_server)
-    yield device
-    device.supervisor.close()
-    fork_server.close()
 
 
 def list_stuck_calls(device: Device) -> set[str]:

@@ -1,0 +1,17 @@
+"""The fixture with which these tests run real function processes."""
+
+from __future__ import annotations
+
+import pytest
+
+from edge_agent.functions.fork_server_client import ForkServerClient
+from tests.support.services.function_device import Device
+
+
+@pytest.fixture
+def device(tmp_path):
+    fork_server = ForkServerClient()
+    device = Device(tmp_path, fork_server)
+    yield device
+    device.supervisor.close()
+    fork_server.close()
