@@ -107,6 +107,7 @@ def test_gateway_passes_flask_responses_through_unchanged_on_every_route(up) -> 
         ("/", {}, 404, "call /f/NAME/"),
         ("/f/a%23", {}, 400, "is not allowed"),
         ("/d/%2B/f/valve", {}, 400, "is not allowed"),
+        ("/d/gw1~meter-7/f/valve", {}, 400, "it names a child of the gateway gw1"),
         ("/f/nothing", {"Edgewater-Timeout": "0.3"}, 503, "no device that serves nothing"),
         ("/d/away/f/valve", {"Edgewater-Timeout": "0.3"}, 503, "away did not respond"),
         ("/d/boiler-7/f/nothing", {}, 503, "it serves calculator, echo"),

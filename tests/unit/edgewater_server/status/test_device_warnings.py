@@ -13,6 +13,7 @@ from edge_agent.functions.ipc_messages import CounterReport
 from edge_agent.settings import AgentSettings
 from edgewater.protocol.health_reports import decode_report, make_report
 from edgewater_server.status.report import build_status_report
+from edgewater_server.status.report_text import StatusRenderer
 from edgewater_server.status.report_types import StatusReport
 from edgewater_server.status.warnings import WarningWatch
 from stream_jobs.presence.tracker import PresenceTracker
@@ -114,3 +115,28 @@ def test_only_newly_dropped_rows_are_a_warning_in_a_large_fleet_after_a_restart(
     for number in range(600):
         record(after, f"other-{number}", NOW_US, 0)
     assert [warning["name"] for warning in build_report(after)["warnings"]] == ["pi4"] * warns
+
+
+def report_metered_device(interval_s: float) -> PresenceTracker:
+    tracker = PresenceTracker(10)
+    counts: Any = {"backlog_batches": 0, "backlog_bytes": 0, "rows_dropped": 0, "reconnects": 37}
+    report = make_report(time_us=NOW_US, problem="", interval_s=interval_s, agent_version="0.3.0", **counts)
+    tracker.record_report("logger", NOW_US, report)
+    return tracker
+
+
+@pytest.mark.parametrize(("interval_s", "warnings"), [(10, 0), (599, 0), (600, 1)])
+def test_send_interval_that_reaches_a_final_tables_grace_is_a_warning(interval_s: float, warnings: int) -> None:
+    observation: Any = observed(worker={"tables": [{"table": "hourly", "job": "plant", "final_s": 600}]})
+    observation.files["bridge-devices"] = report_metered_device(interval_s).status_fields(NOW_US)
+    observation.alive["bridge-devices"] = True
+    texts = [warning["text"] for warning in build_status_report(observation, None)["warnings"]]
+    start = "table hourly of job plant is final after 10 min, but device logger sends only every 10 min"
+    assert [text.startswith(start) for text in texts] == [True] * warnings
+
+
+def test_status_has_a_devices_interval_version_and_reconnects() -> None:
+    (device,) = build_report(report_metered_device(600))["devices"]["devices"]
+    assert (device["send_interval_s"], device["agent_version"], device["reconnects"]) == (600, "0.3.0", 37)
+    lines = StatusRenderer(build_report(report_metered_device(600))).render().splitlines()
+    assert [line.split()[-1] for line in lines if "RECONNECTS" in line or "logger" in line] == ["RECONNECTS", "37"]
