@@ -30,8 +30,9 @@ from typing import Any
 import lake
 from edge_agent.clock.sync_check import EARLIEST_US
 from tests.faults.back_pressure import family
-from tests.faults.chain import Chain, check_end
+from tests.faults.chain import FUNCTION, Chain, check_end
 from tests.faults.crash_scenarios import AT_START, covered_by
+from tests.support.faults.chaos_pictures import STREAM as PICTURES
 from tests.support.faults.chaos_points import crash_points
 from tests.support.faults.chaos_reader import SnapshotReader
 from tests.support.faults.link_proxy import LinkProxy
@@ -127,11 +128,18 @@ class Chaos:
         """The number of faults that had an effect."""
         return self.counts.total()
 
-    def play(self, faults: int = 0, for_s: float = 0.0, snapshots: int = 0) -> None:
-        """Inject faults until `faults`, `for_s` and `snapshots` are all reached, then call `heal()`."""
+    def play(
+        self, faults: int = 0, for_s: float = 0.0, snapshots: int = 0, is_enough: Callable[[], bool] = lambda: True
+    ) -> None:
+        """Inject faults until `faults`, `for_s` and `snapshots` are all reached and `is_enough()`, then `heal()`."""
         until_s = time.monotonic() + for_s
         wanted = self.faults + faults
-        while self.faults < wanted or time.monotonic() < until_s or self.reader.report.snapshots < snapshots:
+        while (
+            self.faults < wanted
+            or time.monotonic() < until_s
+            or self.reader.report.snapshots < snapshots
+            or not is_enough()
+        ):
             if len(self.events) % FAULTS_A_STRETCH == 0:
                 self._progress()
             self._next()
@@ -353,8 +361,9 @@ SELECT count(*) FILTER (abs(epoch(step)) > ?) AS jumps
 FROM (SELECT ts - lag(ts) OVER (PARTITION BY device ORDER BY epoch, seq, "row") AS step FROM readings)
 """
 
+# Pictures get a session of their own, because the checker takes a seq that `readings` lacks for a lost batch.
 OPTIONS = {
-    "agent": ("--stall-s", "0.5", "--drain-timeout-s", "240"),
+    "agent": ("--stall-s", "0.5", "--drain-timeout-s", "240", "--stream-priorities", f"{PICTURES}=2"),
     "bridge": ("--session-timeout-s", "2", "--checkpoint-interval-s", "1", "--checkpoint-records", "100",
                "--delivery-timeout-s", "3", "--log-timeout-s", "2", "--partitions", "3"),
     "worker": ("--session-timeout-s", "2", "--commit-interval-s", "0.2", "--held-s", "2", "--log-timeout-s", "2",
@@ -364,7 +373,7 @@ OPTIONS = {
 
 @contextlib.contextmanager
 def chaos_chain(
-    services: Services, directory: Path, devices: list[str]
+    services: Services, directory: Path, devices: list[str], function: Path = FUNCTION
 ) -> Iterator[tuple[Chain, dict[str, LinkProxy]]]:
     """Start a chain with breakable links to the broker and the log, a spare bridge and worker, and movable clocks."""
     mqtt, log = services.mqtt, services.log
@@ -380,7 +389,7 @@ def chaos_chain(
         addresses = f"mqtt://{LINK_HOST}:{mqtt.port}", f"{LINK_HOST}:{log.port}"
         chain = Chain(
             services, directory, devices, addresses=addresses, options=OPTIONS, environment=environment,
-            others=("bridge-2", "worker-2"),
+            others=("bridge-2", "worker-2"), function=function,
         )  # fmt: skip
         try:
             chain.start()

@@ -17,10 +17,11 @@ import pytest
 import lake
 from edgewater.limits import BATCH_BYTES_MAX
 from tests.faults.back_pressure import BUFFER_BYTES_MAX, LAKE_DISK, OPTIONS, Peaks, stand_still
-from tests.faults.chain import Chain, running_chain
+from tests.faults.chain import FUNCTION, Chain, running_chain
 from tests.faults.chaos import Chaos, chaos_chain, clock_jumps
 from tests.support.faults.chaos_checker import JOB, end_violations, log_facts
 from tests.support.faults.chaos_disk import small_disk
+from tests.support.faults.chaos_pictures import count_pictures, picture_violations
 from tests.support.faults.chaos_reader import SnapshotReader
 from tests.support.required import requires
 from tests.support.services.servers import Services, embedded_services, real_services
@@ -31,6 +32,7 @@ __all__ = ["ChaosResult", "back_pressure", "chaos"]
 DEVICES = [f"dev-{n}" for n in range(6)]
 LOUD_DEVICES = [f"loud-{n}" for n in range(8)]
 LOUD = Path(__file__).with_name("loud_rows.py")
+PICTURES = Path(__file__).with_name("picture_rows.py")
 PAUSE_S = {"embedded": 0.25, "real": 0.6}
 _SETTLE_S = 2 * DEADLINE_S
 _DRAIN_S = 5 * DEADLINE_S
@@ -46,30 +48,41 @@ class ChaosResult:
 
 
 def chaos(
-    services: Services, directory: Path, seed: int, *, faults: int = 0, for_s: float = 0.0, snapshots: int = 0
+    services: Services,
+    directory: Path,
+    seed: int,
+    *,
+    faults: int = 0,
+    for_s: float = 0.0,
+    snapshots: int = 0,
+    pictures: int = 0,
+    devices: list[str] = DEVICES,
 ) -> ChaosResult:
     """Inject faults until `faults`, `for_s` and `snapshots` are all reached, then drain and compare spools, log and
     lake.
 
+    With `pictures`, the devices also send pictures and waveforms, and the faults last until the lake has that many.
     An AssertionError includes the seed and the faults in order.
     """
     print(f"\n{services.kind}: chaos with seed {seed} (EDGEWATER_SEED={seed} repeats the faults)", flush=True)
     with (
-        chaos_chain(services, directory, DEVICES) as (chain, links),
+        chaos_chain(services, directory, devices, PICTURES if pictures else FUNCTION) as (chain, links),
         SnapshotReader(chain.lake, directory, interval_s=0.1) as reader,
     ):
         injector = Chaos(chain, links, random.Random(seed), reader, pause_s=PAUSE_S[services.kind])
         try:
             until(lambda: (chain.revive(), reader.report.rows > 0)[1], _SETTLE_S, "the first rows")
-            injector.play(faults, for_s, snapshots)
+            injector.play(faults, for_s, snapshots, lambda: not pictures or count_pictures(chain.lake) >= pictures)
             chain.drain(_DRAIN_S)
             landed = chain.landed(_SETTLE_S)
             assert landed.equal, landed
             assert not (unstored := chain.unstored()), unstored
             until(lambda: (chain.revive(), _settled(chain, services))[1], _SETTLE_S, "the lake to be at the log's end")
-            spools = dict(zip(DEVICES, chain.spools(), strict=True))
+            spools = dict(zip(devices, chain.spools(), strict=True))
             end = end_violations(spools, chain.lake, log_facts(services.bootstrap_servers))
             assert not end.violations, end.violations
+            if pictures:
+                assert not (violations := picture_violations(spools.values(), chain.lake)), violations
             injector.clocks_seen(clock_jumps(chain.lake))
         except BaseException as error:
             tails = [f"{name}:\n{one.tail()[-1500:]}" for name, one in (*chain.products.items(), *chain.others.items())]
@@ -80,9 +93,11 @@ def chaos(
     text = (
         f"{services.kind}, seed {seed}: {injector.faults} faults injected ({kinds}; "
         f"{len(injector.events) - injector.faults} "
-        f"others met nothing); {report}; {end.accepted} rows of {len(DEVICES)} devices accepted, {end.landed_once} "
+        f"others met nothing); {report}; {end.accepted} rows of {len(devices)} devices accepted, {end.landed_once} "
         f"landed once: {landed.missing} lost, {landed.doubled} doubled, {len(end.violations)} violations"
     )
+    if pictures:
+        text += f"; {count_pictures(chain.lake)} pictures and waveforms landed once with their digests"
     return ChaosResult(text, injector.faults, report.snapshots)
 
 

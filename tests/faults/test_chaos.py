@@ -30,3 +30,16 @@ def test_each_row_lands_once_under_random_faults_on_embedded_services(tmp_path: 
 def test_each_row_lands_once_under_random_faults_on_mosquitto_and_kafka(tmp_path: Path, seed: int) -> None:
     with real_services(tmp_path) as services:
         _tell(chaos(services, tmp_path, seed, faults=FAULTS["real"], snapshots=SNAPSHOTS["real"]))
+
+
+@pytest.mark.timeout(300)
+def test_pictures_and_waveforms_keep_their_digests_under_a_few_faults(tmp_path: Path, seed: int) -> None:
+    with embedded_services(tmp_path) as services:
+        _tell(chaos(services, tmp_path, seed, faults=10, pictures=20, devices=["dev-0", "dev-1"]))
+
+
+@pytest.mark.extended
+@pytest.mark.timeout(1200)
+def test_1000_pictures_and_waveforms_keep_their_digests_under_random_faults(tmp_path: Path, seed: int) -> None:
+    with embedded_services(tmp_path) as services:
+        _tell(chaos(services, tmp_path, seed, faults=FAULTS["embedded"], pictures=1000))
