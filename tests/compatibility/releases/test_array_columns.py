@@ -47,6 +47,7 @@ def test_release_reads_pictures_and_asks_for_an_upgrade_from_the_first_array(tmp
     assert "Traceback" not in after.stderr
 
 
+@pytest.mark.extended
 def test_worker_of_the_release_stops_at_an_array_column_and_loses_no_row_by_its_upgrade(tmp_path: Path) -> None:
     commit_events(tmp_path, with_arrays=False)
     with embedded_services(tmp_path) as services, lake.open(tmp_path / "lake") as here:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from edgewater.protocol.wire import decode_header
+from edgewater.protocol.batch_to_rows import decode_column_values
+from edgewater.protocol.wire import decode_columns, decode_header
 from tests.support.fakes.acknowledger import Acknowledger
 from tests.support.processes import Product, edgewater
 from tests.support.required import requires
@@ -22,6 +23,15 @@ def large():
 @every(0.1, stream="small")
 def small():
     return {"value": 1.5}
+"""
+
+PICTURES = """
+import random
+from edge_agent import every
+
+@every(3600, stream="camera")
+def camera():
+    return [{"size": size, "wave": [1.5], "photo": random.randbytes(size)} for size in (1000, 200_000, 100_000)]
 """
 
 
@@ -44,3 +54,26 @@ def test_agent_splits_large_batches_to_fit_the_limits_that_an_mqtt_5_broker_anno
             assert rows() == 2000
             assert agent.status()["connections"] == 1  # type: ignore[index]
             assert max(map(len, log.accepted)) < 131_072
+
+
+def test_row_over_the_limit_of_a_broker_loses_only_its_picture_with_a_warning(tmp_path: Path) -> None:
+    requires("mosquitto")
+    (tmp_path / "functions.py").write_text(PICTURES)
+    with Mosquitto(tmp_path / "mosquitto", lines="max_packet_size 131072\n") as broker:
+        command = edgewater(
+            "agent", "run", tmp_path / "functions.py", "--device", "d", "--mqtt", broker.url, "--mqtt-version", "5",
+            "--dir", tmp_path / "spool", "--run-dir", tmp_path / "run",
+        )  # fmt: skip
+        with Acknowledger(broker.port) as log, Product(tmp_path / "run", "agent-d", command) as agent:
+            until(
+                lambda: sum(decode_header(message)[0].rows for message in tuple(log.accepted)) >= 3, what="three rows"
+            )
+            warning = "rows of stream camera are sent without their value of column 'photo'"
+            until(lambda: warning in str(agent.status()), what="the warning")
+            assert agent.terminate() == 0
+    rows = []
+    for message in log.accepted:
+        columns = {column.name: decode_column_values(column) for column in decode_columns(*decode_header(message))}
+        for size, wave, photo in zip(columns["size"], columns["wave"], columns["photo"], strict=True):
+            rows.append((size, list(wave), photo and len(photo)))
+    assert sorted(rows) == [(1000, [1.5], 1000), (100_000, [1.5], 100_000), (200_000, [1.5], None)]

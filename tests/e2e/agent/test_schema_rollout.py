@@ -152,3 +152,33 @@ def test_old_and_new_function_versions_share_a_table_and_conflicts_become_dead_l
     columns = ("device", "n", "load", "state", "hot")
     for name, rows in plain.items():
         assert counted({key: row[key] for key in columns} for row in rows) == counted(found), name
+
+
+def test_arrays_of_both_widths_share_a_column_and_an_array_for_a_scalar_column_is_a_dead_letter(tmp_path: Path) -> None:
+    rows_by_device = {
+        "narrow": '{"wave": array("f", [0.5, 2]), "photo": bytes([255, 0])}',
+        "wide": '{"wave": [0.1]}',
+        "narrow-again": '{"wave": array("f", [4])}',
+    }
+
+    def send_one_row(device: str, row: str) -> Product:
+        return plant.agent(device, "from array import array\n" + FUNCTION.format(rows=1, row=row))
+
+    with _plant(tmp_path) as plant:
+        with send_one_row("before", '{"load": 1.5, "wave": None}'):
+            plant.until_rows("motors", 1)
+        with send_one_row("changed", '{"load": [1.5, 2.5]}'):
+            plant.until_rows("dead_letters", 1)
+        for count, (device, row) in enumerate(rows_by_device.items(), 2):
+            with send_one_row(device, row):
+                plant.until_rows("motors", count)
+        found = plant.query("SELECT device, load, wave, photo FROM motors ORDER BY device")
+        (letter,) = plant.query("SELECT device, reason FROM dead_letters")
+    assert [tuple(row.values()) for row in found] == [
+        ("before", 1.5, None, None),
+        ("narrow", None, [0.5, 2.0], b"\xff\0"),
+        ("narrow-again", None, [4.0], None),
+        ("wide", None, [0.1], None),
+    ]
+    assert letter["device"] == "changed"
+    assert "column 'load' of table motors is double (double), the rows have array<double>" in letter["reason"]
