@@ -135,8 +135,9 @@ class Job:
         name: Identifies the job's offsets and state in the lake. Under a new name, the job starts again from the
             first record of the message log.
         streams: Optional schemas, as `{stream: {column: type}}`. The types are `timestamp`, `float64`, `int64`,
-            `bool`, `string` and `dictionary`. Batches of a declared stream are validated before a step sees them. An
-            undeclared stream arrives with the columns that were sent, and a step runs once for each set of columns.
+            `bool`, `string`, `dictionary`, `bytes`, `float32_array` and `float64_array`. Batches of a declared stream
+            are validated before a step sees them. An undeclared stream arrives with the columns that were sent, and a
+            step runs once for each set of columns.
 
     Raises:
         RejectError: A name or a schema is invalid, or `streams` declares a built-in stream such as `readings`.
