@@ -144,7 +144,9 @@ class Agent:
         if settings.identity:
             self._identity = create_renewer(Path(settings.identity), settings.proxy, self._clock)
         endpoints = parse_mqtt_endpoints(settings.mqtt, "mqtt")
-        reconnect = ReconnectPolicy(endpoints, settings.balancing, rng, settings.broker_return_s)
+        reconnect = ReconnectPolicy(
+            endpoints, settings.balancing, rng, settings.broker_return_s, settings.send_interval_s
+        )
         spool_settings = SpoolSettings(
             settings.spool_bytes_max, settings.spool_policy, settings.compress, settings.ledger
         )

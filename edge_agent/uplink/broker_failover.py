@@ -131,7 +131,7 @@ class BrokerFailover:
         self.connection = None
         self.usable = False
         self._unanswered_since_s = None
-        self._reconnect.record_failure(connection.url, now_s)
+        self._reconnect.record_failure(connection.url, now_s, was_rejected=connection.was_rejected)
         self._problems.record("connect", f"{connection.name}: {reason}; rows wait in the spool")
 
     def _adapt_keepalive(self, ended: UplinkConnection) -> None:

@@ -190,6 +190,8 @@ class UplinkConnection:
         self._aborted = False
         self.connect_refused = False
         """Whether the broker has answered CONNECT with an error."""
+        self.was_rejected = False
+        """Whether the connection reached a server, which costs a handshake, and has ended without being accepted."""
         self.refused = ""
         """The latest reason for which the broker rejected a message. Only MQTT 5 brokers report this."""
         self._client = self._make_client(client_id, version, tls)
@@ -309,7 +311,9 @@ class UplinkConnection:
                 self._address.host, self._address.port, keepalive=self.keepalive_s, **self._get_connect_options()
             )
             self._loop_until_closed()
+            self.was_rejected = not self._accepted
         except ssl.SSLError as error:
+            self.was_rejected = True
             self._disconnect_reason = explain_handshake_failure(error, self._address.host, self._client.proxy)
         except ProxyError as error:
             self._disconnect_reason = str(error)

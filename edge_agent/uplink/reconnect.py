@@ -6,9 +6,10 @@ The backoff is exponential with full jitter, so that a thousand agents do not re
 After a failover, the agent tries its original broker again at a random time, next to its active connection, and fails
 back if that broker accepts it. So a recovered broker gets its share again, and a standby (weight 0) is vacated.
 
-Limits: the backoff is at most BACKOFF_MAX_S. A failed broker is excluded for EXCLUDED_S, unless all brokers are. A
-failback is tried about once per `return_s`, and less often while the original broker accepts connections but no bridge
-responds there.
+Limits: the backoff is at most BACKOFF_MAX_S. On a metered link, each rejected handshake costs several kB, so after
+those it grows to the send interval, or to REJECTED_BACKOFF_MAX_S. A failed broker is excluded for EXCLUDED_S, unless
+all brokers are. A failback is tried about once per `return_s`, and less often while the original broker accepts
+connections but no bridge responds there.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ __all__ = ["ReconnectPolicy"]
 
 BACKOFF_FIRST_S = 0.4
 BACKOFF_MAX_S = 30.0
+REJECTED_BACKOFF_MAX_S = 3600.0
 EXCLUDED_S = 30.0
 FAILBACK_S = 120.0
 _FAILBACK_DOUBLINGS_MAX = 5
@@ -32,11 +34,20 @@ class ReconnectPolicy:
     """Chooses among the brokers of one agent."""
 
     def __init__(
-        self, endpoints: Sequence[Endpoint], strategy: str, generator: random.Random, return_s: float = FAILBACK_S
+        self,
+        endpoints: Sequence[Endpoint],
+        strategy: str,
+        generator: random.Random,
+        return_s: float = FAILBACK_S,
+        send_interval_s: float = 0.0,
     ) -> None:
         """Fail back to a broker within `return_s` after it recovers. With 0, never fail back."""
         self._balancer = create_balancer(strategy, endpoints, generator)
         self._backoff = Backoff(BACKOFF_FIRST_S, BACKOFF_MAX_S, jitter=1.0, generator=generator)
+        self._rejected_backoff = self._backoff
+        if send_interval_s > BACKOFF_MAX_S:
+            longest_s = min(send_interval_s, REJECTED_BACKOFF_MAX_S)
+            self._rejected_backoff = Backoff(BACKOFF_FIRST_S, longest_s, jitter=0.5, generator=generator)
         self._failback_backoff = Backoff(
             return_s, return_s * 2**_FAILBACK_DOUBLINGS_MAX, jitter=0.75, generator=generator
         )
@@ -53,16 +64,18 @@ class ReconnectPolicy:
         excluded = {url for url, until_s in self._excluded_until_s.items() if until_s > now_s}
         return self._balancer.pick(excluded).url
 
-    def record_failure(self, url: str, now_s: float) -> None:
+    def record_failure(self, url: str, now_s: float, *, was_rejected: bool = False) -> None:
         """Record that the connection to `url` failed or ended, and set `next_at_s` for the next attempt."""
         self._excluded_until_s[url] = now_s + EXCLUDED_S
-        self.next_at_s = now_s + self._backoff.next_s()
+        backoff = self._rejected_backoff if was_rejected else self._backoff
+        self.next_at_s = now_s + backoff.next_s()
         self._failback_at_s = None
         self._original_url = self._original_url or url
 
     def record_success(self, url: str, now_s: float) -> None:
         """Record that a bridge has responded through `url`."""
         self._backoff.reset()
+        self._rejected_backoff.reset()
         self._excluded_until_s.pop(url, None)
         if url == self._original_url:
             self._original_url = ""

@@ -90,6 +90,7 @@ def fail_to_connect(folder: Path, port: int, proxy: HttpProxy) -> str:
     event = events.get(timeout=DEADLINE_S)
     connection.close()
     assert isinstance(event, Disconnected)
+    assert connection.was_rejected == ("TLS" in event.reason)
     return event.reason
 
 

@@ -22,6 +22,7 @@ class FakeConnection(UplinkConnection):
         self.refused = ""
         self.takes: int | None = None
         self.connect_refused = False
+        self.was_rejected = False
         self.keepalive_s = KEEPALIVE_S
         # The link is infinitely fast, so the queue stays empty.
         self.send_queue = SendQueue(UNACKED_BYTES_MAX_DEFAULT, lambda: 0.0)

@@ -275,11 +275,24 @@ def test_long_keepalive_does_not_extend_the_wait_for_connack(monkeypatch: pytest
         event = events.get(timeout=DEADLINE_S)
     assert isinstance(event, Disconnected)
     assert "has not accepted the connection" in event.reason
+    assert connection.was_rejected
+
+
+def test_every_write_postpones_the_next_ping() -> None:
+    client = paho_adapter.TruncatingPahoClient("c", tls=None, connect_timeout_s=1, packet_bytes_max=1000)
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        client._sock = ours
+        client._last_msg_out = 0.0
+        client.publish("t", b"x")
+        assert theirs.recv(100).endswith(b"tx")
+    assert client._last_msg_out > 0
 
 
 def test_listen_after_disconnect_sends_nothing(bench: Bench) -> None:
     assert isinstance(bench.event(), Connected)
     bench.broker.close()
     assert isinstance(bench.event(), Disconnected)
+    assert not bench.connection.was_rejected
     bench.connection.listen(("late",))
     assert bench.broker.asked == ["edgewater/ack/d"]

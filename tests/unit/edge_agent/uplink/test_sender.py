@@ -78,7 +78,7 @@ class Bench:
         self.sender = Sender(
             self.spool,
             SendWindow(SendWindowSettings(), random.Random(1), lambda: b"noncenon"),
-            ReconnectPolicy(parse_endpoints(urls), "random", random.Random(1)),
+            ReconnectPolicy(parse_endpoints(urls), "random", random.Random(1), send_interval_s=send_interval_s),
             connect=self.connect,
             clock=self.clock,
             answer=lambda token, refused: self.answers.append((token, refused)),
@@ -766,6 +766,17 @@ class TestSendInterval:
         metered.clock.advance(60)
         metered.connected()
         assert [report.reconnects for report in metered.reports] == [0, 1]
+
+    @pytest.mark.parametrize(("was_rejected", "shortest_s", "longest_s"), [(True, 300, 600), (False, 0, 30)])
+    def test_only_rejected_connections_are_retried_as_rarely_as_the_interval(
+        self, metered: Bench, was_rejected: bool, shortest_s: float, longest_s: float
+    ) -> None:
+        for _ in range(20):
+            metered.clock.advance(600)
+            metered.sender.run_once([])
+            metered.connections[-1].was_rejected = was_rejected
+            metered.sender.run_once([Disconnected(metered.connections[-1], "it has failed")])
+        assert shortest_s <= metered.sender.failover.due_at_s - metered.clock.monotonic_s() <= longest_s
 
     @pytest.mark.parametrize("interval_s", [0.5, -1, 8 * DAY_S])
     def test_interval_out_of_range_is_rejected(self, interval_s: float) -> None:

@@ -41,13 +41,15 @@ CONNECT = _packet(0x10, _text("MQTT") + b"\x04\x02\x00\x00" + _text("c"))
 
 
 @contextlib.asynccontextmanager
-async def _broker(**settings: int) -> AsyncIterator[tuple[EmbeddedBroker, asyncio.StreamReader, asyncio.StreamWriter]]:
+async def _broker(
+    keep_alive_s: int = 0, **settings: int
+) -> AsyncIterator[tuple[EmbeddedBroker, asyncio.StreamReader, asyncio.StreamWriter]]:
     """Provide a broker and one connected client."""
     broker = EmbeddedBroker(MqttSettings(port=0, **settings), AccessControlList(()))  # type: ignore[arg-type]
     await broker.start()
     reader, writer = await asyncio.open_connection("127.0.0.1", broker.port)
     try:
-        writer.write(CONNECT)
+        writer.write(_packet(0x10, _text("MQTT") + b"\x04\x02" + keep_alive_s.to_bytes(2, "big") + _text("c")))
         assert await reader.readexactly(4) == b"\x20\x02\x00\x00"
         yield broker, reader, writer
     finally:
@@ -88,12 +90,21 @@ def test_packet_may_take_minutes_only_above_the_minimum_rate(bytes_per_s: int, i
     assert asyncio.run(scenario()) == is_cut
 
 
-def _has_nodelay_at_broker(client: asyncio.StreamWriter) -> bool:
-    """Return True if Nagle's algorithm is off at the broker's end of this client's connection."""
+def _read_option_at_broker(client: asyncio.StreamWriter, option: int) -> int:
+    """Return a TCP option of the broker's end of this client's connection."""
     client_address = client.get_extra_info("sockname")
     (accepted,) = [each for each in psutil.Process().net_connections("tcp") if each.raddr == client_address]
     with socket.fromfd(accepted.fd, socket.AF_INET, socket.SOCK_STREAM) as connection:
-        return bool(connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY))
+        return connection.getsockopt(socket.IPPROTO_TCP, option)
+
+
+@pytest.mark.parametrize(("keep_alive_s", "idle_s"), [(0, 60), (15, 60), (600, 900), (65_535, 32_767)])
+def test_tcp_probes_begin_only_after_the_clients_keep_alive(keep_alive_s: int, idle_s: int) -> None:
+    async def scenario() -> int:
+        async with _broker(keep_alive_s) as (_, _, writer):
+            return _read_option_at_broker(writer, socket.TCP_KEEPIDLE)
+
+    assert asyncio.run(scenario()) == idle_s
 
 
 def test_the_broker_sends_small_packets_without_delay() -> None:
@@ -101,7 +112,7 @@ def test_the_broker_sends_small_packets_without_delay() -> None:
 
     async def scenario() -> None:
         async with _broker() as (_, _, writer):
-            assert _has_nodelay_at_broker(writer)
+            assert _read_option_at_broker(writer, socket.TCP_NODELAY)
 
     asyncio.run(scenario())
 
@@ -123,7 +134,7 @@ def test_tls_port_sends_small_packets_without_delay(tmp_path: Path, renewed: boo
         try:
             writer.write(CONNECT)
             assert await reader.readexactly(4) == b"\x20\x02\x00\x00"
-            assert _has_nodelay_at_broker(writer)
+            assert _read_option_at_broker(writer, socket.TCP_NODELAY)
         finally:
             writer.close()
             await writer.wait_closed()
