@@ -108,6 +108,9 @@ declare namespace Api {
       part: string;
       ended: boolean;
       usual_s: number | null;
+      send_interval_s: number | null;
+      agent_version: string;
+      reconnects: number;
       backlog_batches: number | null;
       rows_dropped: number | null;
     } | null;

@@ -179,6 +179,11 @@ def test_named_device_gets_the_path_the_filled_arguments_and_the_timeout_of_its_
     assert json.loads(attempt.arguments) == {"why": ["boiler-1: 95.5", "too hot"], "open": 0.5}
 
 
+def test_alarm_of_a_child_is_refused_because_a_child_takes_no_calls(plant: Plant) -> None:
+    plant.start_alarm("gw1~meter-7")
+    assert (plant.sent, plant.outcomes) == ([], ["refused"])
+
+
 def test_alarm_without_a_device_is_refused(plant: Plant) -> None:
     plant.start_alarm("", kind="silence")
     assert (plant.sent, plant.outcomes) == ([], ["refused"])

@@ -9,7 +9,7 @@ import { html } from "../../shared/preact.js";
 import { RevisionsTable } from "../../shared/revisions.js";
 import { listDeviceDelays, useOverview } from "../../shared/status.js";
 import { Table } from "../../shared/table.js";
-import { mark, moment, onPhone, safeLines, safeText, soft } from "../../shared/text.js";
+import { deviceLink, mark, moment, onPhone, safeLines, safeText, soft } from "../../shared/text.js";
 import { formatAgo, now } from "../../shared/time.js";
 import { NewestValues } from "./newest_values.js";
 import { Readings } from "./readings.js";
@@ -19,6 +19,8 @@ import { RegistryForm } from "./registry_form.js";
 
 const REFRESH_S = 10;
 const id = new URLSearchParams(location.search).get("id") ?? "";
+/** The gateway that reports this device, if it is a child such as gw1~meter-7. */
+const gateway = id.includes("~") ? id.split("~")[0] : "";
 
 /** @type {Column<Api.DeviceFunction>[]} */
 const FUNCTION_COLUMNS = [
@@ -52,14 +54,17 @@ function StatusLine({ device }) {
     return html`<p>${mark("warn")}<strong>${safeText(device.trouble)}</strong>. ${soft(seen)}</p>`;
   }
   const shown = device.values.map(({ at }) => ({ device: id, label: "This device", ageS: now() - (at ?? now()) }));
-  const delays = overview ? listDeviceDelays(overview, shown) : [];
+  const shownOfGateway = gateway ? shown.map((value) => ({ ...value, device: gateway, label: "Its gateway" })) : [];
+  const delays = overview ? listDeviceDelays(overview, [...shown, ...shownOfGateway]) : [];
   const isSending = device.heard && !device.heard.ended && !delays.length;
   return html`<p class="soft">${isSending && "Sending as expected. "}${seen}</p><${Warnings} sentences=${delays} />`;
 }
 
 /** @param {{ functions: Api.DeviceFunction[] }} props */
 function Functions({ functions }) {
-  const empty = "Available only for devices on this machine. On the device, run: edgewater status";
+  const empty = gateway
+    ? "None. A function on its gateway reports this device."
+    : "Available only for devices on this machine. On the device, run: edgewater status";
   return html`
     <section id="functions">
       <h2>Functions</h2>
@@ -72,13 +77,17 @@ function Functions({ functions }) {
 /** @param {{ device: Api.Device }} props */
 function Facts({ device: { register, rows, seen_at: seenAt, heard } }) {
   const backlog = heard?.backlog_batches;
+  const intervalS = heard?.send_interval_s || heard?.usual_s;
   const facts = {
     id: register?.name && safeText(id),
+    gateway: gateway && deviceLink(gateway),
     rows: formatFixed(rows),
     seen: seenAt ? moment(seenAt) : "unknown",
-    usually: heard?.usual_s && `every ${formatDuration(heard.usual_s)}`,
+    usually: intervalS && `every ${formatDuration(intervalS)}`,
     backlog: backlog != null && (backlog ? countOf(backlog, "batch", "batches") : "none"),
     dropped: heard?.rows_dropped != null && countOf(heard.rows_dropped, "row"),
+    reconnects: heard?.reconnects && formatFixed(heard.reconnects),
+    agent: heard?.agent_version && safeText(heard.agent_version),
     "received by": heard?.part && safeText(heard.part),
   };
   const known = Object.entries(facts).filter(([, value]) => value);
