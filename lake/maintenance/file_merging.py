@@ -27,7 +27,7 @@ import lake.lazy_imports.pyarrow_compute as pc
 from edgewater.errors import RetryError
 from edgewater.limits import MIB
 from edgewater.protocol.streams import UNSET_CLOCK
-from lake.maintenance.batch_reading import count_bytes, read_batches
+from lake.maintenance.batch_reading import BATCH_BYTES, count_bytes, read_batches
 from lake.maintenance.compaction_plan import FileStats
 from lake.maintenance.partial_folding import fold_repeated_keys
 from lake.maintenance.retention_policy import RECEIVED_AT, find_time_column, has_unset_clock_column
@@ -36,7 +36,8 @@ from lake.query.spill import spill_folder
 from lake.stores import paths
 from lake.stores.storage import Storage
 from lake.tables.aggregate import is_mergeable
-from lake.tables.parquet_writer import PARTIAL_GROUP_ROWS, ROW_GROUP_ROWS, write_parts
+from lake.tables.large_values import has_large_values
+from lake.tables.parquet_writer import PARTIAL_GROUP_ROWS, ROW_GROUP_ROWS, ROW_GROUP_VALUE_BYTES, write_parts
 from lake.tables.schema import arrow_schema
 from lake.transaction_log.records import Column, File
 
@@ -45,6 +46,8 @@ __all__ = ["PART_BYTES", "MergeInput", "count_expired_rows", "get_sort_columns",
 PART_BYTES = 32 * MIB
 """Limits the size of row groups with long strings: 262,144 names of 2,500 characters would take 655 MB."""
 
+_LARGE_VALUES_PART_BYTES = ROW_GROUP_VALUE_BYTES - BATCH_BYTES
+"""With the batch that completes it, a part with arrays or bytes is about one row group. More would only take memory."""
 _BATCH_ROWS = 4096
 _DOWNLOAD_BYTES = 8 * MIB
 _DEVICE = "device"
@@ -205,7 +208,8 @@ def _split_into_row_groups(
     batches: Iterable[pa.RecordBatch], source: MergeInput, throttle: Callable[[], None]
 ) -> Iterator[pa.Table]:
     rows = PARTIAL_GROUP_ROWS if is_mergeable(source.columns) else ROW_GROUP_ROWS
-    for part in _join_batches(batches, rows, PART_BYTES):
+    size = _LARGE_VALUES_PART_BYTES if has_large_values(arrow_schema(source.columns)) else PART_BYTES
+    for part in _join_batches(batches, rows, size):
         throttle()
         yield part
         del part
