@@ -26,7 +26,7 @@ __all__ = ["encode_result_values", "query_newest_values"]
 VALUE_BYTES_MAX = 8_000_000
 NEWEST_COLUMNS_MAX = 12
 _LIMITS = QueryLimits(timeout_s=20.0, memory_bytes=500_000_000)
-_SEARCHED_ROWS = (8, 512, 32_768, None)
+_SEARCHED_ROWS = (8, 64, 512, 4096, 32_768, None)
 """The newest value is looked for in this many of a device's newest rows in turn, so that few pictures are read."""
 
 
@@ -65,7 +65,7 @@ def query_newest_values(snapshot: InternalSnapshot, device: str) -> list[dict[st
     newest_values: list[dict[str, Any]] = []
     for table, column in _list_large_columns(snapshot):
         rows = _query_newest_row(snapshot, table, column, device)
-        if rows.num_rows:
+        if rows is not None:
             value = _encode_value(*_to_bytes(rows["value"][0]))
             newest_values.append({"table": table, "column": column, "at": rows["at"][0].as_py(), **value})
         if len(newest_values) == NEWEST_COLUMNS_MAX:
@@ -81,8 +81,8 @@ def _list_large_columns(snapshot: InternalSnapshot) -> Iterator[tuple[str, str]]
             yield from ((table, field.name) for field in arrow_schema(columns) if is_large_type(field.type))
 
 
-def _query_newest_row(snapshot: InternalSnapshot, table: str, column: str, device: str) -> pa.Table:
-    """Return the row with the newest value, as the columns `at` and `value`, or no row."""
+def _query_newest_row(snapshot: InternalSnapshot, table: str, column: str, device: str) -> pa.Table | None:
+    """Return the row with the newest value, as the columns `at` and `value`, or None if there is none."""
     relations = [snapshot.relation(table)]
     has_arrivals = ("received_at", "timestamp") in [(item.name, item.type) for item in snapshot.columns(table)]
     # A row from a clock that was ahead must not hide those that arrived after it.
@@ -98,6 +98,8 @@ def _query_newest_row(snapshot: InternalSnapshot, table: str, column: str, devic
             AND ts BETWEEN make_timestamptz(?::BIGINT) AND make_timestamptz(?::BIGINT)
             ORDER BY {newest_first} LIMIT 1"""
         rows = run_query(relations, sql, [device, first_us, last_us], _LIMITS, is_checked=True).arrow()
-        if rows.num_rows or row_count != count:
+        if rows.num_rows:
+            return rows
+        if row_count != count:
             break
-    return rows
+    return None

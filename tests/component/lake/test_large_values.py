@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import csv
 import io
 import json
@@ -22,6 +23,7 @@ import lake
 from edgewater import Job
 from edgewater.errors import RejectError
 from edgewater.testing import JobKit
+from edgewater_server.console.large_values import query_newest_values
 from lake.derived import slicing
 from lake.maintenance.batch_reading import BATCH_BYTES, count_bytes, read_batches
 from lake.query.excel_output import write_excel
@@ -260,3 +262,13 @@ def test_job_kit_runs_queries_and_stateful_steps_on_large_values() -> None:
     assert not kit.dead_letters
     assert sorted(kit.tables["loud"]["pair"].to_pylist()) == [[0, 2], [1, 2]]
     assert sorted(kit.tables["halves"]["half"].to_pylist()) == [[], [1 / 14], [1 / 7, 1 / 7]]
+
+
+def test_console_finds_the_newest_value_behind_many_rows_without_one_and_only_of_that_device(here: lake.Lake) -> None:
+    here.commit({"events": pa.concat_tables([build_events("a", [0, 1]), build_events("b", [5000])])})
+    here.commit({"events": build_events("a", range(2, 100)).select(["ts", "device"])})
+    newest = {value["column"]: value for value in query_newest_values(here._commits.snapshot(), "a")}
+    assert (newest["photo"]["kind"], newest["photo"]["at"]) == ("JPEG", START_US / 1e6 + 60)
+    assert base64.b64decode(newest["photo"]["base64"]) == make_photo("a", 1, 2000)
+    assert array("d", base64.b64decode(newest["spectrum"]["base64"])).tolist() == [1 / 7]
+    assert query_newest_values(here._commits.snapshot(), "unknown") == []
