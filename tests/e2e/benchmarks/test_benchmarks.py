@@ -32,6 +32,7 @@ BENCHMARKS = [
     ("lake_speed.py", [], "each row that was landed is there once"),
     ("lake_soak.py", [], "each row committed is there once, and the aggregates agree"),
     ("compaction.py", [], "both have the same rows"),
+    ("pictures.py", [], "every picture has its digest"),
     ("queries.py", [], "both answer the same"),
     ("dashboard.py", [], "every chart has the readings that were written"),
     ("console.py", [], "every chart has the readings that were written"),
