@@ -22,7 +22,8 @@ def test_list_leads_to_the_child_which_names_its_silent_gateway(browser: Browser
     with lake.open(tmp_path / "lake", create=True) as here:
         times = pa.array([int(seen_s - age_s) * 1_000_000 for age_s in range(30)], pa.timestamp("us", tz="UTC"))
         for name in children:
-            ingest(here, readings(30, device=name, names=["voltage", "energy"]).set_column(0, "ts", times))
+            rows = readings(30, device=name, names=["voltage", "energy"])
+            ingest(here, rows.set_column(0, "ts", times).set_column(9, "received_at", times))
     with FakeStack(tmp_path) as stack:
         gateway = stack.device("gw1") | {"seen_at": seen_s, "silent": True, "agent_version": "0.3.0", "reconnects": 37}
         stack.devices = [
@@ -44,6 +45,7 @@ def test_list_leads_to_the_child_which_names_its_silent_gateway(browser: Browser
         browser.picture(tmp_path / "list.png")
         follow_link("gw1~meter-7")
         browser.until("document.body.textContent.includes('Its gateway')")
+        browser.until("document.querySelectorAll('.plot canvas').length === 2")
         assert "Sending as expected" not in browser.value("document.body.textContent")
         browser.picture(tmp_path / "child.png")
         follow_link("gw1")
