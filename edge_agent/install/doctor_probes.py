@@ -161,7 +161,9 @@ def _probe_openssl(identity: Path) -> dict[str, Any]:
     return {}
 
 
-def _refuses_deployment_topics(url: str, device: str, context: ssl.SSLContext | None, proxy: HttpProxy | None) -> bool:
+def _refuses_deployment_topics(
+    url: str, device: str, context: ssl.SSLContext | None, proxy: HttpProxy | None = None
+) -> bool:
     """Return True if the broker refuses the subscription or the report.
 
     Mosquitto accepts every subscription, and says that it drops a message only in MQTT 5, which not all brokers speak.
