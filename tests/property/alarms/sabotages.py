@@ -36,7 +36,7 @@ SABOTAGES = {
         'entry.kind == "limit" or self._end(entry, now, ',
     ),
     "unexpected-devices-stay-silent": _replace(
-        2, "no_data_rules:NoDataEvaluator._find_end", "if may_be_silent(", "if False and may_be_silent("
+        2, "no_data_rules:NoDataEvaluator._find_end", "and may_be_silent(", "and False and may_be_silent("
     ),
     # Time
     "time-alone-changes-nothing": _replace(

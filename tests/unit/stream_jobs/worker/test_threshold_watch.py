@@ -70,6 +70,16 @@ def test_devices_of_a_shared_batch_are_followed_separately(tmp_path: Path) -> No
     assert [watch.is_urgent([record]) for record in records] == [True, True, False, False, True]
 
 
+def test_children_are_followed_by_their_full_names(tmp_path: Path) -> None:
+    watch = start_watch(tmp_path, ReadingThresholds([], {"pump~a": [50], "pump~b": [90]}))
+    urgent = []
+    for name, value in [("a", 20), ("b", 20), ("a", 60), ("b", 60)]:
+        body = wire.encode_columns([string_column("device", [name]), *build_columns(value)])
+        message = wire.encode_batch(body, device="pump", epoch=1, seq=1, rows=1, stream="readings", children=True)
+        urgent.append(watch.is_urgent([ConsumedRecord(0, 0, 0, message)]))
+    assert urgent == [True, True, True, False]
+
+
 def test_other_readings_and_invalid_records_are_not_urgent(tmp_path: Path) -> None:
     valid = encode_record(*build_columns(95))
     records = [
