@@ -7,8 +7,8 @@ Each address of a receiver makes its own progress. A new address does not get th
 Guarantees: a row is retried until the receiver accepts it, rejects its content or is removed from the settings. It may
 arrive more than once.
 
-Limits: ROWS_MAX rows are queued for each address. After a scan for new rows it pauses nine times as long, but at most
-a minute.
+Limits: ROWS_MAX rows are queued for each address, or about BYTES_MAX of a table with arrays or bytes. After a scan for
+new rows it pauses nine times as long, but at most a minute.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ from lake.internal_snapshot import InternalSnapshot
 from lake.names.references import is_missing_name_error
 from lake.query.engine import run_query
 from lake.query.output_formats import write_json
+from lake.query.row_limits import limit_rows_by_bytes
 from lake.tables.aggregate import is_mergeable
 from lake.tables.sql_quoting import quote_identifier, quote_literal
 
@@ -46,6 +47,7 @@ SENT_SCHEMA = pa.schema(
 )
 """The last two columns are set if the receiver has several addresses: which one answered, and how many there were."""
 ROWS_MAX = 20_000
+BYTES_MAX = 32_000_000
 
 
 def build_export_query(result: ResultExport) -> str:
@@ -125,7 +127,7 @@ class _DestinationExport:
     def _query_unsent(self, snapshot: InternalSnapshot) -> tuple[list[dict[str, Any]], bool]:
         """Return the oldest unsent rows, and whether they are all of the unsent rows."""
         table = self._result.table
-        limit = ROWS_MAX + len(self._delivered)
+        limit = limit_rows_by_bytes(snapshot, table, ROWS_MAX, BYTES_MAX) + len(self._delivered)
         columns = snapshot.columns(table) if table in snapshot.tables else ()
         time_columns = sorted(
             (column.name for column in columns if column.type == "timestamp"), key=lambda name: name != "ts"

@@ -14,9 +14,9 @@ from lake.derived.progress import Progress, Retention
 from lake.derived.result_types import find_storable_columns
 from lake.derived.sources import Source
 from lake.query.engine import QueryLimits, Relation
-from lake.tables.large_values import has_large_values
+from lake.query.row_limits import limit_rows_by_bytes
 from lake.tables.row_regions import find_changed_region, region_condition, span_condition
-from lake.tables.schema import arrow_schema, columns_from_schema
+from lake.tables.schema import columns_from_schema
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.records import Column
 from lake.transaction_log.regions import (
@@ -129,10 +129,7 @@ class Slicer:
     def limit_part_rows(self, rows_max: int) -> int:
         """Return `rows_max`, or fewer if that many input rows have more than `_PART_BYTES` of arrays and bytes."""
         for table in self.plan.tables:
-            if table in self.snapshot.tables and has_large_values(arrow_schema(self.snapshot.columns(table))):
-                stored_bytes = sum(self.snapshot.file_list(table)["size_bytes"].to_pylist())
-                if stored_bytes > _PART_BYTES:
-                    rows_max = min(rows_max, max(1, _PART_BYTES * self.snapshot.rows(table) // stored_bytes))
+            rows_max = limit_rows_by_bytes(self.snapshot, table, rows_max, _PART_BYTES)
         return rows_max
 
     def find_last_dependent(self, retentions: Mapping[str, Retention], now_us: int) -> int:

@@ -24,6 +24,7 @@ from lake.devices.registry import update_registry
 from lake.maintenance.scheduler import Maintenance
 from stream_jobs.engine.registration import register_job
 from tests.component.edgewater_server.alarms.test_service import AlarmSetup, readings
+from tests.support.data.pictures import build_events
 from tests.support.services.mqtt_client import MqttClient
 from tests.support.services.receivers import mail_server, web_server
 from tests.support.wait import DEADLINE_S, until
@@ -219,6 +220,20 @@ def test_export_sends_rows_once_in_order_despite_compaction_new_column_and_resta
     rows = [json.loads(line)["row"] for line in stack.told.read_text().splitlines()]
     assert [row["n"] for row in rows] == [0, 1, 2, 3, 5, 6, 7, 8, 9]
     assert rows[-1]["more"] == "NaN"
+
+
+def test_export_of_pictures_and_arrays_queues_only_as_many_as_fit_its_bytes(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(result_export, "BYTES_MAX", 50_000)
+    stack = AlarmSetup(tmp_path, '[[results]]\ntable = "events"\nto = "me"\n')
+    events = build_events("a", range(5), photo_bytes=20_000)
+    stack.lake.write({"events": events})
+    stack.process.run_once()
+    assert len(stack.told.read_text().splitlines()) == 2
+    for _ in range(3):
+        stack.process.run_once()
+    rows = [json.loads(line)["row"] for line in stack.told.read_text().splitlines()]
+    assert [bytes.fromhex(row["photo"]) for row in rows] == events["photo"].to_pylist()
+    assert [row["wave"] for row in rows] == events["wave"].to_pylist()
 
 
 def test_export_sends_a_query_result_again_when_it_changes(tmp_path) -> None:
