@@ -83,7 +83,7 @@ def test_result_that_conflicts_with_the_table_schema_becomes_a_dead_letter(resul
         ("gas", [{"level": 1.5}], "column 'level' of stream gas: .*; give values of one type"),
         ("gas", [{"levle": 1}], r"rows of stream gas have columns \['levle'\]; it has \['ts', 'level'\]"),
         ("doors", [{"a": 1}, {"a": "x"}], "column 'a' of stream doors: .*; give values of one type"),
-        ("doors", [{"a": [1]}], "has type list<.*which no device sends; use one of"),
+        ("doors", [{"a": ["x"]}], "has type list<.*which no device sends; use one of"),
         ("doors", pa.table({"a": pa.array([1], pa.int8())}), "has type int8, which no device sends"),
     ],
 )

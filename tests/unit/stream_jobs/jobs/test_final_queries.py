@@ -58,7 +58,7 @@ def test_watermark_does_not_advance_while_the_lake_lags_the_log(tmp_path: Path) 
         ("SELECT r.ts FROM readings r FULL JOIN doors USING (device)", "use LEFT JOIN"),
         ("SELECT r.ts::DATE AS d, count(*) AS n FROM doors LEFT JOIN readings r USING (device) GROUP BY d", "the left"),
         ("SELECT minute FROM readings_1m", "readings_1m is not one"),
-        ("SELECT ts, [value] AS several FROM readings", "several"),
+        ("SELECT ts, [name] AS several FROM readings", "several"),
     ],
 )
 def test_query_that_cannot_be_final_is_rejected_at_load(query, why) -> None:

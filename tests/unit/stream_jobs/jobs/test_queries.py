@@ -186,7 +186,7 @@ class TestStoredQueries:
 
     def test_result_that_the_lake_cannot_store_is_refused(self) -> None:
         with pytest.raises(JobQueryError, match="which a lake does not store"):
-            check_queries(build_job(kept="SELECT ts, [value] AS several FROM readings"))
+            check_queries(build_job(kept="SELECT ts, [name] AS several FROM readings"))
 
     def test_columns_of_an_earlier_stored_table_are_checked(self) -> None:
         with pytest.raises(JobQueryError, match="did you mean total"):
