@@ -88,7 +88,7 @@ class SimulatedLoop(asyncio.BaseEventLoop):
 
 
 def run_step(
-    job: Any, dedups: Mapping[int, Any], records: Mapping[int, Sequence[ConsumedRecord]], *_: Any
+    job: Any, dedups: Mapping[int, Any], records: Mapping[int, Sequence[ConsumedRecord]], *_: Any, **_options: Any
 ) -> MicroBatchResult:
     """As `steps.run_step`: what every table gets, as lists."""
     deduplicated = DeduplicationResult()
