@@ -70,13 +70,13 @@ class ChunkPacer:
 
 
 def has_content(path: Path, blob: Blob) -> bool:
-    """Return True if the file exists and has the size and digest of `blob`."""
+    """Return True if the file can be read and has the size and digest of `blob`."""
     try:
         with path.open("rb") as file:
             if os.fstat(file.fileno()).st_size != blob.size:
                 return False
             return hashlib.file_digest(file, "sha256").hexdigest() == blob.digest
-    except FileNotFoundError:
+    except OSError:
         return False
 
 

@@ -139,6 +139,7 @@ class Reconciler:
         if not self.is_saving:
             for name in self._deployed.keys() - self.state.deployments.keys():
                 self._run(name, None)
+            self._stop_repaired()
             is_saved = not self._is_unsaved
             for name, deployment in self.state.deployments.items():
                 self._advance(name, deployment, connected, is_saved)
@@ -146,14 +147,29 @@ class Reconciler:
             self._save()
         self._update_installer()
 
+    def _stop_repaired(self) -> None:
+        """Stop the revisions whose files were repaired. `_advance()` starts them again, in a new window."""
+        repaired = self._installer.pop_repaired()
+        for name, revision in list(self._deployed.items()):
+            if revision.release in repaired:
+                self._run(name, None)
+                if (trial := self.state.deployments[name].trial) is not None:
+                    trial.window = None
+
+    def _may_be_damaged(self, name: str) -> bool:
+        """Have the release that runs verified if it fails. Return True until it is known whether it is damaged."""
+        revision = self._deployed.get(name)
+        status = self._supervisor.deployment_status(name)
+        return revision is not None and self._installer.check_failure(revision.release, status)
+
     def _advance(self, name: str, deployment: Deployment, connected: bool, is_saved: bool) -> None:
         now_s = self._clock.monotonic_s()
         trial = deployment.trial
         candidate = deployment.candidate
-        is_installed = candidate is not None and candidate.release in self._installer.installed
+        is_installed = candidate is not None and self._installer.is_complete(candidate.release)
         if trial is None or trial.verdict:
             self._run(name, deployment.current)
-            if deployment.current is not None:
+            if deployment.current is not None and not self._may_be_damaged(name):
                 self._changed |= deployment.baseline.observe(self._supervisor.deployment_status(name), now_s)
             if trial is None and is_installed:
                 deployment.start_trial()
@@ -166,6 +182,9 @@ class Reconciler:
         else:
             self._run(name, deployment.current)
         if trial.runs_candidate and not may_start:
+            trial.window = None
+            return
+        if self._may_be_damaged(name):
             return
         if trial.observe(self._supervisor.deployment_status(name), connected, now_s):
             self._changed = True
@@ -248,7 +267,9 @@ class Reconciler:
         if trial is not None and trial.verdict:
             state = protocol.FAILED if trial.verdict == "failed" else protocol.INCONCLUSIVE
             reason = trial.reason
-        elif desired.release not in self._installer.installed:
+        elif desired.release not in self._installer.installed or (
+            deployment.candidate is not None and not self._installer.is_complete(desired.release)
+        ):
             state = protocol.BLOCKED if progress.error else protocol.DOWNLOADING
             reason = progress.error
         elif deployment.candidate is None:

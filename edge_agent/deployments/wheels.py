@@ -20,10 +20,12 @@ from pathlib import Path
 
 from edgewater.errors import LimitError, RejectError
 from edgewater.protocol.releases import RELEASE_BYTES_MAX, RELEASE_FILES_MAX, check_relative_path
+from edgewater.system.atomic_files import Sync, open_replacement
 
-__all__ = ["measure_wheels", "unpack_wheels"]
+__all__ = ["measure_wheels", "repair_wheels", "unpack_wheels"]
 
 _BLOCK_BYTES = 4096
+_READ_BYTES = 65536
 _EXECUTABLE = 0o111 << 16
 _ENCRYPTED = 0x1
 
@@ -61,6 +63,38 @@ def unpack_wheels(wheels: Sequence[Path], folder: Path) -> None:
                     shutil.copyfileobj(source, file)
                 if member.external_attr & _EXECUTABLE:
                     target.chmod(0o755)
+
+
+def repair_wheels(wheels: Sequence[Path], folder: Path) -> list[str]:
+    """Unpack the files again that are missing from `folder` or differ, and return their paths. They are synced."""
+    repaired = []
+    seen = set()
+    # If several members have one path, the last one was unpacked last.
+    for wheel in reversed(wheels):
+        with _open_wheel(wheel) as archive:
+            for member, path in reversed(list(_list_members(archive))):
+                target = folder / path
+                is_bytecode = target.parent.name == "__pycache__"
+                if path not in seen and not is_bytecode and _compute_checksum(target) != member.CRC:
+                    target.parent.mkdir(parents=True, exist_ok=True)
+                    mode = 0o777 if member.external_attr & _EXECUTABLE else 0o666
+                    with archive.open(member) as source, open_replacement(target, Sync.FILE, mode=mode) as file:
+                        shutil.copyfileobj(source, file)
+                    repaired.append(path)
+                seen.add(path)
+    return repaired
+
+
+def _compute_checksum(path: Path) -> int | None:
+    """Return the CRC-32 of a file, or None if it cannot be read."""
+    checksum = 0
+    try:
+        with path.open("rb") as file:
+            while block := file.read(_READ_BYTES):
+                checksum = zlib.crc32(block, checksum)
+    except OSError:
+        return None
+    return checksum
 
 
 @contextmanager

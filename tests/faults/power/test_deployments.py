@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from edge_agent.deployments import downloads, store
+from edge_agent.deployments import bytecode, downloads
 from edgewater.protocol.deployments import TrialOptions
 from tests.support.fakes.deployed_device import NAME, TRIAL, DeployedDevice, ReleaseServer, build_wheel
 from tests.support.faults.failing_files import Call, watched
@@ -31,7 +31,7 @@ BROKEN = 3
 def _small_and_fast(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(downloads, "SYNC_BYTES", 8192)
     monkeypatch.setattr(downloads, "CHUNK_BYTES_MAX", 6000)
-    monkeypatch.setattr(store, "_compile_modules", lambda folder: compileall.compile_dir(folder, quiet=2))
+    monkeypatch.setattr(bytecode, "compile_modules", lambda folder: compileall.compile_dir(folder, quiet=2))
 
 
 class World:
@@ -75,7 +75,7 @@ class World:
         assert source.version.hex() == self.releases[number].digest[:16]
         folders = (Path(source.path).parent, Path(source.import_paths[0]))
         for folder, expected in zip(folders, self.contents[number], strict=True):
-            paths = [path for path in folder.rglob("*") if path.is_file() and path.suffix != ".pyc"]
+            paths = [path for path in folder.rglob("*") if path.is_file() and path.parent.name != "__pycache__"]
             assert {str(path.relative_to(folder)): path.read_bytes() for path in paths} == expected
         return number
 
