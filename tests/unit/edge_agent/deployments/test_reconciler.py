@@ -240,7 +240,7 @@ def test_release_that_fills_the_disk_loses_its_own_files_once_it_has_stopped(
     if not is_removed:
         assert (device.report.state, device.code, counter.exists()) == ("failed", GOOD, True)
         own_files = {"__pycache__", "edgewater-installed"}
-    assert {path.name for path in folder.rglob("*")} - own_files == {"boiler.py", "lib", "model"}
+        assert {path.name for path in folder.rglob("*")} - own_files == {"boiler.py", "lib", "model"}
 
 
 def test_files_of_the_last_deployment_are_deleted_after_a_restart(
