@@ -225,8 +225,9 @@ def _add_upgrade(subcommands: argparse._SubParsersAction[argparse.ArgumentParser
         subcommands,
         "upgrade",
         "install another version, and roll back if it does not work",
-        "Install another version next to the current one and start it on trial. If it reaches no bridge in time, or\n"
-        "exits three times first, the agent rolls back to the previous version automatically, even after a power loss.",
+        "Install another version next to the current one and start it on trial. If it reaches no bridge in time,\n"
+        "breaks a function that worked, or exits three times first, the agent rolls back to the previous version\n"
+        "automatically, even after a power loss.",
         "  sudo edgewater agent upgrade --to edgewater-0.3.0-aarch64.pyz\n"
         "  sudo python3 edgewater-0.3.0-aarch64.pyz upgrade\n",
     )
@@ -238,7 +239,7 @@ def _add_upgrade(subcommands: argparse._SubParsersAction[argparse.ArgumentParser
         type=float,
         default=_DEFAULT_TRIAL_S,
         metavar="N",
-        help=f"seconds allowed to reach a bridge (default: {_DEFAULT_TRIAL_S:g})",
+        help=f"seconds allowed to reach a bridge and call the functions (default: {_DEFAULT_TRIAL_S:g})",
     )
     parser.add_argument(
         "--no-rollback", action="store_true", help="switch without a trial, even if rolling back would be impossible"

@@ -56,6 +56,7 @@ def describe_function(
         "starts": function.starts,
         "calls": report.calls,
         "failed": report.failed,
+        "calls_with_rows": report.calls_with_rows,
         "missed": function.missed_total + sum(old.missed_messages for old in predecessors),
         "values_left_out": report.left_out,
         "waiting": sum(len(owner.mailbox) for owner in (function, *predecessors) if owner.mailbox is not None),

@@ -10,9 +10,9 @@ so it works even if a new version does not.
         SETTINGS. That is a file and not a setting, because older agents refuse to start with an unknown setting.
 
 `edgewater agent upgrade` starts a trial by writing PROGRAM/trial.json. During a trial, `run` forks a watcher that polls
-the agent's status file. Once a bridge has acknowledged the agent, the watcher writes a passing STATE/verdict.json and
-the new version stays. If `trial_s` passes first, the watcher writes a failing verdict and stops the agent. systemd then
-restarts it, and `prepare` rolls back to the previous version.
+the agent's status file. Once a bridge has answered and the functions that worked before work again, the watcher writes
+a passing STATE/verdict.json and the new version stays. If `trial_s` passes first, the watcher writes a failing verdict
+and stops the agent. systemd then restarts it, and `prepare` rolls back to the previous version.
 
 Guarantees: each start is counted on disk before it happens. A version that crashes the machine is therefore rolled back
 after TRIES_MAX starts, even across power cuts.
@@ -29,7 +29,7 @@ import select
 import signal
 import sys
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -42,11 +42,14 @@ __all__ = [
     "VERDICT",
     "agent_command",
     "choose_version",
+    "find_problem",
     "main",
     "prepare",
     "read_json",
+    "read_statuses",
     "read_trial",
     "read_verdict",
+    "summarize_functions",
     "switch_version",
     "write_json",
 ]
@@ -64,7 +67,13 @@ _JSON_MODE = 0o644
 """`prepare` runs as root with the unit's umask, and `run` must read its trial. `upgrade` looks for this name."""
 _POLL_S = 0.25
 _BYTES_MAX = 64 * 1024
+_STATUS_BYTES_MAX = 256 * 1024
+_STATUS_AGE_MAX_S = 10.0
 _TERMINATE_TIMEOUT_S = 10.0
+_FUNCTIONS_MAX = 200
+"""The trial of a device with more functions watches only this many, so that its file stays below _BYTES_MAX."""
+_WORKING_STATES = ("running", "waiting for the spool")
+_CALLS_MIN = 3
 
 
 def choose_version(trial: Mapping[str, Any], verdict: Mapping[str, Any]) -> tuple[str, dict[str, Any]]:
@@ -79,7 +88,7 @@ def choose_version(trial: Mapping[str, Any], verdict: Mapping[str, Any]) -> tupl
             passed = verdict.get("passed") is True
             updated |= {"state": "passed" if passed else "failed", "reason": str(verdict.get("reason", ""))[:1000]}
         elif trial["tries"] >= TRIES_MAX:
-            updated |= {"state": "failed", "reason": f"it ended {trial['tries']} times before a bridge answered it"}
+            updated |= {"state": "failed", "reason": f"it ended {trial['tries']} times during its trial"}
         else:
             updated["tries"] = trial["tries"] + 1
     return (trial["old"] if updated["state"] == "failed" else trial["new"]), updated
@@ -93,11 +102,11 @@ def _sync_folder(folder: Path) -> None:
         os.close(descriptor)
 
 
-def read_json(path: Path) -> dict[str, Any]:
+def read_json(path: Path, bytes_max: int = _BYTES_MAX) -> dict[str, Any]:
     """Read a small JSON object, or return {} if the file is missing. Raise ValueError for any other content."""
     try:
         with path.open("rb") as file:
-            document = json.loads(file.read(_BYTES_MAX))
+            document = json.loads(file.read(bytes_max))
     except FileNotFoundError:
         return {}
     if not isinstance(document, dict):
@@ -173,34 +182,106 @@ def prepare(program: Path, state: Path) -> None:
         )
 
 
-def has_bridge_answered(run: Path, pid: int) -> bool:
-    """Return True if the status file of the agent with this process id reports a response from a bridge."""
+# -- judging a trial -------------------------------------------------------------------------------------------
+
+
+def read_statuses(run: Path) -> list[dict[str, Any]]:
+    """Return the readable status files of agents, the newest last."""
+    statuses = []
     for path in run.glob("agent-*.json"):
         with contextlib.suppress(OSError, ValueError):
-            status = json.loads(path.read_bytes())
-            if status.get("pid") == pid and status.get("bridge_answered") is True:
-                return True
-    return False
+            statuses.append(read_json(path, _STATUS_BYTES_MAX))
+    return sorted(filter(None, statuses), key=lambda status: status.get("at", 0))
 
 
-def watch_trial(agent_pidfd: int, pid: int, state: Path, run: Path, trial: Mapping[str, Any]) -> None:
-    """Write the trial's verdict, and stop the agent if it failed. Write nothing if the agent exits first."""
-    deadline_s = time.monotonic() + trial["trial_s"]
-    while time.monotonic() < deadline_s:
-        if has_bridge_answered(run, pid):
-            write_json(state / VERDICT, {"id": trial["id"], "passed": True})
-            return
+def summarize_functions(functions: Iterable[Mapping[str, Any]]) -> dict[str, dict[str, Any]]:
+    """Return a trial's `functions`: what the functions that work now, according to a status file, must do again."""
+    working: dict[str, dict[str, Any]] = {}
+    for function in functions:
+        calls = function["calls"]
+        is_failing = function["failed"] > 0 and (function["last_error"] or function["failed"] >= calls)
+        if function["state"] in _WORKING_STATES and not is_failing and len(working) < _FUNCTIONS_MAX:
+            working[function["name"]] = {
+                "failed_share": round(function["failed"] / max(calls, 1), 3),
+                "has_restarted": function["starts"] > 1,
+                "must_return": calls > 0 and function["trigger"].startswith("every("),
+                "must_have_rows": calls > 0 and function.get("calls_with_rows", 0) >= 0.9 * calls,
+            }
+    return working
+
+
+def _find_function_problem(function: Mapping[str, Any], before: Mapping[str, Any], is_over: bool) -> str:
+    calls = function["calls"]
+    if function["state"] not in _WORKING_STATES:
+        return f"is {function['state']}"
+    if function["starts"] > 1 and not before["has_restarted"]:
+        return "has lost its process"
+    # The limit is halfway between the earlier share of failures and all calls.
+    if function["failed"] > calls * (1 + before["failed_share"]) / 2:
+        return f"failed in {function['failed']} of {calls} calls"
+    if before["must_return"] and not calls:
+        return "has not returned"
+    # A function that is rarely called may need a second reading for its first row. Older agents lack the counter.
+    is_excused = not calls or (is_over and calls < _CALLS_MIN)
+    if before["must_have_rows"] and function.get("calls_with_rows") == 0 and not is_excused:
+        return f"returned no rows in {calls} calls"
+    return ""
+
+
+def find_problem(status: Mapping[str, Any], trial: Mapping[str, Any], now: float, *, is_over: bool) -> str:
+    """Return why an agent with this status does not pass its trial, or "". `is_over` is true at the deadline."""
+    if status.get("state") != "running" or now - status["at"] > _STATUS_AGE_MAX_S:
+        return "it hangs" if status else "it did not start"
+    if status.get("bridge_answered") is not True:
+        return "no bridge answered it"
+    functions = {function["name"]: function for function in status["functions"]}
+    for name, before in trial.get("functions", {}).items():
+        if name not in functions:
+            errors = (function["last_error"] for function in functions.values() if not function["trigger"])
+            return f"function {name} does not load: {next(filter(None, errors), 'it is missing')}"
+        if problem := _find_function_problem(functions[name], before, is_over):
+            return ": ".join(filter(None, (f"function {name} {problem}", functions[name]["last_error"])))
+    # A device without the right time holds its rows back.
+    if status["rows_accepted"] and not status["rows_durable"] and status.get("clock") != "not set":
+        return "it delivered no rows"
+    return ""
+
+
+def _check_agent(run: Path, pid: int, trial: Mapping[str, Any], is_over: bool) -> str:
+    try:
+        status = next((status for status in read_statuses(run) if status.get("pid") == pid), {})
+        return find_problem(status, trial, time.time(), is_over=is_over)
+    except (KeyError, TypeError, AttributeError) as error:
+        return f"the launcher cannot read its status ({error!r})"
+
+
+def watch_trial(
+    agent_pidfd: int, pid: int, run: Path, trial: Mapping[str, Any], record_verdict: Callable[[str], None]
+) -> None:
+    """Call `record_verdict` with the reason for a failure or "", unless the agent exits first. Stop a failed agent."""
+    started_s = time.monotonic()
+    while True:
+        elapsed_s = time.monotonic() - started_s
+        is_over = elapsed_s >= trial["trial_s"]
+        problem = _check_agent(run, pid, trial, is_over)
+        if is_over or not problem:
+            break
         if select.select([agent_pidfd], [], [], _POLL_S)[0]:
             return
-    reason = f"no bridge answered it within {trial['trial_s']:g} s"
-    write_json(state / VERDICT, {"id": trial["id"], "passed": False, "reason": reason})
-    print(f"version {trial['new']}: {reason}; stopping it", file=sys.stderr)
-    signal.pidfd_send_signal(agent_pidfd, signal.SIGTERM)
-    if not select.select([agent_pidfd], [], [], _TERMINATE_TIMEOUT_S)[0]:
-        signal.pidfd_send_signal(agent_pidfd, signal.SIGKILL)
+    reason = problem and f"after {trial['trial_s']:g} s, {problem}"[:1000]
+    try:
+        record_verdict(reason)
+    except OSError as error:
+        # The restart counts against the trial, so a full disk cannot keep a bad version running.
+        reason = f"its verdict cannot be saved: {error}"
+    if reason:
+        print(f"version {trial['new']}: {reason}; stopping it", file=sys.stderr)
+        signal.pidfd_send_signal(agent_pidfd, signal.SIGTERM)
+        if not select.select([agent_pidfd], [], [], _TERMINATE_TIMEOUT_S)[0]:
+            signal.pidfd_send_signal(agent_pidfd, signal.SIGKILL)
 
 
-def _fork_watcher(state: Path, run: Path, trial: Mapping[str, Any]) -> None:
+def _fork_watcher(run: Path, trial: Mapping[str, Any], record_verdict: Callable[[str], None]) -> None:
     pid = os.getpid()
     agent_pidfd = os.pidfd_open(pid)
     child = os.fork()
@@ -213,7 +294,7 @@ def _fork_watcher(state: Path, run: Path, trial: Mapping[str, Any]) -> None:
         os._exit(0)
     status = 1
     try:
-        watch_trial(agent_pidfd, pid, state, run, trial)
+        watch_trial(agent_pidfd, pid, run, trial, record_verdict)
         status = 0
     except (OSError, ValueError) as error:
         print(f"the trial of version {trial['new']} cannot be watched: {error}", file=sys.stderr)
@@ -221,11 +302,18 @@ def _fork_watcher(state: Path, run: Path, trial: Mapping[str, Any]) -> None:
         os._exit(status)
 
 
+# -- starting the agent ----------------------------------------------------------------------------------------
+
+
 def run(program: Path, state: Path, run_dir: Path, settings: Path, functions: Path) -> None:
     """Replace this process with the agent, after forking a watcher if a trial is in progress."""
     trial = read_trial(program)
+
+    def record_verdict(reason: str) -> None:
+        write_json(state / VERDICT, {"id": trial["id"], "passed": not reason, "reason": reason})
+
     if trial.get("state") == "trial":
-        _fork_watcher(state, run_dir, trial)
+        _fork_watcher(run_dir, trial, record_verdict)
     command = agent_command(program, run_dir, settings, functions)
     os.execv(command[0], command)  # noqa: S606 - paths of the unit, no shell wanted
 

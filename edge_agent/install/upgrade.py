@@ -149,6 +149,7 @@ def upgrade(layout: InstallLayout, program: ProgramFiles, python: Path, *, trial
         "state": "trial",
         "trial_s": trial_s,
         "reason": "",
+        "functions": _summarize_running_functions(layout),
     }
     launch.write_json(folder / launch.TRIAL, trial)
     _delete_other_versions(folder, {current, program.version})
@@ -156,6 +157,16 @@ def upgrade(layout: InstallLayout, program: ProgramFiles, python: Path, *, trial
     return (
         _wait_for_verdict(layout, trial_s, time.monotonic) if layout.root is None and is_systemd_running() else status
     )
+
+
+def _summarize_running_functions(layout: InstallLayout) -> dict[str, dict[str, object]]:
+    statuses = launch.read_statuses(layout.resolve(layout.run))
+    functions = launch.summarize_functions(statuses[-1].get("functions", ()) if statuses else ())
+    if not functions:
+        print("no function works now, so the trial only checks the connection")
+    elif "summarize_functions" not in layout.resolve(layout.launcher).read_text("utf-8"):
+        print("warning: the installed launcher does not check functions; `edgewater agent install` renews it")
+    return functions
 
 
 def _check_launcher(layout: InstallLayout) -> None:
@@ -196,7 +207,7 @@ def _read_trial_with_verdict(layout: InstallLayout) -> dict[str, object]:
 
 
 def _wait_for_verdict(layout: InstallLayout, trial_s: float, clock: Callable[[], float]) -> int:
-    print(f"waiting until a bridge has answered it, at most {trial_s:g} s per start", flush=True)
+    print(f"waiting until a bridge has answered and the functions work, at most {trial_s:g} s per start", flush=True)
     deadline_s = clock() + launch.TRIES_MAX * (trial_s + _STARTUP_ALLOWANCE_S)
     while clock() < deadline_s:
         trial = _read_trial_with_verdict(layout)

@@ -40,8 +40,8 @@ def add_devices_command(parser: Parser) -> None:
     """Add the options of `edgewater devices` to its parser."""
     parser.description = (
         "Lists every device, including those from mappings and imported files, with its last-seen time, row count, "
-        "readings, problems and open alarms. Silent devices, which have missed four of their usual intervals, come "
-        "first."
+        "readings, agent version, problems and open alarms. Silent devices, which have missed four of their usual "
+        "intervals, come first."
     )
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
     parser.epilog = _EXAMPLES
@@ -102,10 +102,12 @@ def _print_device_table(devices: list[ListedDevice], now_s: float) -> None:
         )
     if not any(row[-1] for row in rows[1:]):
         rows = [row[:-1] for row in rows]
+    optional_columns = {"AGENT": [device.get("agent_version", "") for device in devices[:DEVICES_SHOWN]]}
     for key in ("site", "name"):
-        cells = [escape_text(device.get("register", {}).get(key, "")) for device in devices[:DEVICES_SHOWN]]
+        optional_columns[key.upper()] = [device.get("register", {}).get(key, "") for device in devices[:DEVICES_SHOWN]]
+    for head, cells in optional_columns.items():
         if any(cells):
-            rows = [[row[0], cell, *row[1:]] for row, cell in zip(rows, [key.upper(), *cells], strict=True)]
+            rows = [[row[0], escape_text(cell), *row[1:]] for row, cell in zip(rows, [head, *cells], strict=True)]
     whole = [head in ("DEVICE", "SEEN", "ROWS") for head in rows[0]]
     text = format_table(
         rows, [head == "ROWS" for head in rows[0]], width=get_terminal_width(), whole=whole, ellipsis=get_ellipsis()

@@ -26,6 +26,7 @@ class ListedDevice(TypedDict):
     readings: list[str]
     silent: bool
     trouble: str
+    agent_version: NotRequired[str]
     register: NotRequired[Mapping[str, str]]
 
 
@@ -79,6 +80,8 @@ def device_list(
                 "trouble": _describe_trouble(live, alarms.get(name)),
             }
         )
+        if live is not None and live["agent_version"]:
+            devices[-1]["agent_version"] = live["agent_version"]
     devices.sort(key=lambda entry: (not entry["silent"], not entry["trouble"], -(entry["seen_at"] or 0)))
     if snapshot is not None:
         get_registry_values = make_metadata_lookup(

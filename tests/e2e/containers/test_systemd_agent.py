@@ -136,10 +136,10 @@ def test_every_row_arrives_once_through_install_upgrades_rollbacks_and_uninstall
         device.deploy()
         device.check_health()
 
-        assert f"it ended 3 times before a bridge answered it; {first} is in use" in device.fail_to_upgrade("9.0")
+        assert f"it ended 3 times during its trial; {first} is in use" in device.fail_to_upgrade("9.0")
         device.wait_until_running(first)
         # This version accepts rows, which the first one must deliver after the rollback.
-        assert "no bridge answered it within 15 s" in device.fail_to_upgrade("9.1", "--trial-s", "15")
+        assert "after 15 s, no bridge answered it" in device.fail_to_upgrade("9.1", "--trial-s", "15")
         device.wait_until_running(first)
         assert "version 9.2 works" in machine.exec("python3", "/files/good.pyz", "upgrade")
         machine.reboot()

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import errno
 import itertools
 import os
+import signal
+import subprocess
+import time
 from pathlib import Path
 from typing import Any
 
@@ -106,7 +110,7 @@ def test_version_without_a_verdict_is_rolled_back_after_three_starts(installed: 
         prepare(program, state)
         found.append(used(program))
     assert found == ["2"] * TRIES_MAX + ["1", "1"]
-    assert read_trial(program)["reason"] == "it ended 3 times before a bridge answered it"
+    assert read_trial(program)["reason"] == "it ended 3 times during its trial"
 
 
 def test_invalid_verdict_or_trial_file_does_not_block_a_start(installed: tuple[Path, Path]) -> None:
@@ -136,10 +140,80 @@ def test_prepare_restores_a_version_whose_replacement_was_interrupted(installed:
     assert (program / "1" / "bin").is_dir()
 
 
-def test_watcher_ignores_the_status_of_another_process(tmp_path: Path) -> None:
-    (tmp_path / "agent-a.json").write_text('{"pid": 7, "bridge_answered": true}')
-    assert launch.has_bridge_answered(tmp_path, 7)
-    assert not launch.has_bridge_answered(tmp_path, 8)
+WORKING = {
+    "name": "level",
+    "state": "running",
+    "starts": 1,
+    "calls": 100,
+    "failed": 0,
+    "calls_with_rows": 100,
+    "trigger": "every(1)",
+    "last_error": "",
+}
+NOW = 1000.0
+STATUS = {"state": "running", "at": NOW, "bridge_answered": True, "rows_accepted": 5, "rows_durable": 5}
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "problem"),
+    [
+        ({}, {}, ""),
+        ({}, {"failed": 100, "last_error": "KeyError"}, "function level failed in 100 of 100 calls: KeyError"),
+        ({}, {"failed": 51}, "function level failed in 51 of 100 calls"),
+        ({"failed": 40}, {"failed": 51}, ""),
+        ({"failed": 40}, {"failed": 100}, "function level failed in 100 of 100 calls"),
+        ({"failed": 100}, {"failed": 100}, ""),
+        ({"failed": 5, "last_error": "the sensor is unplugged"}, {"failed": 100}, ""),
+        ({"last_error": "a value was left out"}, {"failed": 100}, "function level failed in 100 of 100 calls"),
+        ({}, {"calls": 0, "calls_with_rows": 0}, "function level has not returned"),
+        ({"trigger": "HTTP"}, {"calls": 0, "calls_with_rows": 0}, ""),
+        ({}, {"calls_with_rows": 0}, "function level returned no rows in 100 calls"),
+        ({}, {"calls": 1, "calls_with_rows": 0}, ""),
+        ({"calls_with_rows": 3}, {"calls_with_rows": 0}, ""),
+        ({}, {"starts": 2}, "function level has lost its process"),
+        ({"starts": 2}, {"starts": 2}, ""),
+        ({}, {"state": "stuck"}, "function level is stuck"),
+        ({}, {"name": "f.py", "trigger": "", "last_error": "ImportError"}, "function level does not load: ImportError"),
+    ],
+)
+def test_trial_fails_only_for_a_function_that_worked_better_before(
+    before: dict[str, Any], after: dict[str, Any], problem: str
+) -> None:
+    trial = {"functions": launch.summarize_functions([WORKING | before])}
+    assert launch.find_problem(STATUS | {"functions": [WORKING | after]}, trial, NOW, is_over=True) == problem
+
+
+@pytest.mark.parametrize(
+    ("change", "problem"),
+    [
+        ({"at": NOW - 11}, "it hangs"),
+        ({"bridge_answered": False}, "no bridge answered it"),
+        ({"rows_durable": 0}, "it delivered no rows"),
+        ({"rows_durable": 0, "clock": "not set"}, ""),
+        ({"rows_durable": 0, "rows_accepted": 0}, ""),
+    ],
+)
+def test_trial_fails_for_an_agent_that_hangs_or_delivers_nothing(change: dict[str, Any], problem: str) -> None:
+    assert launch.find_problem(STATUS | {"functions": []} | change, {}, NOW, is_over=True) == problem
+
+
+@pytest.mark.parametrize("fault", ["", "the status of another process", "a full disk"])
+def test_watcher_stops_the_agent_unless_a_pass_is_saved(tmp_path: Path, fault: str) -> None:
+    verdicts: list[str] = []
+
+    def record_verdict(reason: str) -> None:
+        if fault == "a full disk":
+            raise OSError(errno.ENOSPC, "No space left on device")
+        verdicts.append(reason)
+
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as agent:
+        pid = agent.pid + (fault == "the status of another process")
+        write_json(tmp_path / "agent-a.json", STATUS | {"pid": pid, "at": time.time(), "functions": []})
+        pidfd = os.pidfd_open(agent.pid)
+        launch.watch_trial(pidfd, agent.pid, tmp_path, TRIAL | {"trial_s": 0}, record_verdict)
+        os.close(pidfd)
+    assert agent.returncode == (-signal.SIGTERM if fault else 0)
+    assert verdicts == {"": [""], "a full disk": []}.get(fault, ["after 0 s, it did not start"])
 
 
 def test_read_json_returns_empty_for_a_missing_file_and_rejects_a_list(tmp_path: Path) -> None:

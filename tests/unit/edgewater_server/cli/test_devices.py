@@ -38,6 +38,7 @@ def stack(tmp_path: Path) -> Path:
         {"device": "attic", "seen_at": now_s - 400, "rows": 8, "silent": True, "usual_s": 10.0},
         {"device": "shed", "seen_at": now_s - 2, "rows": 1, "reported_at": now_s, "problem": "disk full"},
     ]
+    devices[2]["agent_version"] = "0.3.1"
     StatusFile(tmp_path / "run", "bridge-devices").write(known=3, silent=1, devices=devices)
     return tmp_path
 
@@ -47,15 +48,17 @@ def test_devices_lists_silent_ones_first_then_those_with_a_problem(
 ) -> None:
     assert _run("--dir", str(stack)) == 0
     lines = capsys.readouterr().out.splitlines()
-    assert lines[0].split() == ["DEVICE", "SEEN", "ROWS", "READINGS", "TROUBLE"]
+    assert lines[0].split() == ["DEVICE", "AGENT", "SEEN", "ROWS", "READINGS", "TROUBLE"]
     assert [line.split()[0] for line in lines[2:]] == ["attic", "shed", "cellar", "imported"]
     assert lines[2].endswith("silent: usually seen every 10 s")
     assert "6 min ago" in lines[2]
     assert lines[3].endswith("disk full")
+    assert lines[3].split()[1] == "0.3.1"
     assert _run("--dir", str(stack), "--json") == 0
     found = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
     assert [one["silent"] for one in found] == [True, False, False, False]
     assert found[2]["readings"]
+    assert [one.get("agent_version") for one in found] == [None, "0.3.1", None, None]
 
 
 def test_devices_without_a_lake_succeeds_and_suggests_next_steps(
