@@ -20,7 +20,7 @@ def limit_rows_by_bytes(snapshot: InternalSnapshot, table: str, rows_max: int, b
     """
     if table not in snapshot.tables or not has_large_values(arrow_schema(snapshot.columns(table))):
         return rows_max
-    stored_bytes = sum(snapshot.file_list(table)["size_bytes"].to_pylist())
+    stored_bytes: int = sum(snapshot.file_list(table)["size_bytes"].to_pylist())
     if stored_bytes <= bytes_max:
         return rows_max
     return min(rows_max, max(1, bytes_max * snapshot.rows(table) // stored_bytes))
