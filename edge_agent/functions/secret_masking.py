@@ -1,6 +1,7 @@
 """Mask the values of a deployment's secrets in error messages and printed output.
 
-A secret is recognized as it is, escaped as in `repr()` or JSON, percent-encoded as in a URL, and line by line.
+A secret is recognized as it is, escaped as in `repr()` or JSON, percent-encoded as in a URL, and line by line. So are
+the parts of it that libraries print on their own (`secret_parts.py`).
 
 Limits: this guards against accidents. A secret that is encoded in another way is not recognized. One that is cut short
 is recognized only in errors, and only if its first _HEAD_CHARACTERS remain.
@@ -13,6 +14,8 @@ import os
 import re
 from collections.abc import Iterable
 from urllib.parse import quote, quote_plus
+
+from .secret_parts import list_secret_parts
 
 __all__ = ["SecretMasker"]
 
@@ -41,7 +44,8 @@ class SecretMasker:
     """Replaces the given secrets with `***`."""
 
     def __init__(self, secrets: Iterable[str]) -> None:
-        spellings = {spelling for secret in secrets if secret for spelling in _list_spellings(secret)}
+        texts = {text for secret in secrets if secret for text in (secret, *list_secret_parts(secret))}
+        spellings = {spelling for text in texts for spelling in _list_spellings(text)}
         # The longest comes first, so that a secret that begins with another one is masked as a whole.
         ordered = sorted(spellings, key=len, reverse=True)
         self._pattern = re.compile("|".join(map(re.escape, ordered))) if ordered else None
@@ -55,9 +59,17 @@ class SecretMasker:
 
     def mask_error(self, text: str) -> str:
         """Also replace the beginnings of secrets, because error messages and the values in them are shortened."""
-        text = self.mask(text)
+        # All matches are found in the original text, because masking one would hide another that overlaps it.
+        spans = [] if self._pattern is None else [match.span() for match in self._pattern.finditer(text)]
         for spelling in self._long_spellings:
-            while (start := text.find(spelling[:_HEAD_CHARACTERS])) >= 0:
+            start = -1
+            while (start := text.find(spelling[:_HEAD_CHARACTERS], start + 1)) >= 0:
                 length = len(os.path.commonprefix([spelling, text[start:]]))  # noqa: RUF071 - these are not paths
-                text = text[:start] + _MASK + text[start + length :]
-        return text
+                spans.append((start, start + length))
+        masked = ""
+        position = 0
+        for start, end in sorted(spans):
+            if start >= position:
+                masked += text[position:start] + _MASK
+            position = max(position, end)
+        return masked + text[position:]
