@@ -221,8 +221,8 @@ def parse_function_config(text: str) -> dict[str, Any]:
     except (ValueError, RecursionError):
         # The text is not quoted, because it may contain a secret.
         raise SettingsError(
-            "function_config is not valid TOML; separate values with commas and put text in quotes, "
-            "as limit=85, unit='C'"
+            "function_config is not valid TOML; separate values with commas, put text in quotes and write booleans "
+            "in lower case, as limit=85, unit='C', heating=false"
         ) from None
     return values
 

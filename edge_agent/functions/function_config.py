@@ -48,11 +48,15 @@ class FileConfig:
         """The header's defaults with the overrides applied. Raise RejectError if the header is invalid."""
         if not self._source:
             return self._overrides
+        from edgewater.scripts.config_kinds import describe_mismatch
         from edgewater.scripts.header import parse_header
 
         header = parse_header(self._source, self._path)
         if header.warning:
             print(header.warning, file=sys.stderr)
+        for key, value in self._overrides.items():
+            if mismatch := describe_mismatch(key, value, header.config.get(key)):
+                print(f"warning: {os.path.basename(self._path)}: {mismatch}", file=sys.stderr)
         return header.config | self._overrides
 
 

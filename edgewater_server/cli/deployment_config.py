@@ -6,10 +6,12 @@ Guarantees: a secret is never taken from the command line, and never printed.
 from __future__ import annotations
 
 import argparse
+import contextlib
 import getpass
 import json
 import sys
-from typing import Any
+from collections.abc import Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any
 
 from edgewater.errors import RejectError, quote_value
 from edgewater.text.escaping import escape_text
@@ -26,7 +28,10 @@ from .controller_options import (
     print_rows,
 )
 
-__all__ = ["add_config_commands", "add_secrets_commands"]
+if TYPE_CHECKING:
+    from edgewater_server.controller.client import ControllerClient
+
+__all__ = ["add_config_commands", "add_secrets_commands", "check_stored_values", "print_warnings"]
 
 _SECRET_BYTES_MAX = 32 * 1024
 
@@ -83,13 +88,59 @@ def _add_unset_and_list(commands: Any, command: str, noun: str, key: str) -> Non
 
 
 def _set_values(arguments: argparse.Namespace) -> int:
-    return _change(arguments, values=dict(map(_parse_assignment, arguments.values)))
+    client = connect(arguments)
+    defaults = _read_defaults(client, arguments.name)
+    values = dict(_parse_assignment(text, defaults) for text in arguments.values)
+    print_warnings(_find_mismatches(values, defaults))
+    return _change(client, arguments, values=values)
 
 
-def _parse_assignment(text: str) -> tuple[str, object]:
+def _read_defaults(client: ControllerClient, name: str) -> list[dict[str, Any]]:
+    """Return the header's `config` of each release that the deployment's targets get."""
+    from edgewater.protocol.releases import decode_manifest
+
+    statuses = (status for status in client.list_deployments() if status.name == name)
+    releases = {target.release for status in statuses for target in status.targets if target.release}
+    defaults = []
+    for release in sorted(releases):
+        # The controller warns of a manifest that it cannot read, and the change is still possible.
+        with contextlib.suppress(RejectError):
+            defaults.append(decode_manifest(client.read_manifest(release)).config)
+    return defaults
+
+
+def _find_mismatches(values: Mapping[str, object], defaults: Sequence[Mapping[str, Any]]) -> list[str]:
+    from edgewater.scripts.config_kinds import describe_mismatch
+
+    mismatches = (describe_mismatch(key, values[key], config.get(key)) for key in values for config in defaults)
+    return list(dict.fromkeys(filter(None, mismatches)))
+
+
+def check_stored_values(client: ControllerClient, name: str, defaults: Mapping[str, Any]) -> list[str]:
+    """Return a warning for each value or secret of a deployment that is of another kind than its new default."""
+    from edgewater.scripts.config_kinds import describe_mismatch
+
+    if not defaults or all(status.name != name for status in client.list_deployments()):
+        return []
+    warnings = []
+    for stored in client.get_config(name):
+        if mismatch := describe_mismatch(stored.key, "" if stored.secret else stored.value, defaults.get(stored.key)):
+            origin = "a secret" if stored.secret else quote_value(stored.value)
+            warnings.append(f"{mismatch}; it was set to {origin} for {stored.to}, and stays so until you set it again")
+    return warnings
+
+
+def print_warnings(warnings: Iterable[str]) -> None:
+    """Print warnings to standard error."""
+    for warning in warnings:
+        print(f"edgewater: warning: {escape_text(warning)}", file=sys.stderr)
+
+
+def _parse_assignment(text: str, defaults: Sequence[Mapping[str, Any]]) -> tuple[str, object]:
     import msgspec
 
     from edgewater.protocol.decode_errors import DECODE_ERRORS
+    from edgewater.scripts.config_kinds import convert_text
     from edgewater.scripts.header import check_config_value
 
     key, equals, value = text.partition("=")
@@ -104,7 +155,7 @@ def _parse_assignment(text: str) -> tuple[str, object]:
                 f"the value of {quote_value(key)} cannot be used as JSON ({error}); if it is text, write it as a JSON "
                 f"string: '{key}=\"...\"'"
             ) from None
-        return key, value
+        return key, convert_text(key, value, [config[key] for config in defaults if key in config])
     return key, parsed
 
 
@@ -113,7 +164,10 @@ def _set_secret(arguments: argparse.Namespace) -> int:
         raise RejectError(
             "a secret on the command line stays in the shell's history; give only its name, and type it in"
         )
-    return _change(arguments, secrets={arguments.key: _read_secret(arguments.key)})
+    secrets = {arguments.key: _read_secret(arguments.key)}
+    client = connect(arguments)
+    print_warnings(_find_mismatches(secrets, _read_defaults(client, arguments.name)))
+    return _change(client, arguments, secrets=secrets)
 
 
 def _read_secret(key: str) -> str:
@@ -134,20 +188,18 @@ def _read_secret(key: str) -> str:
 
 
 def _unset(arguments: argparse.Namespace) -> int:
-    return _change(arguments, unset=arguments.keys)
+    return _change(connect(arguments), arguments, unset=arguments.keys)
 
 
-def _change(arguments: argparse.Namespace, **fields: Any) -> int:
+def _change(client: ControllerClient, arguments: argparse.Namespace, **fields: Any) -> int:
     from edgewater_server.controller.api_types import ConfigRequest
 
     from .rollout_progress import report_change
 
-    client = connect(arguments)
     result = client.configure(
         arguments.name, ConfigRequest(to=arguments.to, **fields, **get_rollout_options(arguments))
     )
-    for warning in result.warnings:
-        print(f"edgewater: warning: {escape_text(warning)}", file=sys.stderr)
+    print_warnings(result.warnings)
     return report_change(client, arguments.name, result, dry_run=arguments.dry_run)
 
 

@@ -100,3 +100,12 @@ def test_invalid_setting_is_rejected_without_quoting_it(text: str) -> None:
     with pytest.raises(SettingsError, match="function_config") as rejected:
         validate_agent_settings(AgentSettings(function_config=text))
     assert "hunter2" not in str(rejected.value)
+
+
+def test_value_of_another_kind_than_its_default_is_kept_with_a_warning(capsys: pytest.CaptureFixture[str]) -> None:
+    source = FILE.format(name="boiler", limit="true", extra="").encode()
+    values = FileConfig("boiler.py", source, parse_function_config("limit='hunter2', offset=0.5, new=1")).values
+    assert values == {"limit": "hunter2", "offset": 0.5, "new": 1}
+    (warning,) = capsys.readouterr().err.splitlines()
+    assert warning.startswith("warning: boiler.py: 'limit' is text, but its default in the header is a boolean")
+    assert "hunter2" not in warning

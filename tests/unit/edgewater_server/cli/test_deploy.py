@@ -308,3 +308,31 @@ def test_secret_comes_from_standard_input_and_is_never_printed(run, controller: 
 def test_invalid_command_line_exits_with_status_2(controller: FakeController, line: str) -> None:
     with pytest.raises(SystemExit, match="2"):
         main(line.split())
+
+
+def deploy_with_defaults(run, defaults: str, to: str = "all") -> str:
+    Path("boiler.py").write_text(f"# /// script\n# [tool.edgewater]\n# config = {{ {defaults} }}\n# ///\n")
+    return run(f"deploy boiler.py --to {to}")
+
+
+def test_text_is_converted_to_the_kind_of_its_default_or_refused(run, controller: FakeController) -> None:
+    deploy_with_defaults(run, "on = true, n = 1, unit = 'C'")
+    converted = {"on=False": False, "on=YES": True, "on=off": False, "n=+5": 5, "n=.5": 0.5, "n=0x1F": 31}
+    for text, value in {**converted, "n=2.5": 2.5, "unit=False": "False", "new=False": "False"}.items():
+        assert "warning" not in run("config set boiler", text)
+        assert repr(*controller.requests[-1].values.values()) == repr(value)
+    controller.requests.clear()
+    for text in ("on=", "on=nope", "on=null", "n=1,500", "n=010", "n=85C", "n=nan", "n=1e999", f"n={2**64}"):
+        assert "because its default in the header is a" in run("config set boiler unit=K", text, status=1)
+    deploy_with_defaults(run, "on = 'auto'", to="pump-7")
+    assert "is a boolean or text" in run("config set boiler on=off", status=1)
+    assert len(controller.requests) == 1
+
+
+def test_value_of_another_kind_keeps_its_meaning_with_a_warning(run, controller: FakeController) -> None:
+    deploy_with_defaults(run, "on = true, n = 1, unit = 'C', pins = [1]")
+    for text, value in {"on=0": 0, 'on="false"': "false", "n=true": True, "unit=5": 5, "pins=a": "a"}.items():
+        assert "but its default in the header is" in run("config set boiler", text)
+        assert repr(*controller.requests[-1].values.values()) == repr(value)
+    output = run("secrets set boiler n", stdin=b"4711")
+    assert ("'n' is text, but" in output, "4711" in output) == (True, False)
