@@ -205,7 +205,8 @@ class ReleaseStore:
     def _copy_file(self, file: ReleaseFile, folder: Path, sync: Sync) -> None:
         target = folder / file.path
         target.parent.mkdir(parents=True, exist_ok=True)
-        with (self._blobs / file.digest).open("rb") as source, open_replacement(target, sync) as copy:
+        mode = 0o777 if file.executable else 0o666
+        with (self._blobs / file.digest).open("rb") as source, open_replacement(target, sync, mode=mode) as copy:
             shutil.copyfileobj(source, copy)
         if (installed_ns := _read_install_time_ns(folder)) is not None:
             os.utime(target, ns=(installed_ns, installed_ns))
@@ -339,12 +340,12 @@ def _compile_modules(folder: Path) -> None:
 
 
 def _is_code(file: ReleaseFile) -> bool:
-    return file.path.endswith((".py", ".so"))
+    return file.executable or file.path.endswith((".py", ".so"))
 
 
 def _is_damaged(file: ReleaseFile, folder: Path, has_failed: bool) -> bool:
     if has_content(folder / file.path, file.blob):
-        return False
+        return file.executable and not (folder / file.path).stat().st_mode & 0o111
     return has_failed or not _was_rewritten(file, folder)
 
 

@@ -22,7 +22,6 @@ import ctypes
 import os
 import signal
 import socket
-import sys
 import time
 from array import array
 from collections import deque
@@ -439,7 +438,10 @@ def _enter_release(load: Load, output_descriptor: int) -> None:
     os.dup2(output_descriptor, 2)
     os.close(output_descriptor)
     os.chdir(os.path.dirname(load.path))
-    sys.path[:0] = load.import_paths
+    if load.import_paths:
+        from .release_packages import activate_packages
+
+        activate_packages(load.import_paths)
 
 
 def serve(channel: AgentChannel) -> None:

@@ -63,12 +63,14 @@ class Blob(msgspec.Struct, frozen=True):
     size: _Size
 
 
-class ReleaseFile(msgspec.Struct, frozen=True):
+class ReleaseFile(msgspec.Struct, frozen=True, omit_defaults=True):
     """A file of a release. `path` is relative to the function file's folder; for a wheel, it is the file name."""
 
     path: str
     digest: Digest
     size: _Size
+    executable: bool = False
+    """Agents of 0.2 ignore this."""
 
     @property
     def blob(self) -> Blob:

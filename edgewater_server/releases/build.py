@@ -10,12 +10,15 @@ from __future__ import annotations
 
 import hashlib
 import re
+import stat
 import sys
 import warnings
 import zipfile
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+
+import msgspec
 
 from edgewater.errors import LimitError, RejectError
 from edgewater.protocol.releases import (
@@ -70,6 +73,8 @@ class Release:
     manifest: Manifest
     digest: str
     contents: dict[str, bytes | Path]
+    warnings: tuple[str, ...] = ()
+    """What will not work as if pip had installed the dependencies. Wheels are examined when they are fetched."""
 
 
 def read_source(path: Path) -> FunctionSource:
@@ -125,7 +130,8 @@ def build_release(
     """
     platforms = merge_platforms(platforms)
     contents: dict[str, bytes | Path] = {}
-    files = tuple(_add_file(contents, name, path) for name, path in sorted(source.files.items()))
+    files = tuple(_add_source_file(contents, name, path) for name, path in sorted(source.files.items()))
+    wheels: list[Path] = []
     requirements: tuple[str, ...] = ()
     # A file without these needs no extra `deploy`.
     if source.dependencies or source.header.requires_python:
@@ -147,11 +153,25 @@ def build_release(
             on_fetch(platform)
             paths = WheelResolver(folder, find_links).fetch_wheels(requirements, platform, pins)
             _check_unpacked_size(files, paths, platform)
+            wheels += paths
             builds.append(Build(platform, tuple(_add_file(contents, path.name, path) for path in paths)))
     manifest = Manifest(f"{source.name}.py", files, tuple(builds), source.header.config, requirements)
     encoded = encode_manifest(manifest)
     digest = describe_blob(encoded).digest
-    return Release(manifest, digest, {**contents, digest: encoded})
+    return Release(manifest, digest, {**contents, digest: encoded}, _find_differences(source, wheels))
+
+
+def _find_differences(source: FunctionSource, wheels: Sequence[Path]) -> tuple[str, ...]:
+    if not source.dependencies:
+        return ()
+    from .differences import find_differences
+
+    return tuple(find_differences(source.dependencies, wheels))
+
+
+def _add_source_file(contents: dict[str, bytes | Path], name: str, path: Path) -> ReleaseFile:
+    is_executable = bool(path.stat().st_mode & stat.S_IXUSR)
+    return msgspec.structs.replace(_add_file(contents, name, path), executable=is_executable)
 
 
 def _add_file(contents: dict[str, bytes | Path], name: str, path: Path) -> ReleaseFile:

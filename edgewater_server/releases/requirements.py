@@ -12,7 +12,7 @@ from packaging.utils import canonicalize_name
 from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.releases import Platform
 
-__all__ = ["AGENT_PACKAGES", "check_python_versions", "list_requirements"]
+__all__ = ["AGENT_PACKAGES", "check_python_versions", "find_ignored_pins", "list_requirements"]
 
 AGENT_PACKAGES = ("edgewater", "msgspec")
 """A function's process has imported these before it loads the file, so they are always the agent's."""
@@ -42,6 +42,21 @@ def list_requirements(dependencies: Iterable[str]) -> tuple[str, ...]:
         elif name not in AGENT_PACKAGES:
             requirements.add(str(requirement))
     return tuple(sorted(requirements))
+
+
+def find_ignored_pins(dependencies: Iterable[str]) -> Iterator[str]:
+    """Describe each requirement for one of AGENT_PACKAGES that an agent of this version does not meet."""
+    for text in dependencies:
+        try:
+            requirement = Requirement(text)
+        except InvalidRequirement:
+            continue  # The resolver has accepted it, and some old wheels spell versions in ways that only it reads.
+        name = canonicalize_name(requirement.name)
+        if name not in AGENT_PACKAGES or "extra" in str(requirement.marker):
+            continue
+        version = metadata.version(name)
+        if not requirement.specifier.contains(version, prereleases=True):
+            yield f"asks for {name}{requirement.specifier}, but functions get the agent's own {name} ({version} here)"
 
 
 def _expand_extra(extra: str) -> Iterator[str]:

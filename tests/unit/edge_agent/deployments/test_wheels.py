@@ -31,7 +31,7 @@ def declare_size(wheel: bytes, size: int) -> bytes:
     return wheel[:at] + struct.pack("<I", size) + wheel[at + 4 :]
 
 
-def test_libraries_in_a_data_folder_are_merged_and_the_rest_is_left_out(tmp_path: Path) -> None:
+def test_libraries_in_a_data_folder_are_merged_and_headers_are_left_out(tmp_path: Path) -> None:
     members = ("a/", "a/b.data/c", "a-1.data/purelib/a/p.py", "a-1.data/platlib/q.so", "a-1.data/headers/a.h")
     assert unpack(tmp_path, build_wheel(dict.fromkeys(members, b"")), build_wheel({"a/z.py": b"z"})) == {
         "a/b.data/c": b"",
