@@ -1,7 +1,8 @@
 """Bring the functions that run on a device in line with its desired state.
 
 A new revision is a candidate. Its release is installed, its trial decides whether it or the current revision runs, and
-if it passes it becomes the current revision. None of this needs the controller once the release is on disk.
+if it passes it becomes the current revision. None of this needs the controller once the release is on disk. A device
+without a current revision repeats a failed trial with a backoff, because its sensor may only be missing.
 
 Guarantees: a release is complete on disk before it runs, and is deleted only when neither `state.json` nor a process
 uses it. The start of a trial's window is saved before the candidate starts, so a candidate that takes the device down
@@ -24,6 +25,7 @@ from edgewater.errors import EdgewaterError
 from edgewater.protocol import deployments as protocol
 from edgewater.protocol.deployments import DEPLOYMENTS_MAX, DeploymentReport, TrialOptions
 from edgewater.protocol.releases import Blob, release_version
+from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock
 from edgewater.text.plurals import count_of
 
@@ -34,6 +36,7 @@ from .worker import Worker
 __all__ = ["Assignment", "Reconciler", "Supervisor", "clip_text"]
 
 SAVE_RETRY_S = 10.0
+_RETRY_BACKOFF = Backoff(10.0, 600.0)
 
 log = logging.getLogger("edgewater.deployments")
 
@@ -77,6 +80,8 @@ class Reconciler:
         self._save_error = self._limit_error = ""
         self._save_at_s = 0.0
         self._saved_releases = self.state.releases
+        self._failures: dict[str, int] = {}
+        self._retry_at_s: dict[str, float] = {}
         self._deployed: dict[str, Revision] = {}
         self._releases_in_use: dict[str, set[Blob]] = {}
         """The releases from which processes may still run, by deployment."""
@@ -171,8 +176,9 @@ class Reconciler:
             self._run(name, deployment.current)
             if deployment.current is not None and not self._may_be_damaged(name):
                 self._changed |= deployment.baseline.observe(self._supervisor.deployment_status(name), now_s)
-            if trial is None and is_installed:
+            if is_installed and (trial is None or self._is_retry_due(name, deployment, now_s)):
                 deployment.start_trial()
+                self._retry_at_s.pop(name, None)
                 self._changed = True
             return
         assert candidate is not None, "a trial is about a candidate"
@@ -192,6 +198,15 @@ class Reconciler:
             log.info("revision %d of %s: %s", candidate.number, name, "; ".join(filter(None, (outcome, trial.reason))))
             if deployment.verdict == "passed":
                 deployment.promote_candidate()
+
+    def _is_retry_due(self, name: str, deployment: Deployment, now_s: float) -> bool:
+        """Return True if a failed candidate must be tried again, because the device would otherwise run nothing."""
+        if deployment.current is not None:
+            return False
+        if name not in self._retry_at_s:
+            self._failures[name] = 1 if deployment.failed_trial is None else self._failures.get(name, 0) + 1
+            self._retry_at_s[name] = now_s + _RETRY_BACKOFF.after_s(self._failures[name])
+        return now_s >= self._retry_at_s[name]
 
     def _run(self, name: str, revision: Revision | None, *, urgent: bool = True) -> None:
         """Let the supervisor run `revision`, or nothing if it is None or not installed.
@@ -241,7 +256,10 @@ class Reconciler:
         needed = [
             revision.release
             for deployment in self.state.deployments.values()
-            for revision in (deployment.current, None if deployment.verdict else deployment.candidate)
+            for revision in (
+                deployment.current,
+                None if deployment.verdict and deployment.current else deployment.candidate,
+            )
             if revision is not None
         ]
         in_use = {release for releases in self._releases_in_use.values() for release in releases}
@@ -258,9 +276,15 @@ class Reconciler:
         """Return the state of each deployment for the device's report."""
         return tuple(self._describe(name, deployment) for name, deployment in self.state.deployments.items())
 
+    def describe_origins(self) -> dict[str, dict[str, int]]:
+        """Return, for each deployment, the origins of what the device would lose to an older desired state."""
+        revisions = {name: entry.current or entry.candidate for name, entry in self.state.deployments.items()}
+        return {name: revision.origins for name, revision in revisions.items() if revision and revision.origins}
+
     def _describe(self, name: str, deployment: Deployment) -> DeploymentReport:
         desired = deployment.candidate or deployment.current
-        trial = deployment.trial
+        # A verdict stands while the candidate is tried again.
+        trial = deployment.trial if deployment.verdict else deployment.failed_trial or deployment.trial
         assert desired is not None, "a deployment has a revision"
         status = self._supervisor.deployment_status(name)
         progress = self._installer.describe(desired.release)

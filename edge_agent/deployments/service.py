@@ -81,6 +81,7 @@ class DeploymentService:
         self._idle_interval_s = settings.send_interval_s or protocol.REPORT_INTERVAL_S
         self._stored_certificate_id: bytes | None = None
         """The certificate that the controller has confirmed on this connection."""
+        self._reported_origins: dict[str, dict[str, int]] = {}
         self._change_nonce()
         self._incoming: SignedState | None = None
         self._reported: object = None
@@ -169,7 +170,7 @@ class DeploymentService:
                 # The values must be the same after they have been saved as JSON.
                 config = msgspec.json.decode(msgspec.json.encode(entry.config), type=dict[str, Any])
                 decrypted = decrypt_secrets(entry.secrets, self._identity)
-                revision = Revision(entry.revision, entry.release, config, decrypted, entry.attempt)
+                revision = Revision(entry.revision, entry.release, config, decrypted, entry.attempt, entry.origins)
                 assignments[entry.name] = Assignment(revision, entry.trial)
         return state.id, assignments
 
@@ -223,10 +224,18 @@ class DeploymentService:
             problem=problem,
             certificate_id=certificate_id,
         )
+        origins = self._reconciler.describe_origins()
+        if origins != self._reported_origins:
+            self._reported_origins = origins
+            self._stored_certificate_id = None
         if certificate_id == self._stored_certificate_id:
             return short_report
         return msgspec.structs.replace(
-            short_report, certificate=certificate, platform=self._platform, send_interval_s=self._send_interval_s
+            short_report,
+            certificate=certificate,
+            platform=self._platform,
+            send_interval_s=self._send_interval_s,
+            origins=origins,
         )
 
     def _read_certificate(self) -> str:

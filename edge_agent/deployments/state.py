@@ -38,6 +38,7 @@ class Revision(msgspec.Struct, frozen=True):
     config: dict[str, Any] = {}
     secrets: dict[str, str] = {}
     attempt: int = 0
+    origins: dict[str, int] = {}
 
     def __repr__(self) -> str:
         return f"<revision {self.number} of release {self.release.digest[:16]}>"
@@ -58,11 +59,12 @@ class Deployment(msgspec.Struct, omit_defaults=True):
     Attributes:
         current: The last revision that passed.
         previous: The release before that of `current`. It is kept so that a rollback needs no download.
-        candidate: The desired revision, until it passes. One that has failed stays here, so it is not tried again.
+        candidate: The desired revision, until it passes. One that has failed stays here with its verdict.
         options: How the candidate is judged.
         trial: The candidate's trial, from the moment at which its release is installed.
         baseline: The recent calls of `current`.
         before: The baseline that `current` was compared with.
+        failed_trial: The last trial that has ended, while a candidate that has no alternative is tried again.
     """
 
     current: Revision | None = None
@@ -72,6 +74,7 @@ class Deployment(msgspec.Struct, omit_defaults=True):
     trial: Trial | None = None
     baseline: Baseline = msgspec.field(default_factory=Baseline)
     before: Counters = Counters()
+    failed_trial: Trial | None = None
 
     def __post_init__(self) -> None:
         if self.candidate is None and (self.current is None or self.trial is not None):
@@ -102,22 +105,23 @@ class Deployment(msgspec.Struct, omit_defaults=True):
             self.current = revision
             self.candidate = None
             self.options = None
-            self.trial = None
+            self.trial = self.failed_trial = None
             return
         old = self.candidate
         if old is None or not revision.has_same_content(old):
             keeps_trial = False
-        elif self.verdict:
+        elif self.verdict or self.failed_trial is not None:
             keeps_trial = (revision.number, revision.attempt) == (old.number, old.attempt)
         else:
             keeps_trial = options == self.options
         self.candidate = revision
         self.options = options
         if not keeps_trial:
-            self.trial = None
+            self.trial = self.failed_trial = None
 
     def start_trial(self) -> None:
-        """Start the trial of a candidate whose release is installed."""
+        """Start the trial of a candidate whose release is installed, or repeat one that has ended."""
+        self.failed_trial = self.trial or self.failed_trial
         self.trial = Trial(self.options, None if self.current is None else self.baseline.period)
 
     def promote_candidate(self) -> None:
@@ -131,7 +135,7 @@ class Deployment(msgspec.Struct, omit_defaults=True):
         self.current = self.candidate
         self.candidate = None
         self.options = None
-        self.trial = None
+        self.trial = self.failed_trial = None
 
 
 class DeviceState(msgspec.Struct):

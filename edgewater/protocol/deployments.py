@@ -6,9 +6,9 @@
 A device reports on connect, on change and every REPORT_INTERVAL_S. If the report's `state_id` is not the current one,
 the controller answers with the device's whole desired state. Repetition repairs the loss of any message.
 
-The certificate is most of a report. After a CertificateReceipt, a device leaves it out, along with its platform and its
-send interval, until it reconnects, renews the certificate or gets a ReportRequest. An older controller needs them in
-every report, and never sends a receipt.
+The certificate is most of a report. After a CertificateReceipt, a device leaves it out, along with its platform, its
+send interval and the origins, until it reconnects, one of them changes or it gets a ReportRequest. An older controller
+needs them in every report, and never sends a receipt.
 
 Readers ignore fields that they do not know, so a later version may add optional fields. It may also add device states.
 
@@ -169,6 +169,7 @@ class Report(msgspec.Struct, tag="report", frozen=True, omit_defaults=True):
         stopping: Whether this is the last report of an agent that is shutting down.
         certificate_id: The result of `identify_certificate`, also if `certificate` is left out. Older agents send none.
         send_interval_s: The time between the reports of an idle device, or 0 for REPORT_INTERVAL_S.
+        origins: For each deployment, `DesiredDeployment.origins` of its current revision, if it came with any.
     """
 
     nonce: _Nonce
@@ -180,6 +181,7 @@ class Report(msgspec.Struct, tag="report", frozen=True, omit_defaults=True):
     stopping: bool = False
     certificate_id: _CertificateId = b""
     send_interval_s: Annotated[float, msgspec.Meta(ge=0, le=INTERVAL_MAX_S)] = 0.0
+    origins: dict[DeploymentName, dict[str, _Count]] = {}
 
 
 class CertificateReceipt(msgspec.Struct, tag="receipt", frozen=True):
@@ -234,6 +236,8 @@ class DesiredDeployment(msgspec.Struct, frozen=True, omit_defaults=True):
         secrets: The result of `encode_secrets`, encrypted to the device's certificate (CMS, DER), or empty.
         trial: None switches without a trial, provided that the file loads.
         attempt: A device does not repeat a trial that has ended, unless this number or the revision changes.
+        origins: The revision that asked for each value and secret, and under the key "" for the code. The device echoes
+            them, so that a restored controller can tell what it lacks.
     """
 
     name: DeploymentName
@@ -243,6 +247,7 @@ class DesiredDeployment(msgspec.Struct, frozen=True, omit_defaults=True):
     secrets: bytes = b""
     trial: TrialOptions | None = None
     attempt: _Count = 0
+    origins: dict[str, _Count] = {}
 
 
 class DesiredState(msgspec.Struct, frozen=True):

@@ -49,6 +49,9 @@ def add_deploy_command(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("file", type=Path, help="the function file, after which the deployment is named")
     parser.add_argument("--to", metavar="TARGETS", help=f"{TARGETS_HELP} (default: the present targets)")
     add_rollout_options(parser)
+    parser.add_argument(
+        "--overwrite", action="store_true", help="after a restore, discard the changes that only the devices still have"
+    )
     parser.add_argument("--upgrade", action="store_true", help="choose the newest packages instead of the pinned ones")
     parser.add_argument(
         "--platform",
@@ -107,7 +110,9 @@ def _run(arguments: argparse.Namespace) -> int:
             raise RejectError(f"nothing was deployed: {explain_unreached(devices)}\n{error}") from None
         if not arguments.dry_run:
             upload_release(client, release)
-    request = DeployRequest(release=release.digest, to=arguments.to, **get_rollout_options(arguments))
+    request = DeployRequest(
+        release=release.digest, to=arguments.to, overwrite=arguments.overwrite, **get_rollout_options(arguments)
+    )
     result = client.deploy(source.name, request)
     print_line(
         f"{source.name} revision {result.revision}{'' if result.changed else ' (unchanged)'}, "

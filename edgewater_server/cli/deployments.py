@@ -48,7 +48,7 @@ def add_deployments_commands(parser: argparse.ArgumentParser) -> None:
         "rollback", _roll_back, "return all devices at once to an earlier code and configuration", "boiler", "boiler 4"
     )
     rollback.add_argument("revision", nargs="?", type=int, help="the revision (default: undo the last rollout)")
-    add("pause", _pause, "give the revision that is being rolled out to no further device", "boiler")
+    add("pause", _pause, "give the revisions that are being rolled out to no further device", "boiler")
     add("resume", _resume, "continue a paused rollout, and follow it", "boiler")
     remove = add("remove", _remove, "stop the functions on devices; their rows stay", "boiler --from pump-8")
     remove.add_argument("--from", dest="targets", required=True, metavar="TARGETS", help=TARGETS_HELP)
@@ -66,7 +66,8 @@ def _list(arguments: argparse.Namespace) -> int:
         rows = [["NAME", "REVISION", "DEVICES", "LAST ROLLOUT"]]
         for status in deployments:
             states = ", ".join(f"{count:,} {state}" for state, count in status.states.items() if count)
-            rows.append([status.name, _format_revision(status.revision), states or "-", _describe(status.rollout)])
+            rollouts = "; ".join(map(_describe, (status.rollout, *status.other_rollouts)))
+            rows.append([status.name, _format_revision(status.revision), states or "-", rollouts])
         print_rows(rows)
     return 0
 
@@ -96,6 +97,8 @@ def _print_status(status: DeploymentStatus, now_s: float) -> None:
     print_line(f"{status.name}: {_describe(status.rollout)}")
     if status.rollout.failure:
         print_line(f"first failure: {status.rollout.failure}")
+    for other in status.other_rollouts:
+        print_line(f"also {_describe(other)}")
     for target in status.targets:
         change = f"version {release_version(target.release)} to" if target.release else "removed from"
         print_line(f"{change} {target.to}")

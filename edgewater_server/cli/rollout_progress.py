@@ -17,6 +17,7 @@ from edgewater.text.plurals import count_of
 from edgewater.text.tables import truncate_to_width
 from edgewater.text.units import format_duration
 from edgewater_server.controller.api_types import (
+    MISSED_STATES,
     ChangeResult,
     DeploymentStatus,
     DeviceDeployment,
@@ -34,7 +35,6 @@ _POLL_MAX_S = 2.0
 _UNREACHABLE_MAX_S = 120.0
 _NAMES_SHOWN = 3
 _PROBLEMS_SHOWN = 10
-_PROBLEM_STATES = ("failed", "blocked", "inconclusive")
 _BUSY_STATES = ("waiting", "updating", "trial", "removing")
 
 
@@ -106,7 +106,8 @@ def follow_rollout(client: ControllerClient, name: str, result: ChangeResult) ->
     delay_s = _POLL_MIN_S
     try:
         while True:
-            status = _fetch_status(client, name, printer)
+            status = _fetch_status(client, name, result.revision, printer)
+            # An older controller describes its newest revision, whichever is asked for.
             if status.rollout.revision != result.revision and result.changed:
                 printer.print(
                     f"revision {status.rollout.revision} has taken its place; {_describe_end(client, name, result)}"
@@ -121,11 +122,11 @@ def follow_rollout(client: ControllerClient, name: str, result: ChangeResult) ->
         raise
 
 
-def _fetch_status(client: ControllerClient, name: str, printer: _ProgressPrinter) -> DeploymentStatus:
+def _fetch_status(client: ControllerClient, name: str, revision: int, printer: _ProgressPrinter) -> DeploymentStatus:
     deadline_s = time.monotonic() + _UNREACHABLE_MAX_S
     while True:
         try:
-            return client.get_deployment(name)
+            return client.get_deployment(name, revision)
         except RetryError as error:
             if time.monotonic() >= deadline_s:
                 raise RetryError(f"{error}. The rollout is stored; see `edgewater deployments status {name}`") from None
@@ -194,7 +195,7 @@ class _ProgressPrinter:
         for device in devices:
             problem = (device.device, device.state)
             if (
-                device.state in _PROBLEM_STATES
+                device.state in MISSED_STATES
                 and problem not in self._problems
                 and len(self._problems) < _PROBLEMS_SHOWN
             ):
@@ -225,16 +226,19 @@ class _ProgressPrinter:
             self.print(f"stage {number}/{rollout.stage_count}  {who}  {outcome}")
 
     def _print_summary(self, devices: Sequence[DeviceDeployment]) -> int:
-        parts = ["complete"]
+        is_missed = any(device.state in MISSED_STATES for device in devices)
+        is_skipped = is_missed or any(device.state == "not accepting" for device in devices)
+        parts = ["finished" if is_skipped else "complete"]
         for states, text in (
-            (_PROBLEM_STATES, "not running it"),
+            (MISSED_STATES, "not running it"),
             (_BUSY_STATES, "still to finish"),
             (("offline",), "to be updated on return"),
+            (("not accepting",), "not accepting deployments"),
         ):
             if names := [device.device for device in devices if device.state in states]:
                 parts.append(f"{text}: {_format_names(names)}")
         self.print("; ".join(parts))
-        return int(any(device.state in _PROBLEM_STATES for device in devices))
+        return int(is_missed)
 
 
 def _describe_progress(rollout: RolloutStatus, devices: Sequence[DeviceDeployment]) -> str:

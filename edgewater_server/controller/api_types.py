@@ -13,6 +13,7 @@ from typing import Annotated, Any, Literal
 from msgspec import Meta, Struct
 
 __all__ = [
+    "MISSED_STATES",
     "Change",
     "ChangeResult",
     "ConfigRequest",
@@ -48,8 +49,10 @@ DeviceState = Literal[
     "removing",
     "offline",
     "not accepting",  # The device has never reported to the controller.
-    "unknown revision",  # It runs a revision that this controller has no record of, and is left alone.
+    "unknown revision",  # It has changes that this controller has no record of, and is left alone.
 ]
+MISSED_STATES = ("failed", "blocked", "inconclusive", "unknown revision")
+"""The states in which a device does not get what was asked for, until something is done about it."""
 
 
 class Change(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -61,11 +64,15 @@ class Change(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     dry_run: bool = False
 
 
-class DeployRequest(Change, frozen=True, kw_only=True):
-    """Deploy a release whose manifest and files have been uploaded. Without `to`, it goes to the present targets."""
+class DeployRequest(Change, frozen=True, kw_only=True, omit_defaults=True):
+    """Deploy a release whose manifest and files have been uploaded. Without `to`, it goes to the present targets.
+
+    With `overwrite`, devices lose the changes that they have and a restored controller lacks.
+    """
 
     release: str
     to: str | None = None
+    overwrite: bool = False
 
 
 class ConfigRequest(Change, frozen=True, kw_only=True):
@@ -78,10 +85,10 @@ class ConfigRequest(Change, frozen=True, kw_only=True):
 
 
 class RolloutRequest(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Pause or resume the newest rollout.
+    """Pause or resume the active rollouts.
 
-    `by` is the console's user, for the history. `seen` is the newest revision that the caller knows of; the request is
-    refused if there is a newer one.
+    `by` is the console's user, for the history. `seen` is the revision of the last change that the caller knows of; the
+    request is refused if there is a newer one.
     """
 
     by: Annotated[str, Meta(max_length=64)] = ""
@@ -145,7 +152,7 @@ class DeviceDeployment(Struct, frozen=True, kw_only=True):
     """The reason for the state, such as the function's last error. It comes from the device: escape it."""
     last_seen_at: float | None = None
     stage: int | None = None
-    """The stage of the newest rollout that started this device, counted from 1."""
+    """The stage of the described rollout that started this device, counted from 1."""
     before: Counters = Counters()
     after: Counters = Counters()
 
@@ -161,7 +168,7 @@ class StageStatus(Struct, frozen=True, kw_only=True):
 
 
 class RolloutStatus(Struct, frozen=True, kw_only=True):
-    """The progress of a revision. `reason` says why it waits, is paused or was rolled back."""
+    """The progress of a revision. `reason` says why it waits, is paused or was rolled back, or whom it has missed."""
 
     revision: int
     state: RolloutState
@@ -181,7 +188,7 @@ class Target(Struct, frozen=True):
 
 
 class DeploymentStatus(Struct, frozen=True, kw_only=True):
-    """A deployment with its newest rollout. `revision` is the one that a new device gets, or None before the first."""
+    """A deployment with the rollout of its last change. `revision` is the one that a new device gets, if any."""
 
     name: str
     revision: int | None
@@ -193,6 +200,8 @@ class DeploymentStatus(Struct, frozen=True, kw_only=True):
     after: Counters = Counters()
     devices: list[DeviceDeployment] = []
     """Empty in the list of all deployments."""
+    other_rollouts: list[RolloutStatus] = []
+    """The other rollouts that are running or paused."""
 
 
 class DeviceStatus(Struct, frozen=True, kw_only=True):

@@ -182,7 +182,12 @@ class ControllerApp:
 
     async def _get_deployment(self, request: _Request) -> object:
         fleet = await self._get_fleet()
-        return views.describe_deployment(fleet, fleet.require_deployment(request.name))
+        deployment = fleet.require_deployment(request.name)
+        number = request.query.get("revision", [""])[0]
+        revision = next((entry for entry in deployment.revisions.values() if str(entry.number) == number), None)
+        if number and revision is None:
+            raise RejectError(f"{request.name} has no revision {quote_value(number)}")
+        return views.describe_deployment(fleet, deployment, revision)
 
     async def _get_history(self, request: _Request) -> object:
         return views.list_history(self._fleet.require_deployment(request.name))
@@ -240,9 +245,13 @@ class ControllerApp:
     async def _pause(self, request: _Request) -> object:
         body = await request.read_json(RolloutRequest)
         changes.pause(self._fleet, request.name, request.get_user(body.by), body.seen, is_console=request.is_console)
-        return views.describe_rollout(self._fleet.deployments[request.name])
+        return self._describe_last_active(request.name)
 
     async def _resume(self, request: _Request) -> object:
         body = await request.read_json(RolloutRequest)
         changes.resume(self._fleet, request.name, body.seen, is_console=request.is_console)
-        return views.describe_rollout(self._fleet.deployments[request.name])
+        return self._describe_last_active(request.name)
+
+    def _describe_last_active(self, name: str) -> object:
+        deployment = self._fleet.deployments[name]
+        return views.describe_rollout(deployment, deployment.active[-1])

@@ -1,7 +1,9 @@
 """Turn the requests of users into revisions, and pause and resume rollouts.
 
-Every function raises RejectError, having changed nothing, if the request is invalid. A new revision builds on the one
-that is rolling out and supersedes it, so that a broken rollout never blocks its fix.
+Every function raises RejectError, having changed nothing, if the request is invalid. A new revision supersedes an
+active one only if it replaces all of its rules, so that a broken rollout never blocks its fix. Otherwise both go on.
+
+Limits: a deployment has at most ACTIVE_MAX active rollouts.
 """
 
 from __future__ import annotations
@@ -31,8 +33,7 @@ _TRIAL_S = (0.1, 30 * 86_400.0)
 _KEY_CHARACTERS_MAX = 128
 _NESTING_MAX = 32
 _CHANGE_CHARACTERS_MAX = 200
-_UNKNOWN_REVISIONS_MAX = 100_000
-"""A reported revision that is further ahead is not believed, so one device cannot use up the numbers."""
+ACTIVE_MAX = 16
 _NOW = Change(now=True)
 
 
@@ -44,33 +45,42 @@ def deploy(fleet: Fleet, name: str, user: str, request: DeployRequest) -> Change
         if not request.dry_run:
             raise
         release = Blob(request.release, 0)
-    spec = _get_head_spec(fleet, name)
-    number = _choose_number(fleet, name)
+    head = _get_head_spec(fleet, name)
     to = None if request.to is None else parse_selector(request.to)
-    if to is None and not spec.releases:
+    if to is None and not head.releases:
         raise RejectError(f"{name} has no targets yet; name them with --to: all, device names, or site=NAME")
-    spec = (
-        spec.with_release_for_present_targets(release, number) if to is None else spec.with_release(to, release, number)
+    _make_room(fleet, name, request)
+    number = fleet.choose_number(name)
+    edit = (
+        head.create_edit_for_present_targets(release, number)
+        if to is None
+        else Spec().with_release(to, release, number)
     )
-    _check_limits(fleet, name, spec)
+    if request.overwrite:
+        edit = edit.overwriting(number)
+    _check_limits(fleet, name, head.merge(edit))
     change = f"version {release_version(release.digest)}" + ("" if to is None else f" to {to}")
-    return _revise(fleet, _draft(fleet, name, user, change, spec, request), to, dry_run=request.dry_run)
+    return _revise(fleet, _draft(fleet, name, user, change, edit, request), to, dry_run=request.dry_run)
 
 
 def configure(fleet: Fleet, name: str, user: str, request: ConfigRequest) -> ChangeResult:
     """Roll out changed values and secrets."""
     to = parse_selector(request.to)
     _check_values(request.values | request.secrets)
-    spec = _get_head_spec(fleet, name).without_values(to, request.unset)
-    spec = spec.with_values(to, request.values, secret=False).with_values(to, request.secrets, secret=True)
+    head = _get_head_spec(fleet, name)
+    _make_room(fleet, name, request)
+    number = fleet.choose_number(name)
+    edit = head.create_unset_edit(to, request.unset, number).with_values(to, request.values, number, secret=False)
+    edit = edit.with_values(to, request.secrets, number, secret=True)
+    spec = head.merge(edit)
     _check_limits(fleet, name, spec)
     parts = [f"{key}={msgspec.json.encode(value).decode()}" for key, value in request.values.items()]
     parts += [f"secret {key}" for key in request.secrets] + [f"unset {key}" for key in request.unset]
     if not parts:
         raise RejectError("the request has no value to set or unset")
-    revision = _draft(fleet, name, user, f"{', '.join(parts)} for {to}", spec, request)
+    revision = _draft(fleet, name, user, f"{', '.join(parts)} for {to}", edit, request)
     warnings = _find_misspellings(fleet, name, spec, request)
-    return replace(_revise(fleet, revision, to, dry_run=request.dry_run, among=spec), warnings=warnings)
+    return replace(_revise(fleet, revision, to, dry_run=request.dry_run), warnings=warnings)
 
 
 def _find_misspellings(fleet: Fleet, name: str, spec: Spec, request: ConfigRequest) -> list[str]:
@@ -102,87 +112,115 @@ def remove(fleet: Fleet, name: str, user: str, request: RemoveRequest) -> Change
     """Remove a deployment from devices, all at once. Its configuration stays, for a rollback or a later `deploy`."""
     deployment = fleet.require_deployment(name)
     to = parse_selector(request.to)
-    spec = deployment.head_spec.with_release(to, None, _choose_number(fleet, name))
-    if spec.releases and deployment.newest.rollout.is_active:
-        raise _still_rolling_out_error(deployment)
-    revision = _draft(fleet, name, user, f"removed from {to}", spec, _NOW)
-    return _revise(fleet, revision, to, among=deployment.head_spec)
+    number = fleet.choose_number(name)
+    edit = Spec().with_release(to, None, number).overwriting(number)
+    return _revise(fleet, _draft(fleet, name, user, f"removed from {to}", edit, _NOW), to, among=deployment.head_spec)
 
 
 def roll_back(fleet: Fleet, name: str, user: str, request: RollbackRequest) -> ChangeResult:
-    """Return all devices at once to an earlier revision, as a new revision."""
+    """Return all devices at once to an earlier revision, or undo the last change, as a new revision."""
     deployment = _require_unchanged(fleet, name, request.seen)
-    newest = deployment.newest
-    target = (
-        _find_revision_before_rollout(deployment)
-        if request.revision is None
-        else deployment.revisions.get(request.revision)
-    )
-    if request.revision is not None and (target is None or target.spec is None):
-        reason = "does not exist" if target is None else f"is gone, since only the last {SPECS_KEPT} are kept"
-        raise RejectError(f"revision {request.revision} of {name} {reason}; see: edgewater deployments history {name}")
-    spec = deployment.head_spec.restored_from((target and target.spec) or Spec(), _choose_number(fleet, name))
+    number = fleet.choose_number(name)
+    if request.revision is None:
+        undone, spec, change = _undo_last_change(deployment, number)
+    else:
+        undone = deployment.active
+        earlier = _require_spec(name, request.revision, deployment.revisions.get(request.revision))
+        spec = deployment.head_spec.restored_from(earlier, number).overwriting(number)
+        change = f"rollback to revision {request.revision}"
     for release in spec.releases:
         fleet.store.files.check_release(release.digest)
-    change = f"rollback to revision {target.number}" if target else f"rollback of revision {newest.number}"
-    revision = replace(_draft(fleet, name, user, change, spec, _NOW), is_rollback=True)
-    rollout = copy.deepcopy(newest.rollout)
-    reason = f"undone by {user}"
-    if rollout.is_active:
-        rollout.roll_back(reason, fleet.get_now())
-    elif request.revision is None:
-        rollout = replace(rollout, state="rolled back", reason=reason)
+    revision = replace(_draft(fleet, name, user, change, Spec(), _NOW), spec=spec, is_rollback=True)
+    ended = [_mark_undone(old, f"undone by {user}", fleet.get_now()) for old in undone]
     devices = {
         entry.device: entry
         for among in (spec, deployment.head_spec)
         for entry in list_targets(fleet, name, None, among)
     }
-    fleet.commit(name, [replace(newest, rollout=rollout), revision])
-    return ChangeResult(revision=revision.number, changed=True, devices=[devices[key] for key in sorted(devices)])
+    fleet.commit(name, [*ended, revision])
+    return ChangeResult(revision=number, changed=True, devices=[devices[key] for key in sorted(devices)])
 
 
-def _find_revision_before_rollout(deployment: Deployment) -> Revision | None:
-    newest = deployment.newest
+def _require_spec(name: str, number: int, revision: Revision | None) -> Spec:
+    if revision is None or revision.spec is None:
+        reason = "does not exist" if revision is None else f"is gone, since only the last {SPECS_KEPT} are kept"
+        raise RejectError(f"revision {number} of {name} {reason}; see: edgewater deployments history {name}")
+    return revision.spec
+
+
+def _undo_last_change(deployment: Deployment, number: int) -> tuple[list[Revision], Spec, str]:
+    """Return the revisions that end, the spec without their change, and a line for the history."""
+    last = deployment.last_asked
     name = deployment.name
-    if newest.rollout.is_active:
-        return deployment.complete
-    if newest.is_rollback or newest.rollout.state != "complete":
-        raise RejectError(
-            f"the last rollout of {name} has been rolled back already; to go further, name a revision from "
-            f"`edgewater deployments history {name}`"
-        )
-    if deployment.previous_complete is None:
+    if last.is_rollback or last.rollout.state != "complete":
+        if not deployment.active:
+            raise RejectError(
+                f"the last rollout of {name} has been rolled back already; to go further, name a revision from "
+                f"`edgewater deployments history {name}`"
+            )
+        last = deployment.active[-1]
+        complete = deployment.complete
+        change = f"rollback to revision {complete.number}" if complete else f"rollback of revision {last.number}"
+        return [last], deployment.complete_spec, change
+    completions = deployment.completions
+    place = next(place for place, entry in enumerate(completions) if last.number in (entry.number, entry.concludes))
+    if len(completions) == 1 and not deployment.active:
         raise RejectError(
             f"{name} has no earlier revision; to remove it, run: edgewater deployments remove {name} --from all"
         )
-    return deployment.previous_complete
+    previous = completions[place - 1] if place else None
+    earlier = Spec() if previous is None else _require_spec(name, previous.number, previous)
+    # Older changes may have become complete since, and they stay.
+    later = completions[place + 1 :]
+    for conclusion in later:
+        earlier = earlier.merge(conclusion.edit or Spec())
+    change = (
+        f"rollback to revision {previous.number}" if previous and not later else f"rollback of revision {last.number}"
+    )
+    undone = {last.number: last, completions[place].number: completions[place]}
+    return list(undone.values()), deployment.complete_spec.restored_from(earlier, number), change
+
+
+def _mark_undone(revision: Revision, reason: str, now: float) -> Revision:
+    rollout = copy.deepcopy(revision.rollout)
+    if rollout.is_active:
+        rollout.roll_back(reason, now)
+    else:
+        rollout = replace(rollout, state="rolled back", reason=reason)
+    return replace(revision, rollout=rollout)
 
 
 def pause(fleet: Fleet, name: str, user: str, seen: int | None, *, is_console: bool) -> None:
-    """Start no further device in the active rollout."""
-    newest = _require_unchanged(fleet, name, seen).newest
-    if is_console and newest.rollout.state == "paused":
-        return  # Otherwise the console could take over any pause, and then end it.
-    rollout = copy.deepcopy(newest.rollout)
-    rollout.pause(f"paused by {user}")
-    fleet.commit(name, [replace(newest, rollout=rollout, is_paused_by_console=is_console)])
+    """Start no further device in any active rollout."""
+    deployment = _require_unchanged(fleet, name, seen)
+    changed = []
+    for revision in deployment.active or [deployment.last_asked]:
+        # The console could otherwise take over any pause, and then end it.
+        if not (is_console and revision.rollout.state == "paused"):
+            rollout = copy.deepcopy(revision.rollout)
+            rollout.pause(f"paused by {user}")
+            changed.append(replace(revision, rollout=rollout, is_paused_by_console=is_console))
+    fleet.commit(name, changed)
 
 
 def resume(fleet: Fleet, name: str, seen: int | None, *, is_console: bool) -> None:
-    """Continue the active rollout, without the devices that had paused it."""
+    """Continue the active rollouts, without the devices that had paused them."""
     deployment = _require_unchanged(fleet, name, seen)
-    newest = deployment.newest
-    if is_console and newest.rollout.state == "paused" and not newest.is_paused_by_console:
-        raise RejectError(f"the console can only end its own pauses; run: edgewater deployments resume {name}")
-    rollout = copy.deepcopy(newest.rollout)
-    rollout.resume(fleet.list_progress(deployment))
-    fleet.commit(name, [replace(newest, rollout=rollout, is_paused_by_console=False)])
+    changed = []
+    for revision in deployment.active or [deployment.last_asked]:
+        if is_console and revision.rollout.state == "paused" and not revision.is_paused_by_console:
+            raise RejectError(f"the console can only end its own pauses; run: edgewater deployments resume {name}")
+        rollout = copy.deepcopy(revision.rollout)
+        rollout.resume(fleet.list_progress(revision))
+        changed.append(replace(revision, rollout=rollout, is_paused_by_console=False))
+    fleet.commit(name, changed)
 
 
 def _require_unchanged(fleet: Fleet, name: str, seen: int | None) -> Deployment:
     deployment = fleet.require_deployment(name)
-    if seen not in (None, deployment.newest.number):
-        raise RejectError(f"{name} has changed: it is at revision {deployment.newest.number}, not {seen}; look again")
+    number = deployment.last_asked.number
+    if seen not in (None, number):
+        raise RejectError(f"{name} has changed: it is at revision {number}, not {seen}; look again")
     return deployment
 
 
@@ -190,15 +228,23 @@ def _get_head_spec(fleet: Fleet, name: str) -> Spec:
     return fleet.deployments[name].head_spec if check_deployment_name(name) in fleet.deployments else Spec()
 
 
-def _choose_number(fleet: Fleet, name: str) -> int:
-    """Return a number above every revision of the store, and of the devices, which may be ahead of a restored store."""
-    newest = fleet.deployments[name].newest.number if name in fleet.deployments else 0
-    reports = filter(None, (device.get_deployment(name) for device in fleet.devices.by_name.values()))
-    reported = (number for report in reports for number in (report.revision, report.current_revision))
-    return 1 + max([newest, *(number for number in reported if number <= newest + _UNKNOWN_REVISIONS_MAX)])
+def _make_room(fleet: Fleet, name: str, options: Change) -> None:
+    """At the limit of active rollouts, complete one that waits for a single device, and so has no use for stages."""
+    active = fleet.deployments[name].active if name in fleet.deployments else []
+    if len(active) < ACTIVE_MAX or options.now or options.dry_run:
+        return
+    for revision in active:
+        progress = list(fleet.list_progress(revision).values())
+        if len(progress) == 1 and not revision.rollout.stages and revision.rollout.state == "running":
+            rollout = copy.deepcopy(revision.rollout)
+            rollout.skip_stages(fleet.get_now())
+            fleet.commit_rollout(revision, rollout)
+            return
+    advice = f"wait for one, end one with `edgewater deployments rollback {name}`, or add --now"
+    raise LimitError(f"the number of active rollouts of {name}", len(active) + 1, ACTIVE_MAX, advice)
 
 
-def _draft(fleet: Fleet, name: str, user: str, change: str, spec: Spec, options: Change) -> Revision:
+def _draft(fleet: Fleet, name: str, user: str, change: str, edit: Spec, options: Change) -> Revision:
     trial = TrialOptions(allow_silent=options.allow_silent)
     if options.trial_s is not None:
         if not _TRIAL_S[0] <= options.trial_s <= _TRIAL_S[1]:
@@ -206,10 +252,10 @@ def _draft(fleet: Fleet, name: str, user: str, change: str, spec: Spec, options:
         trial = replace(trial, window_s=options.trial_s)
     if len(change) > _CHANGE_CHARACTERS_MAX:
         change = change[: _CHANGE_CHARACTERS_MAX - 3] + "..."
-    number = _choose_number(fleet, name)
-    return Revision(
-        name, number, fleet.get_now(), user, change, start_rollout(number, None if options.now else trial), spec
-    )
+    number = fleet.choose_number(name)
+    rollout = start_rollout(number, None if options.now else trial)
+    complete = fleet.deployments[name].complete_spec if name in fleet.deployments else Spec()
+    return Revision(name, number, fleet.get_now(), user, change, rollout, complete.merge(edit), edit=edit)
 
 
 def _revise(
@@ -217,65 +263,47 @@ def _revise(
 ) -> ChangeResult:
     """Commit `revision` unless it changes nothing. The result lists the devices of `to` that `among` targets."""
     name = revision.deployment
-    deployment = fleet.deployments.get(revision.deployment)
-    devices = list_targets(fleet, name, to, revision.spec if among is None else among)
+    edit = revision.edit or Spec()
+    devices = list_targets(fleet, name, to, _get_head_spec(fleet, name).merge(edit) if among is None else among)
     changed = [revision]
-    if deployment is not None:
-        if deployment.head is not None and _is_repetition(fleet, deployment, revision):
-            return ChangeResult(revision=deployment.head.number, changed=False, devices=devices)
-        if deployment.newest.rollout.is_active:
-            _check_nothing_untried(fleet, deployment, revision)
-            rollout = copy.deepcopy(deployment.newest.rollout)
+    if (deployment := fleet.deployments.get(name)) is not None:
+        replaced = [old for old in deployment.active if old.number not in edit.merge(old.edit or Spec()).origins]
+        if (repeated := _find_repeated(fleet, deployment, revision, replaced)) is not None:
+            return ChangeResult(revision=repeated.number, changed=False, devices=devices)
+        for old in replaced:
+            rollout = copy.deepcopy(old.rollout)
             rollout.supersede(revision.number, fleet.get_now())
-            changed.insert(0, replace(deployment.newest, rollout=rollout))
+            changed.insert(0, replace(old, rollout=rollout))
     if not dry_run:
         fleet.commit(name, changed)
     return ChangeResult(revision=revision.number, changed=True, devices=devices)
 
 
-def _is_repetition(fleet: Fleet, deployment: Deployment, revision: Revision) -> bool:
-    """Return True if `revision` equals the head, and gives no device another try."""
+def _find_repeated(
+    fleet: Fleet, deployment: Deployment, revision: Revision, replaced: list[Revision]
+) -> Revision | None:
+    """Return the revision that already asks for the same, unless `revision` gives some device another try."""
     assert revision.spec is not None, "a new revision has a spec"
-    if revision.spec.encode() != deployment.head_spec.encode():
-        return False
-    if deployment.newest.rollout.is_active:
-        return revision.rollout.trial == deployment.newest.rollout.trial
-    if deployment.newest is not deployment.head:
-        return False  # The last rollout was rolled back, and the caller expects to follow a complete one.
+    edit = revision.edit or Spec()
+    if deployment.head_spec.merge(edit).encode() != deployment.head_spec.encode():
+        return None
+    if replaced:
+        is_same = len(replaced) == 1 and (replaced[0].edit or Spec()).encode() == edit.encode()
+        return replaced[0] if is_same and replaced[0].rollout.trial == revision.rollout.trial else None
+    if revision.spec.encode() != deployment.complete_spec.encode():
+        return None
+    if deployment.last_asked.rollout.state == "rolled back":
+        return None  # The operator goes back on purpose, and the history and `status` should show that.
     index = SpecIndex(revision.spec)
     registry = fleet.require_registry()
     for device in fleet.devices.by_name.values():
+        if deployment.name in fleet.get_plan(device).left_alone:
+            return None
         rule = index.find_code_rule(device.name, registry.get_values(device.name))
         report = device.get_deployment(deployment.name)
-        is_behind = report and (report.state in (FAILED, INCONCLUSIVE) or deployment.find_unknown_revision(report))
-        if is_behind and rule and rule.revision == revision.number:
-            return False
-    return True
-
-
-def _check_nothing_untried(fleet: Fleet, deployment: Deployment, revision: Revision) -> None:
-    """Refuse a revision without stages if it would take along code or configuration that is still on trial."""
-    spec = revision.spec
-    head = deployment.head_spec
-    complete = deployment.complete
-    assert spec is not None, "a new revision has a spec"
-    if revision.rollout.trial is not None:
-        return
-    tried = complete.number if complete else 0
-    if any(rule.release and tried < rule.revision < revision.number for rule in spec.code):
-        raise _still_rolling_out_error(deployment)
-    is_same_change = spec.code == head.code and not spec.find_changed_values(head)
-    if complete and complete.spec and complete.spec.releases and spec.releases and not is_same_change:
-        untried = head.find_changed_values(complete.spec) - head.find_changed_values(spec)
-        if untried and fleet.list_progress(deployment):
-            raise _still_rolling_out_error(deployment)
-
-
-def _still_rolling_out_error(deployment: Deployment) -> RejectError:
-    return RejectError(
-        f"revision {deployment.newest.number} of {deployment.name} is still rolling out, and this change would take it "
-        f"to all devices at once; wait for it, or run: edgewater deployments rollback {deployment.name}"
-    )
+        if report and report.state in (FAILED, INCONCLUSIVE) and rule and rule.revision == revision.number:
+            return None
+    return deployment.complete
 
 
 def _check_values(values: dict[str, Any]) -> None:

@@ -118,9 +118,10 @@ class ControllerClient:
         """Return all deployments by name, without their devices."""
         return self._call("GET", "/deployments", list[DeploymentStatus])
 
-    def get_deployment(self, name: str) -> DeploymentStatus:
-        """Return a deployment with its devices."""
-        return self._call("GET", _deployment_path(name), DeploymentStatus)
+    def get_deployment(self, name: str, revision: int | None = None) -> DeploymentStatus:
+        """Return a deployment with its devices, and with the rollout of `revision` or else of its last change."""
+        query = "" if revision is None else f"?revision={revision}"
+        return self._call("GET", _deployment_path(name) + query, DeploymentStatus)
 
     def get_history(self, name: str) -> list[RevisionInfo]:
         """Return a deployment's revisions, newest first."""

@@ -35,6 +35,8 @@ class StoredDevice(msgspec.Struct, frozen=True, omit_defaults=True):
     seen_at: float
     online: bool
     failed_revisions: dict[str, list[int]] = {}
+    is_from_backup: bool = False
+    ahead: frozenset[str] = frozenset()
 
 
 @dataclass(slots=True)
@@ -47,6 +49,10 @@ class Device:
     online: bool
     failed_revisions: dict[str, list[int]] = field(default_factory=dict)
     """The last revisions that the device has failed, by deployment. A report only tells about the newest revision."""
+    is_from_backup: bool = False
+    """Whether the store was restored, and the device has not reported since."""
+    ahead: frozenset[str] = frozenset()
+    """The deployments in which the device may have changes that a restored store lacks."""
     broker: int | None = None
     """The index of the broker that delivered the report, or None if the report was loaded from the store."""
     seen_s: float = -math.inf

@@ -12,21 +12,25 @@ import random
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from edgewater.errors import RejectError, RetryError, quote_value
-from edgewater.protocol.deployments import BLOCKED, DeploymentReport
+from edgewater.protocol.deployments import BLOCKED, FAILED, RUNNING, DeploymentReport, Report
 from edgewater.system.clock import Clock
 
 from .devices import Device, DeviceTable, StoredDevice
 from .plans import DevicePlan, is_changed_by_rollout, plan_device
 from .registry import Registry
 from .revisions import Deployment, Revision
-from .rollout import DeviceProgress
+from .rollout import DeviceProgress, Rollout
 from .signing import Signer
+from .specs import Spec
 from .store import Store
 
 __all__ = ["Fleet"]
+
+_UNKNOWN_REVISIONS_MAX = 100_000
+"""A reported revision that is further ahead is not believed, so one device cannot use up the numbers."""
 
 log = logging.getLogger("edgewater.controller")
 
@@ -41,16 +45,21 @@ class Fleet:
         by_name = defaultdict[str, list[Revision]](list)
         for revision in store.load_revisions():
             by_name[revision.deployment].append(revision)
-        self.deployments = {name: Deployment(revisions) for name, revisions in by_name.items()}
+        self._restored_at = store.load_restored_at()
+        self.deployments = {name: self._create_deployment(name, revisions) for name, revisions in by_name.items()}
         self.devices = DeviceTable(offline_after_s)
         for stored in store.load_devices():
-            self.devices.by_name[stored.name] = Device(
-                stored.name, stored.report, stored.seen_at, stored.online, stored.failed_revisions
-            )
+            self.devices.by_name[stored.name] = Device(*astuple(stored))
         self.registry: Registry | None = None
         self.generation = 0
         """Counts the changes that may affect the plan of any device."""
         self._plans: dict[str, DevicePlan] = {}
+        for name, deployment in list(self.deployments.items()):
+            if migrated := deployment.list_with_derived_edits():
+                self.commit(name, migrated)
+
+    def _create_deployment(self, name: str, revisions: Iterable[Revision]) -> Deployment:
+        return Deployment(revisions, (self._restored_at or {}).get(name, 0))
 
     def get_now(self) -> float:
         return self.clock.time_us() / 1e6
@@ -65,6 +74,36 @@ class Fleet:
             known = f"there are {', '.join(sorted(self.deployments)[:20])}" if self.deployments else "there is none yet"
             raise RejectError(f"there is no deployment {quote_value(name)}; {known}")
         return self.deployments[name]
+
+    # Reports
+
+    def record_report(self, name: str, report: Report, broker: int) -> bool:
+        """Record a device's report, and return True if it is news. Raise LimitError if there are too many devices."""
+        known = self.devices.by_name.get(name)
+        is_first_since_restore = self._restored_at is not None and (known is None or known.is_from_backup)
+        backed_up_id = "" if known is None else known.report.state_id
+        is_news = self.devices.record(name, report, broker, self.get_now(), self.clock.monotonic_s())
+        device = self.devices.by_name[name]
+        before = (device.is_from_backup, device.ahead)
+        device.is_from_backup = False
+        if not report.state_id:
+            device.ahead = frozenset()  # New hardware has nothing that could go back.
+        elif is_first_since_restore and report.state_id != backed_up_id:
+            device.ahead = frozenset([*self.deployments, *(entry.name for entry in report.deployments)])
+        self.discard_plan(name)
+        if self.registry is not None:
+            device.ahead = frozenset(ahead for ahead in device.ahead if not self._has_caught_up(device, ahead))
+        if before != (device.is_from_backup, device.ahead):
+            self.devices.changed.add(name)
+        return is_news
+
+    def _has_caught_up(self, device: Device, name: str) -> bool:
+        """Return True if the complete revision gives the device what it runs, so that no rollback can lose anything."""
+        plan = self.get_plan(device)
+        if name not in self.deployments or name in plan.left_alone or self.deployments[name].list_started(device.name):
+            return False
+        report = self.get_current_report(device, name)
+        return name not in plan.assignments or (report is not None and report.state == RUNNING)
 
     # Plans
 
@@ -109,14 +148,21 @@ class Fleet:
 
     # Revisions and rollouts
 
+    def choose_number(self, name: str) -> int:
+        """Return a number above every revision of the store and of the devices, which may be ahead after a restore."""
+        newest = self.deployments[name].newest.number if name in self.deployments else 0
+        reports = filter(None, (device.get_deployment(name) for device in self.devices.by_name.values()))
+        reported = (number for report in reports for number in (report.revision, report.current_revision))
+        return 1 + max([newest, *(number for number in reported if number <= newest + _UNKNOWN_REVISIONS_MAX)])
+
     def commit(self, name: str, changed: Iterable[Revision]) -> None:
         """Store new and changed revisions of a deployment, then apply them. Raise RetryError if that fails."""
         updates = {revision.number: revision for revision in changed}
         before = self.deployments[name].revisions if name in self.deployments else {}
-        deployment = Deployment((before | updates).values())
+        deployment = self._create_deployment(name, (before | updates).values())
         if expired := deployment.list_expired():
             updates |= {revision.number: revision for revision in expired}
-            deployment = Deployment((before | updates).values())
+            deployment = self._create_deployment(name, (before | updates).values())
         self.store.save_revisions(updates.values())
         self.deployments[name] = deployment
         for number, revision in updates.items():
@@ -129,34 +175,70 @@ class Fleet:
 
     def advance_rollouts(self, generator: random.Random) -> None:
         """Count the verdicts of each active rollout, and act on them. Raise RetryError if that cannot be stored."""
-        for deployment in list(self.deployments.values()):
-            if deployment.newest.rollout.is_active:
-                rollout = copy.deepcopy(deployment.newest.rollout)
-                if rollout.advance(self.list_progress(deployment), self.get_now(), generator):
-                    self.commit(deployment.name, [replace(deployment.newest, rollout=rollout)])
+        for name in list(self.deployments):
+            for revision in self.deployments[name].active:
+                rollout = copy.deepcopy(revision.rollout)
+                if rollout.advance(self.list_progress(revision), self.get_now(), generator):
+                    self.commit_rollout(revision, rollout)
 
-    def list_progress(self, deployment: Deployment) -> dict[str, DeviceProgress]:
-        """Return the devices that the active rollout changes, each with its report about the revision.
+    def commit_rollout(self, revision: Revision, rollout: Rollout) -> None:
+        """Store the next state of an active rollout. Raise RetryError if that fails."""
+        name = revision.deployment
+        changed = [replace(revision, rollout=rollout)]
+        if rollout.state == "complete":
+            changed = self.deployments[name].conclude(changed[0], self.choose_number(name), self.get_now())
+        self.commit(name, changed)
+
+    def list_progress(self, revision: Revision) -> dict[str, DeviceProgress]:
+        """Return the devices that an active revision changes, each with its report about it.
 
         A client without a valid certificate is left out, because it cannot try anything. If there are only such
         clients, they stay in, so that the rollout pauses with the reason instead of completing untried.
         """
-        registry = self.require_registry()
-        rollout = deployment.newest.rollout
+        selectors = (revision.edit or Spec()).selectors
+        devices = self.devices.by_name
+        named = {name for selector in selectors for name in selector.devices}
+        has_groups = any(not selector.devices for selector in selectors)
         changed = {
-            name: device
-            for name, device in self.devices.by_name.items()
-            if is_changed_by_rollout(deployment, device, registry.get_values(name))
+            name: progress
+            for name in (devices if has_groups else sorted(named & devices.keys()))
+            if (progress := self._find_progress(revision, devices[name])) is not None
         }
-        trusted = {name for name, device in changed.items() if not self._find_distrust(device)}
+        trusted = {name for name in changed if not self._find_distrust(devices[name])}
         return {
-            name: DeviceProgress(
-                device.online, self.get_current_report(device, deployment.name) if rollout.includes(name) else None
-            )
-            for name, device in changed.items()
+            name: progress
+            for name, progress in changed.items()
             # The revision itself may be why a device that has started it has lost its certificate.
-            if name in trusted or not trusted or rollout.includes(name)
+            if name in trusted or not trusted or revision.rollout.includes(name)
         }
+
+    def _find_progress(self, revision: Revision, device: Device) -> DeviceProgress | None:
+        deployment = self.deployments[revision.deployment]
+        values = self.require_registry().get_values(device.name)
+        others = _without(deployment.list_started(device.name), revision)
+        if not is_changed_by_rollout(deployment, revision, others, device, values):
+            # A later revision may hide this one on the device. It can still be rolled back, so this one must wait.
+            is_hidden = others and is_changed_by_rollout(deployment, revision, [], device, values)
+            return DeviceProgress(False, busy_with=others[-1].number) if is_hidden else None
+        unproven = [
+            other
+            for other in others
+            if other.rollout.get_outcome(device.name) != "passed"
+            and is_changed_by_rollout(deployment, other, [revision, *_without(others, other)], device, values)
+        ]
+        if revision.rollout.includes(device.name):
+            report = self.get_current_report(device, deployment.name)
+            if report is None or (report.state == FAILED and any(other.number > revision.number for other in unproven)):
+                return DeviceProgress(device.online)
+            can_judge = report.current_revision > 0 or not deployment.get_index_with([]).resolve(device.name, values)
+            return DeviceProgress(device.online, replace(report, revision=revision.number), can_judge=can_judge)
+        # A device tries one revision at a time, so that its verdict has one cause. But a later one may be the fix for a
+        # device that is stuck, and then takes the blame for a failure.
+        for other in unproven:
+            if not (device.name in other.rollout.stuck and other.number < revision.number):
+                is_trying = device.online and not other.rollout.get_outcome(device.name)
+                return DeviceProgress(is_trying, busy_with=other.number)
+        return DeviceProgress(device.online)
 
     def get_current_report(self, device: Device, name: str) -> DeploymentReport | None:
         """Return the device's report about its present assignment, or None if it has not received that yet.
@@ -180,7 +262,7 @@ class Fleet:
         if names := table.changed | table.seen if with_seen else set(table.changed):
             present = [table.by_name[name] for name in names if name in table.by_name]
             stored = [
-                StoredDevice(device.name, device.report, device.seen_at, device.online, device.failed_revisions)
+                StoredDevice(*(getattr(device, field) for field in StoredDevice.__struct_fields__))
                 for device in present
             ]
             self.store.save_devices(stored, names - table.by_name.keys())
@@ -190,6 +272,10 @@ class Fleet:
     def collect_files(self) -> None:
         specs = [revision.spec for entry in self.deployments.values() for revision in entry.revisions.values()]
         self.store.files.collect({release for spec in specs if spec for release in spec.releases}, self.get_now())
+
+
+def _without(revisions: list[Revision], excluded: Revision) -> list[Revision]:
+    return [revision for revision in revisions if revision.number != excluded.number]
 
 
 def _summarize(revisions: Mapping[int, Revision]) -> object:

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from edgewater.text.plurals import count_of
 from stream_jobs.service_alerts import ServiceAlertLog
 
-from .api_types import DeviceDeployment
+from .api_types import MISSED_STATES, DeviceDeployment
 from .fleet import Fleet
 from .revisions import Deployment
 from .views import list_device_states
@@ -16,6 +16,7 @@ from .views import list_device_states
 __all__ = ["DeploymentHealth"]
 
 _LISTED_MAX = 20
+_NAMED_MAX = 5
 _TEXT_CHARACTERS_MAX = 700
 _ROLLBACK_RECENT_S = 86_400.0
 
@@ -70,23 +71,31 @@ def _list_failed(fleet: Fleet, deployment: Deployment, before: list[DeviceDeploy
         previous_rows.get((row.device, row.desired), row) if row.state in ("updating", "offline") else row
         for row in list_device_states(fleet, deployment)
     ]
-    return [row for row in rows if row.state in ("failed", "inconclusive", "blocked")]
+    return [row for row in rows if row.state in MISSED_STATES]
 
 
 def _find_conditions(fleet: Fleet, deployment: Deployment, rows: list[DeviceDeployment]) -> Iterator[_Condition]:
     name = deployment.name
-    rollout = deployment.newest.rollout
-    if rollout.state == "paused" and not rollout.paused_by_user:
-        text = f"is paused at revision {rollout.revision}: {rollout.reason}; see: edgewater deployments status {name}"
-        yield _Condition(name, rollout.revision, "paused", text)
-    ended_at = rollout.stages[-1].ended_at if rollout.stages else None
-    if rollout.state == "rolled back" and ended_at and fleet.get_now() < ended_at + _ROLLBACK_RECENT_S:
-        yield _Condition(
-            name, rollout.revision, "rolled back", f"was rolled back: {rollout.reason} ({rollout.failure})"
-        )
+    for rollout in (revision.rollout for revision in deployment.revisions.values()):
+        if rollout.state == "paused" and not rollout.paused_by_user:
+            text = (
+                f"is paused at revision {rollout.revision}: {rollout.reason}; see: edgewater deployments status {name}"
+            )
+            yield _Condition(name, rollout.revision, "paused", text)
+        ended_at = rollout.stages[-1].ended_at if rollout.stages else None
+        # A later command shows that the operator has seen the rollback.
+        is_recent = ended_at and ended_at >= max(deployment.last_asked.at, fleet.get_now() - _ROLLBACK_RECENT_S)
+        if rollout.state == "rolled back" and is_recent and not rollout.reason.startswith("undone"):
+            yield _Condition(
+                name, rollout.revision, "rolled back", f"was rolled back: {rollout.reason} ({rollout.failure})"
+            )
     # A device that is part of a pause is not named twice.
-    failed = [row for row in rows if row.device not in rollout.stuck]
+    stuck = {device for revision in deployment.active for device in revision.rollout.stuck}
+    failed = [row for row in rows if row.device not in stuck]
     if failed:
         first = f"{failed[0].device} ({failed[0].state}): {failed[0].detail}"
-        text = f"is not up to date on {count_of(len(failed), 'device')}: {first}"
+        others = ", ".join(f"{row.device} ({row.state})" for row in failed[1:_NAMED_MAX])
+        text = f"is not up to date on {count_of(len(failed), 'device')}: {first}" + (
+            f"; also {others}" if others else ""
+        )
         yield _Condition(name, max(row.desired or 0 for row in failed), "devices", text)

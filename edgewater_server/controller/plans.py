@@ -1,13 +1,12 @@
 """Decide what one device must run. This module is pure, and its cost does not depend on the size of the fleet.
 
-Guarantees: a deployment or revision that this controller has not made is left alone until code is deployed to that
-device again. So an empty or restored store removes nothing and downgrades nothing.
+Guarantees: an empty or restored store removes nothing and downgrades nothing; see `restores.py`.
 """
 
 from __future__ import annotations
 
 import hmac
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -21,12 +20,14 @@ from edgewater.protocol.deployments import (
     DeploymentReport,
     TrialOptions,
 )
+from edgewater.protocol.releases import release_version
 
 from .devices import Device
-from .revisions import Deployment, Revision
-from .specs import CodeRule, Content
+from .restores import explain_left_alone
+from .revisions import Deployment, Revision, combine_attempts
+from .specs import CodeRule, Content, SpecIndex
 
-__all__ = ["Assignment", "DevicePlan", "is_changed_by_rollout", "is_left_alone", "plan_device"]
+__all__ = ["Assignment", "DevicePlan", "is_changed_by_rollout", "plan_device"]
 
 
 class Assignment(NamedTuple):
@@ -39,30 +40,33 @@ class Assignment(NamedTuple):
 
 
 class DevicePlan(NamedTuple):
-    """A device's assignments by deployment. `withheld` says why some of them cannot be sent."""
+    """A device's assignments by deployment. `withheld` says why some of them cannot be sent.
+
+    `left_alone` says why a deployment has no assignment after a restore.
+    """
 
     assignments: dict[str, Assignment]
     withheld: dict[str, str]
     state_id: str
+    left_alone: dict[str, str]
 
 
-def is_left_alone(deployment: Deployment, rule: CodeRule | None, report: DeploymentReport | None) -> bool:
-    """Return True if the device runs an unknown revision, which is newer than the rule that applies to the device."""
-    return report is not None and deployment.find_unknown_revision(report) > (rule.revision if rule else 0)
-
-
-def is_changed_by_rollout(deployment: Deployment, device: Device, values: Mapping[str, str]) -> bool:
-    """Return True if the revision that is rolling out gives the device something to try."""
-    rule = deployment.head_index.find_code_rule(device.name, values)
-    report = device.get_deployment(deployment.name)
-    new, old = (index.resolve(device.name, values) for index in (deployment.head_index, deployment.complete_index))
-    if rule is None or new is None or is_left_alone(deployment, rule, report):
+def is_changed_by_rollout(
+    deployment: Deployment, revision: Revision, others: Sequence[Revision], device: Device, values: Mapping[str, str]
+) -> bool:
+    """Return True if an active revision gives the device something to try, on top of the active `others`."""
+    index = deployment.get_index_with([*others, revision])
+    rule = index.find_code_rule(device.name, values)
+    new = index.resolve(device.name, values)
+    if rule is None or new is None or explain_left_alone(deployment, index, device, values):
         return False
+    old = deployment.get_index_with(others).resolve(device.name, values)
     if old is None or new.encode() != old.encode():
         return True
     # Deploying the same release again is another try for the devices that do not run it.
+    report = device.get_deployment(deployment.name)
     is_behind = report is not None and (report.state != RUNNING or deployment.find_unknown_revision(report) > 0)
-    return rule.revision == deployment.newest.number and (is_behind or deployment.newest.rollout.includes(device.name))
+    return rule.revision == revision.number and (is_behind or revision.rollout.includes(device.name))
 
 
 def plan_device(
@@ -71,10 +75,16 @@ def plan_device(
     """Return the plan for a device with these registry `values`. `distrust` says why it must get nothing."""
     assignments: dict[str, Assignment] = {}
     withheld: dict[str, str] = {}
+    left_alone: dict[str, str] = {}
     installed = {report.name for report in device.report.deployments}
     config_bytes = 0
     for name, deployment in sorted(deployments.items(), key=lambda item: (item[0] not in installed, item[0])):
-        if (assignment := _assign(deployment, device, values)) is None:
+        started = deployment.list_started(device.name)
+        index = deployment.get_index_with(started)
+        if reason := explain_left_alone(deployment, index, device, values):
+            left_alone[name] = reason
+            continue
+        if (assignment := _assign(deployment, started, index, device, values)) is None:
             continue
         assignments[name] = assignment
         if (content := assignment.content) is None:
@@ -89,37 +99,39 @@ def plan_device(
             installed.add(name)
             config_bytes = total_bytes
     sent = {name: assignment for name, assignment in assignments.items() if name not in withheld}
-    return DevicePlan(assignments, withheld, _identify(sent, device.report.certificate, key))
+    return DevicePlan(assignments, withheld, _identify(sent, device.report.certificate, key), left_alone)
 
 
-def _assign(deployment: Deployment, device: Device, values: Mapping[str, str]) -> Assignment | None:
-    revision, index = deployment.choose_revision(device.name)
+def _assign(
+    deployment: Deployment, started: list[Revision], index: SpecIndex, device: Device, values: Mapping[str, str]
+) -> Assignment | None:
+    revision = max(filter(None, (deployment.complete, *started)), key=lambda item: item.number, default=None)
     rule = index.find_code_rule(device.name, values)
     report = device.get_deployment(deployment.name)
-    if is_left_alone(deployment, rule, report):
-        return None
     if revision is None or rule is None or (content := index.resolve(device.name, values)) is None:
         return None if report is None else Assignment(deployment.newest.number, None)
-    trial = _choose_trial(deployment, revision, rule, report)
+    untried = next((item for item in started if item.rollout.get_outcome(device.name) != "passed"), None)
+    trial = _choose_trial(deployment, revision, untried, rule, report)
+    attempt = combine_attempts(revision, started)
     if trial is None and report is not None and report.current_revision > revision.number:
         # The device has passed a revision that was rolled back. What it has failed before must be tried again.
         for number in device.failed_revisions.get(deployment.name, ()):
             if rule.revision <= number <= revision.number and _has_content(deployment, number, device, values, content):
                 trial = deployment.revisions[number].rollout.trial
     if report is None or report.state not in (FAILED, INCONCLUSIVE) or deployment.find_unknown_revision(report):
-        return Assignment(revision.number, content, revision.rollout.attempt, trial)
+        return Assignment(revision.number, content, attempt, trial)
     # A device tries again whenever the number or the attempt changes.
     if report.revision == revision.number:
         # Resuming a rollout repeats the inconclusive trials, but not the failed ones.
         is_verdict_kept = report.state == FAILED
-    elif revision is deployment.complete and rule.revision <= report.revision < revision.number:
+    elif not started and rule.revision <= report.revision < revision.number:
         # Changes for other devices are no reason to try again.
         is_verdict_kept = _has_content(deployment, report.revision, device, values, content)
     else:
         is_verdict_kept = False
     if is_verdict_kept:
         return Assignment(report.revision, content, report.attempt, trial)
-    return Assignment(revision.number, content, revision.rollout.attempt, trial)
+    return Assignment(revision.number, content, attempt, trial)
 
 
 def _has_content(
@@ -131,13 +143,20 @@ def _has_content(
 
 
 def _choose_trial(
-    deployment: Deployment, revision: Revision, rule: CodeRule, report: DeploymentReport | None
+    deployment: Deployment,
+    revision: Revision,
+    untried: Revision | None,
+    rule: CodeRule,
+    report: DeploymentReport | None,
 ) -> TrialOptions | None:
     passed = report.current_revision if report else 0
-    trial = revision.rollout.trial
-    if report is not None and report.revision > revision.number and passed >= revision.number:
+    trial = (untried or revision).rollout.trial
+    is_new_code = passed < rule.revision
+    if report is not None and deployment.find_unknown_revision(report):
+        is_new_code = rule.release is not None and report.version != release_version(rule.release.digest)
+    elif report is not None and untried is None and report.revision > revision.number and passed >= revision.number:
         return None  # The device returns from a revision that was rolled back or superseded.
-    code_trial = deployment.revisions[rule.revision].rollout.trial if passed < rule.revision else None
+    code_trial = deployment.revisions[rule.revision].rollout.trial if is_new_code else None
     # Code that is new to the device is judged as its `deploy` asked, whichever change has come since.
     if trial is not None and code_trial is not None:
         return TrialOptions(trial.window_s, trial.allow_silent or code_trial.allow_silent)

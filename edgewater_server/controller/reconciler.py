@@ -96,12 +96,16 @@ class Reconciler:
             # Revocation and secrets depend on the certificate that a short report leaves out.
             stored = device.report
             report = replace(
-                report, certificate=stored.certificate, platform=stored.platform, send_interval_s=stored.send_interval_s
+                report,
+                certificate=stored.certificate,
+                platform=stored.platform,
+                send_interval_s=stored.send_interval_s,
+                origins=stored.origins,
             )
         if fleet.has_left(name, report.certificate, fleet.get_now()):
             return
         try:
-            self._has_news |= fleet.devices.record(name, report, broker, fleet.get_now(), fleet.clock.monotonic_s())
+            self._has_news |= fleet.record_report(name, report, broker)
         except LimitError as error:
             if self._is_due("full", _WARNING_S):
                 log.warning("ignored the report of %s: %s", name, error)
@@ -109,7 +113,6 @@ class Reconciler:
         if needs_receipt:
             receipt = protocol.CertificateReceipt(report.certificate_id)
             self._send(broker, protocol.desired_topic(name), protocol.encode(receipt))
-        fleet.discard_plan(name)
         if report.stopping or all(entry.state != protocol.DOWNLOADING for entry in report.deployments):
             self.downloads.finish(name)
         if fleet.registry is not None and not report.stopping:
@@ -150,8 +153,18 @@ class Reconciler:
         secrets = b""
         if content.secrets:
             secrets = self._fleet.signer.encrypt(device.report.certificate, protocol.encode_secrets(content.secrets))
+        deployment = self._fleet.deployments[name]
+        index = deployment.get_index_with(deployment.list_started(device.name))
+        origins = index.find_origins(device.name, self._fleet.require_registry().get_values(device.name))
         return DesiredDeployment(
-            name, assignment.revision, content.release, content.config, secrets, assignment.trial, assignment.attempt
+            name,
+            assignment.revision,
+            content.release,
+            content.config,
+            secrets,
+            assignment.trial,
+            assignment.attempt,
+            origins,
         )
 
     def tick(self, *, is_connected: bool, is_registry_current: bool) -> bool:

@@ -26,7 +26,7 @@ from edgewater.protocol.deployments import (
 )
 from edgewater.text.plurals import count_of
 
-__all__ = ["DeviceProgress", "Rollout", "Stage", "StageMember"]
+__all__ = ["DeviceProgress", "Rollout", "Stage", "StageMember", "list_devices"]
 
 _OFFLINE_WINDOWS = 5
 _OFFLINE_MIN_S = 120.0
@@ -34,14 +34,25 @@ _STALLED_S = 1800.0
 
 
 class DeviceProgress(NamedTuple):
-    """A device that the revision changes. `report` is None unless the device holds its present desired state."""
+    """A device that the revision changes. `report` is None unless the device holds its present desired state.
+
+    Attributes:
+        busy_with: Another active revision that the device is trying, or that hides this one. It cannot be drawn then.
+        can_judge: Whether a failure counts. It does not on a device that has never run the complete revision either.
+    """
 
     connected: bool
     report: DeploymentReport | None = None
+    busy_with: int = 0
+    can_judge: bool = True
+
+    @property
+    def is_available(self) -> bool:
+        return self.connected and not self.busy_with
 
 
 class StageMember(msgspec.Struct, omit_defaults=True):
-    """A device that has been given the revision. It is "skipped" if a user resumed the rollout without it."""
+    """A device that has been given the revision. It is "skipped" if the rollout goes on without its verdict."""
 
     outcome: Literal["", "passed", "failed", "skipped"] = ""
     offline_since: float | None = None
@@ -95,6 +106,10 @@ class Rollout(msgspec.Struct, omit_defaults=True):
         """Return True if `device` must get this revision, and False if it must get the last completed one."""
         return self.state == "complete" or (self.is_active and any(device in stage.members for stage in self.stages))
 
+    def get_outcome(self, device: str) -> str:
+        """Return the outcome of a device that has been started."""
+        return next(stage.members[device].outcome for stage in self.stages if device in stage.members)
+
     def advance(self, devices: Mapping[str, DeviceProgress], now: float, generator: random.Random) -> bool:
         """Count the verdicts, and start, pause, complete or roll back. Return True if anything has changed.
 
@@ -138,9 +153,13 @@ class Rollout(msgspec.Struct, omit_defaults=True):
         self._end("rolled back", reason, now)
 
     def supersede(self, revision: int, now: float) -> None:
-        """End the rollout, if it is active, because a newer revision takes its place."""
+        """End the rollout, if it is active, because a newer revision replaces all of its rules."""
         if self.is_active:
             self._end("superseded", f"superseded by revision {revision}", now)
+
+    def skip_stages(self, now: float) -> None:
+        """Complete the rollout. Its devices still get the revision with a trial."""
+        self._end("complete", "", now)
 
     def _require_active(self, action: str) -> None:
         if not self.is_active:
@@ -162,7 +181,7 @@ class Rollout(msgspec.Struct, omit_defaults=True):
             for name, member in list(stage.members.items()):
                 if member.outcome in ("passed", "failed"):
                     continue
-                if name not in devices:
+                if name not in devices or devices[name].busy_with:
                     del stage.members[name]
                     continue
                 report = self._get_report(devices[name])
@@ -173,7 +192,7 @@ class Rollout(msgspec.Struct, omit_defaults=True):
                 if report is not None and report.state == RUNNING:
                     member.outcome = "passed"
                 elif report is not None and report.state == FAILED:
-                    member.outcome = "failed"
+                    member.outcome = "failed" if devices[name].can_judge else "skipped"
                     self.failure = self.failure or f"{name}: {report.reason}"
 
     def _roll_back_if_too_many_failed(self, devices: Mapping[str, DeviceProgress], now: float) -> None:
@@ -184,7 +203,7 @@ class Rollout(msgspec.Struct, omit_defaults=True):
         reports = [report for name in failed if name in devices and (report := self._get_report(devices[name]))]
         strikes = max((report.strikes for report in reports), default=0)
         reason = (
-            f"revision {self.revision} failed {f'{strikes} times ' if strikes > 1 else ''}on {_list_devices(failed)}"
+            f"revision {self.revision} failed {f'{strikes} times ' if strikes > 1 else ''}on {list_devices(failed)}"
         )
         previous = {report.current_revision for report in reports}
         if strikes > 1 and len(previous) == 1 and 0 not in previous:
@@ -196,15 +215,18 @@ class Rollout(msgspec.Struct, omit_defaults=True):
             if not devices:
                 self._end("complete", "", now)
                 return
-            if not any(device.connected for device in devices.values()):
-                self.reason = f"waiting for a device to connect: {_list_devices(sorted(devices))}"
+            if not any(device.is_available for device in devices.values()):
+                self.reason = _describe_wait(devices, sorted(devices))
                 return
             self.stages.append(Stage(now))
         while True:
             sizes = sorted({1, max(1, len(devices) // 10), max(1, len(devices))})
             self.stage_count = max(len(sizes), len(self.stages))
-            self._draw_members(devices, sizes[min(len(self.stages), len(sizes)) - 1], generator)
+            is_full = self._draw_members(devices, sizes[min(len(self.stages), len(sizes)) - 1], generator)
             if not self._has_stage_ended(devices, now):
+                return
+            if not is_full and (busy := sorted(name for name in devices if self._is_awaited(name, devices[name]))):
+                self.reason = _describe_wait(devices, busy)
                 return
             if len(self.stages) >= len(sizes):
                 self._end("complete", "", now)
@@ -212,14 +234,20 @@ class Rollout(msgspec.Struct, omit_defaults=True):
             self.stages[-1].ended_at = now
             self.stages.append(Stage(now))
 
-    def _draw_members(self, devices: Mapping[str, DeviceProgress], size: int, generator: random.Random) -> None:
-        """Add connected devices to the present stage until `size` devices have been started in all stages."""
+    def _draw_members(self, devices: Mapping[str, DeviceProgress], size: int, generator: random.Random) -> bool:
+        """Add devices to the present stage until `size` have been started in all stages. Return whether they have."""
         started = {name: member for stage in self.stages for name, member in stage.members.items()}
         missing = size - sum(name in devices and member.outcome != "skipped" for name, member in started.items())
-        if missing > 0:
-            available = sorted(name for name, device in devices.items() if device.connected and name not in started)
-            for name in generator.sample(available, min(missing, len(available))):
-                self.stages[-1].members[name] = StageMember()
+        if missing <= 0:
+            return True
+        available = sorted(name for name, device in devices.items() if device.is_available and name not in started)
+        for name in generator.sample(available, min(missing, len(available))):
+            self.stages[-1].members[name] = StageMember()
+        return len(available) >= missing
+
+    def _is_awaited(self, name: str, device: DeviceProgress) -> bool:
+        """Return True if the device can be drawn as soon as its trial of another revision has ended."""
+        return device.connected and bool(device.busy_with) and not self.includes(name)
 
     def _has_stage_ended(self, devices: Mapping[str, DeviceProgress], now: float) -> bool:
         """Return True if 90 % have a verdict. Pause if that cannot happen."""
@@ -240,7 +268,7 @@ class Rollout(msgspec.Struct, omit_defaults=True):
         if devices and not any(stage.count("passed") for stage in self.stages) and not members:
             # Nobody has tried the revision, and nobody is left to draw.
             untried = sorted(name for name in devices if not self.includes(name))
-            self.reason = f"waiting for a device to connect: {_list_devices(untried)}" if untried else ""
+            self.reason = _describe_wait(devices, untried) if untried else ""
             return not untried
         return 10 * len(pending) <= len(members)
 
@@ -270,7 +298,14 @@ class Rollout(msgspec.Struct, omit_defaults=True):
         return ""
 
 
-def _list_devices(names: list[str]) -> str:
+def _describe_wait(devices: Mapping[str, DeviceProgress], names: list[str]) -> str:
+    if busy := [name for name in names if devices[name].busy_with]:
+        return f"waiting for revision {devices[busy[0]].busy_with} on {list_devices(busy)}"
+    return f"waiting for a device to connect: {list_devices(names)}"
+
+
+def list_devices(names: list[str]) -> str:
+    """Return a text such as "a, b and 7 more devices"."""
     if len(names) > 3:
         return f"{', '.join(names[:2])} and {len(names) - 2:,} more devices"
     return f"{', '.join(names[:-1])} and {names[-1]}" if names[1:] else names[0]

@@ -2,10 +2,14 @@
 
 For code, the newest matching rule wins. For a value, a device's own beats the newest matching group's, which beats the
 one for all devices. Values and secrets share their keys.
+
+An edit is a spec with only the rules of one command. Merging edits gives the same result in any order, because each
+rule knows the revision that asked for it.
 """
 
 from __future__ import annotations
 
+import itertools
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
@@ -18,24 +22,36 @@ from edgewater.protocol.releases import Blob
 
 from .targets import ALL, Selector
 
-__all__ = ["CodeRule", "Content", "Spec", "SpecIndex", "ValueRule"]
+__all__ = ["CODE_ORIGIN", "CodeRule", "Content", "Spec", "SpecIndex", "ValueRule"]
+
+CODE_ORIGIN = ""
+"""The key of the code among the origins. No value can have it."""
 
 
-class CodeRule(msgspec.Struct, frozen=True):
-    """The release for the devices in `to`, or None to remove the deployment. `revision` last stated this rule."""
+class CodeRule(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The release for the devices in `to`, or None to remove the deployment.
+
+    Attributes:
+        revision: The revision with which the rule last took effect. A device that is behind it has not tried the code.
+        origin: The revision that asked for the rule, or 0 if it is older than this field.
+        overwrites: The revision that allowed the rule to replace what a device has and a restored store lacks, or 0.
+    """
 
     to: Selector
     release: Blob | None
     revision: int
+    origin: int = 0
+    overwrites: int = 0
 
 
 class ValueRule(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A value for one device, for a group or for all."""
+    """A value for one device, for a group or for all. `origin` is the revision that asked for it."""
 
     to: Selector
     key: str
     value: Any
     secret: bool = False
+    origin: int = 0
 
 
 class Content(NamedTuple):
@@ -54,69 +70,115 @@ class Content(NamedTuple):
 
 
 class Spec(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The rules of a deployment, oldest first."""
+    """The rules of a deployment, oldest first. `unset` has the values that were deleted, without their content."""
 
     code: tuple[CodeRule, ...] = ()
     values: tuple[ValueRule, ...] = ()
+    unset: tuple[ValueRule, ...] = ()
 
     @property
     def releases(self) -> set[Blob]:
         return {rule.release for rule in self.code if rule.release is not None}
 
+    @property
+    def selectors(self) -> set[Selector]:
+        return {rule.to for rule in self.code} | {rule.to for rule in (*self.values, *self.unset)}
+
+    @property
+    def origins(self) -> set[int]:
+        return {rule.origin for rule in self.code} | {rule.origin for rule in (*self.values, *self.unset)}
+
     def encode(self) -> bytes:
         """Return bytes that are equal for specs with the same rules, whichever revision stated them."""
-        return msgspec.json.encode(([(rule.to, rule.release) for rule in self.code], self.values), order="sorted")
+        code = [(rule.to, rule.release) for rule in self.code]
+        values = [(rule.to, rule.key, rule.value, rule.secret) for rule in self.values]
+        return msgspec.json.encode((code, values), order="sorted")
 
-    def find_changed_values(self, other: Spec) -> set[tuple[Selector, str]]:
-        """Return the targets and key of each value or secret that differs in `other`, or that only one spec has."""
-        own, others = (
-            {(rule.to, rule.key): msgspec.json.encode(rule, order="sorted") for rule in spec.values}
-            for spec in (self, other)
+    def merge(self, edit: Spec) -> Spec:
+        """Return the rules of both in the order in which they were asked for, less those that later ones replace."""
+        code = _drop_replaced_code(sorted((*self.code, *edit.code), key=lambda rule: rule.origin))
+        entries = [(rule, True) for rule in (*self.unset, *edit.unset)]
+        entries += [(rule, False) for rule in (*self.values, *edit.values)]
+        newest: dict[tuple[Selector, str], tuple[ValueRule, bool]] = {}
+        for rule, is_unset in sorted(entries, key=lambda entry: entry[0].origin):
+            newest.pop((rule.to, rule.key), None)
+            newest[rule.to, rule.key] = (rule, is_unset)
+        values = tuple(rule for rule, is_unset in newest.values() if not is_unset)
+        return Spec(code, values, tuple(rule for rule, is_unset in newest.values() if is_unset))
+
+    def subtract(self, earlier: Spec, revision: int) -> Spec:
+        """Return an edit that turns `earlier` into this spec."""
+        code = itertools.dropwhile(lambda rule: rule in earlier.code, self.code)
+        old = {(rule.to, rule.key): msgspec.json.encode(rule) for rule in earlier.values}
+        values = [rule for rule in self.values if old.pop((rule.to, rule.key), None) != msgspec.json.encode(rule)]
+        return Spec(
+            tuple(replace(rule, origin=revision) for rule in code),
+            tuple(replace(rule, origin=revision) for rule in values),
+            tuple(ValueRule(to, key, None, origin=revision) for to, key in old),
         )
-        return {scope for scope, _ in own.items() ^ others.items()}
 
     def with_release(self, to: Selector, release: Blob | None, revision: int) -> Spec:
-        """Add a rule for code, and drop what it makes redundant."""
-        kept = []
-        for rule in self.code if to != ALL else ():
-            if rule.to.devices and (remaining := rule.to.devices - to.devices):
-                kept.append(replace(rule, to=Selector(devices=remaining)))
-            elif not rule.to.devices and rule.to != to:
-                kept.append(rule)
-        return replace(self, code=(*kept, CodeRule(to, release, revision)))
+        return self.merge(Spec((CodeRule(to, release, revision, revision),)))
 
-    def with_release_for_present_targets(self, release: Blob, revision: int) -> Spec:
-        code = tuple(CodeRule(rule.to, release, revision) if rule.release else rule for rule in self.code)
-        return replace(self, code=code)
+    def create_edit_for_present_targets(self, release: Blob, revision: int) -> Spec:
+        code = (
+            CodeRule(rule.to, release, revision, revision) if rule.release else replace(rule, origin=revision)
+            for rule in self.code
+        )
+        return Spec(tuple(code))
 
-    def with_values(self, to: Selector, values: Mapping[str, Any], *, secret: bool) -> Spec:
-        added = [ValueRule(scope, key, value, secret) for scope in _split(to) for key, value in values.items()]
-        replaced = {(rule.to, rule.key) for rule in added}
-        return replace(self, values=(*(rule for rule in self.values if (rule.to, rule.key) not in replaced), *added))
+    def with_values(self, to: Selector, values: Mapping[str, Any], revision: int, *, secret: bool) -> Spec:
+        added = (
+            ValueRule(scope, key, value, secret, revision) for scope in _split(to) for key, value in values.items()
+        )
+        return self.merge(Spec(values=tuple(added)))
 
-    def without_values(self, to: Selector, keys: Iterable[str]) -> Spec:
-        """Delete values that were set for exactly these targets. Raise RejectError if a key has none."""
+    def create_unset_edit(self, to: Selector, keys: Iterable[str], revision: int) -> Spec:
+        """Return the deletion of the values of exactly these targets. Raise RejectError if a key has none."""
         scopes = set(_split(to))
-        remaining = self.values
+        unset: list[ValueRule] = []
         for key in dict.fromkeys(keys):
-            set_for = [rule.to for rule in remaining if rule.key == key]
+            set_for = [rule.to for rule in self.values if rule.key == key]
             if scopes.isdisjoint(set_for):
                 hint = f"; it is set for {'; '.join(map(str, set_for[:10]))}" if set_for else ""
                 raise RejectError(f"{quote_value(key)} is not set for {to}{hint}")
-            remaining = tuple(rule for rule in remaining if rule.key != key or rule.to not in scopes)
-        return replace(self, values=remaining)
+            unset += (ValueRule(scope, key, None, origin=revision) for scope in set_for if scope in scopes)
+        return Spec(unset=tuple(unset))
+
+    def taking_effect_with(self, revision: int) -> Spec:
+        return replace(self, code=tuple(replace(rule, revision=revision) for rule in self.code))
+
+    def overwriting(self, revision: int) -> Spec:
+        return replace(self, code=tuple(replace(rule, overwrites=revision) for rule in self.code))
 
     def restored_from(self, earlier: Spec, revision: int) -> Spec:
         """Return the code and configuration of `earlier`. Its secrets are restored only if nothing else differs."""
-        values = earlier.values
         if self._without_secrets().encode() != earlier._without_secrets().encode():
             secrets = [rule for rule in self.values if rule.secret]
             taken = {(rule.to, rule.key) for rule in secrets}
-            values = (*(rule for rule in values if not rule.secret and (rule.to, rule.key) not in taken), *secrets)
-        return Spec(tuple(replace(rule, revision=revision) for rule in earlier.code), values)
+            values = (rule for rule in earlier.values if not rule.secret and (rule.to, rule.key) not in taken)
+            unset = (rule for rule in earlier.unset if (rule.to, rule.key) not in taken)
+            earlier = Spec(earlier.code, (*values, *secrets), tuple(unset))
+        return earlier.taking_effect_with(revision)
 
     def _without_secrets(self) -> Spec:
         return replace(self, values=tuple(rule for rule in self.values if not rule.secret))
+
+
+def _drop_replaced_code(rules: list[CodeRule]) -> tuple[CodeRule, ...]:
+    kept: list[CodeRule] = []
+    named: set[str] = set()
+    groups: set[Selector] = set()
+    for rule in reversed(rules):
+        if remaining := rule.to.devices - named:
+            kept.append(replace(rule, to=Selector(devices=remaining)))
+            named |= remaining
+        elif not rule.to.devices and rule.to not in groups:
+            kept.append(rule)
+            groups.add(rule.to)
+        if rule.to == ALL:
+            break
+    return tuple(reversed(kept))
 
 
 def _split(to: Selector) -> list[Selector]:
@@ -128,6 +190,7 @@ class SpecIndex:
 
     def __init__(self, spec: Spec) -> None:
         self._code = spec.code
+        self._unset = spec.unset
         self._named_code = {device: place for place, rule in enumerate(spec.code) for device in rule.to.devices}
         self._group_code = [place for place, rule in enumerate(spec.code) if not rule.to.devices]
         self._group_values = sorted((rule for rule in spec.values if not rule.to.devices), key=lambda r: r.to != ALL)
@@ -147,10 +210,24 @@ class SpecIndex:
         rule = self.find_code_rule(device, values)
         if rule is None or rule.release is None:
             return None
-        matching = [rule for rule in self._group_values if rule.to.matches(device, values)]
-        winners = {rule.key: rule for rule in (*matching, *self._named_values.get(device, ()))}.values()
+        winners = self._find_value_rules(device, values)
         return Content(
             rule.release,
             {rule.key: rule.value for rule in winners if not rule.secret},
             {rule.key: rule.value for rule in winners if rule.secret},
         )
+
+    def _find_value_rules(self, device: str, values: Mapping[str, str]) -> Iterable[ValueRule]:
+        matching = [rule for rule in self._group_values if rule.to.matches(device, values)]
+        return {rule.key: rule for rule in (*matching, *self._named_values.get(device, ()))}.values()
+
+    def find_origins(self, device: str, values: Mapping[str, str]) -> dict[str, int]:
+        """Return the revision that asked for the device's code and for each of its values, or {} if it has no code."""
+        code = self.find_code_rule(device, values)
+        if code is None or code.release is None:
+            return {}
+        return {CODE_ORIGIN: code.origin} | {rule.key: rule.origin for rule in self._find_value_rules(device, values)}
+
+    def find_unset_since(self, revision: int, device: str, values: Mapping[str, str]) -> set[str]:
+        """Return the keys that were deleted for the device after `revision`."""
+        return {rule.key for rule in self._unset if rule.origin > revision and rule.to.matches(device, values)}

@@ -2,6 +2,7 @@
 
     controller.sqlite   revisions with their configuration, secrets and rollouts; the last report of each device
     files/              manifests and files, by SHA-256
+    restored            an empty file, from `edgewater restore` until the controller's next start
 
 Guarantees: each change is one synced transaction, and its files are stored before it. `edgewater backup` copies the
 database before the files, so a copy never refers to a file that it lacks. Only one controller can use the folder.
@@ -21,22 +22,29 @@ import msgspec
 from edgewater.errors import RetryError, StopError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
-from edgewater.system.durable_folders import make_folder
+from edgewater.system.durable_folders import make_folder, sync_folder
 from edgewater.system.file_locks import try_lock
 
 from .devices import StoredDevice
 from .files import FileStore
 from .revisions import Revision
 
-__all__ = ["DATABASE", "Store"]
+__all__ = ["DATABASE", "Store", "mark_restored"]
 
 DATABASE = "controller.sqlite"
+_RESTORED = "restored"
 _VERSION = 1
 _SCHEMA = """
 CREATE TABLE settings (name TEXT PRIMARY KEY, value) WITHOUT ROWID;
 CREATE TABLE revisions (deployment TEXT, number INTEGER, revision TEXT, PRIMARY KEY (deployment, number));
 CREATE TABLE devices (name TEXT PRIMARY KEY, device TEXT);
 """
+
+
+def mark_restored(directory: Path) -> None:
+    """Tell the next controller that this folder comes from a backup. Raise OSError on failure."""
+    (directory / _RESTORED).touch()
+    sync_folder(directory)
 
 
 class Store:
@@ -53,6 +61,7 @@ class Store:
                 self._connection = sqlite3.connect(self._path, timeout=10.0)
                 exits.callback(self._connection.close)
                 self._prepare()
+                self._record_restore(directory)
                 self.files = FileStore(directory / "files")
             except (OSError, sqlite3.Error) as error:
                 raise _unusable_error(directory, error) from None
@@ -69,6 +78,22 @@ class Store:
         if version != _VERSION:
             raise StopError(f"{self._path} has version {version}, this release knows {_VERSION}; upgrade Edgewater")
         self.key: bytes = execute("SELECT value FROM settings WHERE name = 'key'").fetchone()[0]
+
+    def _record_restore(self, directory: Path) -> None:
+        if not (directory / _RESTORED).exists():
+            return
+        with self._connection as connection:
+            newest = dict(connection.execute("SELECT deployment, max(number) FROM revisions GROUP BY deployment"))
+            connection.execute("INSERT OR REPLACE INTO settings VALUES ('restored_at', ?)", [_to_json(newest)])
+            connection.execute("UPDATE devices SET device = json_set(device, '$.is_from_backup', json('true'))")
+        (directory / _RESTORED).unlink()
+        sync_folder(directory)
+
+    def load_restored_at(self) -> dict[str, int] | None:
+        """Return the newest revision of each deployment at the last restore, or None if there was none."""
+        with self._reading():
+            row = self._connection.execute("SELECT value FROM settings WHERE name = 'restored_at'").fetchone()
+            return None if row is None else msgspec.json.decode(row[0], type=dict[str, int])
 
     def close(self) -> None:
         self._exits.close()
@@ -114,7 +139,7 @@ class Store:
             raise RetryError(f"{self._path} cannot be written: {error}; check the controller's disk") from None
 
 
-def _to_json(value: Revision | StoredDevice) -> str:
+def _to_json(value: object) -> str:
     return msgspec.json.encode(value).decode()
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -11,6 +11,7 @@ import msgspec
 from edgewater.protocol import deployments as protocol
 
 from .api_types import (
+    MISSED_STATES,
     ConfigValue,
     Counters,
     DeploymentStatus,
@@ -26,7 +27,8 @@ from .api_types import (
 from .devices import Device
 from .fleet import Fleet
 from .plans import is_changed_by_rollout
-from .revisions import Deployment
+from .revisions import Deployment, Revision
+from .rollout import list_devices
 from .specs import Spec, SpecIndex
 from .targets import Selector
 
@@ -60,25 +62,31 @@ def list_deployments(fleet: Fleet) -> list[DeploymentStatus]:
     ]
 
 
-def describe_deployment(fleet: Fleet, deployment: Deployment) -> DeploymentStatus:
-    rows = list_device_states(fleet, deployment)
-    started = [row for row in rows if row.desired == deployment.newest.number] or rows
+def describe_deployment(fleet: Fleet, deployment: Deployment, revision: Revision | None = None) -> DeploymentStatus:
+    """Describe a deployment with the rollout of `revision`, or by default with that of its last change."""
+    shown = revision or deployment.last_asked
+    rows = list_device_states(fleet, deployment, revision)
+    started = [row for row in rows if row.desired and shown.rollout.includes(row.device)] or rows
+    rollout = describe_rollout(deployment, shown)
+    if rollout.state == "complete" and (missed := [row.device for row in rows if row.state in MISSED_STATES]):
+        rollout = msgspec.structs.replace(rollout, reason=f"except on {list_devices(missed)}")
     return DeploymentStatus(
         name=deployment.name,
         revision=deployment.complete.number if deployment.complete else None,
         targets=[
             Target(str(rule.to), rule.release.digest if rule.release else None) for rule in deployment.head_spec.code
         ],
-        rollout=describe_rollout(deployment),
+        rollout=rollout,
         states=dict(Counter(row.state for row in rows)),
         before=_add_counters([row.before for row in started]),
         after=_add_counters([row.after for row in started]),
         devices=rows,
+        other_rollouts=[describe_rollout(deployment, other) for other in deployment.active if other is not shown],
     )
 
 
-def describe_rollout(deployment: Deployment) -> RolloutStatus:
-    rollout = deployment.newest.rollout
+def describe_rollout(deployment: Deployment, revision: Revision) -> RolloutStatus:
+    rollout = revision.rollout
     return RolloutStatus(
         revision=rollout.revision,
         state=rollout.state,
@@ -150,7 +158,7 @@ def describe_device(fleet: Fleet, name: str) -> DeviceStatus:
     rows = [] if has_left else [_describe(fleet, deployment, name) for deployment in fleet.deployments.values()]
     if device is not None:
         rows += [
-            _describe_unknown(device, entry)
+            _describe_unknown(device, entry.name, "the server does not know it; it is left alone until you deploy it")
             for entry in device.report.deployments
             if entry.name not in fleet.deployments
         ]
@@ -164,10 +172,15 @@ def describe_device(fleet: Fleet, name: str) -> DeviceStatus:
     )
 
 
-def list_device_states(fleet: Fleet, deployment: Deployment) -> list[DeviceDeployment]:
-    """Return a row for each device that is a target of the deployment, or still has it."""
+def list_device_states(
+    fleet: Fleet, deployment: Deployment, revision: Revision | None = None
+) -> list[DeviceDeployment]:
+    """Return a row for each device that is a target of the deployment, or still has it.
+
+    With a `revision`, only its rollout counts for whether a device is waiting.
+    """
     names = _list_names(fleet, (rule.to for rule in deployment.head_spec.code))
-    return [row for name in names if (row := _describe(fleet, deployment, name))]
+    return [row for name in names if (row := _describe(fleet, deployment, name, revision))]
 
 
 def _list_names(fleet: Fleet, selectors: Iterable[Selector]) -> list[str]:
@@ -177,7 +190,9 @@ def _list_names(fleet: Fleet, selectors: Iterable[Selector]) -> list[str]:
     return sorted({*fleet.devices.by_name, *(name for name in others if not registry.has_left(name, None))})
 
 
-def _describe(fleet: Fleet, deployment: Deployment, name: str) -> DeviceDeployment | None:
+def _describe(
+    fleet: Fleet, deployment: Deployment, name: str, revision: Revision | None = None
+) -> DeviceDeployment | None:
     values = fleet.require_registry().get_values(name)
     is_target = deployment.head_index.resolve(name, values) is not None
     if (device := fleet.devices.by_name.get(name)) is None:
@@ -186,22 +201,25 @@ def _describe(fleet: Fleet, deployment: Deployment, name: str) -> DeviceDeployme
         return DeviceDeployment(
             device=name, deployment=deployment.name, desired=None, reported=None, state="not accepting"
         )
-    assignment = fleet.get_plan(device).assignments.get(deployment.name)
+    plan = fleet.get_plan(device)
+    if reason := plan.left_alone.get(deployment.name):
+        return _describe_unknown(device, deployment.name, reason)
+    assignment = plan.assignments.get(deployment.name)
     report = device.get_deployment(deployment.name)
-    if assignment is None and report is not None:
-        return _describe_unknown(device, report)
     if assignment is None and not is_target:
         return None
     current = fleet.get_current_report(device, deployment.name)
-    rollout = deployment.newest.rollout
+    rollout = (revision or deployment.last_asked).rollout
     state, detail = _describe_progress(current)
     # Rollouts wait longer for a missing device, but a command that follows `--now` need not.
     if not device.online or fleet.devices.is_missing(device, fleet.clock.monotonic_s()):
         state = "offline"
     elif assignment is not None and assignment.content is None:
         state = "blocked" if state == "blocked" else "removing"
-    elif (assignment is None or state == "running") and rollout.is_active and not rollout.includes(name):
-        state = "waiting" if assignment is None or is_changed_by_rollout(deployment, device, values) else state
+    elif assignment is None and revision is not None and not rollout.is_active:
+        return None  # Only another rollout has something for this device.
+    elif assignment is None or (state == "running" and _is_waiting(deployment, revision, device, values)):
+        state = "waiting"
     return DeviceDeployment(
         device=name,
         deployment=deployment.name,
@@ -216,6 +234,15 @@ def _describe(fleet: Fleet, deployment: Deployment, name: str) -> DeviceDeployme
     )
 
 
+def _is_waiting(deployment: Deployment, revision: Revision | None, device: Device, values: Mapping[str, str]) -> bool:
+    started = deployment.list_started(device.name)
+    return any(
+        is_changed_by_rollout(deployment, active, started, device, values)
+        for active in deployment.active
+        if (revision is None or active is revision) and not active.rollout.includes(device.name)
+    )
+
+
 def _describe_progress(report: protocol.DeploymentReport | None) -> tuple[DeviceState, str]:
     if report is None:
         return "updating", ""
@@ -227,14 +254,14 @@ def _describe_progress(report: protocol.DeploymentReport | None) -> tuple[Device
     return _STATES.get(report.state, "updating"), report.reason or report.last_error
 
 
-def _describe_unknown(device: Device, report: protocol.DeploymentReport) -> DeviceDeployment:
+def _describe_unknown(device: Device, name: str, reason: str) -> DeviceDeployment:
     return DeviceDeployment(
         device=device.name,
-        deployment=report.name,
+        deployment=name,
         desired=None,
-        reported=_get_running_revision(report),
+        reported=_get_running_revision(device.get_deployment(name)),
         state="unknown revision",
-        detail="it is left alone until you deploy to this device again",
+        detail=reason,
         last_seen_at=device.seen_at,
     )
 
@@ -251,7 +278,9 @@ def _find_installed_release(fleet: Fleet, name: str, device: Device) -> str:
     revision = deployment.revisions.get(report.current_revision) if report and deployment else None
     if report is None or not report.version or revision is None or revision.spec is None:
         return ""
-    return next((blob.digest for blob in revision.spec.releases if blob.digest.startswith(report.version)), "")
+    assert deployment is not None, "it has the revision"
+    releases = revision.spec.releases | deployment.head_spec.releases
+    return next((blob.digest for blob in releases if blob.digest.startswith(report.version)), "")
 
 
 def _get_platform(device: Device | None) -> dict[str, Any] | None:

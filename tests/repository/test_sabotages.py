@@ -4,6 +4,7 @@ import pytest
 
 from tests.property.alarms import sabotages as alarms
 from tests.property.derived import sabotages as derived
+from tests.simulation.deployments import sabotages as deployments
 from tests.simulation.flow import sabotages as flow
 from tests.simulation.lake_transaction import sabotages as transaction
 from tests.simulation.lake_transaction.sabotages import Edit, edited
@@ -16,6 +17,7 @@ EDITS = {
     **{f"flow: {sabotage.rule}": sabotage.edits for sabotage in flow.SABOTAGES},
     **{f"transaction: {sabotage.rule}": sabotage.edits for sabotage in transaction.SABOTAGES},
     **{f"rollout: {name}": (edit,) for name, edit in rollout.SABOTAGES.items()},
+    **{f"deployments: {name}": (edit,) for name, edit in deployments.SABOTAGES.items()},
 }
 
 

@@ -62,6 +62,8 @@ class ScriptedDevice:
     certificate: str
     broker: int = 0
     online: bool = True
+    knows_origins: bool = True
+    """An agent of ce631682 does not."""
     problem: str = ""
     """If this is set, the device refuses every state for that reason."""
     nonce: bytes = field(default_factory=lambda: os.urandom(protocol.NONCE_BYTES))
@@ -91,7 +93,9 @@ class ScriptedDevice:
 
     def build_report(self) -> Report:
         platform = Platform("x86_64", "3.11")
-        return Report(self.nonce, platform, self.state_id, (*self.reports.values(),), self.certificate, self.problem)
+        report = Report(self.nonce, platform, self.state_id, (*self.reports.values(),), self.certificate, self.problem)
+        origins = {name: entry.origins for name, entry in self.desired.items() if self.knows_origins}
+        return replace(report, origins=origins)
 
 
 class ControlledFleet:

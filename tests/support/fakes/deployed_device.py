@@ -28,7 +28,16 @@ from edgewater.protocol.deployments import Chunk, ChunkRefusal, ChunkRequest, De
 from edgewater.protocol.releases import Blob, Build, Manifest, Platform, ReleaseFile, describe_blob, encode_manifest
 from edgewater.system.clock import Clock, ManualClock
 
-__all__ = ["NAME", "PLATFORM", "TRIAL", "DeployedDevice", "FakeSupervisor", "ReleaseServer", "build_wheel"]
+__all__ = [
+    "NAME",
+    "PLATFORM",
+    "TRIAL",
+    "DeployedDevice",
+    "FakeSupervisor",
+    "InlineWorker",
+    "ReleaseServer",
+    "build_wheel",
+]
 
 NAME = "boiler"
 PLATFORM = Platform("aarch64", "3.11", "glibc", "2.36")
@@ -118,7 +127,7 @@ class FakeSupervisor:
         return DeploymentStatus("running", functions={name: counters})
 
 
-class _InlineWorker(Worker):
+class InlineWorker(Worker):
     def __init__(self) -> None:
         super().__init__(lambda: None)
 
@@ -133,8 +142,8 @@ class DeployedDevice:
         self.clock = ManualClock()
         self.supervisor = FakeSupervisor(self.clock)
         store = ReleaseStore(folder, PLATFORM)
-        installer = ReleaseInstaller(store, files.create_downloader(), _InlineWorker(), self.clock)
-        self.reconciler = Reconciler(folder, self.supervisor, installer, _InlineWorker(), self.clock)
+        installer = ReleaseInstaller(store, files.create_downloader(), InlineWorker(), self.clock)
+        self.reconciler = Reconciler(folder, self.supervisor, installer, InlineWorker(), self.clock)
 
     def assign(self, number: int, release: Blob, options: TrialOptions | None = None, **fields: Any) -> None:
         """Accept a desired state with one deployment. `fields` are those of a Revision."""

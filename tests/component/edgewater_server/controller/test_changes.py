@@ -71,25 +71,92 @@ def test_release_with_a_missing_file_is_refused(fleet):
 def test_new_revision_supersedes_a_running_one_and_falls_back_to_the_last_complete_one(fleet):
     fleet.deploy("v1", to="all", now=True)
     fleet.deploy("v2")
-    fleet.configure(values={"limit": 85})
+    fleet.deploy("v3")
     (canary,) = fleet.list_on_trial()
-    assert (fleet.get_sources()[canary.name], canary.desired[NAME].config) == ("v2", {"limit": 85})
+    assert fleet.get_sources()[canary.name] == "v3"
     fleet.end_trial(canary, FAILED)
     fleet.run()
     assert set(fleet.get_sources().values()) == {"v1"}
     assert [state for *_, state in list_history(fleet)] == ["rolled back", "superseded", "complete"]
 
 
-def test_change_without_stages_cannot_take_untried_code_to_all_devices(fleet):
+def test_two_changes_are_tried_on_different_devices_and_only_the_broken_one_is_undone(fleet):
     fleet.deploy("v1", to="all", now=True)
     fleet.deploy("v2")
-    for change in (
-        lambda: fleet.configure(values={"limit": 85}, now=True),
-        lambda: fleet.deploy("v3", to="north-1", now=True),
-        lambda: remove(fleet, "north-1"),
-    ):
-        with pytest.raises(RejectError, match="revision 2 of boiler is still rolling out"):
-            change()
+    (first,) = fleet.list_on_trial()
+    fleet.configure(values={"limit": 85})
+    (second,) = (device for device in fleet.list_on_trial() if device is not first)
+    assert (fleet.get_sources()[second.name], first.desired[NAME].config) == ("v1", {})
+    assert [rollout.revision for rollout in fleet.get_status().other_rollouts] == [2]
+    fleet.end_trial(first, FAILED)
+    fleet.run()
+    fleet.finish_trials()
+    assert set(fleet.get_sources().values()) == {"v1"}
+    assert [device.desired[NAME].config for device in fleet.devices.values()] == [{"limit": 85}] * 3
+
+
+def test_device_tries_one_change_at_a_time(fleet):
+    fleet.deploy("v1", to="all", now=True)
+    fleet.deploy("v2", to="north-1")
+    fleet.configure(to="north-1", values={"limit": 85})
+    assert fleet.get_status().rollout.reason == "waiting for revision 2 on north-1"
+    assert fleet.devices["north-1"].desired[NAME].config == {}
+    fleet.finish_trials()
+    assert (fleet.get_sources()["north-1"], fleet.devices["north-1"].desired[NAME].config) == ("v2", {"limit": 85})
+
+
+def test_code_that_is_hidden_by_a_later_trial_is_not_completed_untried(fleet):
+    fleet.deploy("v1", to="all", now=True)
+    fleet.deploy("v2", to="site=south")
+    fleet.deploy("v3", to="south-1")
+    assert [rollout.reason for rollout in fleet.get_status().other_rollouts] == ["waiting for revision 3 on south-1"]
+
+
+def test_code_that_completes_after_a_later_change_still_gets_a_trial_on_a_device_that_was_away(fleet):
+    fleet.deploy("v1", to="all", now=True)
+    fleet.deploy("v2")
+    fleet.configure(values={"limit": 85}, now=True)
+    away = next(device for device in fleet.devices.values() if device not in fleet.list_on_trial())
+    away.online = False
+    fleet.run(200)
+    fleet.finish_trials()
+    away.online = True
+    fleet.report(away)
+    fleet.run()
+    assert (fleet.list_on_trial(), away.desired[NAME].revision) == ([away], 4)
+    changes.roll_back(fleet.state, NAME, "anna", RollbackRequest(seen=3))
+    fleet.run()
+    assert set(fleet.get_sources().values()) == {"v2"}, "only the last command is undone"
+    assert [device.desired[NAME].config for device in fleet.devices.values()] == [{}] * 3
+
+
+def test_any_number_of_changes_can_wait_for_single_devices_but_not_for_groups(fleet):
+    fleet.deploy("v1", to="all", now=True)
+    for device in fleet.devices.values():
+        device.online = False
+    fleet.run(200)
+    count = changes.ACTIVE_MAX + 2
+    for number in range(count):
+        fleet.configure(to="south-1", values={f"key{number}": number})
+    for number in range(changes.ACTIVE_MAX):
+        fleet.configure(to="site=north", values={f"key{number}": number})
+    with pytest.raises(LimitError, match="active rollouts of boiler"):
+        fleet.configure(to="site=north", values={"more": 1})
+    fleet.devices["south-1"].online = True
+    fleet.report(fleet.devices["south-1"])
+    fleet.run()
+    (device,) = fleet.list_on_trial()
+    assert len(device.desired[NAME].config) == count
+
+
+def test_change_without_stages_takes_no_untried_code_along(fleet):
+    fleet.deploy("v1", to="all", now=True)
+    fleet.deploy("v2")
+    (canary,) = fleet.list_on_trial()
+    fleet.configure(values={"limit": 85}, now=True)
+    assert fleet.list_on_trial() == [canary]
+    assert sorted(fleet.get_sources().values()) == ["v1", "v1", "v2"]
+    assert [device.desired[NAME].config for device in fleet.devices.values()] == [{"limit": 85}] * 3
     fleet.deploy("v3", now=True)
     assert set(fleet.get_sources().values()) == {"v3"}
 
@@ -177,20 +244,14 @@ def test_limits_of_a_device_refuse_a_change_and_block_a_device_that_matches_late
         fleet.deploy("v1", name="one-more", to="site=north")
 
 
-def test_change_without_stages_cannot_take_untried_configuration_to_all_devices(fleet):
+def test_change_without_stages_takes_no_untried_configuration_along(fleet):
     fleet.deploy("v1", to="all", now=True)
     fleet.configure(values={"limit": -1})
-    for change in (
-        lambda: fleet.configure(to="north-1", secrets={"key": "x"}, now=True),
-        lambda: fleet.deploy("v2", now=True),
-    ):
-        with pytest.raises(RejectError, match="revision 2 of boiler is still rolling out"):
-            change()
+    fleet.deploy("v2", now=True)
+    assert sorted(len(device.desired[NAME].config) for device in fleet.devices.values()) == [0, 0, 1]
     fleet.configure(values={"limit": 85}, now=True)
     assert [device.desired[NAME].config for device in fleet.devices.values()] == [{"limit": 85}] * 3
     fleet.configure(unset=["limit"])
-    with pytest.raises(RejectError, match="revision 4 of boiler is still rolling out"):
-        fleet.deploy("v2", now=True)
     remove(fleet, "all")
     assert fleet.get_sources() == {}
 

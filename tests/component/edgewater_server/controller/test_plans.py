@@ -96,14 +96,20 @@ def test_returning_device_tries_code_that_was_staged_although_the_last_change_wa
     assert device.desired[NAME].trial == TrialOptions(30)
 
 
-def test_release_stays_allowed_to_be_silent_when_a_change_of_configuration_supersedes_it(fleet):
+def test_release_stays_allowed_to_be_silent_when_a_device_gets_it_with_a_later_change(fleet):
     fleet.deploy("v1", to="all", now=True)
+    away = fleet.devices["south-1"]
+    away.online = False
+    fleet.run(200)
     fleet.deploy("v2", allow_silent=True)
-    fleet.configure(values={"limit": 85}, trial_s=30)
-    assert [device.desired[NAME].trial for device in fleet.list_on_trial()] == [TrialOptions(30, allow_silent=True)]
     fleet.finish_trials()
-    fleet.configure(values={"limit": 86}, trial_s=30)
+    fleet.configure(values={"limit": 85}, trial_s=30)
     assert [device.desired[NAME].trial for device in fleet.list_on_trial()] == [TrialOptions(30)]
+    fleet.finish_trials()
+    away.online = True
+    fleet.report(away)
+    fleet.run()
+    assert away.desired[NAME].trial == TrialOptions(30, allow_silent=True)
 
 
 def test_canary_that_moves_out_of_the_targets_does_not_pass_the_stage(fleet):

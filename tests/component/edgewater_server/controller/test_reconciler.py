@@ -333,6 +333,28 @@ def test_old_backup_downgrades_nothing_until_code_is_deployed_again(fleet):
     assert fleet.get_status().states == {"running": 3}
 
 
+@pytest.mark.parametrize("knows_origins", [True, False])
+def test_deploy_after_a_restore_reverts_no_value_without_consent(fleet, knows_origins):
+    store, backup = fleet.directory / "store", fleet.directory / "backup"
+    for device in fleet.devices.values():
+        device.knows_origins = knows_origins
+    fleet.deploy("v1", to="all", now=True)
+    shutil.copytree(store, backup)
+    fleet.configure(values={"limit": 85}, now=True)
+    fleet.kill()
+    shutil.rmtree(store)
+    backup.rename(store)
+    fleet.start()
+    for device in fleet.devices.values():
+        fleet.report(device)
+    fleet.deploy("v2", now=True)
+    status = fleet.get_status()
+    assert (count_sources(fleet), status.rollout.reason) == ({"v1": 3}, "except on north-1, north-2 and south-1")
+    assert ("('limit')" in status.devices[0].detail) == knows_origins
+    fleet.deploy("v2", to="south-1", now=True, overwrite=True)
+    assert (count_sources(fleet), fleet.devices["south-1"].desired[NAME].config) == ({"v1": 2, "v2": 1}, {})
+
+
 def test_rollout_waits_while_the_store_cannot_be_written(fleet):
     canary = start_second_revision(fleet)
     database = fleet.state.store._connection

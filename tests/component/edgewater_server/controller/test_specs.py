@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import functools
 import random
 
 import pytest
 
 from edgewater.errors import RejectError
 from edgewater.protocol.releases import describe_blob
-from edgewater_server.controller.specs import Spec, SpecIndex
+from edgewater_server.controller.specs import Spec, SpecIndex, ValueRule
 from edgewater_server.controller.targets import ALL, parse_selector
 
 A, B = describe_blob(b"a"), describe_blob(b"b")
@@ -55,7 +56,7 @@ def test_newest_matching_deploy_wins_whatever_rules_were_dropped(seed):
 def test_value_of_a_device_beats_the_newest_group_which_beats_all():
     spec = Spec().with_release(ALL, A, 1)
     for to in ("pump-7", "site=north", "label.kind=pi4", "all"):
-        spec = spec.with_values(parse_selector(to), {"from": to}, secret=False)
+        spec = spec.with_values(parse_selector(to), {"from": to}, 2, secret=False)
 
     def resolve(device, values):
         return SpecIndex(spec).resolve(device, values).config["from"]
@@ -64,27 +65,50 @@ def test_value_of_a_device_beats_the_newest_group_which_beats_all():
     assert resolve("pump-8", NORTH_PI) == "label.kind=pi4"
     assert resolve("pump-8", {"site": "north"}) == "site=north"
     assert resolve("pump-8", {}) == "all"
-    spec = spec.with_values(parse_selector("site=north"), {"from": "again"}, secret=False)
+    spec = spec.with_values(parse_selector("site=north"), {"from": "again"}, 2, secret=False)
     assert resolve("pump-8", NORTH_PI) == "again"
 
 
 def test_secret_and_value_compete_for_one_key():
-    spec = Spec().with_release(ALL, A, 1).with_values(ALL, {"key": "none"}, secret=False)
-    index = SpecIndex(spec.with_values(parse_selector("pump-7"), {"key": "s"}, secret=True))
+    spec = Spec().with_release(ALL, A, 1).with_values(ALL, {"key": "none"}, 2, secret=False)
+    index = SpecIndex(spec.with_values(parse_selector("pump-7"), {"key": "s"}, 2, secret=True))
     assert index.resolve("pump-7", {})[1:] == ({}, {"key": "s"})
     assert index.resolve("pump-8", {})[1:] == ({"key": "none"}, {})
 
 
 def test_unset_removes_one_device_of_a_list_and_names_the_targets_of_a_missing_value():
-    spec = Spec().with_values(parse_selector("a,b"), {"limit": 1}, secret=False)
-    assert [str(rule.to) for rule in spec.without_values(parse_selector("a"), ["limit"]).values] == ["b"]
+    spec = Spec().with_values(parse_selector("a,b"), {"limit": 1}, 2, secret=False)
+    assert [str(rule.to) for rule in spec.merge(spec.create_unset_edit(parse_selector("a"), ["limit"], 3)).values] == [
+        "b"
+    ]
     with pytest.raises(RejectError, match="'limit' is not set for all; it is set for a; b"):
-        spec.without_values(ALL, ["limit"])
+        spec.create_unset_edit(ALL, ["limit"], 3)
 
 
 def test_rollback_restores_secrets_only_if_they_were_the_change():
-    old = Spec().with_release(ALL, A, 1).with_values(ALL, {"key": "old"}, secret=True)
-    rotated = old.with_values(ALL, {"key": "new"}, secret=True)
-    changed = rotated.with_release(ALL, B, 3).with_values(ALL, {"limit": 1}, secret=False)
+    old = Spec().with_release(ALL, A, 1).with_values(ALL, {"key": "old"}, 2, secret=True)
+    rotated = old.with_values(ALL, {"key": "new"}, 2, secret=True)
+    changed = rotated.with_release(ALL, B, 3).with_values(ALL, {"limit": 1}, 2, secret=False)
     assert SpecIndex(rotated.restored_from(old, 4)).resolve("a", {}) == (A, {}, {"key": "old"})
     assert SpecIndex(changed.restored_from(old, 4)).resolve("a", {}) == (A, {}, {"key": "new"})
+
+
+def test_edits_give_the_same_spec_in_any_order_and_a_difference_gives_it_back(seed):
+    generator = random.Random(seed)
+    targets = [parse_selector(text) for text in ("all", "a", "a,b", "site=north")]
+    for _ in range(200):
+        edits = []
+        for revision in range(1, 7):
+            to, key = generator.choice(targets), generator.choice("xy")
+            kinds = [
+                Spec().with_release(to, generator.choice([A, B, None]), revision),
+                Spec().with_values(to, {key: revision}, revision, secret=False),
+                Spec(unset=(ValueRule(generator.choice(targets[:2]), key, None, origin=revision),)),
+            ]
+            edits.append(generator.choice(kinds))
+        in_order = functools.reduce(Spec.merge, edits)
+        assert functools.reduce(Spec.merge, generator.sample(edits, len(edits))) == in_order
+        earlier = functools.reduce(Spec.merge, edits[:3])
+        derived = SpecIndex(earlier.merge(in_order.subtract(earlier, 7)))
+        for device in "abc":
+            assert derived.resolve(device, NORTH_PI) == SpecIndex(in_order).resolve(device, NORTH_PI)

@@ -243,6 +243,22 @@ def test_release_that_fills_the_disk_loses_its_own_files_once_it_has_stopped(
         assert {path.name for path in folder.rglob("*")} - own_files == {"boiler.py", "lib", "model"}
 
 
+def test_device_without_a_revision_repeats_a_failed_one_ever_more_rarely_and_keeps_its_verdict(
+    files: ReleaseServer, tmp_path: Path
+) -> None:
+    device = DeployedDevice(tmp_path / "spare", files)
+    device.assign(1, files.add_release({"boiler.py": RAISES}), TRIAL)
+    device.run(100)
+    starts = []
+    for _ in range(2):
+        before = len(device.supervisor.started)
+        for _ in range(900):
+            device.step()
+            assert (device.report.state, "KeyError" in device.report.reason) == ("failed", True)
+        starts.append(len(device.supervisor.started) - before)
+    assert starts[0] > starts[1] > 0
+
+
 def test_files_of_the_last_deployment_are_deleted_after_a_restart(
     device: DeployedDevice, files: ReleaseServer, tmp_path: Path
 ) -> None:

@@ -68,7 +68,7 @@ class FakeController:
         self.changed = True
         self.warnings: list[str] = []
 
-    def get_deployment(self, name):
+    def get_deployment(self, name, revision=None):
         status = self.statuses.pop(0) if self.statuses[1:] else self.statuses[0]
         if isinstance(status, BaseException):
             raise status
@@ -155,7 +155,12 @@ def test_deploy_follows_the_stages_across_a_restart_of_the_controller(run, contr
         ([make_status("rolled back", "running", failure=f"pump-7: {HOSTILE}")], 1, "pump-7: KeyError"),
         ([make_status("paused", "blocked", OPEN, reason=HOSTILE)], 1, "`edgewater deployments resume boiler`"),
         ([make_status("running", "trial", revision=5)], 1, "revision 5 has taken its place; revision 4 is superseded"),
-        ([make_status("complete", "updating"), make_status("complete", "failed")], 1, "not running it: pump-7"),
+        (
+            [make_status("complete", "updating"), make_status("complete", "failed")],
+            1,
+            "finished; not running it: pump-7",
+        ),
+        ([make_status("complete", "unknown revision")], 1, "finished; not running it: pump-7"),
         ([make_status("complete", "updating"), make_status("complete", "running")], 0, "complete; to be updated"),
         ([KeyboardInterrupt()], 130, "detached; the rollout goes on"),
     ],
