@@ -79,7 +79,8 @@ def _format_revision(revision: int | None) -> str:
 def _describe(rollout: RolloutStatus) -> str:
     is_staged = rollout.stages and rollout.state in ("running", "paused")
     stage = f" in stage {len(rollout.stages)}/{rollout.stage_count}" if is_staged else ""
-    return f"revision {rollout.revision} {rollout.state}{stage}" + (f": {rollout.reason}" if rollout.reason else "")
+    separator = ", " if rollout.state == "complete" else ": "
+    return separator.join(filter(None, (f"revision {rollout.revision} {rollout.state}{stage}", rollout.reason)))
 
 
 def _status(arguments: argparse.Namespace) -> int:

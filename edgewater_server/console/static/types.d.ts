@@ -322,6 +322,7 @@ declare namespace Api {
     revision: number | null;
     targets: { to: string; release: string | null }[];
     rollout: Rollout;
+    other_rollouts: Rollout[];
     states: Record<string, number>;
     before: Counters;
     after: Counters;

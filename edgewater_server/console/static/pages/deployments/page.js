@@ -20,18 +20,29 @@ const CONFIRMATIONS = { pause: "Paused", resume: "Resumed", rollback: "Rolling b
 
 /** @typedef {keyof typeof CONFIRMATIONS} Action */
 
+/**
+ * Whether any rollout of a deployment is in this state.
+ * @param {Api.Deployment} deployment
+ * @param {string} state
+ */
+function hasRollout({ rollout, other_rollouts: others }, state) {
+  return [rollout, ...others].some((entry) => entry.state === state);
+}
+
 /** @param {Api.Deployment} deployment */
-function needsAttention({ rollout, states }) {
+function needsAttention(deployment) {
+  const { states } = deployment;
   const styles = Object.keys(states)
     .filter((state) => states[state])
     .map((state) => describeState(state).style);
-  return ["paused", "rolled back"].includes(rollout.state) || styles.includes("bad") || styles.includes("warn");
+  const hasStopped = hasRollout(deployment, "paused") || hasRollout(deployment, "rolled back");
+  return hasStopped || styles.includes("bad") || styles.includes("warn");
 }
 
 /** @param {Api.Deployments} answer */
 function describeAll({ controller, deployments }) {
   const troubled = deployments.filter(needsAttention).length;
-  const active = deployments.filter(({ rollout }) => rollout.state === "running").length;
+  const active = deployments.filter((deployment) => hasRollout(deployment, "running")).length;
   if (controller === "stopped") {
     return "The controller is not running";
   }
@@ -91,8 +102,8 @@ function Actions({ deployment, onChange }) {
   `;
   return html`
     <div class="bar end">
-      ${rollout.state === "running" && button("Pause", () => onChange("pause", rollout.revision))}
-      ${rollout.state === "paused" && button("Resume", () => onChange("resume", rollout.revision))}
+      ${hasRollout(deployment, "running") && button("Pause", () => onChange("pause", rollout.revision))}
+      ${hasRollout(deployment, "paused") && button("Resume", () => onChange("resume", rollout.revision))}
       ${canRollBack && button("Roll back", () => setAsked(deployment))}
       ${question}
     </div>
@@ -129,7 +140,9 @@ function Deployment({ deployment, onChanged }) {
         ${useIsEditor() && html`<${Actions} deployment=${deployment} onChange=${change} />`}
       </div>
       ${failureNotice}
-      <${RolloutState} rollout=${deployment.rollout} />
+      ${[deployment.rollout, ...deployment.other_rollouts].map(
+        (rollout) => html`<${RolloutState} key=${rollout.revision} rollout=${rollout} />`,
+      )}
       <${StatesBar} states=${deployment.states} />
       <${Figures} deployment=${deployment} />
       <${Details} name=${name} />

@@ -1,4 +1,4 @@
-// The progress of a deployment's newest rollout.
+// The progress of a deployment's rollouts.
 
 import { countOf, formatDuration, formatFixed, formatRate } from "../../shared/numbers.js";
 import { html } from "../../shared/preact.js";
@@ -33,6 +33,9 @@ function describeRollout({ revision, state, stages, stage_count: stageCount, rol
 
 /** @param {{ rollout: Api.Rollout }} props */
 export function RolloutState({ rollout }) {
+  if (rollout.state === "complete" && rollout.reason) {
+    return html`<div class="notice warn"><h3>${describeRollout(rollout)}, ${safeText(rollout.reason)}</h3></div>`;
+  }
   const level = { paused: "warn", "rolled back": "bad" }[rollout.state];
   return html`
     <div class=${level ? `notice ${level}` : "lines"}>
