@@ -80,6 +80,7 @@ def _run(arguments: argparse.Namespace) -> int:
     from edgewater_server.releases.platforms import parse_platform
     from edgewater_server.releases.upload import upload_release
 
+    from .deployment_config import check_stored_values, print_warnings
     from .rollout_progress import describe_devices, explain_unreached, follow_rollout
 
     source = read_source(arguments.file)
@@ -110,6 +111,7 @@ def _run(arguments: argparse.Namespace) -> int:
             raise RejectError(f"nothing was deployed: {explain_unreached(devices)}\n{error}") from None
         if not arguments.dry_run:
             upload_release(client, release)
+    print_warnings([*release.warnings, *check_stored_values(client, source.name, release.manifest.config)])
     request = DeployRequest(
         release=release.digest, to=arguments.to, overwrite=arguments.overwrite, **get_rollout_options(arguments)
     )

@@ -51,7 +51,7 @@ def test_secret_reaches_a_device_that_has_reported_several_times(released: str, 
         assert runs_release(up.product if released == "server" else agent, old)
 
         fleet.wait(lambda: "reach 1 device" in fleet.run("deployments", "list"), "the first report")
-        fleet.write("tank.py", TANK)
+        fleet.write("tank.py", TANK).chmod(0o755)  # The manifest then has a field that the release does not know.
         fleet.run("deploy", "tank.py", "--to", "tank-1", "--now")
         fleet.wait_for_latest("key_length", {"tank-1": 0})
         fleet.run("secrets", "set", "tank", "key", "--now", stdin="hunter2")

@@ -341,3 +341,16 @@ def test_value_of_another_kind_keeps_its_meaning_with_a_warning(run, controller:
         assert repr(*controller.requests[-1].values.values()) == repr(value)
     output = run("secrets set boiler n", stdin=b"4711")
     assert ("'n' is text, but" in output, "4711" in output) == (True, False)
+
+
+def test_deploy_warns_of_stored_values_of_another_kind_and_leaves_them(run, controller: FakeController) -> None:
+    assert "warning" not in deploy_with_defaults(run, "limit = 'high', api_key = ''")
+    output = deploy_with_defaults(run, "limit = 90, api_key = 0")
+    assert "'limit' is text, but its default in the header is a number; it was set to '85' for all" in output
+    assert "it was set to a secret for pump-7" in output
+    assert all(hasattr(request, "release") for request in controller.requests)
+
+
+def test_deploy_warns_that_a_pin_of_the_agents_own_package_is_ignored(run) -> None:
+    Path("boiler.py").write_text('# /// script\n# dependencies = ["msgspec==0.1"]\n# ///\n')
+    assert "warning: the header asks for msgspec==0.1, but" in run("deploy boiler.py --to all")
