@@ -18,6 +18,7 @@ from pathlib import Path
 from edgewater.errors import EdgewaterError, StopError
 from edgewater.system.durable_copies import PIECE_BYTES, compute_checksum, copy_file, set_mode
 from edgewater.system.durable_folders import make_folder, sync_folder
+from edgewater_server.controller.store import mark_restored
 from edgewater_server.status.data_directory import RESTORING, DirectoryLock
 from lake.identity import open_storage
 from lake.stores.paths import CHECKPOINTS, IDENTITY, TABLES
@@ -26,8 +27,9 @@ from lake.stores.storage import Storage
 from .folder import is_backup
 from .manifest import Manifest, verify_backup
 
-__all__ = ["restore"]
+__all__ = ["CONTROLLER_FOLDER", "restore"]
 
+CONTROLLER_FOLDER = "controller"
 _LOCK = "up.lock"
 _FINISHED = "run/restore.finished"
 _MOVES = "moves"
@@ -51,6 +53,9 @@ def restore(backup: Path, directory: Path, lake: str, warn: Callable[[str], None
     try:
         with _restoring(backup, directory, manifest.folders["."]) as staging:
             _copy_files(backup, manifest, staging, with_lake=storage is None)
+            # This precedes the move, so that no controller can start from the copy without knowing that it is one.
+            if (staging / CONTROLLER_FOLDER).is_dir():
+                mark_restored(staging / CONTROLLER_FOLDER)
             if storage is not None:
                 _upload_lake(backup, manifest, storage)
             _move_up(staging, directory)

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from edgewater.cli.error_messages import make_printable
 from edgewater.errors import StopError
+from edgewater.system.clock import format_utc_minute
 from edgewater.text.plurals import count_of
 from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
 
@@ -25,6 +26,16 @@ examples:
   edgewater restore /mnt/usb/edgewater-20260301T020000Z
   edgewater restore /mnt/usb/edgewater-20260301T020000Z --dir site-7 --lake s3://bucket/lake
 """
+_TO_REPEAT = """\
+changes since the backup of {time} are undone; repeat those that you made:
+- revocations and retirements (`ca revoke`, `devices remove`): until then, those devices and logins are let in again
+- erasures (`devices erase`): the rows are back
+- edits of the device registry (`devices set`)
+- users and passwords (`console password`, `console revoke`, `enroll NAME --password`): the old ones are valid again"""
+_TO_REPEAT_FOR_DEPLOYMENTS = """\
+- deployments, values and secrets (`deploy`, `deployments remove`, `config`, `secrets`)
+a device that has something newer than the backup is left alone, and `edgewater status` names it, until you repeat the
+lost commands, or discard them with `edgewater deploy FILE --overwrite`"""
 
 
 def add_backup_command(parser: argparse.ArgumentParser) -> None:
@@ -124,7 +135,7 @@ def _reject_folder_of_backups(path: Path) -> None:
 
 
 def _restore(arguments: argparse.Namespace) -> int:
-    from edgewater_server.backup.restore import restore
+    from edgewater_server.backup.restore import CONTROLLER_FOLDER, restore
     from lake.stores.object_store_url import is_url
 
     _reject_folder_of_backups(arguments.backup)
@@ -137,4 +148,7 @@ def _restore(arguments: argparse.Namespace) -> int:
         print(f'the tables are at {arguments.lake}: name it in the settings, [worker] lake = "{arguments.lake}"')
     elif is_url(manifest.lake):
         print(f"the tables are now in {arguments.dir / 'lake'}: remove [worker] lake from the settings")
+    print(_TO_REPEAT.format(time=format_utc_minute(manifest.at)))
+    if (arguments.dir / CONTROLLER_FOLDER).is_dir():
+        print(_TO_REPEAT_FOR_DEPLOYMENTS)
     return 0
