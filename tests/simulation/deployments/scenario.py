@@ -288,9 +288,11 @@ class Scenario:
                 continue
             row = rows[name]
             found = f"{name} runs {device.supervisor.content}, not {self.resolve(asked, name)}: {row}"
+            if row.state == "waiting" and self.must_fail(name) and "is paused" in problems:
+                continue  # A broken change without a verdict must not go further.
             assert row.state in ("failed", "inconclusive"), found
             assert row.detail, found
-            assert f"{name} (" in problems, f"status does not name it: {found}"
+            assert f"{name} (" in problems or f"{name} has no verdict" in problems, f"status does not name it: {found}"
             # A device that has something to fall back on keeps its verdict, even if a fault of its own has caused it.
             assert self.must_fail(name) or (row.reported is not None and name in self.ever_disturbed), found
             self.seen["named"] += 1
