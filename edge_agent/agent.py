@@ -130,8 +130,11 @@ def _hash_source(source: FunctionSource) -> int | None:
 class Agent:
     """The agent of one device. Call `run()` in the main thread."""
 
-    def __init__(self, settings: AgentSettings, files: Sequence[str], *, once: bool = False) -> None:
-        """Validate the settings and open the spool. Raise StopError if the user must fix something."""
+    def __init__(self, settings: AgentSettings, files: Sequence[str], *, once: bool = False, launch: str = "") -> None:
+        """Validate the settings and open the spool. Raise StopError if the user must fix something.
+
+        `launch` is the launcher's LAUNCH_VARIABLE, which it sets if the device accepts upgrades.
+        """
         self._settings = settings
         self._priorities: Mapping[str, int] = validate_agent_settings(settings)
         self.device = resolve_device_name(settings)
@@ -193,7 +196,7 @@ class Agent:
         self._calls = CallHandler(settings, self._supervisor, self.sender, lambda: self.get_status_fields("running"))
         self._connect.on_message = self._on_message
         self._topic_filters: dict[str, tuple[str, ...]] = {}
-        self._deployments = self._create_deployment_service() if settings.accept_deployments else None
+        self._deployments = self._create_deployment_service(launch) if settings.accept_deployments else None
         self._source_hashes = {source: _hash_source(source) for source in sources if not source.builtin}
         self._renew = False
         self._status = StatusFile(settings.run_dir or None, f"agent-{self.device}")
@@ -203,13 +206,22 @@ class Agent:
         self._sender_iterations = 0
         self._stop_signal_count = 0
 
-    def _create_deployment_service(self) -> DeploymentService:
+    def _create_deployment_service(self, launch: str) -> DeploymentService:
         # A device that has not opted in pays nothing for deployments.
         from .deployments.link import ControllerLink
         from .deployments.service import DeploymentService
 
         link = ControllerLink(self.device, self.sender, functools.partial(self._set_topic_filters, "deployments"))
-        return DeploymentService(self._settings, self._supervisor, link, self._clock)
+        upgrader = None
+        if launch:
+            from .deployments.agent_upgrades import create_upgrader
+
+            get_status = functools.partial(self.get_status_fields, "running")
+            upgrader = create_upgrader(launch, link.send, self._supervisor.wake, self._clock, get_status, self._stop)
+        return DeploymentService(self._settings, self._supervisor, link, self._clock, upgrader)
+
+    def _stop(self) -> None:
+        self._stop_signal_count += 1
 
     def _set_topic_filters(self, owner: str, filters: tuple[str, ...]) -> None:
         self._topic_filters[owner] = filters
@@ -277,11 +289,8 @@ class Agent:
             self._identity.renew_if_due()
 
     def _install_signal_handlers(self) -> None:
-        def count_stop_signal() -> None:
-            self._stop_signal_count += 1
-
         signal.set_wakeup_fd(self._supervisor.wake_descriptor, warn_on_full_buffer=False)
-        handle_stop_signals(count_stop_signal)
+        handle_stop_signals(self._stop)
         signal.signal(signal.SIGUSR1, lambda *_: setattr(self, "_renew", True))
 
     def _reload_changed_files(self) -> None:

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import argparse
+import os
+import sys
 from dataclasses import replace
 from pathlib import Path
 
+from edge_agent.install.launch import LAUNCH_VARIABLE, record_clean_stop
 from edge_agent.settings import AgentSettings
 from edgewater.errors import SettingsError
 from edgewater.settings.loading import add_options, flags_from, load_settings
@@ -48,7 +51,15 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
 
 
 def _run_agent(arguments: argparse.Namespace) -> int:
-    settings = load_settings(AgentSettings, "agent", file=arguments.config, flags=flags_from(arguments, AgentSettings))
+    launch = os.environ.pop(LAUNCH_VARIABLE, "")
+    settings = load_settings(
+        AgentSettings,
+        "agent",
+        file=arguments.config,
+        flags=flags_from(arguments, AgentSettings),
+        # The file may be written for a newer agent, and the device must still be able to fall back to this one.
+        on_unknown=_warn_of_unknown_setting if launch else None,
+    )
     from edge_agent.agent import EXIT_NOT_DRAINED, EXIT_OK, Agent
 
     if arguments.once:
@@ -68,4 +79,11 @@ def _run_agent(arguments: argparse.Namespace) -> int:
                 for file in arguments.files:
                     check_syntax(Path(file))
             settings = resolve_join_setting(settings)
-        return Agent(settings, arguments.files, once=arguments.once).run()
+        exit_status = Agent(settings, arguments.files, once=arguments.once, launch=launch).run()
+        if launch:
+            record_clean_stop(Path(settings.run_dir))
+        return exit_status
+
+
+def _warn_of_unknown_setting(error: SettingsError) -> None:
+    print(f"edgewater: warning: {error}; this version runs without it", file=sys.stderr)

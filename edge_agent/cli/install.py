@@ -105,6 +105,11 @@ def _add_install(subcommands: argparse._SubParsersAction[argparse.ArgumentParser
         "--accept-deployments", action="store_true", help="run the functions that `edgewater deploy` sends from now on"
     )
     opt_in.add_argument("--no-accept-deployments", action="store_true", help="take back --accept-deployments")
+    opt_in = parser.add_mutually_exclusive_group()
+    opt_in.add_argument(
+        "--accept-upgrades", action="store_true", help="also run the agents that `edgewater deploy BUNDLE.pyz` sends"
+    )
+    opt_in.add_argument("--no-accept-upgrades", action="store_true", help="take back --accept-upgrades")
     parser.add_argument("--no-check", action="store_true", help="do not try to load the function files first")
     _add_python_option(parser)
     parser.add_argument("--no-start", action="store_true", help="start it at the next boot, not now")
@@ -194,6 +199,7 @@ def _install(arguments: argparse.Namespace) -> int:
         ),
         check_functions=not arguments.no_check,
         accept_deployments=False if arguments.no_accept_deployments else arguments.accept_deployments or None,
+        accept_upgrades=False if arguments.no_accept_upgrades else arguments.accept_upgrades or None,
         proxy=link.proxy,
         send_interval_s=link.send_interval_s,
         sets_link=bool(link.proxy or link.send_interval_s)

@@ -18,7 +18,7 @@ import logging
 import math
 import secrets
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
@@ -27,7 +27,14 @@ from edge_agent.functions.supervisor import FunctionSupervisor
 from edge_agent.settings import AgentSettings, resolve_device_name
 from edgewater.errors import DecodeError, EdgewaterError, SettingsError, quote_value
 from edgewater.protocol import deployments as protocol
-from edgewater.protocol.deployments import CertificateReceipt, DeploymentReport, Report, ReportRequest, SignedState
+from edgewater.protocol.deployments import (
+    CertificateReceipt,
+    DeploymentReport,
+    DesiredDeployment,
+    Report,
+    ReportRequest,
+    SignedState,
+)
 from edgewater.system.clock import Clock
 from edgewater.tls.identity import read_certificate_info
 from edgewater.tls.identity_files import CERTIFICATE
@@ -41,6 +48,9 @@ from .signatures import decrypt_secrets, verify_state
 from .state import Revision
 from .store import ReleaseStore
 from .worker import Worker
+
+if TYPE_CHECKING:
+    from .agent_upgrades import AgentUpgrader
 
 __all__ = ["DeploymentService"]
 
@@ -57,11 +67,22 @@ _SETTLED_STEP_S = 5.0
 log = logging.getLogger("edgewater.deployments")
 
 
+class _OpenedState(NamedTuple):
+    id: str
+    assignments: dict[str, Assignment | None]
+    agent: DesiredDeployment | None
+
+
 class DeploymentService:
     """The deployments of one agent. Unless noted otherwise, call the methods from the main thread."""
 
     def __init__(
-        self, settings: AgentSettings, supervisor: FunctionSupervisor, link: ControllerLink, clock: Clock
+        self,
+        settings: AgentSettings,
+        supervisor: FunctionSupervisor,
+        link: ControllerLink,
+        clock: Clock,
+        upgrader: AgentUpgrader | None = None,
     ) -> None:
         """Deploy the stored revisions. Raise StopError if the device has no certificate or the state is unreadable."""
         self.link = link
@@ -71,11 +92,16 @@ class DeploymentService:
         self._wake = supervisor.wake
         self._clock = clock
         self._platform = detect_platform()
-        self._downloader = Downloader(link.send, clock)
+        downloader = Downloader(link.send, clock)
+        self._downloaders = [downloader] if upgrader is None else [downloader, upgrader.downloader]
         self._verifier = Worker(self._wake)
         folder = settings.dir.absolute() / STORE_FOLDER
-        installer = ReleaseInstaller(ReleaseStore(folder, self._platform), self._downloader, Worker(self._wake), clock)
+        installer = ReleaseInstaller(ReleaseStore(folder, self._platform), downloader, Worker(self._wake), clock)
         self._reconciler = Reconciler(folder, supervisor, installer, Worker(self._wake), clock)
+        self._supervisor = supervisor
+        self._upgrader = upgrader
+        self._controller_answered = False
+        """Whether this process has accepted a desired state."""
         self._refusal = ""
         self._send_interval_s = settings.send_interval_s
         self._idle_interval_s = settings.send_interval_s or protocol.REPORT_INTERVAL_S
@@ -87,7 +113,7 @@ class DeploymentService:
         self._reported: object = None
         self._last_report: Report | None = None
         self._reported_at_s = self._subscribed_at_s = self._step_at_s = float("-inf")
-        self._deployments: tuple[DeploymentReport, ...] = self._reconciler.describe()
+        self._deployments: tuple[DeploymentReport, ...] = self._describe()
 
     def _create_renewer(self, settings: AgentSettings, clock: Clock) -> CertificateRenewer | None:
         """Return a renewer for a certificate that only deployments use. The agent renews its own."""
@@ -119,12 +145,14 @@ class DeploymentService:
         elif isinstance(message, CertificateReceipt):
             self._stored_certificate_id = message.certificate_id
         else:
-            self._downloader.on_reply(message)
+            for downloader in self._downloaders:
+                downloader.on_reply(message)
 
     def on_subscription_result(self, refused: str) -> None:
         """Report on each new connection. The sender's thread calls this."""
         self.link.on_subscription_result(refused)
-        self._downloader.on_connected()
+        for downloader in self._downloaders:
+            downloader.on_connected()
         self._subscribed_at_s = self._clock.monotonic_s()
         self._request_report()
 
@@ -140,6 +168,8 @@ class DeploymentService:
         now_s = self._clock.monotonic_s()
         self.link.poll(now_s)
         has_news = self._verifier.finish() | self._reconciler.finish_jobs()
+        if self._upgrader is not None:
+            has_news |= self._upgrader.worker.finish()
         if self._incoming is not None and not self._verifier.busy:
             signed, self._incoming = self._incoming, None
             if signed.nonce == self._nonce:
@@ -151,9 +181,27 @@ class DeploymentService:
         self._reconciler.step(self.link.connected)
         # What is reported must survive a power cut, and the nonce must outlast the report.
         if not (self._reconciler.is_saving or self._verifier.busy):
-            self._deployments = self._reconciler.describe()
+            if self._upgrader is not None:
+                self._upgrader.step(self._find_obstacle_to_restart())
+            self._deployments = self._describe()
             self._report_if_due(now_s)
-        self._step_at_s = now_s + (_SETTLED_STEP_S if self._reconciler.is_settled else _STEP_S)
+        is_settled = self._reconciler.is_settled and (self._upgrader is None or self._upgrader.is_settled)
+        self._step_at_s = now_s + (_SETTLED_STEP_S if is_settled else _STEP_S)
+
+    def _describe(self) -> tuple[DeploymentReport, ...]:
+        agent = () if self._upgrader is None else self._upgrader.describe()
+        return (*self._reconciler.describe(), *agent)[: protocol.DEPLOYMENTS_MAX]
+
+    def _find_obstacle_to_restart(self) -> str:
+        if not self._controller_answered:
+            return "the controller"
+        if not self._supervisor.has_started:
+            return "the functions to start"
+        # A restart would count against a function's revision. One that has never worked may be tried without end.
+        for item in self._reconciler.describe():
+            if item.state == protocol.TRIAL and (item.current_revision or not item.reason):
+                return f"the trial of {item.name}"
+        return ""
 
     def report_stop(self) -> None:
         """Tell the controller not to wait for this device. Do not call `poll()` afterwards."""
@@ -161,22 +209,27 @@ class DeploymentService:
         if self._last_report is not None:
             self.link.send(msgspec.structs.replace(self._last_report, stopping=True))
 
-    def _open_state(self, signed: SignedState) -> tuple[str, dict[str, Assignment | None]]:
+    def _open_state(self, signed: SignedState) -> _OpenedState:
         """Verify a state and decrypt its secrets. This runs in a worker."""
         state = verify_state(signed, self._device, signed.nonce, self._identity)
-        assignments: dict[str, Assignment | None] = dict.fromkeys(entry.name for entry in state.deployments)
-        for entry in state.deployments:
+        entries = {entry.name: entry for entry in state.deployments}
+        agent = entries.pop(protocol.AGENT_DEPLOYMENT, None)
+        assignments: dict[str, Assignment | None] = dict.fromkeys(entries)
+        for entry in entries.values():
             if entry.release is not None:
                 # The values must be the same after they have been saved as JSON.
                 config = msgspec.json.decode(msgspec.json.encode(entry.config), type=dict[str, Any])
                 decrypted = decrypt_secrets(entry.secrets, self._identity)
                 revision = Revision(entry.revision, entry.release, config, decrypted, entry.attempt, entry.origins)
                 assignments[entry.name] = Assignment(revision, entry.trial)
-        return state.id, assignments
+        return _OpenedState(state.id, assignments, agent)
 
-    def _accept(self, opened: tuple[str, dict[str, Assignment | None]]) -> None:
+    def _accept(self, opened: _OpenedState) -> None:
         self._change_nonce()
-        self._reconciler.accept(*opened)
+        self._controller_answered = True
+        self._reconciler.accept(opened.id, opened.assignments)
+        if self._upgrader is not None and opened.agent is not None:
+            self._upgrader.accept(opened.agent)
 
     def _refuse(self, error: EdgewaterError) -> None:
         refusal = f"the desired state is refused: {error}"
@@ -217,14 +270,19 @@ class DeploymentService:
     def _build_report(self, problem: str) -> Report:
         certificate = self._read_certificate()
         certificate_id = protocol.identify_certificate(certificate)
+        # An agent that can be upgraded asks for its state at each start. The answer is part of its trial, and brings
+        # back an upgrade that the launcher has discarded.
+        asks_for_state = self._upgrader is not None and not self._controller_answered
         short_report = Report(
             nonce=self._nonce,
-            state_id=self._reconciler.state.id,
+            state_id="" if asks_for_state else self._reconciler.state.id,
             deployments=self._deployments,
             problem=problem,
             certificate_id=certificate_id,
         )
         origins = self._reconciler.describe_origins()
+        if self._upgrader is not None:
+            origins |= self._upgrader.describe_origins()
         if origins != self._reported_origins:
             self._reported_origins = origins
             self._stored_certificate_id = None
@@ -236,6 +294,7 @@ class DeploymentService:
             platform=self._platform,
             send_interval_s=self._send_interval_s,
             origins=origins,
+            accepts_upgrades=self._upgrader is not None,
         )
 
     def _read_certificate(self) -> str:
@@ -262,5 +321,6 @@ class DeploymentService:
         return {
             "problem": self.problem,
             "state_id": self._reconciler.state.id,
+            "controller_answered": self._controller_answered,
             "deployments": [{field: getattr(item, field) for field in fields} for item in self._deployments],
         }

@@ -38,6 +38,7 @@ from edge_agent.uplink.mqtt_connection import (
 )
 from edgewater.errors import DecodeError, EdgewaterError
 from edgewater.protocol import acknowledgements, topics
+from edgewater.protocol.deployments import AGENT_DEPLOYMENT
 from edgewater.protocol.load_balancing import parse_endpoints
 from edgewater.protocol.mqtt_url import parse_mqtt_url
 from edgewater.settings.loading import load_settings
@@ -95,12 +96,20 @@ def collect_device_evidence(layout: InstallLayout) -> DeviceEvidence:
         running_problem=str(status.get("last_error", "")) if running else "",
         service_state=state,
         restarts=restarts,
-        trial=f"version {trial['new']} {trial['state']}" if trial and trial["state"] != "passed" else "",
+        trial=_describe_upgrade(trial, status),
         spool_problem=problem,
         spool_bytes_max=settings.spool_bytes_max,
         **_summarize_backlog(view),
         deployments=_probe_deployments(layout, settings, device, brokers, status if running else None),
     )
+
+
+def _describe_upgrade(trial: dict[str, Any], status: dict[str, Any]) -> str:
+    for entry in status.get("deployments", {}).get("deployments", ()):
+        if entry["name"] == AGENT_DEPLOYMENT:
+            agent = f"the downloaded agent {entry['version']}" if entry["version"] else "the installed agent"
+            return f"it is {agent} (revision {entry['revision']} of {entry['name']}: {entry['state']})"
+    return f"version {trial['new']} {trial['state']}" if trial and trial["state"] != "passed" else ""
 
 
 def _probe_deployments(

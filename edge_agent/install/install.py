@@ -12,6 +12,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import secrets
 import shutil
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
@@ -51,6 +52,7 @@ __all__ = [
     "install_steps",
     "read_installed_settings",
     "render_settings",
+    "renew_upgrades_marker",
     "restart_step",
     "validate_install_options",
 ]
@@ -94,6 +96,7 @@ class InstallOptions:
     check_functions: bool = True
     accept_deployments: bool | None = None
     """None keeps the choice of the previous installation."""
+    accept_upgrades: bool | None = None
     proxy: str = field(default="", repr=False)
     send_interval_s: float = 0.0
     sets_link: bool = False
@@ -126,6 +129,18 @@ def validate_install_options(options: InstallOptions, layout: InstallLayout, *, 
         raise SettingsError(
             "--accept-deployments needs a certificate, with which the device checks who deploys; add --join or --token"
         )
+    if options.accept_upgrades:
+        _check_upgrades_can_work(options, layout)
+
+
+def _check_upgrades_can_work(options: InstallOptions, layout: InstallLayout) -> None:
+    accepts_deployments = options.accept_deployments
+    if accepts_deployments is None:
+        accepts_deployments = layout.resolve(layout.deployments_marker).is_file()
+    if not accepts_deployments:
+        raise SettingsError("upgrades arrive as deployments, so --accept-upgrades needs --accept-deployments too")
+    if not layout.system and os.geteuid() == 0:
+        raise SettingsError("a downloaded agent never runs as root; leave out --user, or install as another user")
 
 
 def _will_have_certificate(options: InstallOptions, layout: InstallLayout) -> bool:
@@ -210,6 +225,7 @@ def install_steps(options: InstallOptions, layout: InstallLayout, program: Progr
         )
     if options.accept_deployments is not None:
         yield _deployments_step(at(layout.deployments_marker), accept=options.accept_deployments)
+    yield from _upgrades_steps(options, layout)
     if options.functions:
         names = ", ".join(str(file.path) for file in options.functions)
         yield InstallAction(
@@ -251,13 +267,31 @@ def _function_preparation_steps(
         yield InstallAction("check that they load", check)
 
 
-def _deployments_step(marker: Path, *, accept: bool) -> InstallAction:
-    def remove() -> None:
-        marker.unlink(missing_ok=True)
-        sync_folder(marker.parent)
+def _remove_marker(marker: Path) -> None:
+    marker.unlink(missing_ok=True)
+    sync_folder(marker.parent)
 
+
+def _upgrades_steps(options: InstallOptions, layout: InstallLayout) -> Iterator[InstallAction]:
+    marker = layout.resolve(layout.upgrades_marker)
+    if options.accept_upgrades is False or (options.accept_deployments is False and marker.exists()):
+        says = f"accept no upgrades, and discard downloaded agents: remove {marker}"
+        yield InstallAction(says, lambda: _remove_marker(marker))
+    elif options.accept_upgrades or marker.exists():
+        says = f"accept upgrades, and discard the agents downloaded so far: write {marker}"
+        yield InstallAction(says, lambda: renew_upgrades_marker(layout))
+
+
+def renew_upgrades_marker(layout: InstallLayout) -> None:
+    """Accept upgrades, and make the launcher discard the downloaded agents. It does so without root's rights."""
+    text = "While this file exists, the agent upgrades itself to the bundles that `edgewater deploy` sends to it.\n"
+    write_file(layout.resolve(layout.upgrades_marker), f"{text}Installation {secrets.token_hex(8)}\n", 0o644)
+
+
+def _deployments_step(marker: Path, *, accept: bool) -> InstallAction:
     if not accept:
-        return InstallAction(f"accept no deployments, and stop running deployed functions: remove {marker}", remove)
+        says = f"accept no deployments, and stop running deployed functions: remove {marker}"
+        return InstallAction(says, lambda: _remove_marker(marker))
     text = "While this file exists, the agent runs the functions that `edgewater deploy` sends to it.\n"
     return InstallAction(f"accept deployments: create {marker}", lambda: write_file(marker, text, 0o644))
 

@@ -14,8 +14,17 @@ the agent's status file. Once a bridge has answered and the functions that worke
 a passing STATE/verdict.json and the new version stays. If `trial_s` passes first, the watcher writes a failing verdict
 and stops the agent. systemd then restarts it, and `prepare` rolls back to the previous version.
 
-Guarantees: each start is counted on disk before it happens. A version that crashes the machine is therefore rolled back
-after TRIES_MAX starts, even across power cuts.
+If the file ACCEPT_UPGRADES is beside SETTINGS too, `run` may start an agent that `edgewater deploy` has sent. Those are
+in a folder below STATE/agents. There the agent asks for a trial in REQUEST, and `run` and its watcher keep the RECORD.
+Functions can write there too, so `prepare` never looks there, and neither does a `run` that has root's rights. The
+folder is named after the installation, so `run` discards it after an `install` or an `upgrade`.
+
+The copy on a device is older than the agents that it starts. Keep the keys of these files, of the status file and of
+LAUNCH_VARIABLE compatible with it.
+
+Guarantees: each start of a trial is counted on disk before it happens. A version that crashes the machine is therefore
+rolled back after TRIES_MAX starts, even across power cuts. If an agent ends TRIES_MAX times in a row outside of a
+trial, the next one starts: the two downloaded agents that passed last, the installed one, and then the first again.
 
 Limits: a trial allows TRIES_MAX starts without a verdict. Each start has one watcher, which waits for `trial_s`.
 """
@@ -23,9 +32,11 @@ Limits: a trial allows TRIES_MAX starts without a verdict. Each start has one wa
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import json
 import os
 import select
+import shutil
 import signal
 import sys
 import time
@@ -35,20 +46,28 @@ from typing import Any
 
 __all__ = [
     "ACCEPT_DEPLOYMENTS",
+    "ACCEPT_UPGRADES",
     "FOLDER_SUFFIX",
+    "LAUNCH_VARIABLE",
     "REPLACED_PREFIX",
+    "REQUEST",
     "TRIAL",
     "TRIES_MAX",
     "VERDICT",
     "agent_command",
+    "choose_agent",
     "choose_version",
+    "conclude_trial",
+    "find_agents_folder",
     "find_problem",
     "main",
     "prepare",
     "read_json",
+    "read_record",
     "read_statuses",
     "read_trial",
     "read_verdict",
+    "record_clean_stop",
     "summarize_functions",
     "switch_version",
     "write_json",
@@ -59,6 +78,12 @@ TRIAL = "trial.json"
 VERDICT = "verdict.json"
 CURRENT = "current"
 ACCEPT_DEPLOYMENTS = "accept-deployments"
+ACCEPT_UPGRADES = "accept-upgrades"
+AGENTS = "agents"
+REQUEST = "request.json"
+RECORD = "record.json"
+LAUNCH_VARIABLE = "EDGE_AGENT_LAUNCH"
+"""Tells an agent that may be upgraded how it was started. See `Launch` in `deployments/agent_upgrades.py`."""
 FOLDER_SUFFIX = ".d"
 """`boiler.py` links into the folder `boiler.d` if it has included files or packages."""
 REPLACED_PREFIX = ".old-"
@@ -69,11 +94,18 @@ _POLL_S = 0.25
 _BYTES_MAX = 64 * 1024
 _STATUS_BYTES_MAX = 256 * 1024
 _STATUS_AGE_MAX_S = 10.0
-_TERMINATE_TIMEOUT_S = 10.0
+_TERMINATE_TIMEOUT_S = 20.0
+"""An agent that cannot connect drains for 10 s before it exits."""
 _FUNCTIONS_MAX = 200
 """The trial of a device with more functions watches only this many, so that its file stays below _BYTES_MAX."""
 _WORKING_STATES = ("running", "waiting for the spool")
 _CALLS_MIN = 3
+_PASSED_KEPT = 2
+_EMPTY_RECORD: Mapping[str, Any] = {"id": "", "tries": 0, "state": "", "reason": "", "has_crashed": False, "passed": []}
+"""The latest trial of a downloaded agent, and the agents that have passed, the newest first."""
+_STARTS = "starts"
+"""Counts the starts since the last good run. It is in RUN, so a power cut is no failed start and wears nothing."""
+_GOOD_RUN_S = 600.0
 
 
 def choose_version(trial: Mapping[str, Any], verdict: Mapping[str, Any]) -> tuple[str, dict[str, Any]]:
@@ -234,6 +266,9 @@ def find_problem(status: Mapping[str, Any], trial: Mapping[str, Any], now: float
         return "it hangs" if status else "it did not start"
     if status.get("bridge_answered") is not True:
         return "no bridge answered it"
+    # Only an agent that has verified a desired state can be sent its own replacement.
+    if "window_s" in trial and not status.get("deployments", {}).get("controller_answered"):
+        return "the controller did not answer it"
     functions = {function["name"]: function for function in status["functions"]}
     for name, before in trial.get("functions", {}).items():
         if name not in functions:
@@ -264,7 +299,7 @@ def watch_trial(
         elapsed_s = time.monotonic() - started_s
         is_over = elapsed_s >= trial["trial_s"]
         problem = _check_agent(run, pid, trial, is_over)
-        if is_over or not problem:
+        if is_over or (not problem and elapsed_s >= trial.get("window_s", 0)):
             break
         if select.select([agent_pidfd], [], [], _POLL_S)[0]:
             return
@@ -302,6 +337,119 @@ def _fork_watcher(run: Path, trial: Mapping[str, Any], record_verdict: Callable[
         os._exit(status)
 
 
+# -- downloaded agents -----------------------------------------------------------------------------------------
+
+
+def find_agents_folder(program: Path, state: Path, settings: Path) -> Path | None:
+    """Return the folder of the downloaded agents, or None if the device accepts none. Delete all that are outdated."""
+    if os.geteuid() == 0:
+        return None
+    folder = None
+    marker = settings.with_name(ACCEPT_UPGRADES)
+    if marker.is_file() and settings.with_name(ACCEPT_DEPLOYMENTS).is_file():
+        installation = marker.read_bytes() + os.fsencode(os.readlink(program / CURRENT))
+        folder = state / AGENTS / hashlib.sha256(installation).hexdigest()[:16]
+    for path in (state / AGENTS).glob("*"):
+        # The agent deletes its request when the deployment is removed.
+        if path != folder or not (path / REQUEST).exists():
+            # Without its record, what is left after a power cut is never started.
+            with contextlib.suppress(OSError):
+                (path / RECORD).unlink()
+                _sync_folder(path)
+            shutil.rmtree(path, ignore_errors=True)
+    return folder
+
+
+def _read_advisory_json(path: Path) -> dict[str, Any]:
+    try:
+        return read_json(path)
+    except (OSError, ValueError) as error:
+        print(f"{path} cannot be read ({error}); ignoring it", file=sys.stderr)
+        return {}
+
+
+def read_record(folder: Path) -> dict[str, Any]:
+    """Return the RECORD. A damaged one counts as empty, so the installed agent runs."""
+    record = _read_advisory_json(folder / RECORD)
+    is_valid = all(type(record.get(key)) is type(value) for key, value in _EMPTY_RECORD.items())
+    return record if is_valid and all(isinstance(name, str) for name in record["passed"]) else dict(_EMPTY_RECORD)
+
+
+def _count_trial_start(folder: Path, record: Mapping[str, Any]) -> dict[str, Any]:
+    """Count this start and return the trial that it belongs to, or {} if there is none."""
+    trial = _read_advisory_json(folder / REQUEST).get("trial")
+    if not isinstance(trial, dict) or not trial.keys() >= {"id", "new", "window_s", "trial_s"}:
+        return {}
+    if trial["id"] != record["id"]:
+        record = {**_EMPTY_RECORD, "id": trial["id"], "state": "trial", "passed": record["passed"]}
+    if record["state"] != "trial":
+        return {}
+    if record["tries"] >= TRIES_MAX:
+        reason = f"it ended {record['tries']} times during its trial"
+        write_json(folder / RECORD, {**record, "state": "failed", "reason": reason, "has_crashed": True})
+        print(f"version {trial['new']} failed: {reason}", file=sys.stderr)
+        return {}
+    write_json(folder / RECORD, {**record, "tries": record["tries"] + 1})
+    print(f"version {trial['new']} is on trial, start {record['tries'] + 1} of {TRIES_MAX}", file=sys.stderr)
+    return trial
+
+
+def conclude_trial(folder: Path, trial: Mapping[str, Any], reason: str) -> None:
+    """Record the verdict on a downloaded agent. It has passed if `reason` is empty."""
+    record = read_record(folder) | {"state": "failed" if reason else "passed", "reason": reason}
+    if not reason:
+        record["passed"] = list(dict.fromkeys([trial["new"], *record["passed"]]))[:_PASSED_KEPT]
+    write_json(folder / RECORD, record)
+
+
+def _count_failed_starts(run: Path, now_s: float) -> int:
+    """Note this start, and return the number of starts before it that ended early without a stop signal."""
+    last = _read_advisory_json(run / _STARTS)
+    count: int = last["failed"] + 1 if last and 0 <= now_s - last["at_s"] < _GOOD_RUN_S else 0
+    run.mkdir(parents=True, exist_ok=True)
+    write_json(run / _STARTS, {"failed": count, "at_s": now_s})
+    return count
+
+
+def record_clean_stop(run: Path) -> None:
+    """Note that the agent was asked to stop, so that its start does not count as failed."""
+    with contextlib.suppress(OSError):
+        (run / _STARTS).unlink()
+
+
+def choose_agent(folder: Path, run: Path, now_s: float) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Count this start. Return the value of LAUNCH_VARIABLE, and the trial to watch or {}."""
+    record = read_record(folder)
+    try:
+        trial = _count_trial_start(folder, record)
+    except OSError as error:
+        print(f"no trial starts, because {folder / RECORD} cannot be written: {error}", file=sys.stderr)
+        trial = {}
+    if trial:
+        record_clean_stop(run)
+        return {"folder": str(folder), "agent": trial["new"], "trial": trial["id"]}, trial
+    agents = [*record["passed"], ""]
+    position = _count_failed_starts(run, now_s) // TRIES_MAX % len(agents)
+    if position:
+        print(f"version {agents[0]} does not start; falling back to {agents[position] or CURRENT}", file=sys.stderr)
+    return {"folder": str(folder), "agent": agents[position], "is_fallback": position > 0}, {}
+
+
+def _select_python(program: Path, state: Path, run: Path, settings: Path, local_trial_s: float) -> Path:
+    """Return the Python of the agent to start. Set LAUNCH_VARIABLE, and watch the trial of a downloaded agent."""
+    environment = program / CURRENT
+    if (folder := find_agents_folder(program, state, settings)) is not None:
+        launch: dict[str, Any] = {"folder": str(folder), "wait_s": local_trial_s}
+        if not local_trial_s:
+            launch, trial = choose_agent(folder, run, time.monotonic())
+            if launch["agent"]:
+                environment = folder / launch["agent"]
+            if trial:
+                _fork_watcher(run, trial, lambda reason: conclude_trial(folder, trial, reason))
+        os.environ[LAUNCH_VARIABLE] = json.dumps(launch)
+    return environment / "bin" / "python3"
+
+
 # -- starting the agent ----------------------------------------------------------------------------------------
 
 
@@ -312,9 +460,16 @@ def run(program: Path, state: Path, run_dir: Path, settings: Path, functions: Pa
     def record_verdict(reason: str) -> None:
         write_json(state / VERDICT, {"id": trial["id"], "passed": not reason, "reason": reason})
 
+    local_trial_s = 0.0
     if trial.get("state") == "trial":
+        local_trial_s = trial["trial_s"] + _TERMINATE_TIMEOUT_S
         _fork_watcher(run_dir, trial, record_verdict)
     command = agent_command(program, run_dir, settings, functions)
+    try:
+        command[0] = str(_select_python(program, state, run_dir, settings, local_trial_s))
+    except Exception as error:  # noqa: BLE001 - nothing that the agent's user has written may keep the agent from starting
+        record_clean_stop(run_dir)
+        print(f"no downloaded agent can be chosen ({error!r}); starting the installed one", file=sys.stderr)
     os.execv(command[0], command)  # noqa: S606 - paths of the unit, no shell wanted
 
 

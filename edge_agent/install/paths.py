@@ -24,7 +24,7 @@ from pathlib import Path
 
 from edgewater.errors import SettingsError, StopError
 
-from .launch import ACCEPT_DEPLOYMENTS
+from .launch import ACCEPT_DEPLOYMENTS, ACCEPT_UPGRADES
 
 __all__ = ["UNIT", "USER", "InstallLayout", "find_installed_layout", "system_layout", "user_layout"]
 
@@ -68,6 +68,11 @@ class InstallLayout:
     def deployments_marker(self) -> Path:
         """The file that makes the agent accept deployments. A system-wide agent can neither create nor delete it."""
         return self.settings.with_name(ACCEPT_DEPLOYMENTS)
+
+    @property
+    def upgrades_marker(self) -> Path:
+        """The file that makes the agent accept upgrades too. A change of its content discards downloaded agents."""
+        return self.settings.with_name(ACCEPT_UPGRADES)
 
     @property
     def identity(self) -> Path:

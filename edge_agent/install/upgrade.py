@@ -26,7 +26,7 @@ from tempfile import TemporaryDirectory
 from edgewater.errors import SettingsError, StopError
 
 from . import launch, open_bundle
-from .install import restart_step
+from .install import renew_upgrades_marker, restart_step
 from .paths import InstallLayout
 from .program_files import THIS_PYTHON, ProgramFiles, install_version, running_program, unpacked_program
 from .steps import is_systemd_running, run_system_command
@@ -121,6 +121,8 @@ def upgrade(layout: InstallLayout, program: ProgramFiles, python: Path, *, trial
         launch.switch_version(folder, str(latest_trial["old"]))
     current = os.readlink(folder / launch.CURRENT)
     if program.version == current:
+        if _discard_downloaded_agents(layout):
+            return _restart(layout, f"version {current} is used from the next start on")
         print(f"version {current} is in use already; `edgewater agent install` repairs it")
         return 0
     if latest_trial.get("state") == "trial":
@@ -136,6 +138,7 @@ def upgrade(layout: InstallLayout, program: ProgramFiles, python: Path, *, trial
             f"version {program.version} writes spools of format {new_format}, which {current} cannot open, so a "
             "rollback would be impossible. Nothing was changed; add --no-rollback to upgrade anyway"
         )
+    _discard_downloaded_agents(layout)
     if not rollback:
         (folder / launch.TRIAL).unlink(missing_ok=True)
         launch.switch_version(folder, program.version)
@@ -157,6 +160,15 @@ def upgrade(layout: InstallLayout, program: ProgramFiles, python: Path, *, trial
     return (
         _wait_for_verdict(layout, trial_s, time.monotonic) if layout.root is None and is_systemd_running() else status
     )
+
+
+def _discard_downloaded_agents(layout: InstallLayout) -> bool:
+    """Return True if the device accepts upgrades, and so may have had some."""
+    if not layout.resolve(layout.upgrades_marker).exists():
+        return False
+    print("discard the downloaded agents; the controller sends its bundle again while this device is a target")
+    renew_upgrades_marker(layout)
+    return True
 
 
 def _summarize_running_functions(layout: InstallLayout) -> dict[str, dict[str, object]]:

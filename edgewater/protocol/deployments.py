@@ -34,6 +34,7 @@ from edgewater.protocol.releases import Blob, DeploymentName, Digest, Platform
 from edgewater.protocol.topics import DESIRED_TOPIC_PREFIX, REPORTED_TOPIC_PREFIX
 
 __all__ = [
+    "AGENT_DEPLOYMENT",
     "BLOCKED",
     "CHUNK_BYTES_MAX",
     "CONFIG_BYTES_MAX",
@@ -78,6 +79,9 @@ __all__ = [
 
 SIGNER_NAME = "service:controller"
 """The common name of the only certificate whose signature devices accept."""
+
+AGENT_DEPLOYMENT = "edge_agent"
+"""The deployment whose releases are bundles of the agent. No function file may have this name."""
 
 REPORT_INTERVAL_S = 60.0
 NONCE_BYTES = 16
@@ -170,6 +174,7 @@ class Report(msgspec.Struct, tag="report", frozen=True, omit_defaults=True):
         certificate_id: The result of `identify_certificate`, also if `certificate` is left out. Older agents send none.
         send_interval_s: The time between the reports of an idle device, or 0 for REPORT_INTERVAL_S.
         origins: For each deployment, `DesiredDeployment.origins` of its current revision, if it came with any.
+        accepts_upgrades: Whether the device may be sent AGENT_DEPLOYMENT.
     """
 
     nonce: _Nonce
@@ -182,6 +187,7 @@ class Report(msgspec.Struct, tag="report", frozen=True, omit_defaults=True):
     certificate_id: _CertificateId = b""
     send_interval_s: Annotated[float, msgspec.Meta(ge=0, le=INTERVAL_MAX_S)] = 0.0
     origins: dict[DeploymentName, dict[str, _Count]] = {}
+    accepts_upgrades: bool = False
 
 
 class CertificateReceipt(msgspec.Struct, tag="receipt", frozen=True):
@@ -195,7 +201,7 @@ class ReportRequest(msgspec.Struct, tag="ask", frozen=True):
 
 
 class ChunkRequest(msgspec.Struct, tag="request", frozen=True):
-    """A request for part of a manifest or of a file. A device has one request open at a time."""
+    """A request for part of a manifest or of a file. Each download has one request open at a time."""
 
     digest: Digest
     offset: _Count

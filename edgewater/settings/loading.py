@@ -28,7 +28,7 @@ import dataclasses
 import os
 import re
 import typing
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -122,10 +122,12 @@ def load_settings(
     file: Path | None = None,
     environment: Mapping[str, str] | None = None,
     flags: Mapping[str, object] | None = None,
+    on_unknown: Callable[[SettingsError], None] | None = None,
 ) -> T:
     """Load the settings of `cls` from the defaults, `file`, the environment and `flags`, in increasing precedence.
 
-    A value of None in `flags` means that the option was not given.
+    A value of None in `flags` means that the option was not given. With `on_unknown`, an unknown setting in the file's
+    section is passed to it instead of being raised.
 
     Raises:
         SettingsError: A setting is invalid. The message gives the file and line, the variable or the option.
@@ -152,7 +154,11 @@ def load_settings(
         source_locations: dict[str, str] = {}
         for name, raw in _read_section(document, section, names).items():
             if name not in names:
-                raise _unknown_setting_error(name, fields, f"{document.location(section, name)} [{section}]")
+                unknown = _unknown_setting_error(name, fields, f"{document.location(section, name)} [{section}]")
+                if on_unknown is None:
+                    raise unknown
+                on_unknown(unknown)
+                continue
             try:
                 set_value(name, raw, f"[{section}] {name}", source_locations)
             except SettingsError as error:

@@ -1,4 +1,4 @@
-"""The command `edgewater deploy`, which builds a release of a function file, uploads it and follows its rollout."""
+"""The command `edgewater deploy`, which uploads a function file or a bundle as a release and follows its rollout."""
 
 from __future__ import annotations
 
@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from edgewater_server.controller.api_types import TargetDevice
     from edgewater_server.controller.client import ControllerClient
     from edgewater_server.releases.build import Release
+    from edgewater_server.releases.bundles import Bundle
 
 __all__ = ["add_deploy_command"]
 
@@ -35,6 +36,7 @@ examples:
   edgewater deploy boiler.py --to site=north
   edgewater deploy boiler.py                    to the devices that have it now
   edgewater deploy boiler.py --to all --dry-run
+  edgewater deploy edgewater-0.3.0-aarch64.pyz --to all     upgrade the agents
 """
 
 
@@ -43,10 +45,13 @@ def add_deploy_command(parser: argparse.ArgumentParser) -> None:
     parser.description = (
         "Sends a function file, with the packages and files that its PEP 723 header names, to one device, then to 10 % "
         "and then to all. If it fails its trial there, the devices return to the previous revision. The exit status is "
-        "1 if the rollout is rolled back or pauses, or if a device fails. Ctrl-C detaches, and the rollout goes on."
+        "1 if the rollout is rolled back or pauses, or if a device fails. Ctrl-C detaches, and the rollout goes on. "
+        "A bundle upgrades the agent in the same way, on the devices that accept upgrades."
     )
     parser.epilog = _EXAMPLES
-    parser.add_argument("file", type=Path, help="the function file, after which the deployment is named")
+    parser.add_argument(
+        "file", type=Path, help="the function file, after which the deployment is named, or a bundle (.pyz)"
+    )
     parser.add_argument("--to", metavar="TARGETS", help=f"{TARGETS_HELP} (default: the present targets)")
     add_rollout_options(parser)
     parser.add_argument(
@@ -83,6 +88,8 @@ def _run(arguments: argparse.Namespace) -> int:
     from .deployment_config import check_stored_values, print_warnings
     from .rollout_progress import describe_devices, explain_unreached, follow_rollout
 
+    if arguments.file.suffix == ".pyz":
+        return _deploy_bundle(arguments)
     source = read_source(arguments.file)
     if source.header.warning:
         print(f"edgewater: warning: {escape_text(source.header.warning)}", file=sys.stderr)
@@ -122,6 +129,53 @@ def _run(arguments: argparse.Namespace) -> int:
     )
     _print_release(release, result.devices, manifests, dry_run=arguments.dry_run)
     return 0 if arguments.dry_run else follow_rollout(client, source.name, result)
+
+
+def _deploy_bundle(arguments: argparse.Namespace) -> int:
+    from edgewater.protocol.deployments import AGENT_DEPLOYMENT
+    from edgewater.protocol.releases import release_version
+    from edgewater_server.controller.api_types import UPGRADE_OPT_IN, DeployRequest
+    from edgewater_server.releases.bundles import read_bundle
+    from edgewater_server.releases.upload import upload_release
+
+    from .rollout_progress import describe_devices, follow_rollout, print_dry_run
+
+    if arguments.upgrade or arguments.platform or arguments.find_links:
+        raise RejectError("a bundle has its packages already; leave out --upgrade, --platform and --find-links")
+    bundle = read_bundle(arguments.file)
+    client = connect(arguments)
+    _check_platforms(bundle, client.list_targets(AGENT_DEPLOYMENT, arguments.to))
+    if not arguments.dry_run:
+        upload_release(client, bundle.release)
+    request = DeployRequest(
+        release=bundle.release.digest,
+        to=arguments.to,
+        overwrite=arguments.overwrite,
+        is_agent=True,
+        **get_rollout_options(arguments),
+    )
+    result = client.deploy(AGENT_DEPLOYMENT, request)
+    print_line(
+        f"{AGENT_DEPLOYMENT} revision {result.revision}{'' if result.changed else ' (unchanged)'}, "
+        f"version {release_version(bundle.release.digest)}: {describe_devices(result.devices, AGENT_DEPLOYMENT)}"
+    )
+    size = format_size(bundle.release.manifest.files[0].size)
+    print_line(f"agent {bundle.version} for {bundle.machine}, {size} to download per device")
+    if {device.accepts for device in result.devices} == {True, False}:
+        print_line(f"a device accepts upgrades after `{UPGRADE_OPT_IN}`")
+    if arguments.dry_run:
+        print_dry_run(result.devices, [], {}, AGENT_DEPLOYMENT)
+        return 0
+    return follow_rollout(client, AGENT_DEPLOYMENT, result)
+
+
+def _check_platforms(bundle: Bundle, devices: Sequence[TargetDevice]) -> None:
+    for device in devices:
+        if device.accepts and (platform := _get_platform(device)) and not bundle.runs_on(platform):
+            raise RejectError(
+                f"the bundle is for {bundle.machine} with Python {', '.join(bundle.pythons)}, but {device.device} is "
+                f"{platform}; nothing was deployed. Give each kind of device its own bundle, with a narrower --to"
+            )
 
 
 def _list_releases(client: ControllerClient, name: str) -> list[str]:

@@ -12,12 +12,14 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 
 from edgewater.errors import RetryError
+from edgewater.protocol.deployments import AGENT_DEPLOYMENT
 from edgewater.text.escaping import escape_text
 from edgewater.text.plurals import count_of
 from edgewater.text.tables import truncate_to_width
 from edgewater.text.units import format_duration
 from edgewater_server.controller.api_types import (
     MISSED_STATES,
+    UPGRADE_OPT_IN,
     ChangeResult,
     DeploymentStatus,
     DeviceDeployment,
@@ -44,25 +46,31 @@ def _format_names(names: Sequence[str]) -> str:
     return ", ".join(names) if more <= 1 else f"{', '.join(names[:_NAMES_SHOWN])} and {more:,} more"
 
 
-def _get_target_state(device: TargetDevice) -> str:
+def _describe_refusal(name: str) -> str:
+    return "not accepting upgrades" if name == AGENT_DEPLOYMENT else "not accepting deployments"
+
+
+def _get_target_state(device: TargetDevice, name: str = "") -> str:
     if not device.accepts:
-        return "not accepting deployments"
+        return _describe_refusal(name)
     return "online" if device.online else "offline"
 
 
-def describe_devices(devices: Sequence[TargetDevice]) -> str:
+def describe_devices(devices: Sequence[TargetDevice], name: str = "") -> str:
     """Return a text such as `21 devices, 1 offline (pump-19)`."""
     text = count_of(len(devices), "device")
-    for state in ("offline", "not accepting deployments"):
-        if names := [device.device for device in devices if _get_target_state(device) == state]:
+    for state in ("offline", _describe_refusal(name)):
+        if names := [device.device for device in devices if _get_target_state(device, name) == state]:
             text += f", {len(names):,} {state} ({_format_names(names)})"
     return text
 
 
-def explain_unreached(devices: Sequence[TargetDevice]) -> str:
+def explain_unreached(devices: Sequence[TargetDevice], name: str = "") -> str:
     """Return the reason and the next step for targets of which none accepts deployments."""
     if not devices:
         return "no device matches; check the targets against `edgewater devices` on the server"
+    if name == AGENT_DEPLOYMENT:
+        return f"no target accepts upgrades; run `{UPGRADE_OPT_IN}` there"
     return (
         f"there is no agent that accepts deployments on {_format_names([device.device for device in devices])}; "
         "check the targets, or run `sudo edgewater agent install --accept-deployments` there"
@@ -72,7 +80,7 @@ def explain_unreached(devices: Sequence[TargetDevice]) -> str:
 def report_change(client: ControllerClient, name: str, result: ChangeResult, *, dry_run: bool = False) -> int:
     """Print the revision of a change that has no new code, and follow it. Return the exit status."""
     unchanged = "" if result.changed else " (unchanged)"
-    print_line(f"{name} revision {result.revision}{unchanged}: {describe_devices(result.devices)}")
+    print_line(f"{name} revision {result.revision}{unchanged}: {describe_devices(result.devices, name)}")
     if dry_run:
         print_dry_run(result.devices, [], {})
     elif any(device.accepts for device in result.devices):
@@ -86,9 +94,11 @@ def report_change(client: ControllerClient, name: str, result: ChangeResult, *, 
     return 0
 
 
-def print_dry_run(devices: Sequence[TargetDevice], columns: Sequence[str], cells: Mapping[str, Sequence[str]]) -> None:
+def print_dry_run(
+    devices: Sequence[TargetDevice], columns: Sequence[str], cells: Mapping[str, Sequence[str]], name: str = ""
+) -> None:
     """Print the devices with their states, and with `cells` in further `columns`."""
-    rows = [[d.device, _get_target_state(d), *cells.get(d.device, ["-"] * len(columns))] for d in devices]
+    rows = [[d.device, _get_target_state(d, name), *cells.get(d.device, ["-"] * len(columns))] for d in devices]
     print_rows([["DEVICE", "STATE", *columns], *rows])
     online = sum(_get_target_state(device) == "online" for device in devices)
     print_line(f"dry run: {count_of(online, 'device')} online; nothing was changed")
@@ -97,7 +107,7 @@ def print_dry_run(devices: Sequence[TargetDevice], columns: Sequence[str], cells
 def follow_rollout(client: ControllerClient, name: str, result: ChangeResult) -> int:
     """Print the progress until the rollout ends or pauses. Return 0 unless it stops short or a device fails."""
     if not any(device.accepts for device in result.devices):
-        print_line(f"stored, but no device gets it yet: {explain_unreached(result.devices)}")
+        print_line(f"stored, but no device gets it yet: {explain_unreached(result.devices, name)}")
         return 0
     if not any(device.online and device.accepts for device in result.devices):
         print_line(f"no device is connected; `edgewater deployments status {name}` shows when one gets it")
@@ -205,7 +215,7 @@ class _ProgressPrinter:
 
     def _print_failure(self, text: str) -> None:
         self.print_once(text)
-        if "ModuleNotFoundError" in text:
+        if "ModuleNotFoundError" in text and self._name != AGENT_DEPLOYMENT:
             self.print_once("name the missing package in the file's header, under `dependencies`")
 
     def _print_stages(self, rollout: RolloutStatus, devices: Sequence[DeviceDeployment]) -> None:
@@ -218,7 +228,7 @@ class _ProgressPrinter:
             if stage.failed == stage.devices > 0:
                 outcome = "failed"
             outcome += f" in {format_duration(stage.ended_at - stage.started_at)}"
-            if members and stage.passed:
+            if members and stage.passed and self._name != AGENT_DEPLOYMENT:
                 rows = sum(d.after.rows for d in members)
                 errors = sum(d.after.errors for d in members)
                 outcome += f": {count_of(rows, 'row')}, {count_of(errors, 'error')}"
@@ -233,7 +243,7 @@ class _ProgressPrinter:
             (MISSED_STATES, "not running it"),
             (_BUSY_STATES, "still to finish"),
             (("offline",), "to be updated on return"),
-            (("not accepting",), "not accepting deployments"),
+            (("not accepting",), _describe_refusal(self._name)),
         ):
             if names := [device.device for device in devices if device.state in states]:
                 parts.append(f"{text}: {_format_names(names)}")
@@ -247,5 +257,7 @@ def _describe_progress(rollout: RolloutStatus, devices: Sequence[DeviceDeploymen
     if len(active) != 1:
         return stage + ", ".join(f"{count:,} {state}" for state, count in Counter(d.state for d in devices).items())
     [device] = active
+    if device.deployment == AGENT_DEPLOYMENT and not device.detail:
+        return f"{stage}{device.device}: {device.state}"
     counters = f"{count_of(device.after.rows, 'row')}, {count_of(device.after.errors, 'error')}"
     return f"{stage}{device.device}: {device.state}, {device.detail or counters}"

@@ -14,6 +14,7 @@ from msgspec import Meta, Struct
 
 __all__ = [
     "MISSED_STATES",
+    "UPGRADE_OPT_IN",
     "Change",
     "ChangeResult",
     "ConfigRequest",
@@ -38,6 +39,9 @@ __all__ = [
 
 RolloutState = Literal["running", "paused", "complete", "rolled back", "superseded"]
 
+UPGRADE_OPT_IN = "sudo python3 BUNDLE.pyz install --accept-deployments --accept-upgrades"
+"""The command with which a device of any version starts to accept upgrades."""
+
 DeviceState = Literal[
     "running",  # It runs its desired revision.
     "waiting",  # It keeps the previous revision until its stage of the rollout starts.
@@ -48,7 +52,7 @@ DeviceState = Literal[
     "blocked",  # The device cannot install the revision, for instance because its disk is full. This is no strike.
     "removing",
     "offline",
-    "not accepting",  # The device has never reported to the controller.
+    "not accepting",  # The device has never reported to the controller, or has not opted in to upgrades.
     "unknown revision",  # It has changes that this controller has no record of, and is left alone.
 ]
 MISSED_STATES = ("failed", "blocked", "inconclusive", "unknown revision")
@@ -68,11 +72,13 @@ class DeployRequest(Change, frozen=True, kw_only=True, omit_defaults=True):
     """Deploy a release whose manifest and files have been uploaded. Without `to`, it goes to the present targets.
 
     With `overwrite`, devices lose the changes that they have and a restored controller lacks.
+    `is_agent` marks a bundle. An older controller refuses that field, and so never sends a bundle as a function.
     """
 
     release: str
     to: str | None = None
     overwrite: bool = False
+    is_agent: bool = False
 
 
 class ConfigRequest(Change, frozen=True, kw_only=True):

@@ -15,7 +15,14 @@ import msgspec
 from msgspec.structs import replace
 
 from edgewater.errors import LimitError, RejectError, quote_value
-from edgewater.protocol.deployments import CONFIG_BYTES_MAX, DEPLOYMENTS_MAX, FAILED, INCONCLUSIVE, TrialOptions
+from edgewater.protocol.deployments import (
+    AGENT_DEPLOYMENT,
+    CONFIG_BYTES_MAX,
+    DEPLOYMENTS_MAX,
+    FAILED,
+    INCONCLUSIVE,
+    TrialOptions,
+)
 from edgewater.protocol.releases import Blob, check_deployment_name, decode_manifest, release_version
 from edgewater.text.suggestions import find_closest_name
 
@@ -39,6 +46,10 @@ _NOW = Change(now=True)
 
 def deploy(fleet: Fleet, name: str, user: str, request: DeployRequest) -> ChangeResult:
     """Roll out a release to `request.to`, or else to the present targets."""
+    if request.is_agent != (name == AGENT_DEPLOYMENT):
+        raise RejectError(f"the deployment {AGENT_DEPLOYMENT} takes bundles of the agent, and no other one does")
+    if request.is_agent and request.now:
+        raise RejectError("an agent is always tried in stages; leave out --now, or shorten --trial")
     try:
         release = fleet.store.files.check_release(check_digest(request.release))
     except RejectError:
@@ -65,6 +76,8 @@ def deploy(fleet: Fleet, name: str, user: str, request: DeployRequest) -> Change
 
 def configure(fleet: Fleet, name: str, user: str, request: ConfigRequest) -> ChangeResult:
     """Roll out changed values and secrets."""
+    if name == AGENT_DEPLOYMENT:
+        raise RejectError(f"{name} is the agent itself, which takes no values; its settings are in agent.toml")
     to = parse_selector(request.to)
     _check_values(request.values | request.secrets)
     head = _get_head_spec(fleet, name)

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 import msgspec
 
 from edgewater.errors import LimitError
-from edgewater.protocol.deployments import FAILED, DeploymentReport, Report
+from edgewater.protocol.deployments import AGENT_DEPLOYMENT, FAILED, DeploymentReport, Report
 
 __all__ = ["CONFIRM_S", "DEVICES_MAX", "SETTLE_S", "Device", "DeviceTable", "StoredDevice"]
 
@@ -61,6 +61,10 @@ class Device:
     sent: tuple[str, bytes] = ("", b"")
     """The id and nonce of the last desired state that was sent, at `sent_s`."""
     sent_s: float = -math.inf
+
+    def accepts(self, deployment: str) -> bool:
+        """Return False for the agent's own deployment unless the device has opted in to upgrades."""
+        return deployment != AGENT_DEPLOYMENT or self.report.accepts_upgrades
 
     def get_deployment(self, name: str) -> DeploymentReport | None:
         return next((report for report in self.report.deployments if report.name == name), None)
@@ -157,4 +161,12 @@ def _update_failures(known: dict[str, list[int]], report: Report) -> dict[str, l
 
 def _summarize(report: Report) -> object:
     states = [(entry.name, entry.revision, entry.attempt, entry.state) for entry in report.deployments]
-    return report.platform, report.certificate, report.problem, report.state_id, report.stopping, states
+    return (
+        report.platform,
+        report.accepts_upgrades,
+        report.certificate,
+        report.problem,
+        report.state_id,
+        report.stopping,
+        states,
+    )

@@ -55,6 +55,8 @@ def is_changed_by_rollout(
     deployment: Deployment, revision: Revision, others: Sequence[Revision], device: Device, values: Mapping[str, str]
 ) -> bool:
     """Return True if an active revision gives the device something to try, on top of the active `others`."""
+    if not device.accepts(deployment.name):
+        return False
     index = deployment.get_index_with([*others, revision])
     rule = index.find_code_rule(device.name, values)
     new = index.resolve(device.name, values)
@@ -79,6 +81,8 @@ def plan_device(
     installed = {report.name for report in device.report.deployments}
     config_bytes = 0
     for name, deployment in sorted(deployments.items(), key=lambda item: (item[0] not in installed, item[0])):
+        if not device.accepts(name):
+            continue
         started = deployment.list_started(device.name)
         index = deployment.get_index_with(started)
         if reason := explain_left_alone(deployment, index, device, values):

@@ -101,6 +101,7 @@ class Reconciler:
                 platform=stored.platform,
                 send_interval_s=stored.send_interval_s,
                 origins=stored.origins,
+                accepts_upgrades=stored.accepts_upgrades,
             )
         if fleet.has_left(name, report.certificate, fleet.get_now()):
             return

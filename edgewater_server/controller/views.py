@@ -12,6 +12,7 @@ from edgewater.protocol import deployments as protocol
 
 from .api_types import (
     MISSED_STATES,
+    UPGRADE_OPT_IN,
     ConfigValue,
     Counters,
     DeploymentStatus,
@@ -144,7 +145,7 @@ def list_targets(fleet: Fleet, name: str, to: Selector | None, among: Spec | Non
             TargetDevice(
                 device=device_name,
                 online=device is not None and device.online,
-                accepts=device is not None,
+                accepts=device is not None and device.accepts(name),
                 platform=_get_platform(device),
                 release=_find_installed_release(fleet, name, device) if device else "",
             )
@@ -195,11 +196,18 @@ def _describe(
 ) -> DeviceDeployment | None:
     values = fleet.require_registry().get_values(name)
     is_target = deployment.head_index.resolve(name, values) is not None
-    if (device := fleet.devices.by_name.get(name)) is None:
+    device = fleet.devices.by_name.get(name)
+    if device is None or not device.accepts(deployment.name):
         if not is_target:
             return None
+        is_upgrade = deployment.name == protocol.AGENT_DEPLOYMENT
         return DeviceDeployment(
-            device=name, deployment=deployment.name, desired=None, reported=None, state="not accepting"
+            device=name,
+            deployment=deployment.name,
+            desired=None,
+            reported=None,
+            state="not accepting",
+            detail=f"to accept upgrades, run `{UPGRADE_OPT_IN}` on it" if is_upgrade else "",
         )
     plan = fleet.get_plan(device)
     if reason := plan.left_alone.get(deployment.name):

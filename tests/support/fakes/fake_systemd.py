@@ -26,13 +26,15 @@ __all__ = ["FakeSystemd"]
 class FakeSystemd:
     """One systemd service."""
 
-    def __init__(self, unit: Path, folder: Path) -> None:
+    def __init__(self, unit: Path, folder: Path, user: int | None = None) -> None:
+        self._user = user
         lines = [line.partition("=") for line in unit.read_text().splitlines() if line and line[0] not in "#["]
         self._unit = {name: value for name, _, value in lines}
         self.log = folder / "journal"
         self._address = folder / "notify"
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         self._socket.bind(str(self._address))
+        self._address.chmod(0o666)
         self._socket.setblocking(False)
         self._messages: list[str] = []
         self.process: subprocess.Popen[bytes] | None = None
@@ -44,14 +46,23 @@ class FakeSystemd:
         self._messages = []
         with self.log.open("ab") as log:
             before = shlex.split(self._unit["ExecStartPre"])
-            subprocess.run(before, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log, check=True)
+            subprocess.run(
+                before, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log, user=self._user, check=True
+            )
             self.process = subprocess.Popen(
                 shlex.split(self._unit["ExecStart"]),
                 env=environment,
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
+                user=self._user,
+                cwd="/",  # In the checkout, `python -m` would run the checkout's code.
             )
+
+    def restart_if_ended(self) -> None:
+        """Do what `Restart=always` does. Call this while waiting."""
+        if self.process is not None and self.process.poll() is not None:
+            self.start()
 
     def told(self, text: str, timeout_s: float = 2 * DEADLINE_S) -> None:
         """Wait until the service has sent the notification `text`."""

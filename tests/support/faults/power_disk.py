@@ -97,9 +97,14 @@ class PowerDisk:
         for entry in os.scandir(folder):
             if entry.is_dir(follow_symlinks=False):
                 self._begin(Path(entry.path))
-            else:
+            elif not entry.is_symlink():
                 self._sync_file(entry.path)
         self._sync_folder(str(folder))
+
+    def sync_all(self) -> None:
+        """Record a call of `os.sync`, which `watched` does not intercept."""
+        if not self._ignore(Call("sync", str(self.root), "os.sync")):
+            self._begin(self.root)
 
     def hook(self, call: Call) -> bool:
         """Record syncs and skip the real ones, which would only cost time. Pass this method to `watched`."""
@@ -120,7 +125,8 @@ class PowerDisk:
     def _keep(self, path: str) -> int:
         found = os.stat(path, follow_symlinks=False)
         if found.st_ino not in self._open:
-            self._open[found.st_ino] = os.open(path, os.O_RDONLY)
+            is_link = stat.S_ISLNK(found.st_mode)
+            self._open[found.st_ino] = os.open(path, os.O_PATH | os.O_NOFOLLOW if is_link else os.O_RDONLY)
         return found.st_ino
 
     def _sync_file(self, path: str) -> None:
@@ -149,6 +155,8 @@ class PowerDisk:
         for name, at in self._chosen(synced, present, generator).items():
             if stat.S_ISDIR(os.fstat(self._open[at]).st_mode):
                 self._build(at, folder / name if folder and present.get(name) == at else None, target / name, generator)
+            elif stat.S_ISLNK(os.fstat(self._open[at]).st_mode):
+                (target / name).symlink_to(os.readlink("", dir_fd=self._open[at]))
             else:
                 content = mixed(self._contents.get(at, b""), self._present(at), generator)
                 (target / name).write_bytes(content)

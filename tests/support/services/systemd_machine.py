@@ -76,6 +76,13 @@ class SystemdMachine(Container):
         self.podman.run("start", self.id)
         self._wait_for_boot()
 
+    def crash(self) -> None:
+        """Kill every process at once and boot again. Unlike after a power cut, what was not synced survives."""
+        self.podman.run("kill", self.id)
+        self.podman.run("wait", self.id)
+        self.podman.run("start", self.id)
+        self._wait_for_boot()
+
     def write(self, path: str, text: str, mode: str = "644") -> None:
         """Write a file as root, and create its folder."""
         self.exec("sh", "-c", 'mkdir -p "${1%/*}" && cat > "$1" && chmod "$2" "$1"', "sh", path, mode, stdin=text)

@@ -84,7 +84,8 @@ class World:
     def assert_refused(self, signed: SignedState, reason: str) -> None:
         report = self.deliver(signed)
         assert reason in report.problem
-        assert self.service.get_status_fields() == {"problem": report.problem, "state_id": "", "deployments": []}
+        expected = {"problem": report.problem, "state_id": "", "controller_answered": False, "deployments": []}
+        assert self.service.get_status_fields() == expected
         assert not self.supervisor.started
 
 

@@ -33,7 +33,7 @@ from edge_agent.install.upgrade import open_upgrade_source
 from edge_agent.settings import AgentSettings
 from edgewater.cli.dispatch import command_parser
 from edgewater.cli.main import main
-from edgewater.errors import StopError
+from edgewater.errors import SettingsError, StopError
 from edgewater.settings.loading import load_settings
 from tests.support.data.spooled import accepted, batch, open_spool
 
@@ -304,3 +304,24 @@ def test_write_file_replaces_a_leftover_temporary_file(tmp_path: Path) -> None:
     (tmp_path / ".agent.toml.new").write_text("dev")
     write_file(tmp_path / "agent.toml", "device = 'pump'", 0o600)
     assert [(path.name, path.read_text()) for path in tmp_path.iterdir()] == [("agent.toml", "device = 'pump'")]
+
+
+def test_upgrades_need_deployments_and_each_install_discards_downloaded_agents(
+    wanted: InstallOptions, layout: InstallLayout, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def install_with(**choices: bool) -> str | None:
+        for step in install._upgrades_steps(replace(wanted, **choices), layout):
+            step.act()
+        return layout.upgrades_marker.read_text() if layout.upgrades_marker.exists() else None
+
+    with pytest.raises(SettingsError, match="needs --accept-deployments"):
+        validate_install_options(replace(wanted, accept_upgrades=True), layout)
+    write_file(layout.deployments_marker, "", 0o644)
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    with pytest.raises(SettingsError, match="never runs as root"):
+        validate_install_options(replace(wanted, accept_upgrades=True), layout)
+    assert install_with(accept_deployments=True) is None
+    for choice in ("accept_upgrades", "accept_deployments"):
+        markers = {install_with(accept_upgrades=True), install_with()}
+        assert len(markers - {None}) == 2
+        assert install_with(**{choice: False}) is None

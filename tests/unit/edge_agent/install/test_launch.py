@@ -197,6 +197,12 @@ def test_trial_fails_for_an_agent_that_hangs_or_delivers_nothing(change: dict[st
     assert launch.find_problem(STATUS | {"functions": []} | change, {}, NOW, is_over=True) == problem
 
 
+def test_downloaded_agent_passes_only_once_the_controller_has_answered() -> None:
+    statuses = [STATUS | {"functions": [], "deployments": {"controller_answered": answer}} for answer in (False, True)]
+    problems = [launch.find_problem(status, {"window_s": 1}, NOW, is_over=True) for status in statuses]
+    assert problems == ["the controller did not answer it", ""]
+
+
 @pytest.mark.parametrize("fault", ["", "the status of another process", "a full disk"])
 def test_watcher_stops_the_agent_unless_a_pass_is_saved(tmp_path: Path, fault: str) -> None:
     verdicts: list[str] = []

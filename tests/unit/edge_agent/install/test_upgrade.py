@@ -65,3 +65,15 @@ def test_upgrade_with_a_launcher_that_cannot_read_its_trial_is_refused(layout: I
     with pytest.raises(StopError, match="BUNDLE install"):
         upgrade_to_4(layout)
     assert not layout.resolve(layout.program / launch.TRIAL).exists()
+
+
+@pytest.mark.parametrize("version", ["3.0", "4.0"])
+def test_upgrade_discards_downloaded_agents_even_if_its_version_is_installed(
+    layout: InstallLayout, version: str
+) -> None:
+    marker = layout.resolve(layout.upgrades_marker)
+    marker.parent.mkdir(parents=True)
+    marker.write_text("before")
+    program = cast("ProgramFiles", SimpleNamespace(version=version))
+    assert upgrade.upgrade(layout, program, Path(sys.executable), trial_s=60.0, rollback=True) == 0
+    assert marker.read_text() != "before"
