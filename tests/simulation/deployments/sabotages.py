@@ -8,7 +8,7 @@ __all__ = ["SABOTAGES"]
 
 _CONTROLLER = "edgewater_server.controller."
 _DEVICE = "edge_agent.deployments."
-_RESTORES = f"{_CONTROLLER}restores:explain_left_alone"
+_RESTORES = f"{_CONTROLLER}plans:explain_left_alone"  # This is the name by which it is called.
 
 SABOTAGES = {
     "a new change supersedes all others": Edit(
