@@ -198,10 +198,13 @@ class Fleet:
         selectors = (revision.edit or Spec()).selectors
         devices = self.devices.by_name
         named = {name for selector in selectors for name in selector.devices}
-        has_groups = any(not selector.devices for selector in selectors)
+        matching = named & devices.keys()
+        get_values = self.require_registry().get_values
+        for group in (selector for selector in selectors if not selector.devices):
+            matching.update(name for name in devices if group.matches(name, get_values(name)))
         changed = {
             name: progress
-            for name in (devices if has_groups else sorted(named & devices.keys()))
+            for name in sorted(matching)
             if (progress := self._find_progress(revision, devices[name])) is not None
         }
         trusted = {name for name in changed if not self._find_distrust(devices[name])}

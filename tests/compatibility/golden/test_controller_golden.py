@@ -8,8 +8,9 @@ from pathlib import Path
 
 from edgewater.protocol.deployments import TrialOptions
 from edgewater_server.controller import changes, views
+from edgewater_server.controller.api_types import ConfigRequest
 from edgewater_server.controller.store import DATABASE
-from tests.support.fakes.controlled_fleet import NAME, ControlledFleet
+from tests.support.fakes.controlled_fleet import NAME, ControlledFleet, build_release
 
 GOLDEN = Path(__file__).parent / "controller" / "v1.sql"
 
@@ -30,11 +31,15 @@ def write_v1(folder: Path) -> str:
         return "\n".join([*connection.iterdump(), "PRAGMA user_version = 1;\n"])
 
 
-def test_version_1_store_is_read_correctly(tmp_path: Path) -> None:
-    (tmp_path / "store").mkdir()
-    with contextlib.closing(sqlite3.connect(tmp_path / "store" / DATABASE)) as connection:
+def open_golden(folder: Path) -> ControlledFleet:
+    (folder / "store").mkdir()
+    with contextlib.closing(sqlite3.connect(folder / "store" / DATABASE)) as connection:
         connection.executescript(GOLDEN.read_text("utf-8"))
-    fleet = ControlledFleet(tmp_path)
+    return ControlledFleet(folder)
+
+
+def test_version_1_store_is_read_correctly(tmp_path: Path) -> None:
+    fleet = open_golden(tmp_path)
     fleet.kill()
     for name in ("north-1", "north-2"):
         fleet.register(name, site="north")
@@ -47,3 +52,19 @@ def test_version_1_store_is_read_correctly(tmp_path: Path) -> None:
     assert deployment.head_index.resolve("north-1", {"site": "north"})[1:] == ({"limit": 85}, {"key": "sample"})
     assert deployment.head_index.resolve("north-1", {"site": "south"}) is None
     assert sorted((row.desired, row.reported) for row in fleet.get_status().devices) == [(2, 2), (3, 3)]
+
+
+def test_paused_rollout_of_a_version_1_store_goes_on_beside_a_new_change(tmp_path: Path) -> None:
+    fleet = open_golden(tmp_path)
+    for name in ("north-1", "north-2"):
+        fleet.register(name, site="north")
+    changes.configure(fleet.state, NAME, "anna", ConfigRequest(values={"unit": "C"}, now=True))
+    fleet.kill()
+    fleet.start()
+    fleet.kill()
+    contents = [
+        fleet.state.get_plan(device).assignments[NAME].content for device in fleet.state.devices.by_name.values()
+    ]
+    assert {content.release.digest for content in contents} == {build_release(code)[0] for code in ("v1", "v2")}
+    assert [content.config["unit"] for content in contents] == ["C", "C"]
+    assert [rollout.state for rollout in fleet.get_status().other_rollouts] == ["paused"]

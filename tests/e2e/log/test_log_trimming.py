@@ -40,18 +40,18 @@ def test_bridge_and_worker_killed_on_a_trimmed_log_write_each_row_once(tmp_path:
 def _trim_and_kill(servers: str, chain: ShardsChain) -> None:
     until(lambda: min(starts(servers)) > 0, what="every partition to lose its beginning")
     for product in (chain.bridge, chain.worker):
-        before = starts(servers)
         product.kill()
+        before = starts(servers)  # Read earlier, a last trim of the old worker would pass for one of the new.
         product.start()
         until(lambda before=before: min(starts(servers)) > min(before), what="more of it to go")  # type: ignore[misc]
     with closing(LogClient(servers)) as client:
         known = client.committed_offsets(LOG_BATCHES)
     assert list(known) == ["edgewater-readings"]
-    fields = (chain.worker.status() or {})["upkeep"]
+    kept_from = until(lambda: (chain.worker.status() or {}).get("upkeep", {}).get("log_kept_from"), what="the status")
     chain.quiet()
     rows = chain.check()
     first = starts(servers)
-    print(f"figure: the log begins at {first}, kept from {fields['log_kept_from']}; {rows} rows once")
+    print(f"figure: the log begins at {first}, kept from {kept_from}; {rows} rows once")
 
 
 @contextmanager

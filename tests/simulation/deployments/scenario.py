@@ -304,7 +304,8 @@ class Scenario:
             return
         self.world.back_up()
         kept = len(self.changes)
-        for action in self.generator.choices(["deploy", "set_value", "unset_value", "remove", "move"], k=3):
+        actions = ["deploy", "set_value", "unset_value", "remove", "move", "move"]
+        for action in self.generator.choices(actions, k=self.generator.randint(1, 3)):
             self.do(action)
             self.stop_faults()
         if self.list_changes("running", "paused") or any(row.detail for row in self.read_status().devices):

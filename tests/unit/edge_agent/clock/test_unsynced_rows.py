@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from array import array
 from pathlib import Path
 from typing import Any
 
@@ -88,6 +89,16 @@ def test_only_rows_in_the_clocks_range_are_flagged_and_corrected() -> None:
     assert _rows(body, 3) == [(1500, mark), (999_999, None), (1600, mark)]
     assert _rows(correct_rows(body, 3, "b0", 501_000), 3) == [(501_500, None), (999_999, None), (501_600, None)]
     assert _rows(flag_rows(_body([1500, 1600]), 2, [unset]), 2) == [(1500, mark), (1600, mark)]
+
+
+def test_arrays_and_bytes_stay_with_their_rows_through_a_correction() -> None:
+    waves, photos = [array("f", [1.5, 2]), None], [None, b"\xff\xd8"]
+    times = columns.timestamp_column("ts", [1500, 999_999])
+    body = wire.encode_columns([times, columns.array_column("wave", waves, "f"), columns.bytes_column("photo", photos)])
+    body = flag_rows(body, 2, [ClockRange(format_clock_flag("b0", 1000), 1000, 2000)])
+    rows = decode_rows(correct_rows(body, 2, "b0", 501_000), 2)
+    expected = list(zip((501_500, 999_999), waves, photos, strict=True))
+    assert [(row["ts"], row["wave"], row["photo"]) for row in rows] == expected
 
 
 def test_body_without_matching_rows_or_flags_is_returned_unchanged() -> None:
