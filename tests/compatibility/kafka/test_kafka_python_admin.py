@@ -10,6 +10,8 @@ from kafka import KafkaAdminClient, OffsetAndMetadata, TopicPartition
 from kafka import errors as kafka_errors
 from kafka.admin import AlterConfigOp, ConfigResource, ConfigResourceType, NewPartitions, NewTopic, OffsetSpec
 
+from tests.support.wait import until
+
 from .conftest import Log
 from .kafka_python import consuming, filled, group_member, has, made, values_of
 from .matrix import shows
@@ -28,6 +30,11 @@ def settings_of(admin: KafkaAdminClient, name: str) -> dict[str, str]:
     return {key: each["value"] for key, each in found.items()}
 
 
+def wait_for_settings(admin: KafkaAdminClient, name: str, expected: dict[str, str]) -> None:
+    """Kafka's controller confirms a change before the broker has learnt of it."""
+    until(lambda: settings_of(admin, name) == expected, what=f"the settings {expected}")
+
+
 @shows("kafka-python 3.0", "admin: settings (set, append, subtract, delete, replace all)")
 def test_topic_settings_can_be_altered_and_invalid_values_are_rejected(
     any_log: Log, admin: KafkaAdminClient, fresh: Fresh
@@ -44,7 +51,7 @@ def test_topic_settings_can_be_altered_and_invalid_values_are_rejected(
     ]
     for change, expected in changes:
         assert admin.alter_configs([topic_settings(name, change)])["topic"][name] == "OK"
-        assert settings_of(admin, name) == expected
+        wait_for_settings(admin, name, expected)
     refused = admin.alter_configs([topic_settings(name, {"retention.ms": "soon"})])["topic"][name]
     assert refused.startswith("[Error 40]")
     only = topic_settings(name, {"max.message.bytes": "9999"})
@@ -52,7 +59,7 @@ def test_topic_settings_can_be_altered_and_invalid_values_are_rejected(
     assert settings_of(admin, name) == {"cleanup.policy": "delete"}
     assert admin.alter_configs([only], incremental=False)["topic"][name] == "OK"
     # The old request replaces all settings; the client fills in those that it finds.
-    assert settings_of(admin, name) == {"cleanup.policy": "delete", "max.message.bytes": "9999"}
+    wait_for_settings(admin, name, {"cleanup.policy": "delete", "max.message.bytes": "9999"})
 
 
 @shows("kafka-python 3.0", "admin: more partitions, with records before and after")

@@ -10,6 +10,7 @@ from urllib.parse import quote
 import numpy as np
 import pyarrow as pa
 import pytest
+from msgspec.structs import replace
 
 import lake
 from edgewater import Job
@@ -19,6 +20,7 @@ from edgewater.system.clock import SystemClock
 from edgewater_server.console import users
 from edgewater_server.console.auth import Authenticator
 from edgewater_server.console.device_list import DeviceListCache
+from edgewater_server.controller.api_types import RolloutStatus
 from edgewater_server.status import reader
 from lake.commits import open_commits
 from lake.tables.aggregate import partials_from
@@ -221,6 +223,20 @@ def test_deployments_page_asks_before_a_rollback_and_explains_failed_requests(
         wait_for_text(browser, "#title", "unknown")
         controller.list_deployments.side_effect = None
         browser.until("!$('.failures')")
+
+
+def test_deployments_page_shows_every_active_rollout_and_whom_a_complete_one_has_missed(
+    browser: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    controller = install_fake_controller(monkeypatch)
+    weather = controller.list_deployments()[-1]
+    paused = RolloutStatus(revision=24, state="paused", reason="paused by anna")
+    missed = replace(weather.rollout, reason="except on pump-7")
+    controller.list_deployments.return_value = [replace(weather, rollout=missed, other_rollouts=[paused])]
+    with FakeStack(tmp_path) as stack:
+        shown(browser, f"{stack.url}/deployments.html", "#title", "1 deployment needs attention", DESK)
+        for text in ("Revision 25 is complete, except on pump-7", "Revision 24 is paused", "Resume"):
+            wait_for_text(browser, "[aria-label=weather]", text)
 
 
 @pytest.mark.extended
