@@ -135,11 +135,18 @@ class Rollout(msgspec.Struct, omit_defaults=True):
         self.stuck = []
 
     def resume(self, devices: Mapping[str, DeviceProgress]) -> None:
-        """End a pause. Repeat inconclusive trials, and draw other devices for those that are offline or blocked."""
+        """End a pause. Repeat inconclusive trials, and go on without the devices that have caused it.
+
+        An inconclusive trial is awaited only if no other device can judge, because its sensor may be dead for good.
+        """
         self._require_active("resume")
+        has_other_judge = any(stage.count("passed") for stage in self.stages) or any(
+            device.is_available and not self.includes(name) for name, device in devices.items()
+        )
         for name in self.stuck:
             report = self._get_report(devices[name]) if name in devices else None
-            if report is None or report.state != INCONCLUSIVE or not devices[name].connected:
+            is_repeated = report is not None and report.state == INCONCLUSIVE and devices[name].connected
+            if has_other_judge or not is_repeated:
                 self.stages[-1].members[name].outcome = "skipped"
         self.attempt += bool(self.stuck)
         self.state = "running"

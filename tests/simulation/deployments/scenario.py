@@ -258,7 +258,9 @@ class Scenario:
         absent = self.generator.choice(["", *self.world.devices])
         self.events[-1] += f" without {absent}" * bool(absent)
         self.stop_faults(stays_offline=absent)
-        if self.list_changes("paused"):
+        for _ in self.world.devices:  # Each device may cause one pause.
+            if not self.list_changes("paused"):
+                break
             assert any("is paused" in text for text in self.world.list_problems())
             self.seen["paused"] += 1
             self.resume()

@@ -32,6 +32,11 @@ def test_devices_converge_in_a_few_seeds_that_have_each_outcome(tmp_path):
     assert set(seen) >= {"complete", "rolled back", "superseded", "paused", "named", "left alone"}
 
 
+@pytest.mark.parametrize("seed", [7266, 7323, 7439])
+def test_canary_whose_calls_always_fail_does_not_keep_a_good_change_from_the_others(tmp_path, seed):
+    assert run_seeds(tmp_path, [seed])["paused"]
+
+
 @pytest.mark.extended
 @pytest.mark.parametrize("part", range(5))
 def test_devices_converge_in_500_seeds(tmp_path, seed, part):

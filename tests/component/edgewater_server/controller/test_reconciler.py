@@ -118,13 +118,13 @@ def test_device_that_refuses_the_signature_is_blocked_and_causes_no_loop(fleet):
     assert len(fleet.devices["south-1"].received) == 1
 
 
-def test_resume_repeats_an_inconclusive_trial(fleet):
+def test_resume_repeats_an_inconclusive_trial_and_draws_another_device(fleet):
     canary = start_second_revision(fleet)
     fleet.end_trial(canary, INCONCLUSIVE)
     fleet.run()
     changes.resume(fleet.state, NAME, None, is_console=False)
     fleet.run()
-    assert fleet.list_on_trial() == [canary]
+    assert (canary in fleet.list_on_trial(), len(fleet.list_on_trial())) == (True, 2)
 
 
 def test_few_failed_devices_are_a_problem_until_the_release_is_deployed_again(fleet):

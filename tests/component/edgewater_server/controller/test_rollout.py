@@ -154,8 +154,8 @@ def test_resume_does_not_complete_an_untried_revision_while_the_other_devices_ar
     assert (script.rollout.state, script.started) == ("running", ["pump-2"])
 
 
-def test_resume_repeats_an_inconclusive_trial():
-    script = Script(3)
+def test_resume_waits_for_a_repeated_trial_if_no_other_device_can_judge():
+    script = Script(1)
     [canary] = script.started
     script.report([canary], INCONCLUSIVE)
     assert script.rollout.state == "paused"
