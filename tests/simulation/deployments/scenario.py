@@ -217,9 +217,10 @@ class Scenario:
         completed = oracle.replay(self.list_changes("complete"))
         for name, device in self.world.devices.items():
             content = self.resolve(completed, name)
-            if not (device.connected and device.has_sensor) or (
-                content and is_broken([content[0], *content[1].values()])
-            ):
+            # A spare that has never run anything has no say in a change for a deployment that works elsewhere.
+            is_spare = content is not None and not device.current_revision
+            has_fault = not (device.connected and (device.has_sensor or is_spare))
+            if has_fault or (content and is_broken([content[0], *content[1].values()])):
                 self.disturb(name)
         for _ in range(int(seconds / STEP_S)):
             self.world.step()
@@ -273,6 +274,9 @@ class Scenario:
         for change in self.changes:
             info = history[change.revision]
             self.seen[info.state] += 1
+            if not change.replaces_all and is_broken(change.entries.values()):
+                stages = self.world.fleet.deployments[NAME].revisions[change.revision].rollout.stages
+                assert not any(stage.count("passed") for stage in stages), f"revision {change.revision} has passed"
             if info.state == "superseded":
                 assert change.may_be_superseded, f"revision {change.revision} was lost to a later one"
             elif info.state == "rolled back" and not info.reason.startswith("undone"):

@@ -109,6 +109,10 @@ class SimulatedDevice:
         self.service = service.DeploymentService(settings, self.supervisor, self, self._world.clock)
         self.set_connected(self.connected)
 
+    @property
+    def current_revision(self) -> int:
+        return sum(entry["current_revision"] for entry in self.service.get_status_fields()["deployments"])
+
     def set_connected(self, connected: bool) -> None:
         self.connected = connected
         if connected:
