@@ -207,7 +207,9 @@ def test_selection_and_zoom_apply_to_all_panels_and_are_in_the_shared_link(brows
     click(browser, "#selection")
     choose(browser, "#devices", "north")
     wait_for_text(browser, "#selection", "Site north")
-    assert list_texts(browser, ".legend li > bdi, .about a, .panel td") == ["Boiler", "Boiler", "boiler"]
+    # Each panel loads on its own.
+    names = ".legend li > bdi, .about a, .panel td"
+    until(lambda: list_texts(browser, names) == ["Boiler", "Boiler", "boiler"], what="all panels to show the site")
     centre = find_centre(browser, "$('.u-over')")
     browser.drag(int(centre["x"]) - 100, int(centre["x"]), int(centre["y"]))
     wait_for_text(browser, "[data-kind=chart]", "No values in this time range")

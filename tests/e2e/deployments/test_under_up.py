@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from edgewater.protocol import deployments as protocol
 from edgewater_server.controller.api_types import ConfigRequest
 from tests.support.processes import ROOT
 from tests.support.services.fleet import Fleet, fleet_under_up
@@ -93,10 +94,13 @@ def test_secret_reaches_only_its_device_and_is_not_in_broker_traffic_logs_output
     assert "using" in outputs[-1]
     fleet.devices["pump-7"].terminate()
     fleet.devices["pump-7"].start()
-    fleet.wait(
-        lambda: any(b"was rejected" in payload for topic, payload in observer.received if "reported" in topic),
-        "a report with the error",
-    )
+
+    def has_reported_the_error() -> bool:
+        # An idle device reports only once a minute.
+        observer.publish(protocol.desired_topic("pump-7"), protocol.encode(protocol.ReportRequest()))
+        return any(b"was rejected" in payload for topic, payload in observer.received if "reported" in topic)
+
+    fleet.wait(has_reported_the_error, "a report with the error")
     outputs += [
         fleet.run(*words, "meter")
         for words in (("deployments", "status"), ("deployments", "history"), ("config", "list"), ("secrets", "list"))
