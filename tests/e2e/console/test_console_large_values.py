@@ -110,6 +110,19 @@ def test_query_shows_pictures_and_plots_an_array(browser: Browser, stack: FakeSt
     browser.picture(tmp_path / "plot.png")
 
 
+def test_plot_stays_in_place_when_the_page_behind_it_begins_to_scroll(browser: Browser, stack: FakeStack) -> None:
+    open_query(browser, stack, "SELECT spectrum FROM events ORDER BY ts")
+    browser.until("document.querySelector('#main').textContent.includes('readings_text')")
+    click(browser, f"{cell(3, 1)} button")
+    browser.until("document.querySelector('.viewer .u-over') !== null")
+    places = []
+    for height in ("100px", "3000px"):
+        browser.value(f"Object.assign(document.body.style, {{ height: '{height}', minHeight: 0, overflow: 'clip' }})")
+        browser.value("document.documentElement.style.overflow = 'auto'")
+        places.append(browser.value("document.querySelector('.viewer .u-over').getBoundingClientRect().left"))
+    assert places[0] == places[1]
+
+
 def test_other_bytes_are_downloaded_unchanged_and_never_shown(
     browser: Browser, stack: FakeStack, tmp_path: Path
 ) -> None:
