@@ -15,7 +15,18 @@ from typing import Any
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 SERVER_PACKAGES = ("edgewater_server", "lake", "stream_jobs")
-PACKAGE_WITHOUT_API = "edgewater_server"
+API_MODULES = (
+    "lake.api",
+    "lake.handle",
+    "lake.internal_snapshot",
+    "lake.query.result",
+    "lake.snapshot",
+    "lake.user_transactions.commit",
+    "lake.user_transactions.transaction",
+    "stream_jobs.jobs.job",
+    "stream_jobs.testing",
+)
+"""The modules that define the Python API. Users read their functions' docstrings with `help()`."""
 EXAMPLES = "plant_files"
 """The folder with the files that the demo leaves for the user to edit."""
 
@@ -53,7 +64,8 @@ class DocstringHook(BuildHookInterface):
                 copy = Path(self._folder, name)
                 copy.parent.mkdir(parents=True, exist_ok=True)
                 source = path.read_text("utf-8")
-                copy.write_text(strip_docstrings(source, of_functions=package == PACKAGE_WITHOUT_API), "utf-8")
+                is_api = ".".join(name.with_suffix("").parts) in API_MODULES
+                copy.write_text(strip_docstrings(source, of_functions=not is_api), "utf-8")
                 build_data["force_include"][str(copy)] = name.as_posix()
 
     def finalize(self, *_: Any) -> None:

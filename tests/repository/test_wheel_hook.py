@@ -2,8 +2,11 @@
 
 import ast
 
+import edgewater
 import hatch_build
+from edgewater import testing
 from tests.support.processes import ROOT
+from tools.reference.python_api import GROUPS
 
 
 def dump_without_docstrings(source):
@@ -16,9 +19,19 @@ def dump_without_docstrings(source):
 
 def test_stripped_modules_have_the_same_code_on_the_same_lines():
     saved = 0
-    for path in (ROOT / hatch_build.PACKAGE_WITHOUT_API / "controller").glob("*.py"):
+    for path in (ROOT / "edgewater_server" / "controller").glob("*.py"):
         source = path.read_text("utf-8")
         stripped = hatch_build.strip_docstrings(source, of_functions=True)
         assert dump_without_docstrings(stripped) == dump_without_docstrings(source), path
         saved += len(source) - len(stripped)
     assert saved > 10_000
+
+
+def test_every_name_of_the_python_api_keeps_its_docstrings():
+    modules = set()
+    for names in GROUPS.values():
+        for name in names:
+            value = getattr(testing if name.startswith("testing.") else edgewater, name.removeprefix("testing."))
+            modules.add(value.__module__)
+    stripped = {module for module in modules if module.split(".")[0] in hatch_build.SERVER_PACKAGES}
+    assert stripped == set(hatch_build.API_MODULES)
