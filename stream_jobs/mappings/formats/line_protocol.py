@@ -3,51 +3,99 @@
     air,room=lab temp=20.5,fan=2i 1773475200000000000
     {"name": "air", "tags": {"room": "lab"}, "fields": {"fan": 2, "temp": 20.5}, "timestamp": 1773475200000000000}
 
-The timestamp's precision follows from its magnitude, as for any other time of a mapping.
+Unless a precision is given, it follows from the timestamp's magnitude, as for any other time of a mapping.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from typing import Any
 
 from edgewater.errors import DecodeError, quote_value
 from stream_jobs.mappings.payloads import decode_text
 
-__all__ = ["add_series_names", "parse_line_protocol"]
+__all__ = ["PRECISIONS_NS", "add_series_names", "parse_line_protocol", "parse_point", "split_lines"]
 
-# The library parses one line, and a string may contain line breaks. These patterns only find where a line ends.
-_FIELD = r'(?:\\=|[^=\n])++=(?:"(?:\\.|[^"\\])*+"|[^, \n]*+)'
+PRECISIONS_NS = {
+    "ns": 1,
+    "n": 1,
+    "us": 10**3,
+    "u": 10**3,
+    "ms": 10**6,
+    "s": 10**9,
+    "m": 60 * 10**9,
+    "h": 3600 * 10**9,
+}
+"""The precisions of InfluxDB 1 and 2, each with its nanoseconds."""
+
+# The library parses one line, and a string may contain line breaks. These patterns only find where a line ends. A
+# string must end where a field can, so that a quote that was never closed does not swallow the next lines.
+_FIELD = rb'(?:\\=|[^=\n])++=(?:"(?:\\.|[^"\\])*+"(?![^,\s])|[^, \n]*+)'
 _FIELDS = re.compile(_FIELD, re.DOTALL)
 _LINE = re.compile(
-    rf"\s*+(?:#[^\n]*|(?P<line>(?:\\ |[^ \n])++(?: ++(?P<fields>{_FIELD}(?:,{_FIELD})*+))?[^\n]*))", re.DOTALL
+    rb"\s*+(?:#[^\n]*|(?P<line>(?:\\ |[^ \n])++(?: ++(?P<fields>%b(?:,%b)*+))?[^\n]*)|\Z)" % (_FIELD, _FIELD), re.DOTALL
 )
+_BYTE_ORDER_MARK = b"\xef\xbb\xbf"
+
+
+def split_lines(payload: bytes) -> Iterator[tuple[int, bytes]]:
+    """Yield each line with its number, counted from 1. Comments and empty lines are skipped."""
+    payload = payload.removeprefix(_BYTE_ORDER_MARK).rstrip(b"\0")
+    if b'"' not in payload:
+        for number, padded_line in enumerate(payload.split(b"\n"), 1):
+            line = padded_line.strip()
+            if line and not line.startswith(b"#"):
+                yield number, line
+        return
+    number = 1
+    position = 0
+    for match in _LINE.finditer(payload):
+        if match["line"] is not None:
+            number += payload.count(b"\n", position, match.start("line"))
+            position = match.start("line")
+            yield number, match["line"].rstrip()
+
+
+def parse_point(line: bytes, precision: str = "") -> dict[str, Any]:
+    """Parse a line from `split_lines()`. With a `precision`, the timestamp is converted to nanoseconds.
+
+    Raise DecodeError if the line is malformed.
+    """
+    import line_protocol_parser
+
+    text = decode_text(line)
+    if "\0" in text:  # The library would ignore the rest of the line.
+        raise DecodeError(f"{quote_value(text)} is not line protocol: it has a zero byte")
+    try:
+        point = line_protocol_parser.parse_line(text)
+    except line_protocol_parser.LineFormatError as error:
+        raise DecodeError(f"{quote_value(text)} is not line protocol: {str(error).rstrip('.')}") from None
+    if point is None:
+        raise DecodeError(f"{quote_value(text)} is not line protocol")
+    if _has_repeated_field(line, point):
+        raise DecodeError(f"{quote_value(text)} has a field twice")
+    timestamp = point["time"]
+    if precision and timestamp is not None:
+        timestamp *= PRECISIONS_NS[precision]
+    return {
+        "name": point["measurement"],
+        "tags": dict(sorted(point["tags"].items())),
+        "fields": dict(sorted(point["fields"].items())),
+        "timestamp": timestamp,
+    }
+
+
+def _has_repeated_field(line: bytes, point: dict[str, Any]) -> bool:
+    if line.count(b"=") == len(point["tags"]) + len(point["fields"]):
+        return False
+    match = _LINE.match(line)
+    return match is None or len(point["fields"]) != len(_FIELDS.findall(match["fields"] or b""))
 
 
 def parse_line_protocol(payload: bytes) -> list[dict[str, Any]] | None:
     """Return an object for each line, or None if there is none. Raise DecodeError if any line is malformed."""
-    from line_protocol_parser import LineFormatError, parse_line
-
-    points = []
-    for match in _LINE.finditer(decode_text(payload).strip()):
-        if (line := match["line"]) is None:
-            continue
-        try:
-            point = parse_line(line)
-        except LineFormatError as error:
-            raise DecodeError(f"{quote_value(line)} is not line protocol: {str(error).rstrip('.')}") from None
-        if len(point["fields"]) != len(_FIELDS.findall(match["fields"] or "")):
-            raise DecodeError(f"{quote_value(line)} has a field twice")
-        points.append(
-            {
-                "name": point["measurement"],
-                "tags": dict(sorted(point["tags"].items())),
-                "fields": dict(sorted(point["fields"].items())),
-                "timestamp": point["time"],
-            }
-        )
-    return points or None
+    return [parse_point(line) for _, line in split_lines(decode_text(payload).encode())] or None
 
 
 def add_series_names(points: list[dict[str, Any]] | None, used_fields: Collection[str]) -> list[Any]:

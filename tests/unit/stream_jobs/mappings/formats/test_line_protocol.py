@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from edgewater.errors import DecodeError
+from stream_jobs.mappings.formats.line_protocol import parse_point, split_lines
 from tests.support.data.mapped_rows import RECEIVED_US, list_rows, make_decoder, read_values
 
 INFLUX = 'topic = "#"\nformat = "influx"\n'
@@ -64,3 +65,17 @@ def test_switch_words_values_units_and_json_strings_get_no_text():
 def test_exact_texts_do_not_count_towards_the_limit_of_readings(separator):
     payload = "m " + separator.join(f'f{number}="007"' for number in range(1000))
     assert len(list_rows(make_decoder(BY_TOPIC).decode("t", payload.encode(), RECEIVED_US))) == 2000
+
+
+def test_lines_are_numbered_and_an_unclosed_quote_does_not_swallow_the_next_ones():
+    payload = b'# note\r\nm s="a\nb"\r\n\nm s="open\nm f=1\nm s="c" 5\n'
+    assert [*split_lines(payload)] == [(2, b'm s="a\nb"'), (5, b'm s="open'), (6, b"m f=1"), (7, b'm s="c" 5')]
+    assert [*split_lines(b"# note\r\n\n m f=1\r\nm f=2")] == [(3, b"m f=1"), (4, b"m f=2")]
+
+
+@pytest.mark.parametrize(
+    ("precision", "timestamp"), [("", 7), ("ns", 7), ("u", 7000), ("ms", 7 * 10**6), ("h", 7 * 3600 * 10**9)]
+)
+def test_precision_converts_the_timestamp_to_nanoseconds(precision, timestamp):
+    assert parse_point(b"m f=1 7", precision)["timestamp"] == timestamp
+    assert parse_point(b"m f=1", precision)["timestamp"] is None
