@@ -21,7 +21,6 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from itertools import chain
 from pathlib import Path
-from types import TracebackType
 from typing import Any, NamedTuple, TypeVar
 
 import pyarrow as pa
@@ -39,6 +38,7 @@ from .append_buffer import AppendBuffer, Rows, SchemaCheck
 from .arrow_columns import PROVENANCE, StreamColumns, check_stream_columns
 from .keyed_state import Codec, StatefulStep
 from .step_watchdog import call_with_watchdog
+from .tracebacks import format_step_traceback
 
 __all__ = [
     "DEFAULT_JOB",
@@ -485,8 +485,9 @@ def _run_with_bisection(step: Step, batches: _MicroBatch, first: int, after: int
             return
     if after - first == 1:
         reason = _format_failure_reason(step, failure)
-        last_line = reason.rstrip().rpartition("\n")[2]
-        output.failures.append(StepFailure(step.name, first, reason, last_line + _format_error_location(step, failure)))
+        lines = reason.rstrip().split("\n")
+        text = lines[0] if isinstance(failure, EdgewaterError) else lines[-1]
+        output.failures.append(StepFailure(step.name, first, reason, text + _format_error_location(step, failure)))
         return
     middle = (first + after) // 2
     _run_with_bisection(step, batches, first, middle, output)
@@ -500,10 +501,10 @@ def parse_failed_step(reason: str) -> str:
 
 
 def _format_failure_reason(step: Step, error: BaseException) -> str:
+    trace = format_step_traceback(error)
     if isinstance(error, EdgewaterError):
-        return f"step {step.name}: {error}"[:REASON_CHARACTERS_MAX]
-    lines = traceback.format_exception(type(error), error, _skip_internal_frames(error.__traceback__))
-    return f"step {step.name} raised\n{''.join(lines)[-(REASON_CHARACTERS_MAX - 100) :]}"
+        return f"step {step.name}: {error}\n{trace}".rstrip()[:REASON_CHARACTERS_MAX]
+    return f"step {step.name} raised\n{trace}"
 
 
 def _format_error_location(step: Step, error: BaseException) -> str:
@@ -513,11 +514,3 @@ def _format_error_location(step: Step, error: BaseException) -> str:
         return ""
     lines = [frame.lineno for frame in traceback.extract_tb(error.__traceback__) if frame.filename == code.co_filename]
     return f" ({code.co_filename}:{lines[-1] if lines else code.co_firstlineno})"
-
-
-def _skip_internal_frames(trace: TracebackType | None) -> TracebackType | None:
-    """Drop this module's frames from the start of a traceback, since the step's author does not need them."""
-    inner = trace
-    while inner is not None and inner.tb_frame.f_code.co_filename == __file__:
-        inner = inner.tb_next
-    return inner or trace

@@ -74,14 +74,15 @@ class StatefulStep:
         """Call the function, or the idle function. Return the new state, and the results by table.
 
         `key` is the key's name. Raise RejectError if the call fails, which may leave `state` half changed.
+        The error's cause is the exception whose traceback goes into the dead letter.
         """
         function = self.on_idle if is_idle and self.on_idle is not None else self.function
         try:
             result = call_with_watchdog(function, {**row}, state)
             results = {} if result is None else self._normalize_result(result, row, us_to_datetime(time_us), key)
             return self._normalize_state(state) if self.codec is None else state, results
-        except (Exception, SystemExit) as error:  # noqa: BLE001 - a user's function may raise anything
-            raise RejectError(_format_step_error(self, error)) from None
+        except (Exception, SystemExit) as error:
+            raise RejectError(_format_step_error(self, error)) from error
 
     def copy_state(self, state: Any) -> Any:
         if self.codec is None and _SCALAR_TYPES.issuperset(map(type, state.values())):

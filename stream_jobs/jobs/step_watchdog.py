@@ -49,9 +49,10 @@ def call_with_watchdog(function: Callable[..., Any], *arguments: Any) -> Any:
                     _raise_in_thread(
                         thread, None
                     )  # Cancel the interrupt, in case the function returned just before it.
-    except _StepInterrupted:
+    except _StepInterrupted as interrupt:
         _interrupted_s.pop(thread, None)  # The interrupt may have arrived inside the `finally` block.
-        raise RejectError(_interrupt_reasons[thread]) from None
+        # The traceback shows where the function was when it was interrupted.
+        raise RejectError(_interrupt_reasons[thread]).with_traceback(interrupt.__traceback__) from None
 
 
 def describe_blocked_call() -> str:

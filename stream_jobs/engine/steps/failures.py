@@ -9,6 +9,7 @@ import pyarrow as pa
 
 from edgewater.errors import RejectError
 from stream_jobs.jobs.keyed_state import Row
+from stream_jobs.jobs.tracebacks import format_step_traceback
 
 from .protocol import Failure
 
@@ -18,10 +19,12 @@ CONVERSION_ERRORS = (RejectError, pa.ArrowException, OverflowError, TypeError, U
 _PROVENANCE_TYPES = {"device": str, "epoch": int, "seq": int, "received_at": datetime}
 
 
-def describe_failed_row(row: Row, reason: str) -> Failure:
+def describe_failed_row(row: Row, error: RejectError, key: str, time_us: int) -> Failure:
+    """Describe the failure of a call. The traceback is that of the cause of `error`."""
+    traceback = _make_encodable(format_step_traceback(error.__cause__ or error))
     # A table or view may have anything under these names.
     origin = {name: row[name] for name, kind in _PROVENANCE_TYPES.items() if type(row.get(name)) is kind}
-    return Failure(_encode(row), _make_encodable(reason), **origin)
+    return Failure(_encode(row), _make_encodable(str(error)), traceback=traceback, key=key, time_us=time_us, **origin)
 
 
 def describe_rejected_result(table: str, result: Row, error: Exception) -> Failure:

@@ -162,7 +162,7 @@ class _KeyLoop:
         try:
             self.state, results = step.call(row, self.state, time_us, self.run.key, is_idle=is_idle)
         except RejectError as error:
-            self.failures.append(describe_failed_row(row, str(error)))
+            self.failures.append(describe_failed_row(row, error, self.run.key, time_us))
             if step.codec is None:
                 self.state = before
             else:

@@ -92,7 +92,10 @@ class KeyOutcome(msgspec.Struct, array_like=True):
 
 
 class Failure(msgspec.Struct, frozen=True):
-    """A row or a result that becomes a dead letter. `payload` is its JSON."""
+    """A row or a result that becomes a dead letter. `payload` is its JSON.
+
+    `key` and `time_us` are those of the row. They are None for a result, whose payload has them.
+    """
 
     payload: bytes
     reason: str
@@ -100,6 +103,9 @@ class Failure(msgspec.Struct, frozen=True):
     epoch: int | None = None
     seq: int | None = None
     received_at: datetime | None = None
+    traceback: str = ""
+    key: str | None = None
+    time_us: int | None = None
 
 
 class RunReply(msgspec.Struct):

@@ -158,7 +158,8 @@ def build_dead_letters(
     for failure in failures:
         written[identity := _identify(failure.payload, failure.reason)] -= 1
         if written[identity] < 0:
-            letters.append({**msgspec.structs.asdict(failure), "job": job})
+            reason = f"{failure.reason}\n{failure.traceback}" if failure.traceback else failure.reason
+            letters.append({**msgspec.structs.asdict(failure), "reason": reason, "job": job})
     return pa.Table.from_pylist(letters, DEAD_LETTERS)
 
 

@@ -159,6 +159,11 @@ def test_dead_letters_of_a_stateful_step_have_its_name_and_the_row_or_result() -
     assert kit.tables["inverses"]["inverse"].to_pylist() == [0.5]
     raised, rejected = kit.dead_letters
     assert (raised.step, rejected.step) == ("invert", "invert")
+    summary, heading, frame, line, *_ = raised.reason.splitlines()
+    assert summary.startswith("step invert: ZeroDivisionError")
+    assert heading == "Traceback (most recent call last):"
+    assert frame.endswith("in invert")
+    assert '1 / row["value"]' in line
     assert raised.rows.select(["ts", "value"]).to_pylist() == [{"ts": FIRST + timedelta(seconds=1), "value": 0.0}]
     assert rejected.rows["inverse"].to_pylist() == ["negative"]
 
