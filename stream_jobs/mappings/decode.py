@@ -269,7 +269,7 @@ class MessageDecoder:
             if mapping.stream == READINGS
             and mapping.format == "json"
             and not (rule.unpack or rule.items or rule.reading.fields)
-            and not (rule.prefix or rule.time_parts or rule.time_format)
+            and not (rule.prefix or rule.time_parts or rule.time_format or rule.keeps_old_times)
         }
 
     def decode(self, topic: str, payload: bytes, received_us: int) -> list[DecodedItem]:
@@ -466,7 +466,7 @@ def _read_time_us(rule: MappingRule, topic: str, field: FieldGetter, received_us
         value = rule.time_parts.fill(topic, field) if rule.time_parts else field(rule.time)
     except RejectError:
         return None
-    return parse_formatted_time_us(value, rule.time_format, rule.timezone, received_us)
+    return parse_formatted_time_us(value, rule.time_format, rule.timezone, received_us, rule.keeps_old_times)
 
 
 def _split_payload(route: _TopicRoute, topic: str, value: Any, received_us: int) -> tuple[_TopicRoute, list[Any]]:

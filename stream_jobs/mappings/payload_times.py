@@ -3,7 +3,7 @@
 Any other text goes to the importer's date parser, which is slower. A date such as 03/04/2024 needs a `time_format`.
 
 Only times from 2000 to 2100 are valid; an unset clock typically reports 1970. A row without a valid time gets the time
-of receipt.
+of receipt. An import keeps earlier times too.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from typing import Any
 from zoneinfo import ZoneInfo
 
 from edgewater.errors import RejectError, quote_value
+from edgewater.limits import TIME_US_MIN
 from edgewater.protocol.time_units import datetime_to_us, guess_time_unit, microseconds_since_1970, us_to_datetime
 from edgewater.text.date_formats import parse_unambiguous_datetime
 
@@ -77,7 +78,7 @@ def _local_to_utc(wall_time: dt.datetime, timezone: str, received_us: int) -> in
     return second if first < second <= received_us + _CLOCK_AHEAD_US else first
 
 
-def parse_time_us(value: object, timezone: str, received_us: int = 0) -> int | None:
+def parse_time_us(value: object, timezone: str, received_us: int = 0, keeps_old_times: bool = False) -> int | None:
     """Return the time in microseconds since 1970 UTC, or None if `value` is not a valid time.
 
     A string without an offset is interpreted in `timezone`. In the hour that repeats when daylight saving time ends,
@@ -92,7 +93,8 @@ def parse_time_us(value: object, timezone: str, received_us: int = 0) -> int | N
         parsed_us = _parse_number(float(value)) if is_digits else _parse_text(value, timezone, received_us)
     elif isinstance(value, (int, float)) and not isinstance(value, bool):
         parsed_us = _parse_number(value)
-    return parsed_us if parsed_us is not None and _FROM_US <= parsed_us < _UNTIL_US else None
+    earliest_us = TIME_US_MIN if keeps_old_times else _FROM_US
+    return parsed_us if parsed_us is not None and earliest_us <= parsed_us < _UNTIL_US else None
 
 
 def check_time_format(time_format: str) -> str:
@@ -106,17 +108,19 @@ def check_time_format(time_format: str) -> str:
     raise RejectError(f"time_format {quote_value(time_format)} gives no date; write one such as %d.%m.%Y %H:%M:%S")
 
 
-def parse_formatted_time_us(value: object, time_format: str, timezone: str, received_us: int = 0) -> int | None:
+def parse_formatted_time_us(
+    value: object, time_format: str, timezone: str, received_us: int = 0, keeps_old_times: bool = False
+) -> int | None:
     """Like `parse_time_us()`, for a time in the `strptime` format `time_format`, unless that is empty."""
     if not time_format:
-        return parse_time_us(value, timezone, received_us)
+        return parse_time_us(value, timezone, received_us, keeps_old_times)
     if not isinstance(value, (str, int)):
         return None
     try:
         parsed_time = dt.datetime.strptime(str(value).strip(), time_format)  # noqa: DTZ007 - the zone is added below
     except ValueError:
         return None
-    return parse_time_us(parsed_time.isoformat(), timezone, received_us)
+    return parse_time_us(parsed_time.isoformat(), timezone, received_us, keeps_old_times)
 
 
 def parse_times_us(values: Sequence[Any], timezone: str, received_us: Sequence[int]) -> tuple[list[int], list[int]]:

@@ -15,7 +15,7 @@ from edgewater.errors import SettingsError
 
 from .inference import SampledMessage
 
-__all__ = ["parse_hex", "parse_recording"]
+__all__ = ["parse_hex", "parse_recorded_message", "parse_recording"]
 
 _CONTINUED_LINES_MAX = 5000
 _LINE_PROTOCOL = re.compile(rb"(?:\\ |[^\s\"{\[])+ (?:\\ |[^\s=,\"{\[])+=\S.*")
@@ -35,27 +35,33 @@ def parse_hex(text: bytes, place: str) -> bytes:
 def parse_recording(data: bytes, file_name: str, *, is_hex: bool) -> Iterator[SampledMessage]:
     """Yield the messages. Raise SettingsError with the line's number if one is malformed."""
     lines = data.removeprefix(b"\xef\xbb\xbf").splitlines()
-    number = 0
-    while number < len(lines):
-        line = lines[number]
-        number = number + 1
-        place = f"{file_name}:{number}"
-        if not line.strip():
-            continue
-        if line.startswith(b"{"):
-            topic, payload = _parse_object(line, place)
-        elif is_hex:
-            topic, _, payload = line.rpartition(b" ") if b" " in line else (line, b"", b"")
+    index = 0
+    while index < len(lines):
+        if lines[index].strip():
+            message, count = parse_recorded_message(lines, index, f"{file_name}:{index + 1}", is_hex=is_hex)
+            yield message
+            index += count
         else:
-            topic, payload = _split_line(line)
-            count = _count_continued_lines(payload, lines, number)
-            payload = b"\n".join([payload, *lines[number : number + count]])
-            number += count
-        if payload == b"(null)":  # how mosquitto_sub prints an empty payload
-            payload = b""
-        yield SampledMessage(
-            topic.decode("utf-8", "backslashreplace"), parse_hex(payload, place) if is_hex else payload
-        )
+            index += 1
+
+
+def parse_recorded_message(lines: list[bytes], index: int, place: str, *, is_hex: bool) -> tuple[SampledMessage, int]:
+    """Return the message that begins at `index`, and its number of lines. Raise SettingsError if it is malformed."""
+    line = lines[index]
+    continued = 0
+    if line.startswith(b"{"):
+        topic, payload = _parse_object(line, place)
+    elif is_hex:
+        topic, _, payload = line.rpartition(b" ") if b" " in line else (line, b"", b"")
+    else:
+        topic, payload = _split_line(line)
+        continued = _count_continued_lines(payload, lines, index + 1)
+        payload = b"\n".join([payload, *lines[index + 1 : index + 1 + continued]])
+    if payload == b"(null)":  # how mosquitto_sub prints an empty payload
+        payload = b""
+    if is_hex:
+        payload = parse_hex(payload, place)
+    return SampledMessage(topic.decode("utf-8", "backslashreplace"), payload), 1 + continued
 
 
 def _parse_object(line: bytes, place: str) -> tuple[bytes, bytes]:

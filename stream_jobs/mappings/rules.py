@@ -46,6 +46,8 @@ class MappingRule:
     time_format: str = ""
     """The time's format for `strptime`, or "" for ISO 8601 and numbers."""
     timezone: str = "UTC"
+    keeps_old_times: bool = False
+    """Whether a time before 2000 is valid, as it is in an import."""
     reading: NameTemplate = field(default_factory=lambda: NameTemplate("{-1}"))
     """The name of the reading for a plain value, or for the field that `value` names."""
     value: str = ""

@@ -66,3 +66,9 @@ def test_other_formats_of_the_importer_are_read(text):
 )
 def test_time_with_an_open_date_order_or_zone_is_not_guessed(text):
     assert parse_time_us(text, "UTC") is None
+
+
+@pytest.mark.parametrize(("value", "time_us"), [(0, 0), ("1969-12-31T23:59:59Z", -1_000_000), (86_400, 86_400_000_000)])
+def test_time_before_2000_is_valid_only_if_old_times_are_kept(value, time_us):
+    assert parse_time_us(value, "UTC") is None
+    assert parse_time_us(value, "UTC", keeps_old_times=True) == time_us
