@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from edge_agent.cli.file_options import FILE_OPTIONS, add_file_options, parse_file_options
+from edge_agent.cli.import_sources import check_source_options, open_file_source, open_query
 from edge_agent.cli.import_target import DIRECTORY_DEFAULT, find_import_target, open_importer
 from edgewater.errors import RejectError, SettingsError, StopError, quote_value
 from edgewater.protocol.names import check_device, describe_name_hazard, sanitize_device_name
@@ -21,27 +22,33 @@ from edgewater.text.escaping import escape_lines, escape_text
 from edgewater.text.plurals import count_of, format_days
 
 if TYPE_CHECKING:
+    from edge_agent.file_import.imports.import_history import PlannedImport
     from edge_agent.file_import.imports.import_run import ImportCounts
     from edge_agent.file_import.imports.import_store import ImportRecord
-    from edgewater.file_formats import FileOptions, Plan, Question
+    from edgewater.file_formats import FileOptions, Plan, Question, RowSource
 
 __all__ = ["add_import_command", "format_retention_warnings"]
 
 _EXIT_INTERRUPTED = 130
 _PREVIEW_ROWS = 5
 _NAME_LINES_MAX = 4
+_QUERY = Path("query")
+"""Takes the place of the file in the messages of --sql."""
 _COMPRESSION_SUFFIXES = {".gz", ".bz2", ".xz", ".zip"}
 _EXAMPLES = """examples:
   edgewater import kitchen.csv
   edgewater import logs/ --timezone Europe/Berlin
   edgewater import plant.xlsx --device-column Machine --preview
+  edgewater import export.lp --mapping telegraf --config edgewater.toml
+  edgewater import --sql "SELECT site AS device, t AS ts, 'flow' AS name, m3 AS value FROM 'flow.csv'"
 """
 
 
 def add_import_command(parser: argparse.ArgumentParser) -> None:
     """Add the options of `edgewater import`."""
     parser.description = (
-        "Import files of readings into the tables: CSV in any dialect, spreadsheets, JSON, Parquet, compressed or not. "
+        "Import files of readings into the tables: CSV in any dialect, spreadsheets, JSON, Parquet and InfluxDB's line "
+        "protocol, compressed or not. "
         "The format is detected from the whole file; if it is ambiguous, you are asked. After an interruption or "
         "crash, run the same command to resume. No file is imported twice; if a file has grown, only its new rows are. "
         "Readings that an earlier import brought are skipped. `edgewater imports undo` takes an import back."
@@ -49,11 +56,14 @@ def add_import_command(parser: argparse.ArgumentParser) -> None:
     parser.epilog = _EXAMPLES + "\nexit status: 0 if everything is in the log, 1 if a file or the import failed\n"
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
     add = parser.add_argument
-    add("files", nargs="+", type=Path, metavar="FILE|FOLDER", help="files, or folders that contain only data files")
+    add("files", nargs="*", type=Path, metavar="FILE|FOLDER", help="files, or folders that contain only data files")
     add("--preview", action="store_true", help="show what would be imported, without writing anything")
     add("--device", default="", metavar="NAME", help="the device of these readings (default: the file's name)")
     add("--device-column", default="", metavar="COLUMN", help="the column that names each row's device")
     add("--timezone", default="", metavar="NAME", help="zone of naive timestamps, such as Europe/Berlin (default: UTC)")
+    add("--mapping", default="", metavar="NAME", help="read the files through this mapping of --config")
+    add("--topic", default="", help="the topic for --mapping, if the files have none and its names need one")
+    add("--sql", metavar="QUERY", help="import the columns device, ts, name and value of a DuckDB query over files")
     add(
         "--dir",
         type=Path,
@@ -72,7 +82,7 @@ def add_import_command(parser: argparse.ArgumentParser) -> None:
         metavar="S",
         help="abort after S seconds without progress (default: 30)",
     )
-    add("--config", type=Path, default=None, metavar="FILE.toml", help="settings file, section [agent]")
+    add("--config", type=Path, default=None, metavar="FILE.toml", help="settings file: section [agent], and mappings")
     group = parser.add_argument_group("file format (where it cannot be detected)")
     add_file_options(group, FILE_OPTIONS)
     parser.set_defaults(run=_run_import)
@@ -86,7 +96,8 @@ def _run_import(arguments: argparse.Namespace) -> int:
             check_device(arguments.device)
         except RejectError as error:
             raise SettingsError(f"--device: {error}") from None
-    files = list(_expand_paths(arguments.files, arguments.dir))
+    check_source_options(arguments)
+    files = list(_expand_paths(arguments.files, arguments.dir)) or [_QUERY]
     command = _PreviewCommand(arguments) if arguments.preview else _ImportCommand(arguments, len(files))
     return command.process_files(files)
 
@@ -141,17 +152,19 @@ class _FormatAnswers:
         question_key = tuple(answer.option for answer in question.answers)
         # If an earlier answer is already part of the options, it does not settle the question for this file.
         if question_key not in self._answers or apply_answer(options, *self._answers[question_key]) == options:
-            self._answers[question_key] = _ask(question)
+            self._answers[question_key] = _ask(question, ", or use --mapping or --sql")
         else:
             field, value = self._answers[question_key]
             print(escape_text(f"{path}: --{field.replace('_', '-')} {value}, as before"), file=sys.stderr)
         return apply_answer(options, *self._answers[question_key])
 
 
-def _ask(question: Question) -> tuple[str, str]:
+def _ask(question: Question, alternative: str = "") -> tuple[str, str]:
     """Return the field and value of the user's answer. Raise StopError with the question if there is no terminal."""
     if not (sys.stdin.isatty() and sys.stderr.isatty()):
-        raise StopError(f"{question.text()}\nnothing was imported from this file; choose one of these options")
+        raise StopError(
+            f"{question.text()}\nnothing was imported from this file; choose one of these options{alternative}"
+        )
     return _prompt_for_answer(question)
 
 
@@ -211,14 +224,23 @@ class _PreviewCommand(_FileCommand):
     """Prints how each file would be read (`--preview`)."""
 
     def process_file(self, path: Path, index: int) -> None:
+        from edge_agent.file_import.imports.import_history import plan_query
         from edgewater.file_formats import Question, describe_plan, plan_file, plan_to_arguments
 
+        if self.arguments.sql is not None:
+            query = open_query(self.arguments.sql)
+            print(_format_source_preview(query, plan_query(self.arguments.sql, query).record.plan, ""), flush=True)
+            return
         options = self.answers.options()
-        while isinstance(plan := plan_file(path, options), Question):
+        source = open_file_source(self.arguments, path, options)
+        while isinstance(plan := source.plan(options) if source else plan_file(path, options), Question):
             options = self.answers.resolve(path, plan, options)
-        print(("\n" if index else "") + escape_text(str(path)))
-        print(escape_lines(describe_plan(plan)))
+        print(("\n" if index else "") + escape_text(str(path)), flush=True)
         device = self.arguments.device or sanitize_device_name(default_device_name(path))
+        if source:
+            print(_format_source_preview(source, plan, device), flush=True)
+            return
+        print(escape_lines(describe_plan(plan)))
         for line in _format_preview_rows(plan, path, device):
             print(escape_text(line))
         words = ["edgewater", "import", str(path), *plan_to_arguments(plan, options)]
@@ -227,6 +249,17 @@ class _PreviewCommand(_FileCommand):
         if self.arguments.dir != DIRECTORY_DEFAULT:
             words += ["--dir", str(self.arguments.dir)]
         print(f"equivalent command with explicit options:\n  {escape_text(shlex.join(words))}", flush=True)
+
+
+def _format_source_preview(source: RowSource, plan: Plan, device: str) -> str:
+    """Read all rows of a source, and describe them."""
+    from edgewater.file_formats.planning.source_summary import summarize_source
+
+    summary = summarize_source(source, plan)
+    lines = summary.describe(plan.table.format, device)
+    lines += [f"note      {note}" for note in (*plan.notes, *source.list_notes())]
+    lines += summary.format_examples(device)
+    return "\n".join(map(escape_text, lines))
 
 
 def _format_preview_rows(plan: Plan, path: Path, device: str) -> list[str]:
@@ -322,12 +355,14 @@ class _ImportCommand(_FileCommand):
             )
         return status
 
-    def process_file(self, path: Path, index: int) -> None:
-        from edge_agent.file_import.imports.import_history import ImportRequest
+    def _plan(self, path: Path) -> PlannedImport:
+        from edge_agent.file_import.imports.import_history import ImportRequest, plan_query
         from edgewater.file_formats import Question
-        from edgewater.file_formats.planning.plan_description import describe_assumptions
 
+        if self.arguments.sql is not None:
+            return plan_query(self.arguments.sql, open_query(self.arguments.sql))
         options = self.answers.options()
+        source = open_file_source(self.arguments, path, options)
         device = self.arguments.device
         while True:
             request = ImportRequest(
@@ -336,11 +371,18 @@ class _ImportCommand(_FileCommand):
                 named=bool(device),
                 options=options,
                 again=self._again,
+                source=source,
             )
             result = self._importer.plan(request)
             if not isinstance(result, Question):
-                break
+                return result
             options = self.answers.resolve(path, result, options)
+
+    def process_file(self, path: Path, index: int) -> None:
+        from edgewater.file_formats import Question
+        from edgewater.file_formats.planning.plan_description import describe_assumptions
+
+        result = self._plan(path)
         file = result.record
         if file.finished:
             unsent = "; an interrupted run left rows to send" if self._importer.had_backlog else ""
@@ -352,7 +394,8 @@ class _ImportCommand(_FileCommand):
         name = path.name if self._file_count == 1 else f"{path.name} ({index + 1} of {self._file_count})"
         now_us = self._clock.time_us()
         expires_us = {table: now_us - age_s * 1_000_000 for table, age_s in self._retention_s.items()}
-        if self.arguments.again:
+        # A query runs again after an interruption, and only a comparison keeps its rows from being sent twice.
+        if self._again or (self.arguments.again and self.arguments.sql is None):
             overlap = "again"
         elif self.arguments.replace:
             overlap = "replace"
@@ -368,8 +411,10 @@ class _ImportCommand(_FileCommand):
         self._rows += counts.rows
         self._readings += counts.readings - counts.skipped
         print(escape_text(f"{path}: {_format_file_summary(file, counts)}"), flush=True)
-        renamed = self._importer.store.list_renamed_devices()
-        warnings = format_retention_warnings(counts.expired, self._retention_s)
+        names_itself = result.source is not None and file.plan.device_index is not None
+        renamed = [] if names_itself else self._importer.store.list_renamed_devices()
+        warnings = [escape_text(f"  note: {note}") for note in result.source.list_notes()] if result.source else []
+        warnings += format_retention_warnings(counts.expired, self._retention_s)
         warnings += [escape_text(f"  {line}") for line in counts.live.format_warnings(counts.import_id)]
         for line in (*describe_assumptions(file.plan), *_format_renamed_devices(renamed, counts.devices), *warnings):
             print(line, flush=True)

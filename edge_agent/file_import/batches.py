@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import contextlib
 from array import array
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import TypeVar
 
 from edge_agent.spool.spool import NewBatch
 from edgewater import limits
@@ -13,19 +14,46 @@ from edgewater.file_formats import DeviceReadings, RejectedRow
 from edgewater.protocol import columns, wire
 from edgewater.protocol.streams import DEAD_LETTER_CHARACTERS_MAX, DEAD_LETTERS, READINGS, READINGS_TEXT
 
-__all__ = ["build_dead_letter_batches", "build_readings_batch", "split_readings", "to_storable_text"]
+__all__ = ["build_dead_letter_batches", "build_readings_batch", "limit_names", "split_readings", "to_storable_text"]
 
 BATCH_READINGS = 16_384
 TEXT_CHARACTERS_MAX = 96 * limits.KIB
 DEAD_LETTER_BATCH_CHARACTERS_MAX = 64 * limits.KIB
 _FILE_NAME_CHARACTERS_MAX = 100
+_NAMES_BYTES_MAX = 128 * limits.KIB
+_NAME_OFFSET_BYTES = 4
 _ROW_BYTES = 20
 """A row takes this much besides its strings: its timestamp, and its value and name code or three string offsets."""
 
-# Every batch fits uncompressed. The names of the readings take up to 128 KiB, and a character up to 4 bytes.
-assert BATCH_READINGS * _ROW_BYTES + 128 * limits.KIB < limits.BATCH_BYTES_MAX
+# Every batch fits uncompressed. A character takes up to 4 bytes.
+assert BATCH_READINGS * _ROW_BYTES + _NAMES_BYTES_MAX < limits.BATCH_BYTES_MAX
 assert 4 * TEXT_CHARACTERS_MAX + 2 * limits.STRING_BYTES_MAX <= limits.BATCH_BYTES_MAX
 assert 4 * (DEAD_LETTER_BATCH_CHARACTERS_MAX + 3 * DEAD_LETTER_CHARACTERS_MAX) < limits.BATCH_BYTES_MAX
+
+T = TypeVar("T")
+
+
+def limit_names(items: Iterable[T], get_names: Callable[[T], Iterable[str]]) -> Iterator[list[T]]:
+    """Yield runs of items whose distinct names fit into one batch."""
+    group: list[T] = []
+    seen: set[str] = set()
+    size = 0
+    for item in items:
+        names = set(get_names(item))
+        if group and size + _measure_names(names - seen) > _NAMES_BYTES_MAX:
+            yield group
+            group = []
+            seen = set()
+            size = 0
+        group.append(item)
+        size += _measure_names(names - seen)
+        seen |= names
+    if group:
+        yield group
+
+
+def _measure_names(names: Iterable[str]) -> int:
+    return sum(len(name.encode()) + _NAME_OFFSET_BYTES for name in names)
 
 
 def split_readings(part: DeviceReadings) -> Iterator[DeviceReadings]:

@@ -86,7 +86,9 @@ class ProgressBar:
     def _format_line(self, batches: int, problem: str) -> str:
         share = min(1.0, self.end / max(1, self.size))
         rate = self.rows / max(self.seconds, 0.001)
-        parts = [f"{share:4.0%}", count_of(self.rows, "row")] if self.size or self.rows else []
+        parts = [f"{share:4.0%}"] if self.size else []
+        if self.size or self.rows:
+            parts.append(count_of(self.rows, "row"))
         if parts and not problem:
             parts.append(f"{rate:,.0f} rows/s")
             if self._start_position < self.end < self.size:

@@ -13,8 +13,10 @@
 from .plan import ColumnPlan, DeviceReadings, FileBatch, FileOptions, FilePosition, Plan, RejectedRow
 from .planning.ambiguity import Answer, Question
 from .planning.plan_description import describe_plan, plan_to_arguments
-from .planning.planner import plan_file
+from .planning.planner import FileSource, plan_file
 from .reading.reader import read_batches
+from .reading.row_source import RowSource
+from .reading.text_lines import is_line_protocol_file
 
 __all__ = [
     "Answer",
@@ -23,10 +25,13 @@ __all__ = [
     "FileBatch",
     "FileOptions",
     "FilePosition",
+    "FileSource",
     "Plan",
     "Question",
     "RejectedRow",
+    "RowSource",
     "describe_plan",
+    "is_line_protocol_file",
     "plan_file",
     "plan_to_arguments",
     "read_batches",

@@ -87,7 +87,7 @@ class TableFormat(msgspec.Struct, frozen=True, kw_only=True):
     """The format of a file, the position of its rows, and its column names."""
 
     format: str
-    """csv, json, excel or parquet."""
+    """csv, json, excel or parquet, or what a `RowSource` reads."""
     packed: str = ""
     """The compression: gzip, bzip2, xz, zstd, lz4 or zip."""
     member: str = ""
@@ -250,6 +250,10 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """Assumptions to show to the user, such as the zone or the marks for missing values."""
     left_out: tuple[str, ...] = ()
     """Each part of the file that is not imported, with the reason."""
+    source: str = ""
+    """The definition of the `RowSource` that reads the rows, if the file is no table. `row_count` then counts lines."""
+    source_part: str = ""
+    """Names the messages that the source takes, if other sources may take other messages of the same file."""
 
     @property
     def name_indexes(self) -> tuple[int, ...]:

@@ -19,8 +19,19 @@ from typing import Any
 import msgspec
 
 from edgewater.errors import EdgewaterError
-from edgewater.file_formats import FileBatch, FileOptions, FilePosition, Plan, Question, plan_file
+from edgewater.file_formats import (
+    FileBatch,
+    FileOptions,
+    FilePosition,
+    FileSource,
+    Plan,
+    Question,
+    RejectedRow,
+    is_line_protocol_file,
+    plan_file,
+)
 from edgewater.file_formats.planning.ambiguity import Answer, apply_answer
+from edgewater.file_formats.planning.source_summary import summarize_source
 from edgewater.file_formats.reading.blocks import Block, blocks
 from edgewater.file_formats.reading.reader import read_batches, reading_name
 from edgewater.protocol.decoding_types import prepare_type
@@ -33,15 +44,19 @@ CHARACTERS_SHOWN = 200
 SAMPLE_ROWS_MAX = 200
 LINES_SHOWN = 5
 CHECK_S = 5.0
+_MAPPING_NOTE = "for the devices and names of live rows, import it on the command line with --mapping NAME"
 _COMPRESSED_SUFFIXES = {".gz", ".bz2", ".xz", ".zip"}
 
 
 def build_preview(path: Path, options: FileOptions) -> dict[str, Any]:
     """Return a `question`, or the `columns` with their first values. Raise StopError if the file is unreadable."""
-    plan = plan_file(path, options)
+    source = _open_line_protocol(path, options) if is_line_protocol_file(path, options) else None
+    plan = source.plan(options) if source else plan_file(path, options)
     if isinstance(plan, Question):
         answers = [_describe_answer(answer, options) for answer in plan.answers]
         return {"question": {"subject": plan.subject.removeprefix(f"{path}: "), "answers": answers}}
+    if source:
+        return _describe_line_protocol(source, plan, path)
     return {
         "columns": _describe_columns(plan, path),
         "more_columns": max(0, len(plan.header) - COLUMNS_SHOWN),
@@ -55,6 +70,42 @@ def build_preview(path: Path, options: FileOptions) -> dict[str, Any]:
         + [_truncate(f"left out: {part}") for part in plan.left_out],
         "unreadable": _find_unreadable_lines(plan, path),
     }
+
+
+def _open_line_protocol(path: Path, options: FileOptions) -> FileSource:
+    from stream_jobs.mappings.history.mapped_file import open_line_protocol  # Tables need none of the mappings.
+
+    return open_line_protocol(path, options.device_column)
+
+
+def _describe_line_protocol(source: FileSource, plan: Plan, path: Path) -> dict[str, Any]:
+    """Return the preview of a file without columns, whose readings take their place."""
+    summary = summarize_source(source, plan)
+    columns = [
+        {"name": name, "meaning": "value", "unit": "", "first": str(value), "lands": value}
+        for name, (_, _, value) in islice(summary.examples.items(), COLUMNS_SHOWN)
+    ]
+    return {
+        "columns": columns,
+        "more_columns": len(summary.examples) - len(columns),
+        "rows": summary.rows,
+        "first_at": summary.first_us / 1e6,
+        "last_at": summary.last_us / 1e6,
+        "device": None if plan.device_index is not None else sanitize_device_name(derive_device_name(path)),
+        "zone": "UTC",
+        "zone_is_open": False,
+        "notes": [*map(_truncate, (*plan.notes, *source.list_notes())), _MAPPING_NOTE],
+        "unreadable": {
+            "count": summary.rejected_count,
+            "rows": summary.rows,
+            "lines": [*map(_describe_rejected_row, summary.rejected)],
+        },
+    }
+
+
+def _describe_rejected_row(rejected: RejectedRow) -> dict[str, Any]:
+    text = rejected.text.encode("utf-8", "backslashreplace").decode()
+    return {"line": rejected.row, "text": _truncate(text), "reason": _truncate(rejected.reason)}
 
 
 def _describe_answer(answer: Answer, options: FileOptions) -> dict[str, Any]:
@@ -142,10 +193,7 @@ def _find_unreadable_lines(plan: Plan, path: Path) -> dict[str, Any]:
     for batch in read_batches(plan, path):
         rows = batch.position.row
         count += len(batch.rejected)
-        lines += [
-            {"line": rejected.row, "text": _truncate(rejected.text), "reason": _truncate(rejected.reason)}
-            for rejected in batch.rejected[: LINES_SHOWN - len(lines)]
-        ]
+        lines += map(_describe_rejected_row, batch.rejected[: LINES_SHOWN - len(lines)])
         if time.monotonic() > until_s:
             break
     return {"count": count, "rows": rows, "lines": lines}

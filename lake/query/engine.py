@@ -4,7 +4,7 @@ Each query has an in-memory DuckDB instance to itself, in which every table is a
 The instance may come from an earlier query on the same files (see `connection_cache.py`). It is locked down before the
 first query (see `instance_setup.py`): no other file can be opened, nothing can be loaded or attached, Python variables
 are not visible as tables, and settings cannot change. So any SQL can only read these tables. `run_internal_query()` is
-for SQL that Edgewater wrote.
+for SQL that Edgewater wrote, and `stream_file_query()` for the local files of the user who runs `edgewater import`.
 
 Ctrl-C, the time limit and `QueryLimits.cancel` stop a query immediately.
 
@@ -40,7 +40,8 @@ from lake.query.local_buckets import needs_local_buckets
 from lake.query.macros import uses_macros
 from lake.query.relations import Relation, build_view_definitions
 from lake.query.result import Result
-from lake.query.statement import BATCH_ROWS, QueryParameters, Statement
+from lake.query.spill import spill_folder
+from lake.query.statement import BATCH_ROWS, FileStatement, QueryParameters, Statement
 from lake.tables.sql_quoting import quote_identifier
 
 __all__ = [
@@ -58,6 +59,7 @@ __all__ = [
     "read_small_table",
     "run_internal_query",
     "run_query",
+    "stream_file_query",
     "stream_query",
 ]
 
@@ -150,6 +152,23 @@ def stream_query(
             finally:
                 # Do not wait for work on rows that the caller no longer wants.
                 instance.connection.interrupt()
+
+
+@contextmanager
+def stream_file_query(sql: str, limits: QueryLimits, batch_rows: int) -> Iterator[ResultStream]:
+    """Like `stream_query()`, for a SELECT that may read any local file. Never pass it SQL from the network."""
+    with spill_folder() as spill, duckdb.connect(":memory:") as connection:
+        configure_instance(connection, str(spill), limits)
+        # Each file is read once, so a cache would only make the memory grow with the files.
+        connection.execute("SET enable_external_file_cache = false")
+        query = FileStatement(connection, [], sql, None, limits)
+        with QueryDeadline(connection, None) as query.deadline:
+            try:
+                with query.translate_errors():
+                    reader = query.start(batch_rows)
+                yield ResultStream(query, reader)
+            finally:
+                connection.interrupt()
 
 
 def _build_cache_key(relations: Sequence[Relation], limits: QueryLimits, sql: str) -> object:

@@ -16,7 +16,7 @@ from lake.query.limits import QueryLimits
 from lake.query.relations import Relation, build_view_definitions
 from lake.tables.large_values import READ_ROWS
 
-__all__ = ["BATCH_ROWS", "QueryParameters", "Statement", "describe_statements"]
+__all__ = ["BATCH_ROWS", "FileStatement", "QueryParameters", "Statement", "describe_statements"]
 
 BATCH_ROWS = 1_000_000
 _LARGE_BATCH_BYTES = 8_000_000
@@ -126,6 +126,13 @@ class Statement:
         kind = QueryTooLargeError if is_out_of_memory(reason) else RejectError
         names = next((relation.names for relation in self._relations if relation.names is not None), tuple)
         return kind(explain_query_error(reason, self._sql, columns, names, self._limits.memory_option))
+
+
+class FileStatement(Statement):
+    """A SELECT on files. Advice about the lake's tables would mislead, so its errors have DuckDB's own words."""
+
+    def _build_error(self, reason: str) -> RejectError:
+        return RejectError(f"the query failed: {reason.strip()}")
 
 
 def _remove_semicolons(statement: str) -> str:

@@ -16,7 +16,7 @@ from pathlib import Path
 import msgspec
 
 from edge_agent.file_import.batches import to_storable_text
-from edgewater.file_formats import FileBatch, Plan, read_batches
+from edgewater.file_formats import FileBatch, Plan, RowSource, read_batches
 from edgewater.protocol.imported_rows import RowKey, format_import_mark
 from edgewater.protocol.streams import DEAD_LETTER_CHARACTERS_MAX, DEAD_LETTERS, READINGS, READINGS_TEXT
 
@@ -63,6 +63,7 @@ def stage_file(
     path: Path,
     expires_us: Mapping[str, int],
     on_batch: Callable[[FileBatch, ImportCounts], None],
+    source: RowSource | None = None,
 ) -> tuple[ImportRecord, ImportCounts]:
     """Store the rows after the file's position, and return its finished record. Call it in a transaction."""
     rows = RowStore(store)
@@ -76,14 +77,15 @@ def stage_file(
     start = position = file.tail_position or file.position
     blocks: list[tuple[Label, list[Series]]] = []
     last_rows = 0
-    for batch in read_batches(_limit_to_planned_bytes(file), path, position):
+    plan = _limit_to_planned_bytes(file)
+    for batch in source.read_batches(plan, position) if source else read_batches(plan, path, position):
         start = position
         position = batch.position
         last_rows = batch.rows
         counts.rows += batch.rows
         blocks = [
             (Label("new", import_id, import_id, device, stream), series)
-            for device, stream, series in _convert_batch(store, batch, file.device, tag)
+            for device, stream, series in _convert_batch(store, batch, file, tag)
         ]
         for label, series in blocks:
             seen = tail.get((label.device, label.stream)) if start.row <= file.position.row else None
@@ -110,25 +112,31 @@ def stage_file(
     return finished, counts
 
 
+def _has_lines(file: ImportRecord) -> bool:
+    return file.plan.table.format not in ("excel", "parquet", "query")
+
+
 def _limit_to_planned_bytes(file: ImportRecord) -> Plan:
     """Leave the rows that a logger appends meanwhile to the next import, which will check them."""
     table = file.plan.table
-    if table.format not in ("csv", "json") or table.packed:
+    if not _has_lines(file) or table.packed:
         return file.plan
     return msgspec.structs.replace(file.plan, table=msgspec.structs.replace(table, extent=file.extent))
 
 
 def _convert_batch(
-    store: ImportStore, batch: FileBatch, default_device: str, tag: str
+    store: ImportStore, batch: FileBatch, file: ImportRecord, tag: str
 ) -> Iterator[tuple[str, str, list[Series]]]:
     """Yield the series of each device and stream."""
     for stream, parts in ((READINGS, batch.numbers), (READINGS_TEXT, batch.texts)):
         for part in parts:
-            yield (
-                default_device if part.device is None else store.resolve_device(part.device),
-                stream,
-                group_by_name(part),
-            )
+            if part.device is None:
+                device = file.device
+            elif file.plan.source:
+                device = part.device  # It must stay the device of the live rows, whatever other files called so.
+            else:
+                device = store.resolve_device(part.device)
+            yield device, stream, group_by_name(part)
     if batch.rejected:
         mark = format_import_mark(tag)
         length = DEAD_LETTER_CHARACTERS_MAX - len(mark)
@@ -136,7 +144,7 @@ def _convert_batch(
             (to_storable_text(row.reason)[:length] + mark, row.row, to_storable_text(row.text))
             for row in batch.rejected
         )
-        yield default_device, DEAD_LETTERS, group_keys(keys)
+        yield file.device, DEAD_LETTERS, group_keys(keys)
 
 
 def _drop_seen(block: list[Series], seen: Counter[RowKey]) -> Iterator[RowKey]:
@@ -162,10 +170,10 @@ def _count_block(label: Label, block: list[Series], counts: ImportCounts, expire
 
 def _may_end_within_line(file: ImportRecord, path: Path) -> bool:
     """Return False if the file is known to have ended with a newline while it was read, or has no lines."""
-    table = file.plan.table
-    if table.format not in ("csv", "json"):
+    if not _has_lines(file):
         return False
-    if table.packed:
+    # A message may have several lines.
+    if file.plan.table.packed or file.plan.source:
         return True
     try:
         with path.open("rb") as content:

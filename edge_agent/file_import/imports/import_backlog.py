@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
-from edge_agent.file_import.batches import BATCH_READINGS, build_readings_batch
+from edge_agent.file_import.batches import BATCH_READINGS, build_readings_batch, limit_names
 from edge_agent.file_import.device_senders import DeviceSender
 from edge_agent.spool.sessions import SpoolSession
 from edge_agent.spool.spool import NewBatch, Spool
@@ -136,12 +136,12 @@ def _decode_chunk(body: bytes) -> DeviceReadings:
 
 
 def _build_batches(chunks: Sequence[PendingChunk]) -> list[NewBatch]:
-    """Convert chunks to batches. The numbers of one import share a batch, and every other chunk becomes its own."""
+    """Convert chunks to batches. The numbers of one import share batches, and every other chunk becomes its own."""
     tagged = []
     for tag in dict.fromkeys(chunk.tag for chunk in chunks):
         own = [chunk for chunk in chunks if chunk.tag == tag]
         numbers = [_decode_chunk(chunk.body) for chunk in own if chunk.stream == READINGS]
-        batches = [build_readings_batch(numbers, IMPORTED)] if numbers else []
+        batches = [build_readings_batch(group, IMPORTED) for group in limit_names(numbers, lambda part: part.names)]
         for _, rows, stream, body, _ in own:
             if stream == READINGS_TEXT:
                 batches.append(build_readings_batch([_decode_chunk(body)], IMPORTED))

@@ -13,13 +13,15 @@ from typing import NamedTuple
 
 import msgspec
 
-from edgewater.file_formats import FileOptions, FilePosition, Plan, Question, plan_file
+from edgewater.file_formats import FileOptions, FilePosition, FileSource, Plan, Question, RowSource, plan_file
+from edgewater.file_formats.plan import TableFormat
 from edgewater.file_formats.planning.plan_comparison import describe_plan_change, give_same_readings, without_statistics
+from edgewater.file_formats.reading.row_source import build_source_plan
 
 from .fingerprint import compute_fingerprints
 from .import_store import ImportRecord, ImportStore
 
-__all__ = ["ImportRequest", "PlannedImport", "find_or_plan_import"]
+__all__ = ["ImportRequest", "PlannedImport", "find_or_plan_import", "plan_query"]
 
 
 class ImportRequest(msgspec.Struct, frozen=True, kw_only=True):
@@ -30,6 +32,8 @@ class ImportRequest(msgspec.Struct, frozen=True, kw_only=True):
     named: bool = False
     options: FileOptions = FileOptions()
     again: bool = False
+    source: FileSource | None = None
+    """Reads the file, unless it is a table."""
 
 
 class PlannedImport(NamedTuple):
@@ -40,6 +44,7 @@ class PlannedImport(NamedTuple):
         completes: The import that has read it with the same options and lost rows since. The new one takes its place.
         other_tables: The imports of the file's other tables or sheets.
         revision: The guess that has changed, if appended rows are the reason for `corrects`.
+        source: Reads the rows, unless they are those of a table.
     """
 
     record: ImportRecord
@@ -47,6 +52,15 @@ class PlannedImport(NamedTuple):
     completes: tuple[int, ...] = ()
     other_tables: tuple[int, ...] = ()
     revision: str = ""
+    source: RowSource | None = None
+
+
+def plan_query(sql: str, source: RowSource) -> PlannedImport:
+    """Return a new import of a query. No fingerprint matches its record, so a query always runs again."""
+    plan = build_source_plan("sql", TableFormat(format="query"))
+    path = f"--sql {' '.join(sql.split())}"
+    record = ImportRecord(path=path, device="query", options=FileOptions(), plan=plan, extent=0, digest="")
+    return PlannedImport(record, source=source)
 
 
 def find_or_plan_import(
@@ -61,7 +75,7 @@ def find_or_plan_import(
     if isinstance(planned, Question):
         return planned
     others = {file.import_id for file in history.versions.values() if _is_other_table(planned.record.plan, file)}
-    return planned._replace(other_tables=tuple(others))
+    return planned._replace(other_tables=tuple(others), source=request.source)
 
 
 class _FileHistory:
@@ -72,7 +86,9 @@ class _FileHistory:
         self._request = request
         self._has_lost_live_rows = has_lost_live_rows
         self._path = str(request.path.absolute())
-        self._plan_with = functools.cache(functools.partial(plan_file, request.path))
+        source = request.source
+        self._definition = source.definition if source else ""
+        self._plan_with = functools.cache(source.plan if source else functools.partial(plan_file, request.path))
         fingerprints = compute_fingerprints(request.path, store.extents())
         self._whole_file = fingerprints[-1]
         self.versions: dict[int, ImportRecord] = {}
@@ -89,6 +105,8 @@ class _FileHistory:
         options = self._request.options
         for file_id, previous in self.versions.items():
             if not _is_same_device(self._request, previous) or (previous.finished and self._request.again):
+                continue
+            if previous.plan.source != self._definition:
                 continue
             if previous.extent == self._whole_file.extent:
                 outcome = self._continue_unchanged(file_id, previous)
@@ -207,6 +225,8 @@ def _is_other_table(plan: Plan, previous: ImportRecord) -> bool:
 
 def _is_correction(plan: Plan, previous: ImportRecord, *, is_same_device: bool) -> bool:
     """Return True if `plan` reads cells that `previous` has read in another way, and not merely other cells."""
+    if plan.source or previous.plan.source:
+        return plan.source_part == previous.plan.source_part
     earlier = {column.index: column for column in previous.plan.columns}
     common = [column for column in plan.columns if column.index in earlier]
     if _is_other_table(plan, previous) or not common:

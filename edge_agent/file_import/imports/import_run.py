@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from edge_agent.file_import.batches import build_dead_letter_batches, split_readings
+from edge_agent.file_import.batches import build_dead_letter_batches, limit_names, split_readings
 from edge_agent.file_import.device_senders import DeviceSenderPool
 from edge_agent.file_import.dispatcher import Dispatcher
 from edge_agent.file_import.progress_bar import ProgressBar
@@ -133,7 +133,7 @@ class Importer:
             with self.store.transaction():
                 import_id = file.import_id or self.store.add_import(file, self._clock.time_us())
                 file = msgspec.structs.replace(file, import_id=import_id)
-                finished, counts = stage_file(self.store, file, path, expires_us, report)
+                finished, counts = stage_file(self.store, file, path, expires_us, report, planned.source)
                 if overlap == "again":
                     self._changes.queue_all()
                 else:
@@ -242,11 +242,13 @@ class Importer:
             rejected = sorted(
                 RejectedRow(line, str(text), reason) for item in series for reason, line, text in item.iterate_keys()
             )
-            for batch in build_dead_letter_batches(rejected, Path(entry.path).name, self._clock.time_us(), IMPORTED):
+            file_name = "query" if entry.path.startswith("--sql ") else Path(entry.path).name
+            for batch in build_dead_letter_batches(rejected, file_name, self._clock.time_us(), IMPORTED):
                 yield PendingChunk(device, batch.rows, stream, batch.body, entry.tag)
         else:
-            for part in split_readings(to_device_readings(series)):
-                yield PendingChunk(device, len(part.ts_us), stream, encode_chunk(part), entry.tag)
+            for group in limit_names(series, lambda item: [item.name]):
+                for part in split_readings(to_device_readings(group)):
+                    yield PendingChunk(device, len(part.ts_us), stream, encode_chunk(part), entry.tag)
 
     def _drain(self) -> None:
         self._dispatcher.drain()

@@ -22,6 +22,8 @@ def give_same_readings(path: Path, old: Plan, new: Plan, last_line: int) -> bool
     """Return True if both plans give the same readings up to `last_line`. The file is read only if they differ."""
     if without_statistics(old) == without_statistics(new):
         return True
+    if old.source or new.source:
+        return False
     return _compute_checksum(path, old, last_line) == _compute_checksum(path, new, last_line)
 
 

@@ -15,15 +15,18 @@ import contextlib
 import functools
 import re
 from pathlib import Path
+from typing import Protocol
 
 import msgspec
 
-from edgewater.errors import StopError, quote_value
+from edgewater.errors import SettingsError, StopError, quote_value
 from edgewater.file_formats.plan import FileOptions, FilePosition, Plan, TableFormat
 from edgewater.file_formats.reading.arrow_cells import integer_range
 from edgewater.file_formats.reading.blocks import Block, blocks
+from edgewater.file_formats.reading.compression import detect_file_type
 from edgewater.file_formats.reading.day_columns import detect_day_columns
 from edgewater.file_formats.reading.reader import series_keys
+from edgewater.file_formats.reading.row_source import RowSource
 from edgewater.file_formats.reading.timestamp_parser import TimestampParser
 from edgewater.system.clock import SystemClock
 from edgewater.text.plurals import count_of
@@ -40,10 +43,25 @@ from .columns import AmbiguousFileError
 from .own_exports import read_workbook_zone
 from .table_detection import check_single_table, detect_table
 
-__all__ = ["plan_file"]
+__all__ = ["FileSource", "plan_file"]
 
+_SQL_ADVICE = "the command `edgewater import --sql QUERY` reads any layout that a DuckDB query can describe"
+
+_INFLUX_NOTE = (
+    "this is InfluxDB's CSV: --mapping NAME gives it the devices and names of the live rows, and "
+    "--name-column _measurement+_field puts the measurement into the names"
+)
 _LATE_GAP_US = 20 * 60_000_000
 """Timestamps this far into a skipped daylight saving hour are tolerated, because a clock may switch a little late."""
+
+
+class FileSource(RowSource, Protocol):
+    """A source that reads one file. Sources with the same `definition` give the same rows for the same bytes."""
+
+    definition: str
+
+    def plan(self, options: FileOptions) -> Plan | Question:
+        """Take the place of `plan_file()`."""
 
 
 def plan_file(path: Path, options: FileOptions | None = None, *, numbers_only: bool = False) -> Plan | Question:
@@ -55,8 +73,17 @@ def plan_file(path: Path, options: FileOptions | None = None, *, numbers_only: b
     Raises:
         StopError: The file is missing, empty or damaged, or has no table with timestamps. The message says what to do.
     """
-    options = options or FileOptions()
     path = Path(path)
+    detect_file_type(path)  # No query helps with a file that is missing, empty or of another kind.
+    try:
+        return _plan_or_ask(path, options or FileOptions(), numbers_only=numbers_only)
+    except StopError as error:
+        if numbers_only or isinstance(error, SettingsError):
+            raise
+        raise StopError(f"{error}\n{_SQL_ADVICE}") from None
+
+
+def _plan_or_ask(path: Path, options: FileOptions, *, numbers_only: bool) -> Plan | Question:
     plan_with = functools.partial(_plan, path, numbers_only=numbers_only)
     notes: list[str] = []
     if not options.timezone and (zone := read_workbook_zone(path)):
@@ -79,6 +106,8 @@ def _plan(path: Path, options: FileOptions, *, numbers_only: bool) -> Plan:
     table, notes = detect_table(path, options)
     if not numbers_only:
         table = detect_day_columns(table, options, notes)
+    if {"_measurement", "_field"} <= set(table.header) and not options.name_column:
+        notes.append(_INFLUX_NOTE)
     early_scan = _EarlyTimestampScan(options, numbers_only)
     profile = profile_file(path, table, early_scan.add)
     if not numbers_only:

@@ -20,6 +20,7 @@ from edgewater.file_formats.reading.csv_rows import Dialect, strip_byte_order_ma
 from edgewater.file_formats.reading.encodings import detect_encoding
 from edgewater.file_formats.reading.parquet_rows import parquet_chunks
 from edgewater.file_formats.reading.spreadsheet_rows import excel_sheets
+from edgewater.file_formats.reading.text_lines import is_line_protocol_file
 from edgewater.text.plurals import count_of
 
 from .ambiguity import Answer
@@ -36,11 +37,6 @@ _COMMENT_LINES_MAX = 5000
 _ANSWERS_MAX = 10
 _METADATA_ROWS_MAX = 5
 _JSON_START = re.compile(r"""\{|\[\s*(\{|\[|$)""")
-_LINE_PROTOCOL = re.compile(
-    r"""[^\s,=]+(,[^\s,=]+=[^\s,]+)* [^\s,=]+=VALUE(,[^\s,=]+=VALUE)*( \d{10,19})?""".replace(
-        "VALUE", r"""("([^"\\]|\\.)*"|[^\s,"][^\s,]*)"""
-    )
-)
 
 
 def detect_table(path: Path, options: FileOptions) -> tuple[TableFormat, list[str]]:
@@ -106,8 +102,8 @@ def _detect_text_table(path: Path, content: FileType, encoding: str, options: Fi
         return export
     if _JSON_START.match(start) and not header:
         return TableFormat(format="json", packed=content.packed, member=content.member, encoding=encoding)
-    if _LINE_PROTOCOL.fullmatch(start.rstrip()):
-        raise StopError(f"{path} is InfluxDB's line protocol; export it as CSV (influx query --raw, or -format csv)")
+    if is_line_protocol_file(path, options):
+        raise StopError(f"{path} is InfluxDB's line protocol, not a table; only `edgewater import` reads that")
     if start.lower().startswith(("<!doctype html", "<html", "<table")):
         raise StopError(f"{path} is a web page; open it in a spreadsheet and save it as .xlsx or CSV")
     if start.startswith(("100,NEM12,", "100,NEM13,")):

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from paho.mqtt import publish
 from starlette.testclient import TestClient
 
 import lake
@@ -138,6 +139,38 @@ def test_replace_and_undo_are_completed_by_the_same_command_after_kills(up: Runn
     path.write_bytes(header + b"".join(reversed(lines)))
     assert "skipped, as already imported" in succeed(*first)
     assert in_lake(up, expected.total()) == expected
+
+
+def test_history_through_a_mapping_or_a_query_joins_the_live_rows_once_despite_kills(tmp_path: Path) -> None:
+    config = tmp_path / "edgewater.toml"
+    config.write_text(
+        '[worker]\ncommit_interval_s = 0.3\n[[mappings]]\nname = "telegraf"\ntopic = "telegraf/#"\nformat = "influx"\n'
+        'device = "{field:tags.host}"\n'
+    )
+    lines = [f"disk,host=nas,path=/ free={second}i {int(START.timestamp()) + second}000000000" for second in range(4)]
+    export = tmp_path / "export.lp"
+    export.write_text("\n".join(lines))
+    mapped = ("import", export, "--mapping", "telegraf", "--config", config)
+    sql = f"SELECT 'nas' AS device, TIMESTAMPTZ '{START}' - INTERVAL 1 SECOND AS ts, 'disk./.free' AS name, -1 AS value"
+    expected = Counter(("nas", START + timedelta(seconds=second), "disk./.free", second) for second in range(-1, 4))
+    up = Running(tmp_path / "data", "--config", str(config), "--mqtt-port", "0")
+    try:
+        up.start()
+        port = read_status(up.directory / "run", "mqtt")["port"]
+        publish.single("telegraf/nas", lines[-1], qos=1, hostname="127.0.0.1", port=port)
+        in_lake(up, 1)
+        run_until_killed(up, "import.compare.before_commit", *mapped)
+        report = run(edgewater(*mapped, "--dir", up.directory), check=True).stdout
+        assert "4 readings, 1 device; 1 reading skipped, as already received live" in report
+        run_until_killed(up, "import.compare.after_commit", "import", "--sql", sql, "--again")
+        run(edgewater("import", "--sql", sql, "--again", "--dir", up.directory), check=True)
+        listed = run(edgewater("imports", "list", "--json", "--dir", up.directory), check=True).stdout
+        assert [json.loads(line)["skipped"] for line in listed.splitlines()] == [1, 0, 1]
+        assert in_lake(up, 5) == expected
+        run(edgewater("imports", "undo", "1", "--yes", "--dir", up.directory), check=True)
+        assert sorted(value for *_, value in in_lake(up, 2).elements()) == [-1, 3]
+    finally:
+        up.product.kill()
 
 
 def test_console_asks_about_a_contradicting_upload_and_checks_a_grown_one(up: Running) -> None:

@@ -13,14 +13,14 @@ from typing import Any
 
 import lake
 from edge_agent.cli.import_files import default_device_name
-from edge_agent.file_import.imports.import_history import ImportRequest
+from edge_agent.file_import.imports.import_history import ImportRequest, plan_query
 from edge_agent.file_import.imports.import_run import ImportCounts, Importer, UndoCounts
 from edge_agent.file_import.imports.import_store import ImportEntry, ImportStore
 from edge_agent.settings import AgentSettings
 from edge_agent.spool.inspection import find_spool_folders
 from edge_agent.spool.spool import read_ledger
 from edgewater import limits
-from edgewater.file_formats import FileOptions, Question
+from edgewater.file_formats import FileOptions, FileSource, Question
 from edgewater.protocol import columns, wire
 from edgewater.protocol.dedup import PartitionDedup
 from edgewater.protocol.imported_rows import RowKey, RowRange, SeriesKey, Sessions
@@ -28,6 +28,7 @@ from edgewater.protocol.names import new_epoch
 from edgewater.system.clock import ManualClock
 from lake.commits import open_commits
 from lake.devices.import_deletion import LakeImportedRows
+from lake.query.file_rows import QueryRows
 from lake.tables.staging import PositionUpdate
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.jobs.job import Job
@@ -89,7 +90,7 @@ class ImportWorld:
             self.warnings = importer.deletions.list_warnings()
 
     def run_import(
-        self, path: Path, overlap: str = "", device: str = "pump", **options: Any
+        self, path: Path, overlap: str = "", device: str = "pump", source: FileSource | None = None, **options: Any
     ) -> ImportCounts | Question:
         with self._open_importer() as importer:
             request = ImportRequest(
@@ -98,12 +99,19 @@ class ImportWorld:
                 named=bool(device),
                 options=FileOptions(**options),
                 again=overlap == "again" and not importer.had_backlog,
+                source=source,
             )
             planned = importer.plan(request)
             if isinstance(planned, Question):
                 return planned
             is_done = planned.record.finished
             result = ImportCounts() if is_done else importer.import_file(planned, path, path.name, {}, overlap)
+            importer.finish()
+        return result
+
+    def run_query_import(self, sql: str, overlap: str = "") -> ImportCounts | Question:
+        with self._open_importer() as importer:
+            result = importer.import_file(plan_query(sql, QueryRows(sql)), Path("query"), "query", {}, overlap)
             importer.finish()
         return result
 

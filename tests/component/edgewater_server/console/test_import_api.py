@@ -71,6 +71,15 @@ def test_preview_shows_raw_and_imported_values_and_unreadable_lines(page: TestCl
     assert now["command"] == f"edgewater import 'Keller 7.csv' --dir {tmp_path}"
 
 
+def test_preview_of_line_protocol_lists_its_readings_and_unreadable_lines(tmp_path: Path) -> None:
+    path = tmp_path / "dump.lp"
+    path.write_bytes(b"air,room=lab temp=20.5 1767225600000000000\nair,room=K\xfcche temp=1 1767225600000000000\n")
+    preview = build_preview(path, FileOptions())
+    assert [(column["name"], column["lands"]) for column in preview["columns"]] == [("air.lab.temp", 20.5)]
+    assert (preview["device"], preview["first_at"]) == ("dump", 1767225600)
+    assert preview["unreadable"]["lines"][0]["text"].startswith("air,room=K\\udcfcche")
+
+
 def test_device_column_option_updates_the_preview_and_the_command(page: TestClient) -> None:
     identifier = upload_file(page, "keller.csv", CELLAR)
     wait_until_idle(page, identifier)

@@ -129,3 +129,38 @@ def test_equivalent_command_repeats_the_answers_to_checks(tmp_path: Path, capsys
 def test_name_in_two_unicode_forms_gets_a_warning_with_either_file(device: str, warns: bool) -> None:
     renamed = [("K\u00fcche", "K-che"), ("Ku\u0308che", "xn--Kuche-kgd"), ("B\u00fcro", "B-ro")]
     assert _format_renamed_devices(renamed, {device})[-1].endswith("in that form is the device K-che") == warns
+
+
+def test_preview_of_line_protocol_and_of_a_query_shows_names_times_and_rejected_lines(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    path = tmp_path / "dump.lp"
+    path.write_text("air\\ now,room=lab temp=20.5 1767225600\nair temp=\n")
+    assert main(["import", str(path), "--preview"]) == 0
+    shown = capsys.readouterr().out
+    assert "dump    2026-01-01 00:00:00  air now.lab.temp  20.5" in shown
+    assert "rejected  line 2" in shown
+    assert "taken as seconds" in shown
+    sql = "SELECT 'a' AS device, DATE '2026-01-01' AS ts, 'n' AS name, '1.5' AS value"
+    assert main(["import", "--sql", sql, "--preview"]) == 0
+    assert "1 text looks like a number" in capsys.readouterr().out
+    assert list(tmp_path.iterdir()) == [path]
+
+
+@pytest.mark.parametrize(
+    ("content", "words", "message"),
+    [
+        ("a,b\n1,2\n", [], "`edgewater import --sql QUERY`"),
+        (AMBIGUOUS, [], "or use --mapping or --sql"),
+        ("m f=1 1767225600\n", ["--timezone", "UTC"], "--timezone does not apply to line protocol"),
+        ("m f=1 1767225600\n", ["--mapping", "m"], "--mapping needs --config"),
+        ("m f=1 1767225600\n", ["--topic", "t"], "--topic is for --mapping"),
+        ("m f=1 1767225600\n", ["--sql", "SELECT 1"], "--sql takes no FILE"),
+    ],
+)
+def test_refusal_names_the_option_to_use_or_to_leave_out(
+    content: str, words: list[str], message: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (tmp_path / "file").write_text(content)
+    assert main(["import", str(tmp_path / "file"), "--preview", *words]) == 1
+    assert message in capsys.readouterr().err

@@ -401,7 +401,7 @@ def test_explicit_options_from_a_plan_give_the_same_readings(saved):
         ("time,v\n", "no table of values"),
         (b"%PDF-1.7 ...", "is a PDF"),
         ("<table><tr><th>time</th></tr></table>", "is a web page"),
-        ('room,host=a t=21.5,state="too warm" 1710316800000000000\n', "line protocol; export it as CSV"),
+        ('room,host=a t=21.5,state="too warm" 1710316800000000000\n', "line protocol, not a table"),
         (gzip.compress(PLAIN.encode() * 99, mtime=0)[:60], "is damaged"),
         (
             "date,v\nweek 11 of 2024,1\nweek 12 of 2024,2\n",

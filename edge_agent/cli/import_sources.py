@@ -1,0 +1,63 @@
+"""Open the sources of rows for `edgewater import --mapping`, `--sql` and line protocol.
+
+They live in the server's packages. Like a command, they are loaded by name, because a device need not have them.
+"""
+
+from __future__ import annotations
+
+import argparse
+import importlib
+from pathlib import Path
+from types import ModuleType
+from typing import TYPE_CHECKING
+
+from edge_agent.cli.file_options import FILE_OPTIONS
+from edgewater.errors import SettingsError
+from edgewater.import_guard import import_own_package
+
+if TYPE_CHECKING:
+    from edgewater.file_formats import FileOptions, FileSource, RowSource
+
+__all__ = ["check_source_options", "open_file_source", "open_query"]
+
+_MAPPED_FILE = "stream_jobs.mappings.history.mapped_file"
+
+
+def _load(module: str) -> ModuleType:
+    import_own_package(module.partition(".")[0])
+    return importlib.import_module(module)
+
+
+def check_source_options(arguments: argparse.Namespace) -> None:
+    """Raise SettingsError if the options do not fit --mapping or --sql, or lack them."""
+    if arguments.sql is not None:
+        if arguments.files:
+            raise SettingsError("--sql takes no FILE; name it in the query, as in FROM 'data.csv'")
+        for name in ("device", "device-column", "timezone", "mapping", "topic", *FILE_OPTIONS):
+            if getattr(arguments, name.replace("-", "_")):
+                raise SettingsError(f"--{name} does not apply to --sql; the query gives device, ts, name and value")
+    elif not arguments.files:
+        raise SettingsError("give a FILE or FOLDER to import, or a query with --sql")
+    elif arguments.mapping and arguments.config is None:
+        raise SettingsError("--mapping needs --config, the settings file that has the mapping")
+    elif arguments.mapping and arguments.device:
+        raise SettingsError("--device does not apply to --mapping, which names the devices itself")
+    elif arguments.topic and not arguments.mapping:
+        raise SettingsError("--topic is for --mapping; name a mapping, or leave it out")
+
+
+def open_file_source(arguments: argparse.Namespace, path: Path, options: FileOptions) -> FileSource | None:
+    """Return the source that reads the file, or None if it is a table. Raise StopError if it cannot be opened."""
+    from edgewater.file_formats import is_line_protocol_file
+
+    source: FileSource | None = None
+    if arguments.mapping:
+        source = _load(_MAPPED_FILE).open_mapped_file(path, arguments.config, arguments.mapping, arguments.topic)
+    elif is_line_protocol_file(path, options):
+        source = _load(_MAPPED_FILE).open_line_protocol(path, options.device_column)
+    return source
+
+
+def open_query(sql: str) -> RowSource:
+    source: RowSource = _load("lake.query.file_rows").QueryRows(sql)
+    return source

@@ -1,0 +1,77 @@
+"""Read a text file of messages line by line, and recognize InfluxDB's line protocol."""
+
+from __future__ import annotations
+
+import codecs
+import re
+from collections.abc import Generator
+from contextlib import closing
+from itertools import islice
+from pathlib import Path
+
+from edgewater import limits
+from edgewater.errors import StopError
+from edgewater.file_formats.plan import FileOptions
+
+from .compression import FileType, detect_file_type, open_decompressed, open_text, report_damage
+
+__all__ = [
+    "INFLUX_DDL",
+    "LINE_CHARACTERS_MAX",
+    "is_line_protocol",
+    "is_line_protocol_file",
+    "read_first_line",
+    "read_lines",
+]
+
+LINE_CHARACTERS_MAX = 4 * limits.MIB
+INFLUX_DDL = ("CREATE DATABASE ", "CREATE RETENTION POLICY ")
+"""The statements that `influx_inspect export` writes above the points."""
+
+_HEAD_LINES = 5000
+_NAME = r"(?:\\.|[^\s,=\\])++"
+# A string may continue on the next line.
+_FIELD = rf'{_NAME}=(?:"(?:\\.|[^"\\])*+(?:"|\Z)|[^\s,"][^\s,]*+)'
+_POINT = re.compile(rf"(?![{{\[]){_NAME}(?:,{_NAME}=(?:\\.|[^\s,\\])++)*+ {_FIELD}(?:,{_FIELD})*+(?: -?\d{{10,19}})?")
+
+
+def is_line_protocol(line: str) -> bool:
+    return _POINT.fullmatch(line.strip()) is not None
+
+
+def is_line_protocol_file(path: Path, options: FileOptions) -> bool:
+    """Judge by the first line, unless the user says where a table begins. Raise StopError if it cannot be read."""
+    if options.header_line:
+        return False
+    content = detect_file_type(path)
+    return content.kind == "text" and is_line_protocol(read_first_line(path, content))
+
+
+def read_lines(path: Path, content: FileType) -> Generator[str, None, None]:
+    """Yield the lines with their ends. Bytes that are not UTF-8 become lone surrogates.
+
+    Raise StopError if the file is damaged, or a line is too long.
+    """
+    with open_decompressed(path, content) as file, report_damage(path):
+        # PowerShell saves a command's output as UTF-16.
+        is_utf16 = file.read(2) in (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
+    with open_text(path, content, "utf-16" if is_utf16 else "utf-8-sig") as text, report_damage(path):
+        text.reconfigure(newline="\n")
+        while line := text.readline(LINE_CHARACTERS_MAX + 1):
+            if len(line) > LINE_CHARACTERS_MAX:
+                raise _LongLineError(f"{path} has a line of more than {LINE_CHARACTERS_MAX:,} characters; split it")
+            yield line
+
+
+class _LongLineError(StopError):
+    """A line is longer than any message."""
+
+
+def read_first_line(path: Path, content: FileType) -> str:
+    """Return the first line that is neither blank, a comment nor InfluxDB's DDL, or "" if none can be a message."""
+    with closing(read_lines(path, content)) as lines:
+        try:
+            stripped = map(str.strip, islice(lines, _HEAD_LINES))
+            return next((line for line in stripped if line and not line.startswith(("#", *INFLUX_DDL))), "")
+        except _LongLineError:
+            return ""

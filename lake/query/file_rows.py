@@ -1,0 +1,127 @@
+"""Read the rows of `edgewater import --sql`, as a `RowSource`. The columns' types decide, and nothing is inferred."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import pyarrow as pa
+
+from edgewater import limits
+from edgewater.errors import RejectError, StopError, quote_value
+from edgewater.file_formats import FileBatch, FilePosition, Plan
+from edgewater.file_formats.reading.row_source import BatchBuilder, require_readings
+from edgewater.protocol.names import check_device
+from edgewater.protocol.reading_values import NO_READING, ReadingValue, check_text, to_reading_value
+from edgewater.text.plurals import count_of
+from lake.query.engine import QueryLimits, stream_file_query
+
+__all__ = ["QueryRows"]
+
+_COLUMNS = ("device", "ts", "name", "value")
+_NAME_BYTES_MAX = 128
+_FETCH_ROWS = 8192
+_LIMITS = QueryLimits(memory_bytes=limits.MIB * 1024, threads=2)
+"""Sorts and joins beyond the memory spill to disk. A scan's memory grows with the number of threads."""
+_UNIT_NS = {"s": 10**9, "ms": 10**6, "us": 10**3, "ns": 1}
+_DAY_US = 86_400_000_000
+
+
+class QueryRows:
+    """The rows of one SELECT over local files."""
+
+    def __init__(self, sql: str) -> None:
+        self._sql = sql
+        self._notes: list[str] = []
+        self._numeric_texts = 0
+
+    def read_batches(self, _plan: Plan, _after: FilePosition) -> Iterator[FileBatch]:
+        """Run the query from its start, because its files may have changed in any way."""
+        return require_readings(self._build_batches(), "check the query")
+
+    def list_notes(self) -> list[str]:
+        if not self._numeric_texts:
+            return self._notes
+        count = count_of(self._numeric_texts, "text looks like a number", "texts look like numbers")
+        return [*self._notes, f"{count}; to store numbers, select CAST(... AS DOUBLE) AS value"]
+
+    def _build_batches(self) -> Iterator[FileBatch]:
+        builder = BatchBuilder()
+        number = 0
+        try:
+            with stream_file_query(self._sql, _LIMITS, _FETCH_ROWS) as result:
+                indexes = self._find_columns(result.schema)
+                for batch in result:
+                    devices, times, names, values = (batch.column(index) for index in indexes)
+                    columns = (devices.to_pylist(), _list_times_us(times), names.to_pylist(), values.to_pylist())
+                    for row in zip(*columns, strict=True):
+                        number += 1
+                        try:
+                            self._add_row(builder, *row)
+                        except RejectError as error:
+                            builder.reject(number, ",".join(map(str, row)), str(error))
+                        if builder.is_full:
+                            yield builder.flush(number)
+        except RejectError as error:
+            raise StopError(str(error)) from None
+        yield builder.flush(number)
+
+    def _find_columns(self, schema: pa.Schema) -> list[int]:
+        """Return the positions of the four columns. Raise StopError if one is missing or has a wrong type."""
+        names = [name.lower() for name in schema.names]
+        if any(names.count(name) != 1 for name in _COLUMNS):
+            raise StopError(
+                f"the query gives the columns {', '.join(schema.names)}; it needs device, ts, name and value, each "
+                "once; rename them with AS"
+            )
+        indexes = [names.index(name) for name in _COLUMNS]
+        device, ts, name, value = (schema.types[index] for index in indexes)
+        if not (_is_text(device) and _is_text(name)):
+            column = "name" if _is_text(device) else "device"
+            raise StopError(f"the column {column} is not text; select CAST(... AS VARCHAR) AS {column}")
+        if not (pa.types.is_timestamp(ts) or pa.types.is_date32(ts)):
+            raise StopError(
+                f"the column ts is {ts}, not a timestamp; convert it with CAST(... AS TIMESTAMPTZ), strptime(), "
+                "to_timestamp() or epoch_ms()"
+            )
+        value_tests = (_is_text, pa.types.is_integer, pa.types.is_floating, pa.types.is_decimal, pa.types.is_boolean)
+        if not any(test(value) for test in value_tests):
+            raise StopError(f"the column value is {value}; cast it to DOUBLE or VARCHAR")
+        self._notes = [f"the column {name} is left out" for name in schema.names if name.lower() not in _COLUMNS]
+        if getattr(ts, "tz", None) is None:
+            self._notes.append("ts has no zone, so it is taken as UTC; for another, use AT TIME ZONE 'Europe/Berlin'")
+        return indexes
+
+    def _add_row(self, builder: BatchBuilder, device: str | None, ts_us: int | None, name: str, value: Any) -> None:
+        """Raise RejectError if the row cannot be a reading."""
+        if device is None:
+            raise RejectError("device is NULL")
+        check_device(device)
+        if ts_us is None or not limits.TIME_US_MIN <= ts_us <= limits.TIME_US_MAX:
+            raise RejectError("ts is NULL, or outside the years 1 to 9999")
+        if not name or len(name.encode()) > _NAME_BYTES_MAX:
+            raise RejectError(f"name is {quote_value(name)}; use 1 to {_NAME_BYTES_MAX} bytes")
+        number, text = self._convert_value(value)
+        builder.rows += 1
+        if number is not None:
+            builder.add(device, ts_us, name, number)
+        if text is not None:
+            builder.add(device, ts_us, name, text)
+
+    def _convert_value(self, value: Any) -> ReadingValue:
+        if not isinstance(value, str):
+            return to_reading_value(value)
+        self._numeric_texts += value.removeprefix("-").replace(".", "", 1).isdecimal()
+        return ReadingValue(None, check_text(value)) if value else NO_READING
+
+
+def _is_text(arrow_type: pa.DataType) -> bool:
+    """Return True for DuckDB's VARCHAR and ENUM."""
+    return bool(pa.types.is_string(arrow_type) or pa.types.is_dictionary(arrow_type))
+
+
+def _list_times_us(column: pa.Array) -> list[int | None]:
+    if pa.types.is_date32(column.type):
+        return [None if days is None else days * _DAY_US for days in column.view(pa.int32()).to_pylist()]
+    unit_ns = _UNIT_NS[column.type.unit]
+    return [None if time is None else time * unit_ns // 1000 for time in column.view(pa.int64()).to_pylist()]

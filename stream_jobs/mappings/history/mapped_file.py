@@ -1,0 +1,291 @@
+"""Read line protocol, InfluxDB's annotated CSV or recorded payloads through a mapping, as a `RowSource`.
+
+Guarantees: a message gives the devices, names and values that it would give live. Its time is its own, however old,
+and a message without one is rejected.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import hashlib
+import json
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from typing import cast
+
+import msgspec
+
+from edgewater.errors import DecodeError, SettingsError, StopError, quote_value
+from edgewater.file_formats import Answer, FileBatch, FileOptions, FilePosition, Plan, Question
+from edgewater.file_formats.plan import TableFormat
+from edgewater.file_formats.reading.compression import FileType, detect_file_type
+from edgewater.file_formats.reading.row_source import BatchBuilder, build_source_plan, require_readings
+from edgewater.file_formats.reading.text_lines import is_line_protocol, read_first_line, read_lines
+from edgewater.protocol.streams import READINGS
+from edgewater.protocol.time_units import TIME_UNITS, TimeUnit, guess_time_unit
+from edgewater.settings.loading import load_settings
+from edgewater.settings.sections import suggest_name
+from edgewater.settings.toml_file import TomlFile
+from edgewater.text.plurals import count_of
+from stream_jobs.mappings.config import load_mappings, parse_mappings
+from stream_jobs.mappings.decode import DecodedItem, MessageDecoder
+from stream_jobs.mappings.rules import Mapping
+from stream_jobs.mappings.settings import MappingSettings
+
+from .annotated_csv import is_annotated_header, read_annotated_csv
+from .messages import UNTIMED, Message, find_timestamps, read_line_protocol, read_recording
+
+__all__ = ["MappedFile", "open_line_protocol", "open_mapped_file"]
+
+_LINE_PROTOCOL = "line protocol"
+_ANNOTATED_CSV = "annotated CSV"
+_RECORDING = "recorded messages"
+_BINARY_FORMATS = ("msgpack", "cbor", "sparkplug")
+_TOPIC_LEVEL = re.compile(r"\{[-\d:]")
+_NEVER_RECEIVED_US = -(1 << 101)
+"""No time that is relative to this one is valid, as those of SenML can be."""
+_HOUR_US = 3_600_000_000
+_TOPICS_MAX = 100_000
+_NOTES_MAX = 5
+
+
+def open_mapped_file(path: Path, config: Path, name: str, topic: str) -> MappedFile:
+    """Return the file as the mapping `name` in the settings file `config` reads it. `topic` may be empty."""
+    mappings = {mapping.name: mapping for mapping in load_mappings(config)}
+    if name not in mappings:
+        raise SettingsError(f"{config} has no mapping {quote_value(name)}; {suggest_name(name, [*mappings], 'it has')}")
+    mapping = mappings[name]
+    if mapping.stream != READINGS:
+        raise SettingsError(f"mapping {name} writes the stream {mapping.stream}, and only readings can be imported")
+    table = next(table for table in TomlFile.read(config).tables["mappings"] if table["name"] == name)
+    # The table may have passwords, so only its digest is stored.
+    digest = hashlib.sha256(json.dumps([table, topic], sort_keys=True, default=str).encode()).hexdigest()
+    payload_bytes_max = load_settings(MappingSettings, "mapping", file=config).payload_bytes_max
+    return MappedFile(path, mapping, f"mapping {name} {digest}", topic, payload_bytes_max)
+
+
+def open_line_protocol(path: Path, device_tag: str) -> MappedFile:
+    """Return a file of line protocol for which there is no mapping. `device_tag` may name each point's device."""
+    template = json.dumps(f"{{field:tags.{device_tag}}}" if device_tag else "file", ensure_ascii=False)
+    text = f'[[mappings]]\nname = "import"\ntopic = "import"\nformat = "influx"\ndevice = {template}\n'
+    (mapping,) = parse_mappings(Path("--device-column"), text)
+    definition = f"{_LINE_PROTOCOL} {device_tag}"
+    return MappedFile(path, mapping, definition, "", MappingSettings.payload_bytes_max, names_devices=bool(device_tag))
+
+
+class MappedFile:
+    """A file and the mapping that decodes it. An equal `definition` gives the same rows for the same bytes."""
+
+    def __init__(
+        self,
+        path: Path,
+        mapping: Mapping,
+        definition: str,
+        topic: str,
+        payload_bytes_max: int,
+        *,
+        names_devices: bool = True,
+    ) -> None:
+        self.definition = definition
+        self._has_mapping = not definition.startswith(_LINE_PROTOCOL)
+        self._path = path
+        self._is_topic_given = bool(topic)
+        self._topic = topic or re.sub(r"[+#]", "", mapping.topic)
+        self._names_devices = names_devices
+        rules = tuple(dataclasses.replace(rule, keeps_old_times=True) for rule in mapping.rules)
+        self._mapping = dataclasses.replace(mapping, rules=rules)
+        self._payload_bytes_max = payload_bytes_max
+        self._start_reading()
+
+    def _start_reading(self) -> None:
+        self._decoder = MessageDecoder(self._mapping, self._payload_bytes_max)
+        self._last_times_us: dict[str, int] = {}
+        self._unmapped = 0
+        self._first_unmapped = 0
+
+    def plan(self, options: FileOptions) -> Plan | Question:
+        """Return how the file is read, or a question about its timestamps. Raise StopError if it cannot be read."""
+        content = detect_file_type(self._path)
+        if content.kind != "text":
+            raise StopError(f"{self._path} is a table, and a mapping reads messages; import it without --mapping")
+        kind = self._detect_kind(read_first_line(self._path, content))
+        self._check_options(options, kind)
+        if kind != _RECORDING:
+            self._check_topic()
+        table = TableFormat(format=kind, packed=content.packed, member=content.member)
+        plan = build_source_plan(self.definition, table, names_devices=self._names_devices)
+        line_count, notes = _survey_lines(read_lines(self._path, content))
+        # Other mappings take other topics of a recording, so their imports are no corrections of this one.
+        part = self._mapping.name if kind == _RECORDING else ""
+        plan = msgspec.structs.replace(plan, source_part=part, row_count=line_count, notes=notes)
+        return self._plan_time_unit(plan, content, options.time_unit) if kind == _LINE_PROTOCOL else plan
+
+    def _detect_kind(self, first_line: str) -> str:
+        is_csv = is_annotated_header(first_line)
+        if self._mapping.format != "influx" and self._mapping.preset != "telegraf":
+            if is_csv or is_line_protocol(first_line):
+                raise StopError(f'{self._path} is from InfluxDB, and needs a mapping with format = "influx"')
+            return _RECORDING
+        if is_csv:
+            return _ANNOTATED_CSV
+        payload = first_line.partition(" ")[2]
+        has_topic = first_line.startswith("{") or payload.startswith(("{", "[")) or is_line_protocol(payload)
+        return _RECORDING if has_topic and not is_line_protocol(first_line) else _LINE_PROTOCOL
+
+    def _check_options(self, options: FileOptions, kind: str) -> None:
+        """Raise SettingsError for an option that would have no effect."""
+        allowed = ["time_unit"] if kind == _LINE_PROTOCOL else []
+        if not self._has_mapping:
+            allowed.append("device_column")
+        given = [name for name, value in msgspec.structs.asdict(options).items() if value and name not in allowed]
+        if self._is_topic_given and kind == _RECORDING:
+            given.append("topic")
+        if given:
+            raise SettingsError(f"--{given[0].replace('_', '-')} does not apply to {kind}; leave it out")
+        if options.time_unit not in ("", *TIME_UNITS):
+            raise SettingsError(f"--time-unit is {quote_value(options.time_unit)}; choose from {', '.join(TIME_UNITS)}")
+
+    def _check_topic(self) -> None:
+        """Check the topic for points. Its default, the filter without wildcards, will not do if names depend on it."""
+        mapping = self._mapping
+        is_open = not self._is_topic_given and self._topic != mapping.topic
+        templates = [template for rule in mapping.rules for template in (rule.device, rule.reading, rule.prefix)]
+        if is_open and any(template and _TOPIC_LEVEL.search(template.text) for template in templates):
+            raise SettingsError(
+                f"mapping {mapping.name} takes names from the topic, and the file has none; give the topic of the "
+                "live messages with --topic"
+            )
+        if mapping.rule_for(self._topic) is None:
+            raise SettingsError(f"mapping {mapping.name} does not take the topic {self._topic}; give another --topic")
+
+    def _plan_time_unit(self, plan: Plan, content: FileType, unit: str) -> Plan | Question:
+        """Add the unit of the timestamps, which follows from their size unless it is given."""
+        notes = plan.notes
+        # InfluxDB 1 marks its exports, which are always in nanoseconds.
+        if not unit and next(read_lines(self._path, content), "").startswith("# INFLUXDB EXPORT"):
+            unit = "ns"
+        if not unit:
+            examples: dict[TimeUnit, str] = {}
+            for line, timestamp in find_timestamps(read_lines(self._path, content)):
+                if (guess := guess_time_unit(timestamp)) not in examples:
+                    examples[guess] = f"line {line} has {timestamp}"
+            if len(examples) > 1:
+                return _ask_for_time_unit(examples)
+            unit = next(iter(examples), "ns")
+            if unit != "ns":
+                notes += (f"the timestamps are taken as {TIME_UNITS[unit]} (--time-unit)",)
+        return msgspec.structs.replace(plan, time=msgspec.structs.replace(plan.time, unit=unit), notes=notes)
+
+    def read_batches(self, plan: Plan, after: FilePosition) -> Iterator[FileBatch]:
+        batches = self._build_batches(plan, after.line)
+        if after.line:
+            return batches
+        advice = "check the mapping" if self._has_mapping else "if it is a table, give its --header-line"
+        return require_readings(batches, f"{advice}, or state the file's rows with --sql")
+
+    def _read_messages(self, plan: Plan) -> Iterator[Message]:
+        table = plan.table
+        lines = read_lines(self._path, FileType("text", table.packed, table.member, table.extent))
+        if table.format == _LINE_PROTOCOL:
+            return read_line_protocol(lines, cast("TimeUnit", plan.time.unit))
+        if table.format == _ANNOTATED_CSV:
+            return read_annotated_csv(lines)
+        return read_recording(lines, is_hex=self._mapping.format in _BINARY_FORMATS)
+
+    def _build_batches(self, plan: Plan, after_line: int) -> Iterator[FileBatch]:
+        self._start_reading()
+        builder = BatchBuilder()
+        line = after_line
+        for message in self._read_messages(plan):
+            if message.line <= after_line:
+                if message.topic:
+                    # Sparkplug's aliases and the repeated hour in autumn depend on earlier messages.
+                    self._add_message(message, BatchBuilder())
+                    self._unmapped = 0
+                continue
+            # The last batch must have the last message, because that may be half written.
+            if builder.is_full:
+                yield builder.flush(line)
+            self._add_message(message, builder)
+            line = message.line
+        yield builder.flush(line)
+
+    def _add_message(self, message: Message, builder: BatchBuilder) -> None:
+        try:
+            items = self._decode(message)
+        except DecodeError as error:
+            builder.reject(message.line, message.text, str(error))
+            return
+        if not items:
+            self._first_unmapped = self._first_unmapped if self._unmapped else message.line
+            self._unmapped += 1
+            return
+        builder.rows += 1
+        for item in items:
+            device = item.device if self._names_devices else None
+            for name, number in item.readings.items():
+                builder.add(device, item.time_us, name, number)
+            for name, text in item.texts.items():
+                builder.add(device, item.time_us, name, text)
+        if items[0].left_out:
+            builder.reject(message.line, message.text, f"a value is left out: {items[0].left_out[0]}")
+
+    def _decode(self, message: Message) -> list[DecodedItem]:
+        if message.error:
+            raise DecodeError(message.error)
+        if message.point is not None:
+            # The point has no timestamp, so it gets the given time, and no unit is guessed.
+            return self._decoder.decode_value(self._topic, [message.point], message.time_us)
+        items = self._decoder.decode(message.topic, message.payload, _NEVER_RECEIVED_US)
+        if any(item.time_received for item in items):
+            raise DecodeError(UNTIMED)
+        if items and self._mapping.rules[0].timezone != "UTC" and self._mapping.format != "sparkplug":
+            items = self._resolve_repeated_hour(message, items)
+        return items
+
+    def _resolve_repeated_hour(self, message: Message, items: list[DecodedItem]) -> list[DecodedItem]:
+        """Take a local time as the second of its two occurrences if the topic's clock has gone back."""
+        last_us = self._last_times_us.get(message.topic)
+        if last_us is not None and items[0].time_us < last_us:
+            items = self._decoder.decode(message.topic, message.payload, last_us + _HOUR_US)
+        if len(self._last_times_us) >= _TOPICS_MAX:
+            self._last_times_us.clear()
+        self._last_times_us[message.topic] = items[0].time_us
+        return items
+
+    def list_notes(self) -> list[str]:
+        collisions = [*self._decoder.device_names.collisions.items()][:_NOTES_MAX]
+        notes = [
+            f"{quote_value(first)} and {quote_value(second)} are both the device {device}"
+            for device, (first, second) in collisions
+        ]
+        if self._unmapped:
+            count = count_of(self._unmapped, "message")
+            notes.append(f"nothing is mapped in {count}; the first is at line {self._first_unmapped}")
+        return notes
+
+
+def _survey_lines(lines: Iterator[str]) -> tuple[int, tuple[str, ...]]:
+    """Return the number of lines, and a note if `influx_inspect export` has joined several databases in them."""
+    contexts: dict[str, str] = {}
+    notes: tuple[str, ...] = ()
+    count = 0
+    for line in lines:
+        count += 1
+        if line.startswith(("# CONTEXT-DATABASE:", "# CONTEXT-RETENTION-POLICY:")):
+            kind, _, name = line.strip().partition(":")
+            if contexts.setdefault(kind, name) != name:
+                names = f"{quote_value(contexts[kind])} and {quote_value(name)}"
+                notes = (f"the points of several databases or retention policies are merged, such as {names}",)
+    return count, notes
+
+
+def _ask_for_time_unit(examples: dict[TimeUnit, str]) -> Question:
+    answers = [
+        Answer(option=f"--time-unit {unit}", field="time_unit", value=unit, meaning=f"all are {TIME_UNITS[unit]}")
+        for unit in reversed(TIME_UNITS)
+        if unit in examples
+    ]
+    subject = f"its timestamps differ in size: {', '.join(examples.values())}; InfluxDB exports nanoseconds"
+    return Question(subject=subject, answers=tuple(answers))

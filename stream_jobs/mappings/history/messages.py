@@ -1,0 +1,117 @@
+"""Split files of line protocol and recordings of `mosquitto_sub` into messages. No I/O.
+
+Limits: a message may span lines, so the file is read in windows, and no message can be longer than WINDOW_BYTES.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, NamedTuple
+
+from edgewater.errors import DecodeError, SettingsError
+from edgewater.file_formats.reading.text_lines import INFLUX_DDL
+from edgewater.limits import MIB
+from edgewater.protocol.time_units import TimeUnit, microseconds_since_1970
+from stream_jobs.mappings.formats.line_protocol import parse_point, split_lines
+from stream_jobs.mappings.recorded_messages import parse_recorded_message
+
+__all__ = ["UNTIMED", "Message", "find_timestamps", "read_line_protocol", "read_recording"]
+
+UNTIMED = "it has no time that can be read, and an import never uses the time of receipt"
+WINDOW_BYTES = MIB
+
+
+class Message(NamedTuple):
+    """A point with its time, a recorded topic and payload, or else an error. `line` is the number of its first line."""
+
+    line: int
+    text: str
+    point: dict[str, Any] | None = None
+    time_us: int = 0
+    topic: str = ""
+    payload: bytes = b""
+    error: str = ""
+
+
+def _split_in_windows(
+    lines: Iterable[str], split: Callable[[list[bytes]], Iterator[tuple[int, Any]]]
+) -> Iterator[tuple[int, Any]]:
+    """Apply `split`, which yields items with the numbers of their first lines, to one part of the lines at a time."""
+    encoded = (line.encode("utf-8", "surrogateescape") for line in lines)
+    window: list[bytes] = []
+    lines_before = 0
+    while window := window or _take_lines(encoded):
+        lookahead = _take_lines(encoded)
+        extended = window + lookahead
+        consumed = len(extended)
+        for number, item in split(extended):
+            if number > len(window):
+                # This item begins in the lookahead, and may continue after it.
+                consumed = number - 1
+                break
+            yield lines_before + number, item
+        window = extended[consumed:]
+        lines_before += consumed
+
+
+def _take_lines(lines: Iterator[bytes]) -> list[bytes]:
+    taken = []
+    size = 0
+    while size < WINDOW_BYTES and (line := next(lines, None)) is not None:
+        taken.append(line)
+        size += len(line)
+    return taken
+
+
+def _split_points(lines: Iterable[str]) -> Iterator[tuple[int, bytes]]:
+    statements = tuple(statement.encode() for statement in INFLUX_DDL)
+    for number, line in _split_in_windows(lines, lambda window: split_lines(b"".join(window))):
+        if not line.startswith(statements):
+            yield number, line
+
+
+def find_timestamps(lines: Iterable[str]) -> Iterator[tuple[int, int]]:
+    """Yield the number and the timestamp of each line of line protocol that ends with one."""
+    for number, line in _split_points(lines):
+        digits = line.rpartition(b" ")[2].removeprefix(b"-")
+        if digits.isdigit() and len(digits) <= 19:
+            yield number, int(digits)
+
+
+def read_line_protocol(lines: Iterable[str], unit: TimeUnit) -> Iterator[Message]:
+    """Yield a message for each point. `unit` is the precision of the timestamps."""
+    for number, line in _split_points(lines):
+        text = line.decode("utf-8", "surrogateescape")
+        try:
+            point = parse_point(line)
+            timestamp = point.pop("timestamp")
+            if timestamp is None:
+                raise DecodeError(UNTIMED)
+            time_us = microseconds_since_1970(timestamp, unit)
+        except (DecodeError, ValueError) as error:
+            yield Message(number, text, error=str(error))
+        else:
+            yield Message(number, text, point, time_us)
+
+
+def read_recording(lines: Iterable[str], *, is_hex: bool) -> Iterator[Message]:
+    """Yield a message for each topic and payload; see `recorded_messages.py`."""
+    for number, message in _split_in_windows(lines, lambda window: _split_recording(window, is_hex=is_hex)):
+        yield message._replace(line=number)
+
+
+def _split_recording(window: list[bytes], *, is_hex: bool) -> Iterator[tuple[int, Message]]:
+    lines = [line.rstrip(b"\r\n") for line in window]
+    index = 0
+    while index < len(lines):
+        count = 1
+        if lines[index].strip():
+            try:
+                recorded, count = parse_recorded_message(lines, index, "not a recorded message", is_hex=is_hex)
+            except SettingsError as error:
+                message = Message(0, lines[index].decode("utf-8", "surrogateescape"), error=str(error))
+            else:
+                text = b"\n".join(lines[index : index + count]).decode("utf-8", "surrogateescape")
+                message = Message(0, text, topic=recorded.topic, payload=recorded.payload)
+            yield index + 1, message
+        index += count

@@ -1,0 +1,86 @@
+"""Test `edgewater import --sql`."""
+
+from __future__ import annotations
+
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+from edgewater.errors import StopError
+from tests.support.fakes.import_world import MemoryImportWorld
+
+AT_US = 1_767_225_600_000_000
+
+
+@pytest.fixture
+def world(tmp_path: Path) -> MemoryImportWorld:
+    return MemoryImportWorld(tmp_path)
+
+
+def select(device="'a'", ts="TIMESTAMP '2026-01-01'", name="'n'", value="1") -> str:
+    return f"SELECT {device} AS device, {ts} AS ts, {name} AS name, {value} AS value"
+
+
+def test_query_runs_again_and_its_rows_are_compared_replaced_and_undone(world):
+    path = world.directory / "levels.csv"
+    sql = select(ts="to_timestamp(1767225600 + s)", value="v") + f" FROM '{path}'"
+    world.send_live(("a", "n", AT_US, 1.0))
+    path.write_text("s,v\n0,1\n1,2\n")
+    assert world.run_query_import(sql).live.skipped == 1
+    path.write_text("s,v\n0,1\n1,2\n2,3\n")
+    assert world.run_query_import(sql).skipped == 2
+    path.write_text("s,v\n2,4\n")
+    assert "is 4.0 here and 3.0 in import 2" in world.run_query_import(sql).subject
+    world.run_query_import(sql, "replace")
+    assert sorted(value for *_, value in world.rows().elements()) == [1, 2, 4]
+    for import_id in (1, 2, 3):
+        world.undo(import_id)
+    assert world.rows() == Counter([("a", "n", AT_US, 1)])
+
+
+@pytest.mark.parametrize(
+    ("ts", "value", "stored"),
+    [
+        ("DATE '2026-01-01'", "'007'", ["007"]),
+        ("TIMESTAMPTZ '2026-01-01 01:00:00+01'", "'on'", ["on"]),
+        ("TIMESTAMP_NS '2026-01-01'", "true", [1]),
+        ("TIMESTAMP_S '2026-01-01'", "1.25::DECIMAL(5, 2)", [1.25]),
+        ("TIMESTAMP_MS '2026-01-01'", "9007199254740993", [9007199254740992, "9007199254740993"]),
+    ],
+)
+def test_types_of_the_columns_decide_what_is_stored(world, ts, value, stored):
+    world.run_query_import(select(ts=ts, value=value))
+    assert world.rows() == Counter(("a", "n", AT_US, item) for item in stored)
+
+
+def test_invalid_rows_become_dead_letters_and_null_is_no_reading(world):
+    rows = [select(), select(value="NULL"), select(device="NULL"), select(device="'a b'"), select(ts="NULL")]
+    rows += [select(ts="TIMESTAMP 'infinity'"), select(name="''"), select(name="repeat('n', 129)")]
+    world.run_query_import(" UNION ALL ".join(rows))
+    assert (world.rows().total(), world.dead_letters().total()) == (1, 6)
+
+
+def test_names_that_exceed_one_batch_are_split(world):
+    world.run_query_import(select(name="md5(range::TEXT) || repeat('n', 96)") + " FROM range(5000)")
+    assert len(world.rows()) == 5000
+
+
+@pytest.mark.parametrize(
+    ("sql", "reason"),
+    [
+        ("SELECT 1 AS value", "needs device, ts, name and value"),
+        (select(ts="1767225600"), "not a timestamp"),
+        (select(device="7"), "device is not text"),
+        (select(value="[1]"), "cast it to DOUBLE"),
+        (select() + " WHERE false", "gives no readings"),
+        ("FROM 'no-such-file.csv'", "No files found"),
+        ("CREATE TABLE t (a INT)", "one SELECT"),
+        (select(value="CASE WHEN range < 9000 THEN 1 ELSE error('late') END") + " FROM range(9001)", "late"),
+    ],
+)
+def test_refused_query_writes_nothing(world, sql, reason):
+    with pytest.raises(StopError, match=reason):
+        world.run_query_import(sql)
+    assert not world.list_imports()
+    assert not world.rows()
