@@ -33,6 +33,7 @@ class QueryRows:
     def __init__(self, sql: str) -> None:
         self._sql = sql
         self._notes: list[str] = []
+        self._empty_rows = 0
         self._numeric_texts = 0
 
     def read_batches(self, _plan: Plan, _after: FilePosition) -> Iterator[FileBatch]:
@@ -40,10 +41,13 @@ class QueryRows:
         return require_readings(self._build_batches(), "check the query")
 
     def list_notes(self) -> list[str]:
-        if not self._numeric_texts:
-            return self._notes
-        count = count_of(self._numeric_texts, "text looks like a number", "texts look like numbers")
-        return [*self._notes, f"{count}; to store numbers, select CAST(... AS DOUBLE) AS value"]
+        notes = [*self._notes]
+        if self._empty_rows:
+            notes.append(f"{count_of(self._empty_rows, 'row has', 'rows have')} no value: it is NULL, NaN or empty")
+        if self._numeric_texts:
+            count = count_of(self._numeric_texts, "text looks like a number", "texts look like numbers")
+            notes.append(f"{count}; to store numbers, select CAST(... AS DOUBLE) AS value")
+        return notes
 
     def _build_batches(self) -> Iterator[FileBatch]:
         builder = BatchBuilder()
@@ -103,6 +107,7 @@ class QueryRows:
             raise RejectError(f"name is {quote_value(name)}; use 1 to {_NAME_BYTES_MAX} bytes")
         number, text = self._convert_value(value)
         builder.rows += 1
+        self._empty_rows += number is None and text is None
         if number is not None:
             builder.add(device, ts_us, name, number)
         if text is not None:

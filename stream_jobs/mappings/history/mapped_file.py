@@ -172,9 +172,9 @@ class MappedFile:
                     examples[guess] = f"line {line} has {timestamp}"
             if len(examples) > 1:
                 return _ask_for_time_unit(examples)
-            unit = next(iter(examples), "ns")
-            if unit != "ns":
-                notes += (f"the timestamps are taken as {TIME_UNITS[unit]} (--time-unit)",)
+            unit = guess = next(iter(examples), "ns")
+            if guess != "ns":
+                notes += (f"the timestamps are taken as {TIME_UNITS[guess]} (--time-unit)",)
         return msgspec.structs.replace(plan, time=msgspec.structs.replace(plan.time, unit=unit), notes=notes)
 
     def read_batches(self, plan: Plan, after: FilePosition) -> Iterator[FileBatch]:

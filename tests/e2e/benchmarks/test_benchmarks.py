@@ -16,6 +16,7 @@ BENCHMARKS = [
     ("log_beside_kafka.py", ["--embedded-only"], "every record was given back as it was appended"),
     ("mapping.py", [], "each value published is in the log exactly once"),
     ("table_files.py", [], "both have the same values"),
+    ("import_history.py", [], "each reading is stored once"),
     ("import_overlap.py", [], "each reading is stored once"),
     ("devices.py", [], "each row of each device once, with its value"),
     ("small_devices.py", [], "each is there once"),

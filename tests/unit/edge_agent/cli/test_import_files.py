@@ -141,9 +141,11 @@ def test_preview_of_line_protocol_and_of_a_query_shows_names_times_and_rejected_
     assert "dump    2026-01-01 00:00:00  air now.lab.temp  20.5" in shown
     assert "rejected  line 2" in shown
     assert "taken as seconds" in shown
-    sql = "SELECT 'a' AS device, DATE '2026-01-01' AS ts, 'n' AS name, '1.5' AS value"
+    sql = "SELECT 'a' AS device, DATE '2026-01-01' AS ts, 'n' AS name, unnest(['1.5', NULL]) AS value"
     assert main(["import", "--sql", sql, "--preview"]) == 0
-    assert "1 text looks like a number" in capsys.readouterr().out
+    shown = capsys.readouterr().out
+    assert "1 text looks like a number" in shown
+    assert "1 row has no value" in shown
     assert list(tmp_path.iterdir()) == [path]
 
 

@@ -97,7 +97,7 @@ def test_example_of_a_date_differs_between_the_answers(tmp_path):
 def test_refusal_does_not_advise_the_option_that_was_given(tmp_path):
     path = tmp_path / "file"
     path.write_text("a,b\n1,2\n")
-    with pytest.raises(StopError, match=r"name the time with --time$"):
+    with pytest.raises(StopError, match=r"name the time with --time\n"):
         plan_file(path, FileOptions(header_line="1"))
 
 

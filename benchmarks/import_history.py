@@ -1,0 +1,112 @@
+"""Measure `edgewater import` of the same readings as line protocol, annotated CSV, a recording, a query and a table.
+
+    python benchmarks/import_history.py --readings 200000
+    python benchmarks/import_history.py --quick
+
+The results are the CPU seconds and the peak memory of the importing process. The peer is the library that parses line
+protocol, in a loop that does nothing else. The exit status is 1 if a reading is missing or stored twice.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import tempfile
+import time
+from datetime import UTC, datetime
+from pathlib import Path
+
+from line_protocol_parser import parse_line
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+
+from benchmarks.import_overlap import TIMEOUT_S, count_readings, measure_command
+from benchmarks.support.measure import row
+from tests.support.services.running_stack import Running
+from tests.support.wait import until
+
+MAPPINGS = """
+[[mappings]]
+name = "influx"
+topic = "telegraf"
+format = "influx"
+device = "{field:tags.host}"
+
+[[mappings]]
+name = "json"
+topic = "plant/+"
+device = "{1}"
+time = "at"
+"""
+HOSTS = 5
+FIELDS = 20
+FILES = {
+    "lp": ("", "mem,host=lp{host} f{field}={value} {second}000000000\n"),
+    "flux": (",result,table,_time,_value,_field,_measurement,host\n", ",,0,{time},{value},f{field},mem,flux{host}\n"),
+    "txt": ("", 'plant/txt{host} {{"at": {second}, "f{field}": {value}}}\n'),
+    "sql": ("device,ts,name,value\n", "sql{host},{time},f{field},{value}\n"),
+    "csv": ("device,ts,name,value\n", "csv{host},{time},f{field},{value}\n"),
+}
+"""The header and the line of each file. Like InfluxDB's exports, the files have one series after the other."""
+
+
+def write_file(path: Path, readings: int) -> None:
+    header, line = FILES[path.suffix[1:]]
+    with path.open("w") as file:
+        file.write(header)
+        for series in range(HOSTS * FIELDS):
+            host, field = divmod(series, FIELDS)
+            for second in range(1_767_225_600, 1_767_225_600 + readings // (HOSTS * FIELDS)):
+                at = f"{datetime.fromtimestamp(second, UTC):%FT%TZ}"
+                file.write(line.format(host=host, field=field, value=second % 977 + 0.5, second=second, time=at))
+
+
+def measure_parser(path: Path) -> float:
+    started_s = time.process_time()
+    with path.open() as lines:
+        for line in lines:
+            parse_line(line)
+    return time.process_time() - started_s
+
+
+def measure_imports(stack: Running, folder: Path, readings: int) -> bool:
+    """Print the cost of each case, and return True if the lake has the right number of readings."""
+    config = folder / "mappings.toml"
+    config.write_text(MAPPINGS)
+    paths = {suffix: folder / f"history.{suffix}" for suffix in FILES}
+    for path in paths.values():
+        write_file(path, readings)
+    cases: dict[str, tuple[str | Path, ...]] = {
+        "line protocol": (paths["lp"], "--mapping", "influx", "--config", config),
+        "annotated CSV": (paths["flux"], "--mapping", "influx", "--config", config),
+        "recorded JSON": (paths["txt"], "--mapping", "json", "--config", config),
+        "--sql over CSV": ("--sql", f"FROM read_csv('{paths['sql']}')"),
+        "that CSV as a table": (paths["csv"], "--device-column", "device", "--name-column", "name"),
+    }
+    parser_s = measure_parser(paths["lp"])
+    print(f"the parser alone: {parser_s:.2f} CPU-s\n| import | CPU-s | peak MB | times the parser |\n|---|---|---|---|")
+    for case, words in cases.items():
+        cpu_s, peak_mb = measure_command("import", *words, "--dir", stack.directory)
+        print(row(case, cpu_s, peak_mb, cpu_s / max(parser_s, 1e-6)), flush=True)
+    expected = len(cases) * (readings - readings % (HOSTS * FIELDS))
+    until(lambda: count_readings(stack) >= expected, TIMEOUT_S, f"{expected} readings", poll_s=2)
+    return count_readings(stack) == expected
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--readings", type=int, default=2_000_000)
+    parser.add_argument("--quick", action="store_true", help="a thousand readings")
+    arguments = parser.parse_args()
+    with tempfile.TemporaryDirectory() as folder:
+        stack = Running(Path(folder) / "data", "--mqtt-port", "0")
+        try:
+            is_right = measure_imports(stack.start(), Path(folder), 1000 if arguments.quick else arguments.readings)
+        finally:
+            stack.product.kill()
+    print("right: each reading is stored once" if is_right else "WRONG: readings are stored twice")
+    return 0 if is_right else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())
