@@ -251,6 +251,9 @@ def _print_mapped_rows(mapping: Mapping, topic: str, payload: bytes, payload_byt
     )
     for reason in items[0].left_out:
         print(f"left out: {escape_text(reason)}")
+    if (scales := mapping.rules[0].scales) is not None:
+        for key in scales.list_unused_keys({name for item in items for name in item.readings}):
+            print(f"note: the scale or offset of {escape_text(key)} matches no number in this message")
     if decoder.device_names.hazard:
         print(f"warning: {escape_text(decoder.device_names.hazard)}")
     if any(item.time_received for item in items):

@@ -15,13 +15,13 @@ from edgewater.protocol.columns import Column, build_column, dictionary_column, 
 from edgewater.protocol.streams import DEVICE, READINGS
 from edgewater.protocol.wire import encode_columns
 
-from .decode import ITEM_BYTES_MAX, READINGS_MAX, DecodedItem, UniformItems
+from .decode import ITEM_BYTES_MAX, ITEM_READINGS_MAX, DecodedItem, UniformItems
 from .rules import READINGS_TEXT, Mapping
 
 __all__ = ["BatchColumns"]
 
 _FULL_BYTES = 128 * 1024
-assert _FULL_BYTES + ITEM_BYTES_MAX + READINGS_MAX * 8 + 64 * 1024 < limits.BATCH_BYTES_MAX
+assert _FULL_BYTES + ITEM_BYTES_MAX + ITEM_READINGS_MAX * 8 + 64 * 1024 < limits.BATCH_BYTES_MAX
 
 
 class BatchColumns:

@@ -41,6 +41,7 @@ from .formats.parsers import FORMATS
 from .payload_times import check_time_format
 from .presets import PRESETS, Preset
 from .rules import ColumnRule, Mapping, MappingRule
+from .scaling import ReadingScales
 from .topic_patterns import NameTemplate, compile_pattern
 
 __all__ = ["COLUMN_TYPES", "KEYS", "load_mappings", "parse_mappings"]
@@ -112,6 +113,8 @@ KEYS: Map[str, tuple[str, str]] = {
     "names": ("table", "field = name of its reading"),
     "values": ("table", "text = the number it stands for, such as ON = 1"),
     "units": ("list", 'units to drop after a number, such as ["C"] for "21.5 C"'),
+    "scale": ("table", 'reading = the factor for its values, as in { temperature = 0.1, "*.voltage" = 0.001 }'),
+    "offset": ("table", "reading = the number to add to its values, after the scale"),
     "columns": ("table", 'column = type, or { type = "int64", field = "a.b" }; for streams other than readings'),
 }
 """Maps each key to its TOML type and its description."""
@@ -344,7 +347,7 @@ def _parse_columns(table: TomlTable, stream: str) -> tuple[ColumnRule, ...]:
         table.fail(f"columns belong to a stream of your own; write stream = ... (it is {READINGS})", "columns")
     if stream != READINGS and not columns:
         table.fail(f'stream {stream} needs columns, as in columns = {{ action = "string" }}', "stream")
-    for key in ("fields", "names", "reading", "value", "prefix", "units"):
+    for key in ("fields", "names", "reading", "value", "prefix", "units", "scale", "offset"):
         if columns and key in table:
             table.fail(f"{key} is for readings; stream {stream} has columns", key)
     if len(columns) >= BATCH_COLUMNS_MAX:
@@ -398,10 +401,26 @@ def _apply_overrides(rule: MappingRule, table: TomlTable, columns: tuple[ColumnR
         if not isinstance(name, str) or not name:
             table.fail(f'names: {field} is {quote_value(name)}; write {field} = "name"', "names", field)
     changes["names"] = {**rule.names, **names}
-    values: dict[str, float] = {}
-    for text, number in table.values.get("values", {}).items():
-        if not isinstance(number, (int, float)) or not -1e300 < number < 1e300:
-            table.fail(f"values: {text} is {quote_value(number)}; write a number, as in {text} = 1", "values", text)
-        values[text] = float(number)
-    changes["values"] = {**rule.values, **values}
+    changes["values"] = {**rule.values, **_parse_numbers(table, "values")}
+    changes["scales"] = _parse_scales(table)
     return dataclasses.replace(rule, **changes)
+
+
+def _parse_numbers(table: TomlTable, key: str) -> dict[str, float]:
+    numbers: dict[str, float] = {}
+    for name, number in table.values.get(key, {}).items():
+        if isinstance(number, dict) and number:
+            table.fail(f'{key}: put a name with a dot in quotes, as in "{name}.{next(iter(number))}" = 1', key, name)
+        if not isinstance(number, (int, float)) or not -1e300 < number < 1e300:
+            table.fail(f"{key}: {name} is {quote_value(number)}; write a number, as in {name} = 1", key, name)
+        numbers[name] = float(number)
+    return numbers
+
+
+def _parse_scales(table: TomlTable) -> ReadingScales | None:
+    scales = _parse_numbers(table, "scale")
+    offsets = _parse_numbers(table, "offset")
+    for name, scale in scales.items():
+        if scale == 0:
+            table.fail(f"scale: {name} is 0, which would erase its values; `ignore` drops a field", "scale", name)
+    return ReadingScales(scales, offsets) if scales or offsets else None

@@ -10,7 +10,8 @@ Guarantees: any bytes give either rows or a DecodeError. The same message always
 Sparkplug B, where they depend on the births before it.
 
 Limits: the payload size is an argument. A message has at most DEPTH_MAX levels of nesting, READINGS_MAX readings and
-ITEMS_MAX objects. A reading's name has at most NAME_BYTES_MAX, and the values of one item ITEM_BYTES_MAX.
+ITEMS_MAX objects. A reading's name has at most NAME_BYTES_MAX. An item has at most ITEM_READINGS_MAX readings and
+ITEM_BYTES_MAX, so that it fits into a batch; a larger object becomes several items.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from __future__ import annotations
 import dataclasses
 import functools
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from collections.abc import Mapping as Map
 from types import MappingProxyType
 from typing import Any, NamedTuple
@@ -45,8 +46,9 @@ from .units import split_unit
 
 __all__ = ["DecodedItem", "MessageDecoder", "UniformItems"]
 
-READINGS_MAX = 1000
-ITEMS_MAX = 1000
+READINGS_MAX = 50_000
+ITEMS_MAX = 50_000
+ITEM_READINGS_MAX = 1000
 NAME_BYTES_MAX = 128
 ITEM_BYTES_MAX = 256 * 1024
 TOPIC_CACHE_SIZE = 131_072
@@ -54,7 +56,7 @@ _CACHED_CHARACTERS_MAX = 256
 _ARRAY_OBJECTS_MIN = 6
 """Fewer objects are decoded faster one by one than as columns."""
 _LEFT_OUT_MAX = 32_768
-"""More than JSON of 64 KiB can hold. Sparkplug's arrays of booleans have eight values in a byte."""
+"""Sparkplug's arrays of booleans have eight values in a byte."""
 _READING_BYTES = 20
 _FLOAT_MAX = sys.float_info.max
 _FLOAT_MIN = -_FLOAT_MAX
@@ -84,6 +86,26 @@ class DecodedItem(msgspec.Struct, frozen=True, gc=False):
     def count_values(self) -> int:
         """Like `rows`, but a value that is stored as both a number and a text counts once."""
         return len(self.readings.keys() | self.texts.keys()) if self.texts else self.rows
+
+    def split(self) -> Iterator[DecodedItem]:
+        """Yield items that have the same readings together, and that each fit into a batch."""
+        readings: dict[str, float] = {}
+        texts: dict[str, str] = {}
+        size = 0
+        values: list[tuple[str, float | str]] = [*self.readings.items(), *self.texts.items()]
+        for name, value in values:
+            value_size = _READING_BYTES + len(name.encode()) + (len(value.encode()) if isinstance(value, str) else 0)
+            if len(readings) + len(texts) == ITEM_READINGS_MAX or size + value_size > ITEM_BYTES_MAX:
+                yield msgspec.structs.replace(self, readings=readings, texts=texts, bytes=size)
+                readings = {}
+                texts = {}
+                size = 0
+            if isinstance(value, str):
+                texts[name] = value
+            else:
+                readings[name] = value
+            size += value_size
+        yield msgspec.structs.replace(self, readings=readings, texts=texts, bytes=size)
 
 
 class UniformItems(NamedTuple):
@@ -118,6 +140,7 @@ class _ReadingCollector:
         "_ignore",
         "_names",
         "_prefix",
+        "_scales",
         "_units",
         "_values",
         "bytes",
@@ -129,6 +152,7 @@ class _ReadingCollector:
     def __init__(self, route: _TopicRoute, left_out: list[str], prefix: str) -> None:
         self._prefix = prefix
         self._units = route.rule.units
+        self._scales = route.rule.scales
         self._names = route.rule.names
         self._values = route.rule.values
         self._ignore = route.ignore
@@ -164,6 +188,8 @@ class _ReadingCollector:
                 text: str | None = None
             else:
                 number, text = self._convert(value, path)
+            if self._scales is not None and number is not None:
+                number = self._scales.apply(name, number)
         except UnicodeEncodeError:
             self._leave_out(f"field {quote_value(path)} has a name that is not UTF-8 text")
             return
@@ -173,7 +199,7 @@ class _ReadingCollector:
         if name in self.numbers or name in self.texts:
             raise DecodeError(f"two fields become the reading {quote_value(name)}; rename one with `names`")
         if self._count >= READINGS_MAX:
-            raise DecodeError(f"more than {READINGS_MAX} readings in one message; name those wanted in `fields`")
+            raise DecodeError(_describe_too_many_readings())
         self._count += number is not None or text is not None
         self.bytes += _READING_BYTES + size
         if number is not None:
@@ -197,6 +223,10 @@ class _ReadingCollector:
             elif self._declares_strings and value not in self._values:
                 return convert_declared_string(value)
         return to_reading_value(self._values.get(value, value), numbers_in_text=True)
+
+
+def _describe_too_many_readings() -> str:
+    return f"more than {READINGS_MAX} readings in one message; name those wanted in `fields`"
 
 
 class _TopicRoute(NamedTuple):
@@ -268,7 +298,7 @@ class MessageDecoder:
             for rule in mapping.rules
             if mapping.stream == READINGS
             and mapping.format == "json"
-            and not (rule.unpack or rule.items or rule.reading.fields)
+            and not (rule.unpack or rule.items or rule.reading.fields or rule.scales)
             and not (rule.prefix or rule.time_parts or rule.time_format or rule.keeps_old_times)
         }
 
@@ -323,10 +353,18 @@ class MessageDecoder:
             if len(messages) > ITEMS_MAX:
                 raise DecodeError(f"array of {len(messages)} objects; at most {ITEMS_MAX} are taken")
             left_out: list[str] = []
-            items = []
+            items: list[DecodedItem] = []
+            value_count = 0
             for message in messages:
                 item = self._decode_item(route, topic, message, value, received_us, left_out)
-                if item is not None:
+                if item is None:
+                    continue
+                value_count += item.count_values()
+                if value_count > READINGS_MAX:
+                    raise DecodeError(_describe_too_many_readings())
+                if item.bytes > ITEM_BYTES_MAX or len(item.readings) + len(item.texts) > ITEM_READINGS_MAX:
+                    items += item.split()
+                else:
                     items.append(item)
         except DecodeError:
             raise
@@ -336,8 +374,6 @@ class MessageDecoder:
             if not items:
                 raise DecodeError(left_out[0])
             items[0] = msgspec.structs.replace(items[0], left_out=tuple(left_out))
-        if len(items) > 1 and sum(item.count_values() for item in items) > READINGS_MAX:
-            raise DecodeError(f"more than {READINGS_MAX} readings in one message; name those wanted in `fields`")
         return items
 
     def decode_uniform(

@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from edgewater.errors import DecodeError, SettingsError
+from edgewater.protocol.dead_letter_records import PAYLOAD_BYTES_MAX
 
 from .config import MAPPINGS_MAX
 from .formats.detection import describe_binary, detect_format
@@ -23,7 +24,7 @@ from .learning.known_systems import detect_preset
 from .learning.plausibility import format_time
 from .learning.records import is_measured
 from .learning.review import correct_draft, review_draft, separate_topics
-from .learning.samples import PAYLOAD_BYTES_MAX, Finding, Keys, Sample, list_leaves
+from .learning.samples import Finding, Keys, Sample, list_leaves
 from .learning.tables import format_comment, format_key, format_table, parse_table
 from .learning.tracing import Row, decode_samples
 from .presets import PRESETS

@@ -14,6 +14,7 @@ from typing import Any
 from edgewater.protocol.streams import READINGS
 from stream_jobs.kafka_connection import KafkaConnection
 
+from .scaling import ReadingScales
 from .topic_patterns import NameTemplate, compile_pattern, topic_matches
 
 __all__ = ["READINGS_TEXT", "ColumnRule", "Mapping", "MappingRule", "Unpack"]
@@ -69,6 +70,7 @@ class MappingRule:
     """Maps a string to the number that it stands for."""
     units: tuple[str, ...] = ()
     """The units that may follow a number in a string."""
+    scales: ReadingScales | None = None
     columns: tuple[ColumnRule, ...] = ()
 
 

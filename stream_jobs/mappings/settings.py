@@ -9,7 +9,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from edgewater.limits import KIB, MIB
+from edgewater.limits import MIB
+from edgewater.protocol.dead_letter_records import PAYLOAD_BYTES_MAX
 from edgewater.protocol.mqtt_url import MQTT_URL_DEFAULT
 from edgewater.settings.loading import setting, shared_section
 from stream_jobs.kafka_connection import KafkaConnection
@@ -46,10 +47,10 @@ class MappingSettings:
     flush_interval_s: float = setting(0.5, help="how long rows are collected into one batch", minimum=0.001, maximum=60)
     batch_rows_max: int = setting(5000, help="number of rows after which a batch is full", minimum=1, maximum=60_000)
     payload_bytes_max: int = setting(
-        64 * KIB,
-        help="maximum size of an MQTT payload; a larger one becomes a dead letter",
+        PAYLOAD_BYTES_MAX,
+        help="maximum size of a payload, or of a line of line protocol over HTTP; a larger one becomes a dead letter",
         minimum=1,
-        maximum=64 * KIB,
+        maximum=PAYLOAD_BYTES_MAX,
     )
     in_flight_bytes_max: int = setting(
         16 * MIB,

@@ -22,6 +22,8 @@ from edgewater.text.plurals import count_of
 __all__ = ["KEY_FIELD", "FieldGetter", "NameTemplate", "compile_pattern", "to_device_name", "topic_matches"]
 
 TEMPLATE_CHARACTERS_MAX = 256
+_FIELD_CHARACTERS_MAX = 16_384
+"""Every item of a message may use the same field, so this limit keeps the work linear."""
 KEY_FIELD = "{key}"
 """The path for which a FieldGetter returns the key of the item. No template can name a field so."""
 _PART = re.compile(r"\{([^{}]*)\}")
@@ -123,7 +125,10 @@ class NameTemplate:
         value = field(path)
         if isinstance(value, bool) or not isinstance(value, (str, int)):
             raise RejectError(f"field {path} is {quote_value(value)}; a name needs text or a whole number there")
-        return str(value)
+        text = str(value)
+        if len(text) > _FIELD_CHARACTERS_MAX:
+            raise RejectError(f"field {path} has {len(text)} characters; a name takes at most {_FIELD_CHARACTERS_MAX}")
+        return text
 
 
 def to_device_name(text: str) -> str:

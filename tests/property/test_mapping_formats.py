@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import random
 import re
@@ -99,6 +100,34 @@ def test_sparkplug_gives_the_right_name_or_a_reason_when_births_reassign_aliases
             assert rows == [(device[1:] or "n", AT_S * 10**6 + step * 1000, name, value)]
     assert decoded > 100
     assert bool(rejected) == bool(loss)
+
+
+@pytest.mark.parametrize("births", [0, 0.1])
+def test_sparkplug_messages_that_overtake_others_never_get_a_wrong_name(births, seed):
+    generator, decoder = random.Random(seed), make_decoder('format = "sparkplug"')
+    decoder.decode("spBv1.0/g/NBIRTH/n", encode_payload(0), RECEIVED_US)
+    aliases, messages, sent = {}, [], []
+    for step in range(1, 1000):
+        device = generator.choice("pqr")
+        is_birth = device not in aliases or generator.random() < births
+        if is_birth:
+            aliases[device] = dict(zip("abc", generator.sample(range(3), 3), strict=True))
+            metrics = [encode_metric(name=name, alias=alias, datatype=3) for name, alias in aliases[device].items()]
+        else:
+            name = generator.choice("abc")
+            metrics = [encode_metric(alias=aliases[device][name], int_value=step)]
+            sent.append((device, name, step))
+        payload = encode_payload(step % 256, *metrics, timestamp=AT_S * 1000 + step)
+        arrival = step + (generator.uniform(0, 5) if generator.random() < 0.2 else 0)
+        messages.append((arrival, f"spBv1.0/g/D{'BIRTH' if is_birth else 'DATA'}/n/{device}", payload))
+    stored = []
+    for _, topic, payload in sorted(messages):
+        with contextlib.suppress(MissingBirthError):
+            rows = list_rows(decoder.decode(topic, payload, RECEIVED_US))
+            stored += [(device, name, value) for device, _, name, value in rows if name != "sparkplug/online"]
+    assert len({*stored}) == len(stored) > 0.8 * len(sent)
+    assert {*stored} <= {*sent}
+    assert births or len(stored) == len(sent)
 
 
 @pytest.mark.parametrize("name", ["influx", "sparkplug"])

@@ -4,8 +4,9 @@ Each message becomes the object that Sparkplug has as JSON: {"metrics": [{"name"
 deaths add the metric ONLINE_METRIC.
 
 Guarantees: an alias is resolved only while no birth can have been missed. A node may assign other aliases in every
-birth, so they are forgotten at a gap in the node's sequence numbers and at each new connection, and are never stored. A
-message with an unknown alias raises MissingBirthError.
+birth, so they are not used across a gap in the node's sequence numbers, are forgotten at each new connection, and are
+never stored. A message with an unknown alias raises MissingBirthError. If a message that was only overtaken closes the
+gap, the aliases are valid again, and the result includes the messages that have overtaken it.
 
 Limits: the births take about STATE_BYTES_MAX. Beyond that, the nodes that were seen least recently are forgotten.
 """
@@ -15,13 +16,14 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NamedTuple
 
 from edgewater.errors import DecodeError, quote_value
 from edgewater.limits import MIB
 from stream_jobs.mappings.payloads import DEPTH_MAX, check_payload_size
 
 from .sparkplug_protobuf import decode_name, has_ambiguous_sign, parse_sparkplug, read_value
+from .sparkplug_sequence import NodeSequence
 
 __all__ = ["ONLINE_METRIC", "MissingBirthError", "SparkplugNodes"]
 
@@ -49,6 +51,15 @@ class _Birth:
     """Maps aliases to names."""
     datatypes: dict[str, int] = field(default_factory=dict)
     bytes: int = 0
+    position: int = 0
+
+
+class _EarlyMessage(NamedTuple):
+    """A data message that waits for the messages that it has overtaken."""
+
+    topic: str
+    device: str
+    payload: bytes
 
 
 @dataclass(slots=True)
@@ -57,7 +68,10 @@ class _Node:
     births: dict[str, _Birth] = field(default_factory=dict)
     """Maps each device to its birth. The node's own birth has the key ""."""
     bd_seq: int | None = None
-    next_seq: int | None = None
+    sequence: NodeSequence = field(default_factory=NodeSequence)
+    early: dict[int, _EarlyMessage] = field(default_factory=dict)
+    """The key is the message's position in the sequence."""
+    last_position: int = 0
     last_digest: int = 0
     lost_because: str = "no birth that declares it has been received"
     request_at_s: float = 0.0
@@ -66,8 +80,16 @@ class _Node:
     def forget_aliases(self, reason: str) -> None:
         self.bd_seq = None
         self.lost_because = reason
+        self.sequence.missing.clear()
         for birth in self.births.values():
             birth.names.clear()
+
+    def get_birth(self, device: str, position: int) -> _Birth:
+        """Return the declarations for the message at `position`, without aliases if another birth may apply."""
+        birth = self.births.get(device) or _Birth()
+        if self.sequence.is_complete(birth.position, position):
+            return birth
+        return _Birth(datatypes=birth.datatypes)
 
 
 class SparkplugNodes:
@@ -118,47 +140,98 @@ class SparkplugNodes:
         node = self._get_node(key)
         if kind == "NDEATH":
             return self._read_node_death(key, node, self._parse(payload))
+        previous_birth = node.births.get(device)
         if not kind.endswith("DATA"):
             # This comes before parsing, so that the old aliases do not outlive a birth that is unreadable.
             self._drop_births(node, [device] if device else [*node.births])
-        message = self._parse_in_sequence(node, payload, is_first=kind == "NBIRTH")
+        is_repeated = hash(payload) == node.last_digest
+        node.last_digest = hash(payload)
+        message = self._parse_in_sequence(node, payload, is_first=kind == "NBIRTH", is_repeated=is_repeated)
+        position = node.last_position
         if kind.endswith("BIRTH"):
             self._add_birth(node, device, message)
+            if device and previous_birth is not None and previous_birth.position > position:
+                # A newer birth has overtaken this one.
+                node.births[device].names.clear()
+                node.births[device].position = previous_birth.position
         try:
-            metrics = [*_read_metrics(message.metrics, node.births.get(device) or _Birth(), "", _get_time(message))]
+            metrics = _read_message(message, node.get_birth(device, position))
         except MissingBirthError as error:
             self._needs_birth = key
+            reason = node.lost_because
+            if node.sequence.missing and kind.endswith("DATA"):
+                self._keep_early_message(node, position, _EarlyMessage(topic, device, payload))
+                reason = "a message before it is missing; if that one still arrives, the rows of both are stored"
             raise MissingBirthError(
-                f"{error}: {node.lost_because}; with rebirth = true, an MQTT mapping asks the node for its births"
+                f"{error}: {reason}; with rebirth = true, an MQTT mapping asks the node for its births"
             ) from None
         if not kind.endswith("DATA"):
             metrics.append(_make_metric(ONLINE_METRIC, kind != "DDEATH", _get_time(message)))
-        if message.body:
-            metrics.append(_make_metric("body", message.body, None))
-        return [(topic, {"metrics": metrics})]
+        return [(topic, {"metrics": metrics}), *self._read_early_messages(node)]
+
+    def _keep_early_message(self, node: _Node, position: int, early: _EarlyMessage) -> None:
+        if position not in node.early:
+            node.early[position] = early
+            self._count_bytes(node, len(early.payload))
+
+    def _remove_early_message(self, node: _Node, position: int) -> _EarlyMessage:
+        early = node.early.pop(position)
+        self._count_bytes(node, -len(early.payload))
+        return early
+
+    def _read_early_messages(self, node: _Node) -> Iterator[tuple[str, dict[str, Any]]]:
+        """Yield the early messages before which nothing is missing any more."""
+        for position in sorted(node.early):
+            if any(missing < position for missing in node.sequence.missing):
+                break
+            early = self._remove_early_message(node, position)
+            try:
+                metrics = _read_message(self._parse(early.payload), node.get_birth(early.device, position))
+            except DecodeError:
+                continue  # It has been a dead letter since it arrived.
+            yield early.topic, {"metrics": metrics}
+
+    def _count_bytes(self, node: _Node, size: int) -> None:
+        node.bytes += size
+        self._bytes += size
 
     def _parse(self, payload: bytes) -> Any:
         check_payload_size(payload, self._payload_bytes_max)
         return parse_sparkplug(payload)
 
-    def _parse_in_sequence(self, node: _Node, payload: bytes, *, is_first: bool) -> Any:
-        """Parse the payload, and forget the node's aliases if messages are missing before it."""
-        digest = hash(payload)
-        is_repeated = digest == node.last_digest
-        node.last_digest = digest
-        expected = None if is_first or is_repeated else node.next_seq
-        if expected is not None:
-            node.next_seq = (expected + 1) % 256  # An unreadable message has a number too.
-        message = self._parse(payload)
-        if message.HasField("seq"):
-            if expected not in (None, message.seq):
-                node.forget_aliases(f"a birth may have been missed, as seq {message.seq} came in place of {expected}")
-            node.next_seq = (message.seq + 1) % 256
+    def _parse_in_sequence(self, node: _Node, payload: bytes, *, is_first: bool, is_repeated: bool) -> Any:
+        """Parse the payload and set the node's `last_position`. Forget the aliases if messages are lost before it."""
+        if not node.sequence.missing or is_first:
+            for position in [*node.early]:
+                self._remove_early_message(node, position)
+        if is_first:
+            node.sequence = NodeSequence()
+        try:
+            message = self._parse(payload)
+        except DecodeError:
+            if not is_repeated:
+                node.sequence.skip()  # An unreadable message has a number too.
+            if node.sequence.missing:
+                node.forget_aliases("a birth may have been missed, as a message was unreadable")
+            raise
+        if is_repeated and not is_first:
+            return message
+        if not message.HasField("seq"):
+            node.last_position = node.sequence.newest or 0
+            return message
+        node.last_position = node.sequence.place(message.seq, message.timestamp)
+        if (lost := node.sequence.take_lost_position()) is not None:
+            node.lost_because = f"a birth may have been missed, as there was a gap before seq {message.seq}"
+            for device, birth in node.births.items():
+                if birth.position < lost:
+                    birth.names.clear()
+                    if not device:
+                        node.bd_seq = None
         return message
 
     def _read_node_death(self, key: tuple[str, ...], node: _Node, message: Any) -> list[tuple[str, dict[str, Any]]]:
         bd_seq = _find_bd_seq(message)
-        if None not in (bd_seq, node.bd_seq) and bd_seq != node.bd_seq:
+        if None not in (bd_seq, node.bd_seq) and not node.sequence.missing and bd_seq != node.bd_seq:
             return []  # The broker has noticed the end of an earlier connection, and the node is online again.
         namespace, group, name = key
         topics = [f"{namespace}/{group}/DDEATH/{name}/{device}" for device in node.births if device]
@@ -178,12 +251,11 @@ class SparkplugNodes:
 
     def _drop_births(self, node: _Node, devices: list[str]) -> None:
         size = sum(node.births.pop(device).bytes for device in devices if device in node.births)
-        node.bytes -= size
-        self._bytes -= size
+        self._count_bytes(node, -size)
         node.lost_because = "no birth that declares it has been received"
 
     def _add_birth(self, node: _Node, device: str, message: Any) -> None:
-        birth = _Birth(bytes=2 * _ENTRY_BYTES + len(device))
+        birth = _Birth(bytes=2 * _ENTRY_BYTES + len(device), position=node.last_position)
         ambiguous = set()
         for name, metric in _list_declarations(message.metrics, "", 0):
             birth.datatypes[name] = metric.datatype
@@ -193,8 +265,7 @@ class SparkplugNodes:
         for alias in ambiguous:
             del birth.names[alias]
         node.births[device] = birth
-        node.bytes += birth.bytes
-        self._bytes += birth.bytes
+        self._count_bytes(node, birth.bytes)
         if not device:
             node.bd_seq = _find_bd_seq(message)
 
@@ -247,6 +318,13 @@ def _resolve_name(metric: Any, birth: _Birth, prefix: str) -> str:
     if name is None or not name.startswith(prefix):
         raise MissingBirthError(f"the name of Sparkplug alias {metric.alias} is not known")
     return name
+
+
+def _read_message(message: Any, birth: _Birth) -> list[dict[str, Any]]:
+    metrics = [*_read_metrics(message.metrics, birth, "", _get_time(message))]
+    if message.body:
+        metrics.append(_make_metric("body", message.body, None))
+    return metrics
 
 
 def _read_metrics(

@@ -25,6 +25,7 @@ __all__ = [
     "is_label",
     "is_measurement",
     "is_number",
+    "is_origin_time",
     "is_payload_field",
     "is_radio_detail",
     "is_reception",
@@ -163,9 +164,14 @@ def is_sequence_number(path: LeafPath, value: Any) -> bool:
     return _can_name(value) and (_SEQUENCE.fullmatch(name) is not None or (name == "version" and type(value) is int))
 
 
+def is_origin_time(path: LeafPath, value: Any) -> bool:
+    """Return True for EdgeX's `origin`, in ms or ns. A shorter number in such a field identifies the sender."""
+    return _join_words(path) == "origin" and len(str(value)) >= 13 and str(value).isdecimal()
+
+
 def is_identifier(path: LeafPath, value: Any) -> bool:
     """Return True if the field identifies something, so that its value is not a quantity."""
-    if not _can_name(value):
+    if not _can_name(value) or is_origin_time(path, value):
         return False
     name = _join_words(path)
     return bool(

@@ -30,11 +30,12 @@ from .time_fields import choose_time, is_time
 
 __all__ = ["Layout", "guess_layout"]
 
+_NAMED_THINGS = "tag|metric|point|variable|signal|display|browse|parameter|property|item|register|resource"
 _NAME_FIELDS = tuple(
     map(
         re.compile,
         (
-            r"name|n|(tag|metric|point|variable|signal|display|browse|parameter|property|item|register)name|tag|metric",
+            rf"name|n|({_NAMED_THINGS})name|tag|metric",
             r"key|k|variable|signal|point|datapoint|label|(property)?alias|obis(code)?|code|path|sensor|resource",
             r"(tag|node|point|item|property|variable|measurement|register|dp)id|register|address|addr",
         ),

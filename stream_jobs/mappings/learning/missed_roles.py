@@ -57,7 +57,7 @@ def check_stated_zone(mapping: Mapping, traces: Sequence[Trace]) -> Iterator[Fin
 
 
 def check_times_in_names(traces: Sequence[Trace]) -> Iterator[Finding]:
-    """Ask about a key or a topic level that is a time, because each message would start a new series."""
+    """Ask about a key, a topic level or a value that is a time, because each message would start a new series."""
     for trace in traces:
         names = [name for row in trace.rows for name in (row.name, row.device)]
         steps = [(path[:end], step) for path, _, _ in trace.leaves for end, step in enumerate(path)]
@@ -69,6 +69,10 @@ def check_times_in_names(traces: Sequence[Trace]) -> Iterator[Finding]:
         for level in trace.sample.topic.split("/"):
             if _is_time_in_name(level, names):
                 yield _ask_about_time_in_name(level)
+                return
+        for path, value, use in trace.leaves:
+            if use.is_name and _is_time_in_name(str(value), names):
+                yield _ask_about_time_in_name(f"{format_path(path, any_index=True)} = {value}")
                 return
 
 
@@ -117,7 +121,8 @@ def check_modifiers(traces: Sequence[Trace]) -> Iterator[Finding]:
     if shifts:
         yield Finding("warning", f"{list_some(shifts)} may shift the time of the values beside it, but is not applied")
     if scales:
-        yield Finding("warning", f"{list_some(scales)} may scale other values, but they are stored as they are sent")
+        text = f"{list_some(scales)} may scale other values, but is not applied; `scale` sets a constant factor"
+        yield Finding("warning", text)
 
 
 def find_device_numbers(traces: Sequence[Trace]) -> set[LeafPath]:

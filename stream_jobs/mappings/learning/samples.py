@@ -7,9 +7,8 @@ from typing import Any, Literal, NamedTuple
 
 from stream_jobs.mappings.payloads import DEPTH_MAX
 
-__all__ = ["PAYLOAD_BYTES_MAX", "Finding", "Keys", "LeafPath", "Sample", "format_path", "list_leaves", "list_some"]
+__all__ = ["Finding", "Keys", "LeafPath", "Sample", "format_path", "list_leaves", "list_some"]
 
-PAYLOAD_BYTES_MAX = 64 * 1024
 
 Keys = dict[str, Any]
 """The keys of a [[mappings]] table."""

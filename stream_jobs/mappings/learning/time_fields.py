@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from edgewater.text.date_formats import parse_unambiguous_datetime
 from stream_jobs.mappings.payload_times import parse_formatted_time_us, parse_time_us
 
-from .field_kinds import last_key, split_words
+from .field_kinds import is_origin_time, last_key, split_words
 from .samples import Finding, Keys, LeafPath
 
 __all__ = [
@@ -141,7 +141,8 @@ def is_time(path: LeafPath, value: Any) -> bool:
         return has_date and not is_version and bool(list_time_formats(value) or _LOOKS_LIKE_TIME.fullmatch(value))
     if isinstance(value, bool) or not isinstance(value, (str, int, float)) or len(str(value)) < 9:
         return False
-    return (_has_time_word(path) or path[-1:] in ((0,), ("0",))) and bool(list_time_formats(value))
+    is_suggested = _has_time_word(path) or path[-1:] in ((0,), ("0",)) or is_origin_time(path, value)
+    return is_suggested and bool(list_time_formats(value))
 
 
 def has_no_zone(value: Any) -> bool:

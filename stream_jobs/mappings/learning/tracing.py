@@ -12,11 +12,12 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from edgewater.errors import DecodeError
+from edgewater.protocol.dead_letter_records import PAYLOAD_BYTES_MAX
 from stream_jobs.mappings.decode import DecodedItem, MessageDecoder
 from stream_jobs.mappings.device_names import describe_twins
 from stream_jobs.mappings.rules import Mapping
 
-from .samples import PAYLOAD_BYTES_MAX, LeafPath, Sample, list_leaves
+from .samples import LeafPath, Sample, list_leaves
 
 __all__ = ["Row", "Trace", "Tracer", "Use", "decode_samples"]
 
@@ -139,7 +140,7 @@ class Tracer:
         leaves = [*list_leaves(sample.value)]
         shape = (*(path for path, _ in leaves), *((row.name, row.time_us is None) for row in rows))
         if shape not in self._uses:
-            if self._work > WORK_MAX:
+            if self._work > WORK_MAX or len(leaves) * len(rows) > WORK_MAX:
                 self.untraced += 1
                 return None
             self._work += len(leaves) ** 2

@@ -164,8 +164,6 @@ def test_custom_stream_preserves_column_types_exactly() -> None:
         (b'{"a.b":1,"a":{"b":2}}', "two fields"),
         (b'{"' + b"n" * 129 + b'":1}', "name of 129 bytes"),
         (b'{"\\ud800":1}', "not UTF-8 text"),
-        (b"[" + b",".join([b"1"] * 1001) + b"]", "more than 1000 readings"),
-        (b"[" + b",".join([b"{}"] * 1001) + b"]", "array of 1001 objects"),
         (b'"' + b"x" * 70_000 + b'"', "payload of 70002 bytes"),
     ],
 )

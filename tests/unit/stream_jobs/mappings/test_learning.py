@@ -238,3 +238,33 @@ def test_preset_names_the_level_that_it_leaves_out_of_the_device(line: str, rema
     proposal = learn(line)
     assert remark in proposal.text
     assert not proposal.doubts
+
+
+def make_edgex_events(time_field: str, time_format: str) -> list[str]:
+    lines = []
+    for number in range(6):
+        time = time_format % (NOW_US // 10**6 - 60 * number)
+        readings = ",".join(f'{{"{time_field}":{time},"resourceName":"{name}","value":"{number}.5"}}' for name in "TH")
+        event = f'"{time_field}":{time},"deviceName":"pump{number % 2}","readings":[{readings}]'
+        lines.append(f"edgex/events {{{event}}}")
+    return lines
+
+
+def test_origin_of_edgex_is_the_time_and_the_resource_is_the_reading() -> None:
+    proposal = learn(*make_edgex_events("origin", "%d000000000"))
+    assert not proposal.doubts
+    (table,) = tomllib.loads(proposal.text)["mappings"]
+    assert (table["time"], table["device"], table["reading"]) == (
+        "origin",
+        "{field:deviceName}",
+        "{field:resourceName}",
+    )
+
+
+@pytest.mark.parametrize(("field", "time_format"), [("sender", "%d000"), ("id", "%d"), ("tag", '"%d000"')])
+def test_time_in_any_field_is_part_of_no_name_without_a_question(field: str, time_format: str) -> None:
+    template = f'[[mappings]]\nname = "m"\ntopic = "#"\ndevice = "d"\nitems = "readings"\nprefix = "{{field:{field}}}"'
+    messages = parse_recording("\n".join(make_edgex_events(field, time_format)).encode(), "f", is_hex=False)
+    samples = [parse_sample(message, "json") for message in messages]
+    (findings,) = check_mappings(parse_mappings(Path("m.toml"), template), samples, NOW_US)
+    assert any(f"readings.*.{field} = " in finding.text and "looks like a time" in finding.text for finding in findings)

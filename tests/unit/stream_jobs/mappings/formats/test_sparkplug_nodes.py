@@ -117,6 +117,21 @@ def test_alias_is_forgotten(topic, payload):
         read_values(decoder, DDATA, encode_payload(None, MINUS_TWO))
 
 
+def test_swapped_messages_keep_the_aliases_and_both_give_their_rows():
+    decoder = make_born_decoder()
+    with pytest.raises(MissingBirthError, match="a message before it is missing"):
+        read_values(decoder, DDATA, encode_payload(3, MINUS_TWO))
+    assert read_values(decoder, NDATA, encode_payload(2, MINUS_TWO)) == {"load": 65534, "flow": -2}
+    assert read_values(decoder, DDATA, encode_payload(4, MINUS_TWO)) == {"flow": -2}
+
+
+def test_missing_seq_with_a_later_timestamp_is_from_a_missed_birth_and_closes_no_gap():
+    decoder = make_born_decoder()
+    for seq, timestamp in ((3, AT_MS), (2, AT_MS + 1)):
+        with pytest.raises(MissingBirthError):
+            read_values(decoder, DDATA, encode_payload(seq, MINUS_TWO, timestamp=timestamp))
+
+
 def test_node_death_ends_its_devices_at_the_time_of_receipt_unless_its_bd_seq_is_old():
     decoder = make_born_decoder()
     assert decoder.decode(NDEATH, encode_payload(None, make_bd_seq(6)), RECEIVED_US) == []

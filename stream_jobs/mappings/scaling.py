@@ -1,0 +1,64 @@
+"""Apply a mapping's `scale` and `offset` to its readings. No I/O.
+
+The arithmetic is decimal, so that 3 with a scale of 0.1 is stored as 0.3 and not as 0.30000000000000004.
+"""
+
+from __future__ import annotations
+
+import functools
+import math
+from collections.abc import Collection
+from collections.abc import Mapping as Map
+from decimal import Context, Decimal
+from fnmatch import fnmatchcase
+
+from edgewater.errors import RejectError, quote_value
+
+__all__ = ["ReadingScales"]
+
+_CACHED_NAMES_MAX = 4096
+_ARITHMETIC = Context(prec=40)
+"""The product of two floats has at most 34 digits."""
+
+
+class ReadingScales:
+    """The factors and offsets of a mapping. Their keys are names of readings, in which `*` stands for any text."""
+
+    def __init__(self, scales: Map[str, float], offsets: Map[str, float]) -> None:
+        self._scales = scales
+        self._offsets = offsets
+        self._get_terms = functools.lru_cache(_CACHED_NAMES_MAX)(self._find_terms)
+
+    def apply(self, name: str, number: float) -> float:
+        """Return `number * scale + offset`. Raise RejectError if float64 cannot hold that."""
+        terms = self._get_terms(name)
+        if terms is None:
+            return number
+        result = float(_ARITHMETIC.fma(Decimal(repr(number)), *terms))
+        if math.isinf(result) and not math.isinf(number):
+            raise RejectError(f"reading {quote_value(name)} is beyond what float64 can hold after its scale")
+        return result
+
+    def list_unused_keys(self, names: Collection[str]) -> list[str]:
+        """Return the keys that match none of these readings."""
+        keys = self._scales.keys() | self._offsets.keys()
+        return sorted(key for key in keys if not any(_matches(key, name) for name in names))
+
+    def _find_terms(self, name: str) -> tuple[Decimal, Decimal] | None:
+        scale = _find_number(self._scales, name, 1)
+        offset = _find_number(self._offsets, name, 0)
+        if scale == 1 and offset == 0:
+            return None
+        return Decimal(repr(scale)), Decimal(repr(offset))
+
+
+def _find_number(numbers: Map[str, float], name: str, default: float) -> float:
+    """Return the number for exactly this name, or else that of the first key that matches it."""
+    if name in numbers:
+        return numbers[name]
+    return next((number for key, number in numbers.items() if _matches(key, name)), default)
+
+
+def _matches(key: str, name: str) -> bool:
+    # Names often have brackets, as in `level[0]`, so only `*` is special.
+    return fnmatchcase(name, key.replace("[", "[[]").replace("?", "[?]"))
