@@ -12,6 +12,7 @@ import pyarrow as pa
 from lake.commits import Commits
 from lake.query.result import Result
 from lake.snapshot import Snapshot, Table
+from lake.tables.row_conversion import Rows, convert_rows
 from lake.transaction_log.coordinator import AbortedError
 
 if TYPE_CHECKING:
@@ -118,7 +119,7 @@ class Lake:
 
         return transact(self._commits, work, timeout_s)
 
-    def commit(self, appends: Mapping[str, pa.Table]) -> int:
+    def commit(self, appends: Mapping[str, Rows]) -> int:
         """Append rows to several tables in one transaction, publish it, and return its number.
 
         Exactly these rows are written. To append to `readings`, use `transaction()`, which also updates `readings_1m`.
@@ -133,6 +134,7 @@ class Lake:
         """
         from lake.derived.guard import check_user_append
 
+        appends = {table: convert_rows(rows) for table, rows in appends.items()}
         snapshot = self._commits.snapshot(held=False)
         for table in appends:
             check_user_append(snapshot, table)
@@ -147,7 +149,7 @@ class Lake:
                 raise
         return self.commit(appends)  # `readings_1m` was switched between a table and a view in the meantime.
 
-    def check(self, table: str, rows: pa.Table) -> pa.Table:
+    def check(self, table: str, rows: Rows) -> pa.Table:
         """Return `rows` as `table` would store them, without writing anything.
 
         The result has the table's column order, nulls for absent columns, and wider types where the table allows them.
@@ -155,7 +157,7 @@ class Lake:
         Raises:
             RejectError: The rows do not conform to the table's schema. The message names the column.
         """
-        return self._commits.check(table, rows)
+        return self._commits.check(table, convert_rows(rows))
 
     def maintain(self, retention_s: Mapping[str, int] | None = None) -> list[str]:
         """Compact small files, apply retention, delete unused files, and return a description of each step taken.

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-from array import array
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -18,6 +17,7 @@ from edgewater.text.durations import parse_duration_seconds
 from lake.query.output_formats import is_number
 from lake.stores.paths import check_table_name
 from lake.tables.large_values import is_list_type
+from lake.tables.row_conversion import build_column, convert_rows, convert_to_records, is_frame
 from lake.tables.schema import BUILTIN_TABLES, arrow_schema, columns_from_schema, conform_rows, extend_columns
 from lake.transaction_log.records import Column
 from stream_jobs.jobs.append_buffer import concat_chunks
@@ -48,7 +48,7 @@ _PROVENANCE_TYPES = {
 _SENT_TYPES = (_TIMESTAMP, pa.float64(), pa.int64(), pa.bool_(), pa.string(), pa.binary())
 
 InputRows = Any
-"""A pyarrow Table, or a list of mappings from column name to value."""
+"""Rows in any form that `convert_rows()` accepts."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -218,7 +218,7 @@ class JobKit:
 
         Args:
             stream: The name of the stream that the rows belong to.
-            rows: A pyarrow Table, or a list of dicts from column name to value.
+            rows: A pyarrow, pandas or Polars table, or a list of dicts or dataclasses.
 
         Raises:
             RejectError: No device could send these rows, or they do not have the stream's declared columns.
@@ -232,12 +232,12 @@ class JobKit:
 
         Args:
             table: The name of the table.
-            rows: A pyarrow Table, or a list of dicts from column name to value. No columns are added.
+            rows: A pyarrow, pandas or Polars table, or a list of dicts or dataclasses. No columns are added.
 
         Raises:
             RejectError: The name is invalid, or the lake cannot store these columns.
         """
-        loaded = rows if isinstance(rows, pa.Table) else self._build_table(table, rows)
+        loaded = self._build_table(table, rows)
         columns = columns_from_schema(loaded.schema, check_table_name(table))
         self._run.load(table, conform_rows(loaded, columns, table))
 
@@ -261,7 +261,7 @@ class JobKit:
 
         Args:
             stream: The name of the stream that the rows belong to.
-            rows: A pyarrow Table, or a list of dicts from column name to value.
+            rows: A pyarrow, pandas or Polars table, or a list of dicts or dataclasses.
 
         Raises:
             AssertionError: The results differ, or a step fails.
@@ -335,20 +335,25 @@ class JobKit:
             )
         return {name: get_arrow_type(kind) for name, kind in declared.items() if name in names}
 
-    def _build_table(self, stream: str, rows: Sequence[Mapping[str, Any]]) -> Any:
+    def _build_table(self, stream: str, rows: InputRows) -> Any:
+        if is_frame(rows):
+            return convert_rows(rows, naive_is_utc=True)
+        rows = convert_to_records(rows)
         names = list(dict.fromkeys(name for row in rows for name in row))
         declared = self._find_declaration(stream) or {}
         types = {name: get_arrow_type(kind) for name, kind in declared.items()} | _PROVENANCE_TYPES
         arrays = {}
         for name in names:
             kind = types.get(name, _TIMESTAMP if name == "ts" else None)
-            if kind is None and _are_float32_arrays([row.get(name) for row in rows]):
-                kind = get_arrow_type("float32_array")
             values = [_coerce_value(row.get(name), kind) for row in rows]
-            # pyarrow would silently truncate a float to an integer here. The cast that follows rejects it instead.
-            kind = None if kind is None or pa.types.is_integer(kind) else kind
             try:
-                arrays[name] = pa.array(values, kind.value_type if kind == _TEXT else kind)
+                # pyarrow would silently truncate a float to an integer here. The cast that follows rejects it instead.
+                if kind is None or pa.types.is_integer(kind):
+                    arrays[name] = build_column(name, values)
+                else:
+                    arrays[name] = pa.array(values, kind.value_type if kind == _TEXT else kind)
+            except RejectError as error:
+                raise RejectError(f"stream {stream}: {error}") from None
             except (pa.ArrowException, TypeError, OverflowError) as error:
                 raise RejectError(
                     f"column {quote_value(name)} of stream {stream}: {error}; give values of one type"
@@ -356,13 +361,9 @@ class JobKit:
         return pa.table(arrays)
 
 
-def _are_float32_arrays(values: list[Any]) -> bool:
-    return {getattr(value, "typecode", None) for value in values if value is not None} == {"f"}
-
-
 def _coerce_value(value: Any, kind: Any) -> Any:
     """Treat a naive datetime as UTC, and convert an integer to a float for a float column."""
-    if isinstance(value, array):
+    if kind is not None and hasattr(value, "tolist"):  # An array must take the declared type.
         return value.tolist()
     if isinstance(value, datetime) and value.tzinfo is None:
         return value.replace(tzinfo=UTC)

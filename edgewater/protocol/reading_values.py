@@ -21,6 +21,7 @@ from edgewater import limits
 from edgewater.errors import LimitError, RejectError, quote_value
 
 __all__ = [
+    "ABSENT_TYPES",
     "NO_READING",
     "ReadingValue",
     "as_integer",
@@ -36,7 +37,7 @@ _WORDS = {"true": 1.0, "on": 1.0, "yes": 1.0, "false": 0.0, "off": 0.0, "no": 0.
 _WORD_CHARACTERS_MAX = 5
 _INTEGER = re.compile(r"[+-]?[0-9]+")
 _NUMBER = re.compile(r"[+-]?(?:(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]+)?|inf|infinity)", re.IGNORECASE)
-_ABSENT_TYPES = frozenset({"NAType", "NaTType", "MaskedConstant"})
+ABSENT_TYPES = frozenset({"NAType", "NaTType", "MaskedConstant"})
 """The types with which pandas and numpy represent a missing value."""
 
 
@@ -58,7 +59,7 @@ def to_reading_value(value: Any, *, numbers_in_text: bool = False) -> ReadingVal
     """
     if isinstance(value, str):
         return _from_text(value, numbers_in_text)
-    if value is None or type(value).__name__ in _ABSENT_TYPES:
+    if value is None or type(value).__name__ in ABSENT_TYPES:
         return NO_READING
     number = int(value) if isinstance(value, bool) else as_integer(value)
     if number is not None:

@@ -25,6 +25,7 @@ from edgewater.limits import MIB
 from lake.derived.guard import check_user_append, check_user_deletion
 from lake.query.engine import Relation, run_query
 from lake.query.raw_rows import raw_rows_source
+from lake.tables.row_conversion import Rows, convert_rows
 from lake.tables.schema import columns_from_schema
 from lake.transaction_log.records import Column
 from lake.user_transactions.commit import ConflictError, TableEdits, back_off, commit, commit_pending_rows
@@ -89,14 +90,18 @@ class Transaction:
             self.number = result.number
             self.removed = result.removed
 
-    def append(self, table: str, rows: pa.Table) -> None:
+    def append(self, table: str, rows: Rows) -> None:
         """Append `rows` to `table`, which is created if it does not exist.
+
+        Args:
+            table: The table's name.
+            rows: A pyarrow, pandas or Polars table, or a list or generator of dicts or dataclasses.
 
         Raises:
             RejectError: The rows do not conform to the table's schema. The message names the column.
             LimitError: The transaction would hold more than 4 GiB of rows.
         """
-        conformed = self._conform_rows(table, rows)
+        conformed = self._conform_rows(table, convert_rows(rows))
         self._appended_bytes += conformed.nbytes
         if self._appended_bytes > APPENDED_BYTES_MAX:
             raise LimitError(
@@ -131,20 +136,19 @@ class Transaction:
         check_user_deletion(self._require_snapshot(), predicate)
         self._add_deletion(table, predicate)
 
-    def overwrite(
-        self, table: str, rows: pa.Table, where: str | None = None, parameters: Sequence[object] = ()
-    ) -> None:
+    def overwrite(self, table: str, rows: Rows, where: str | None = None, parameters: Sequence[object] = ()) -> None:
         """Delete the rows that match `where`, and then append `rows`.
 
         Args:
             table: The table's name.
-            rows: The new rows. All are appended, whether or not they match `where`.
+            rows: The new rows, as for `append()`. All are appended, whether or not they match `where`.
             where: A condition as for `delete()`. None deletes every row.
             parameters: A value for each `?` in `where`.
 
         Raises:
             RejectError: The rows do not conform to the table's schema, or `where` is not a valid condition.
         """
+        rows = convert_rows(rows)
         conformed = self._conform_rows(table, rows)
         self._flush_uncommitted_rows()
         if where is None:

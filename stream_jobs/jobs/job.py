@@ -37,6 +37,7 @@ from lake.tables.schema import BUILTIN_TABLES, JOB_CATALOG, JOB_MEMORY, JOB_TABL
 from .append_buffer import AppendBuffer, Rows, SchemaCheck
 from .arrow_columns import PROVENANCE, StreamColumns, check_stream_columns
 from .keyed_state import Codec, StatefulStep
+from .step_results import collect_tables
 from .step_watchdog import call_with_watchdog
 from .tracebacks import format_step_traceback
 
@@ -91,24 +92,12 @@ class Step:
 
     def run(self, rows: Rows) -> dict[str, Rows]:
         """Call the function and return its rows by table. Raise RejectError if it returns anything undeclared."""
-        result = call_with_watchdog(self.function, rows)
-        if result is None:
-            return {}
-        if isinstance(result, pa.Table) and len(self.tables) == 1:
-            return {self.tables[0]: result}
-        if not isinstance(result, Mapping):
-            expected = "a pyarrow.Table" if len(self.tables) == 1 else "a mapping table name -> pyarrow.Table"
-            raise RejectError(f"it returned {type(result).__name__}; return {expected} or None")
-        for table, table_rows in result.items():
-            if table not in self.tables:
-                raise RejectError(
-                    f"it returned rows for table {quote_value(table)}; "
-                    f"it declares {', '.join(self.tables)}: return rows "
-                    "for those, or declare the table too"
-                )
-            if not isinstance(table_rows, pa.Table):
-                raise RejectError(f"it returned {type(table_rows).__name__} for {table}; return a pyarrow.Table")
-        return dict(result)
+        tables: dict[str, Rows] = call_with_watchdog(self._call, rows)
+        return tables
+
+    def _call(self, rows: Rows) -> dict[str, Rows]:
+        result = self.function(rows)
+        return {} if result is None else collect_tables(result, self.tables)
 
 
 class JobQuery(NamedTuple):
@@ -192,14 +181,15 @@ class Job:
         """Return a decorator that registers a function as a step. The function is unchanged and names the step.
 
         A stateless step, `def step(rows)`, gets one micro-batch as a pyarrow Table. The table has the stream's columns,
-        followed by device, epoch, seq, row, function, function_version, received_at, trace and unset_clock. The step
-        returns a Table to append, a dict of Tables by name if it has several tables, or None. The boundaries of
-        micro-batches vary and differ after a crash, so the results must not depend on them: return rows, or partial
-        aggregates that are merged when read.
+        followed by device, epoch, seq, row, function, function_version, received_at, trace and unset_clock. The
+        boundaries of micro-batches vary and differ after a crash, so the results must not depend on them: return rows,
+        or partial aggregates that are merged when read.
 
         With `key`, the step is stateful: `def step(row, state)` gets one row at a time as a dict, in time order, and
-        the mutable state of that row's key. It returns a dict, a list of dicts or None; with several tables, it returns
-        a dict of those by table name. When a row arrives late, the later results of its key are recomputed.
+        the mutable state of that row's key. When a row arrives late, the later results of its key are recomputed.
+
+        A step of either kind returns or yields the rows to append: a pyarrow, pandas or Polars table, a dict or
+        dataclass for one row, a list of those, or None. With several tables, it returns a dict of rows by table name.
 
         If a step raises an exception, the batch (for a stateful step, the row) becomes a dead letter.
 
@@ -208,7 +198,8 @@ class Job:
             table: The table to append to.
             tables: Several tables to append to, instead of `table`.
             key: The column or columns by which state is kept.
-            state: The fields of a key's state, with their initial values. Requires `key`.
+            state: The fields of a key's state, with their initial values. Requires `key`. A field holds JSON values,
+                times with a zone, sets, Counters, deques and numpy values.
             forget: The state's time to live, such as "90 days". A key's state is reset after this long without a row.
             idle: How long after a key's last row `on_idle` is called, such as "5 min". This is event time.
             on_idle: A function like the step's own, whose row has only `ts` and the key. It is called once the
@@ -379,7 +370,7 @@ def _check_state_options(
 
 
 def _check_signature(name: str, function: Callable[..., Any], arguments: int) -> None:
-    if inspect.iscoroutinefunction(function) or inspect.isgeneratorfunction(function):
+    if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
         raise RejectError(f"step {name} is not a plain function; write `def {name}(rows):` and return a table")
     try:
         signature = inspect.signature(function)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import repeat
 from typing import Any
 
 import pyarrow as pa
@@ -27,4 +28,4 @@ def iter_row_dicts(batch: pa.RecordBatch) -> Iterable[dict[str, Any]]:
             columns.append([*map(times.get, numbers)])
         else:
             columns.append(column.to_pylist())
-    return (dict(zip(names, values, strict=True)) for values in zip(*columns, strict=True))
+    return map(dict, map(zip, repeat(names), zip(*columns, strict=True)))

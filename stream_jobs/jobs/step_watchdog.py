@@ -4,7 +4,7 @@ A watchdog thread polls the calls in progress and raises an asynchronous excepti
 delivers that exception only between statements, so a library call that never returns still blocks its job.
 `describe_blocked_call()` reports that.
 
-Limits: a step can exceed a limit for up to _POLL_INTERVAL_S.
+Limits: a step can exceed a limit for up to twice _POLL_INTERVAL_S.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ import ctypes
 import mmap
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from edgewater.errors import RejectError
 from edgewater.text.units import format_duration
@@ -26,18 +26,29 @@ _POLL_INTERVAL_S = 0.25
 _lock = threading.Lock()
 _call_started_s: dict[int, float] = {}
 """The start time of the call in progress, by thread id."""
+_progress_readers: dict[int, Callable[[], int] | None] = {}
 _interrupt_reasons: dict[int, str] = {}
 _interrupted_s: dict[int, float] = {}
 """The start time of each call that was interrupted and has not returned yet, by thread id."""
+
+
+class _Call(NamedTuple):
+    thread: int
+    started_s: float
+    progress: int
 
 
 class _StepInterrupted(BaseException):
     """Derives from BaseException so that a retry loop in the step does not catch it with `except Exception`."""
 
 
-def call_with_watchdog(function: Callable[..., Any], *arguments: Any) -> Any:
-    """Call a user's function. Raise RejectError if the watchdog interrupts it."""
+def call_with_watchdog(function: Callable[..., Any], *arguments: Any, progress: Callable[[], int] | None = None) -> Any:
+    """Call a user's function. Raise RejectError if the watchdog interrupts it.
+
+    For a loop over many calls, `progress` returns the number of the current one. The limits then apply to each.
+    """
     thread = threading.get_ident()
+    _progress_readers[thread] = progress
     try:
         try:
             _call_started_s[thread] = time.monotonic()
@@ -46,9 +57,8 @@ def call_with_watchdog(function: Callable[..., Any], *arguments: Any) -> Any:
             with _lock:
                 _interrupted_s.pop(thread, None)
                 if _call_started_s.pop(thread, None) is None:
-                    _raise_in_thread(
-                        thread, None
-                    )  # Cancel the interrupt, in case the function returned just before it.
+                    _raise_in_thread(thread, None)  # Cancel the interrupt, in case the function returned before it.
+                _progress_readers.pop(thread, None)
     except _StepInterrupted as interrupt:
         _interrupted_s.pop(thread, None)  # The interrupt may have arrived inside the `finally` block.
         # The traceback shows where the function was when it was interrupted.
@@ -69,27 +79,32 @@ def start_step_watchdog(timeout_s: float, bytes_max: int) -> None:
 
 
 def _run_watchdog(timeout_s: float, bytes_max: int) -> None:
-    resident_at_start: dict[tuple[int, float], int] = {}
+    starts: dict[_Call, tuple[float, int]] = {}  # The time and the resident bytes at which each call was first seen.
     while True:
         time.sleep(_POLL_INTERVAL_S)
         if not _call_started_s:
             continue
         resident = int(Path("/proc/self/statm").read_text().split()[1]) * mmap.PAGESIZE
         with _lock:
-            resident_at_start = {call: resident_at_start.get(call, resident) for call in _call_started_s.copy().items()}
-            for (thread, started_s), start_bytes in resident_at_start.items():
-                if time.monotonic() > started_s + timeout_s:
-                    _interrupt_reasons[thread] = (
-                        f"it ran for more than {timeout_s:g} s; fix it, or raise step_timeout_s"
-                    )
+            now_s = time.monotonic()
+            starts = {call: starts.get(call, (now_s, resident)) for call in _list_calls()}
+            for call, (started_s, start_bytes) in starts.items():
+                if now_s > started_s + timeout_s:
+                    reason = f"it ran for more than {timeout_s:g} s; fix it, or raise step_timeout_s"
                 elif resident > start_bytes + bytes_max:
-                    _interrupt_reasons[thread] = (
-                        f"it took more than {bytes_max:,} bytes; fix it, or raise step_memory_bytes_max"
-                    )
+                    reason = f"it took more than {bytes_max:,} bytes; fix it, or raise step_memory_bytes_max"
                 else:
                     continue
-                _interrupted_s[thread] = _call_started_s.pop(thread)
-                _raise_in_thread(thread, ctypes.py_object(_StepInterrupted))
+                del _call_started_s[call.thread]
+                _interrupt_reasons[call.thread] = reason
+                _interrupted_s[call.thread] = started_s
+                _raise_in_thread(call.thread, ctypes.py_object(_StepInterrupted))
+
+
+def _list_calls() -> Iterator[_Call]:
+    for thread, started_s in _call_started_s.copy().items():
+        read_progress = _progress_readers.get(thread)
+        yield _Call(thread, started_s, 0 if read_progress is None else read_progress())
 
 
 def _raise_in_thread(thread: int, error: object) -> None:

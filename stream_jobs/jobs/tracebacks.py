@@ -11,7 +11,7 @@ from edgewater.errors import EdgewaterError
 __all__ = ["format_step_traceback"]
 
 _CHARACTERS_MAX = 3900
-_PACKAGE_FOLDER = f"{Path(__file__).parents[1]}{os.sep}"
+_PACKAGE_FOLDERS = tuple(f"{Path(__file__).parents[2] / package}{os.sep}" for package in ("stream_jobs", "lake"))
 
 
 def format_step_traceback(error: BaseException) -> str:
@@ -20,7 +20,7 @@ def format_step_traceback(error: BaseException) -> str:
     Return "" if Edgewater rejected a result or a state, because no line of the function is at fault then.
     """
     frames = error.__traceback__
-    while frames is not None and frames.tb_frame.f_code.co_filename.startswith(_PACKAGE_FOLDER):
+    while frames is not None and frames.tb_frame.f_code.co_filename.startswith(_PACKAGE_FOLDERS):
         frames = frames.tb_next
     if frames is None and isinstance(error, EdgewaterError):
         return ""

@@ -2,19 +2,30 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
 
+import msgspec
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from edgewater.errors import RejectError
 from lake.derived import evaluation
 from lake.transaction_log.regions import AFTER_ALL, DEVICES_MAX, Region, Span, clip_region, merge_spans
 
 from .history import HASH_MODULUS, Checkpoint, History, find_cuts, list_boundaries
-from .protocol import Failure, KeyOutcome, KeyRun, RunReply, RunRequest, StepRunner, decode_rows, encode_rows
+from .protocol import (
+    Failure,
+    KeyOutcome,
+    KeyRun,
+    RunReply,
+    RunRequest,
+    StepDescription,
+    StepRunner,
+    decode_rows,
+    encode_rows,
+)
 from .state_entries import StateTable
 from .step_input import HASH, KEY, TIME, StepInput
 
@@ -47,13 +58,14 @@ class Part:
     warning: str = ""
 
 
-@dataclass(slots=True)
-class _Work:
+class _Work(msgspec.Struct, gc=False):
+    """A key's run, and the range of the part's rows that it gets."""
+
     history: History
     run: KeyRun
-    offset: int = 0
-    hashes: list[int] = field(default_factory=list)
-    events: list[int] = field(default_factory=list)
+    start: int = 0
+    stop: int = 0
+    events: Sequence[int] = ()
     """The times of the rows, and of the idle call after them."""
 
 
@@ -68,16 +80,8 @@ class Feeder:
     def feed(self, source: StepInput, keys: Mapping[str, History], timing: Timing) -> Part:
         """Process the earliest unread rows of `keys`, and call the idle function where that is due."""
         rows, end = self._read_part(source, keys)
-        names, times, hashes = (rows[name].to_pylist() for name in (KEY, TIME, HASH))
-        works = []
-        for key, history in keys.items():
-            # A key without unread rows waits for the last part. An earlier one would move its `resume` back to `end`.
-            if end == AFTER_ALL or (history.resume is not None and history.resume < end):
-                stop = bisect_right(names, key)
-                start = min(bisect_left(names, key) + history.skip, stop)
-                work = _Work(history, KeyRun(key, times[start:stop]), start, hashes[start:stop])
-                _plan_run(source, work, timing, is_last=end == AFTER_ALL)
-                works.append(work)
+        works = _plan_works(source.step, rows, keys, end, timing)
+        hashes = rows[HASH].to_pylist()
         part = Part()
         for work, outcome in self._run(source, rows.select(source.schema.names), works, part):
             history = work.history
@@ -89,10 +93,14 @@ class Feeder:
                 raise RejectError(part.warning)  # A backfill cannot go on without its checkpoints.
             if history.is_stale:
                 part.replaced += _list_replaced(source, work, timing.horizon, end)
-            _add_checkpoints(work, outcome, timing)
-            part.rows += len(work.hashes)
+            _add_checkpoints(work, outcome, hashes, timing)
+            part.rows += work.stop - work.start
             history.skip = 0
-            history.resume, history.is_stale = (None, False) if end == AFTER_ALL else (end, history.is_stale)
+            if end == AFTER_ALL:
+                history.resume = None
+                history.is_stale = False
+            else:
+                history.resume = end
         return part
 
     def encode_live_states(self, source: StepInput, keys: Mapping[str, History], horizon: int) -> str:
@@ -122,10 +130,9 @@ class Feeder:
             return rows, end
         # With known cuts, the following parts need not scan all later rows.
         self._cuts = self._cuts or evaluation.find_cuts(source.slicer, region, rows_max // 2 or 1)
-        times = rows[TIME].to_pylist()
-        end = max(times)
-        if min(times) < end:
-            return rows.filter([time < end for time in times]), end
+        end = pc.max(rows[TIME]).as_py()
+        if pc.min(rows[TIME]).as_py() < end:
+            return rows.filter(pc.less(rows[TIME], end)), end
         return source.read(clip_region(region, end=end + 1), starts, None), end + 1
 
     def _run(
@@ -138,10 +145,10 @@ class Feeder:
         self._states.load_states(source.snapshot, heads)
         for start in range(0, len(works), size):
             batch = works[start : start + size]
-            for work in batch:
-                work.run.state = heads[work.run.key].state if work.run.key in heads else None
-            indexes = [index for work in batch for index in range(work.offset, work.offset + len(work.hashes))]
-            content = encode_rows(rows.take(indexes) if indexes else rows.slice(0, 0))
+            for work in batch if heads else ():
+                if (head := heads.get(work.run.key)) is not None:
+                    work.run.state = head.state
+            content = encode_rows(_select_rows(rows, batch))
             reply = self._runner.run(RunRequest(source.step.id, content, [work.run for work in batch]))
             _add_reply(part, reply)
             yield from zip(batch, reply.keys, strict=True)
@@ -149,9 +156,11 @@ class Feeder:
 
 def _find_unread_region(source: StepInput, keys: Mapping[str, History], starts: Mapping[str, int]) -> Region:
     by_device: dict[str | None, int] = {}
+    is_by_device = source.is_by_device
     for key, start in starts.items():
-        device = keys[key].device if source.is_by_device else None
-        by_device[device] = min(start, by_device.get(device, start))
+        device = keys[key].device if is_by_device else None
+        if start < by_device.get(device, AFTER_ALL + 1):
+            by_device[device] = start
     earliest = sorted(by_device.items(), key=lambda item: item[1])[: DEVICES_MAX + 1]
     return merge_spans(
         (Span(start, AFTER_ALL, None if device is None or "\0" in device else (device,)) for device, start in earliest),
@@ -159,30 +168,67 @@ def _find_unread_region(source: StepInput, keys: Mapping[str, History], starts: 
     )
 
 
-def _plan_run(source: StepInput, work: _Work, timing: Timing, *, is_last: bool) -> None:
-    step = source.step
+def _plan_works(
+    step: StepDescription, rows: pa.Table, keys: Mapping[str, History], end: int, timing: Timing
+) -> list[_Work]:
+    """Return the work for each key, in the order of `rows`, which are complete before the time `end`."""
+    times = rows[TIME].to_pylist()
+    groups = pc.run_end_encode(rows[KEY].combine_chunks())
+    ranges = dict(zip(groups.values.to_pylist(), pairwise([0, *groups.run_ends.to_pylist()]), strict=True))
+    ranges |= dict.fromkeys(keys.keys() - ranges.keys(), (len(times), len(times)))
+    is_last = end == AFTER_ALL
+    works = []
+    for key, (start, stop) in ranges.items():
+        history = keys[key]
+        # A key without unread rows waits for the last part. An earlier one would move its `resume` back to `end`.
+        if is_last or (history.resume is not None and history.resume < end):
+            unread = min(start + history.skip, stop) if history.skip else start
+            work = _Work(history, KeyRun(key, times[unread:stop]), unread, stop)
+            _plan_run(step, work, timing, is_last)
+            works.append(work)
+    return works
+
+
+def _plan_run(step: StepDescription, work: _Work, timing: Timing, is_last: bool) -> None:
     run = work.run
     head = work.history.checkpoints[-1] if work.history.checkpoints else None
     if head is not None:
         run.previous_us = head.row_us
         run.is_idle = head.last > head.row_us
     work.events = run.times
-    row_us: int | None
-    if run.times:
-        row_us = run.times[-1]
-    elif run.is_idle:
-        row_us = None
-    else:
-        row_us = run.previous_us
-    if is_last and step.idle_us and row_us is not None and timing.watermark_us is not None:
-        run.ends_idle = row_us + step.idle_us < timing.watermark_us
-        work.events = [*run.times, row_us + step.idle_us] if run.ends_idle else run.times
-    if work.events:
-        # Earlier parts end with a checkpoint. Otherwise a row that fails in a later part would undo them, forever.
-        run.is_live = head is not None and head.is_live
-        run.keeps_live = step.has_codec and is_last
+    if is_last and step.idle_us and timing.watermark_us is not None:
+        _plan_idle_call(work, step.idle_us, timing.watermark_us)
+    if not work.events:
+        return
+    if head is not None and head.is_live:
+        run.is_live = True
+    # Earlier parts end with a checkpoint. Otherwise a row that fails in a later part would undo them, forever.
+    run.keeps_live = step.has_codec and is_last
+    if len(work.events) > 1 or run.is_live:
         boundaries = list_boundaries(work.events[-1], timing.now_us, timing.horizons, is_coarse=step.has_codec)
         run.cuts = find_cuts(work.events, head.last if head is not None and run.is_live else None, boundaries)
+
+
+def _plan_idle_call(work: _Work, idle_us: int, watermark_us: int) -> None:
+    run = work.run
+    if run.times:
+        row_us = run.times[-1]
+    elif run.is_idle or run.previous_us is None:
+        return
+    else:
+        row_us = run.previous_us
+    if row_us + idle_us < watermark_us:
+        run.ends_idle = True
+        work.events = [*run.times, row_us + idle_us]
+
+
+def _select_rows(rows: pa.Table, works: Sequence[_Work]) -> pa.Table:
+    """Return the rows of `works`. They are adjacent unless some have been read before."""
+    first = works[0].start
+    count = works[-1].stop - first
+    if count == sum(work.stop - work.start for work in works):
+        return rows.slice(first, count)
+    return rows.take(pa.array([index for work in works for index in range(work.start, work.stop)], pa.int64()))
 
 
 def _add_reply(part: Part, reply: RunReply) -> None:
@@ -211,20 +257,34 @@ def _list_replaced(source: StepInput, work: _Work, horizon: int, end: int) -> li
     return ranges
 
 
-def _add_checkpoints(work: _Work, outcome: KeyOutcome, timing: Timing) -> None:
+def _add_checkpoints(work: _Work, outcome: KeyOutcome, part_hashes: Sequence[int], timing: Timing) -> None:
     events = work.events
     run = work.run
     checkpoints = work.history.checkpoints
     if not events:
         return
+    hashes = part_hashes[work.start : work.stop]
+    if not run.cuts and not run.ends_idle:
+        (state,) = outcome.states
+        checkpoints.append(
+            Checkpoint(events[0], events[-1], events[-1], len(hashes), sum(hashes) % HASH_MODULUS, state)
+        )
+    else:
+        _add_cut_checkpoints(work, outcome, hashes)
+    if len(checkpoints) > 1:
+        work.history.thin(list_boundaries(events[-1], timing.now_us, timing.horizons), timing.horizon)
+
+
+def _add_cut_checkpoints(work: _Work, outcome: KeyOutcome, key_hashes: Sequence[int]) -> None:
+    events = work.events
+    run = work.run
+    checkpoints = work.history.checkpoints
     for (start, stop), state in zip(pairwise([0, *run.cuts, len(events)]), outcome.states, strict=True):
         if stop == 0:
             checkpoints[-1].state = state
             continue
-        hashes = work.hashes[start:stop]
+        hashes = key_hashes[start:stop]
         row_us = run.times[min(stop, len(run.times)) - 1] if run.times else checkpoints[-1].row_us
         checkpoints.append(
             Checkpoint(events[start], events[stop - 1], row_us, len(hashes), sum(hashes) % HASH_MODULUS, state)
         )
-    if len(checkpoints) > 1:
-        work.history.thin(list_boundaries(events[-1], timing.now_us, timing.horizons), timing.horizon)

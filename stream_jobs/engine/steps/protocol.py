@@ -46,7 +46,7 @@ class JobDescription(msgspec.Struct, frozen=True):
     steps: tuple[StepDescription, ...]
 
 
-class KeyRun(msgspec.Struct, array_like=True):
+class KeyRun(msgspec.Struct, array_like=True, gc=False):
     """The work for one key.
 
     Attributes:
@@ -80,7 +80,7 @@ class RunRequest(msgspec.Struct):
     keys: list[KeyRun]
 
 
-class KeyOutcome(msgspec.Struct, array_like=True):
+class KeyOutcome(msgspec.Struct, array_like=True, gc=False):
     """The state at each cut, followed by the final state. A state that was not encoded is None.
 
     `is_lost` means that the live object is gone, or was spoiled by a failing call. The run then has no results, and

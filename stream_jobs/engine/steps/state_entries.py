@@ -9,7 +9,7 @@ An entry is written only by the owner of its key's slot, in a transaction that a
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from itertools import count
 
 import msgspec
@@ -28,6 +28,7 @@ from .step_input import StepInput, create_history
 __all__ = ["StateTable", "encode_history", "load_histories", "mark_rewound"]
 
 _INLINE_BYTES_MAX = 512
+_ENCODER = msgspec.msgpack.Encoder()
 _DECODER = msgspec.msgpack.Decoder(tuple[list[Checkpoint], int | None])
 
 
@@ -87,6 +88,27 @@ def encode_history(key: str, history: History, entries: StateEntries) -> None:
     if checkpoints and checkpoints[-1].is_live:
         resume = checkpoints[-1].first
         checkpoints = checkpoints[:-1]
+    if history.stored or _has_large_state(checkpoints):
+        checkpoints = _encode_large_states(key, history, checkpoints, entries)
+    is_empty = not checkpoints and resume is None
+    entries[f"history {key}"] = TOMBSTONE if is_empty else _ENCODER.encode((checkpoints, resume))
+    if history.is_marked:
+        entries[f"rewound {key}"] = TOMBSTONE
+    history.saved_until = checkpoints[-1].last if checkpoints else BEFORE_ALL - 1
+    history.is_marked = False
+
+
+def _has_large_state(checkpoints: Sequence[Checkpoint]) -> bool:
+    for checkpoint in checkpoints:
+        if checkpoint.stored is not None or len(checkpoint.state or b"") > _INLINE_BYTES_MAX:
+            return True
+    return False
+
+
+def _encode_large_states(
+    key: str, history: History, checkpoints: Sequence[Checkpoint], entries: StateEntries
+) -> list[Checkpoint]:
+    """Give each large state an entry of its own, and return the checkpoints without those states."""
     used = {item.stored for item in checkpoints if item.stored is not None}
     free = (number for number in count() if number not in used)
     entries.update((f"state {number} {key}", TOMBSTONE) for number in history.stored if number not in used)
@@ -95,14 +117,9 @@ def encode_history(key: str, history: History, entries: StateEntries) -> None:
             item.stored = next(free)
             entries[f"state {item.stored} {key}"] = item.state
     stored = [item if item.stored is None else msgspec.structs.replace(item, state=None) for item in checkpoints]
-    is_empty = not stored and resume is None
-    entries[f"history {key}"] = TOMBSTONE if is_empty else msgspec.msgpack.encode((stored, resume))
-    if history.is_marked:
-        entries[f"rewound {key}"] = TOMBSTONE
     history.checkpoints[: max(len(stored) - 1, 0)] = stored[:-1]  # Only the current state stays in memory.
     history.stored = tuple(item.stored for item in stored if item.stored is not None)
-    history.saved_until = stored[-1].last if stored else BEFORE_ALL - 1
-    history.is_marked = False
+    return stored
 
 
 def mark_rewound(histories: Mapping[str, History]) -> StateEntries:

@@ -37,6 +37,7 @@ KEY = "edgewater key"
 TIME = "edgewater time"
 HASH = "edgewater hash"
 _TIE_COLUMNS = ("device", "epoch", "seq", "row")
+_parse_json = json.JSONDecoder().raw_decode
 
 
 def plan_step_input(snapshot: InternalSnapshot, step: StepDescription) -> Plan:
@@ -62,9 +63,11 @@ def check_step_input(step: StepDescription, plan: Plan, retentions: Mapping[str,
 
 def create_history(step: StepDescription, key: str) -> History:
     """Return the empty history of a key, with its slot and device."""
-    values = json.loads(key) if "device" in step.key else []
-    device = values[step.key.index("device")] if len(values) == len(step.key) else None
-    return History(find_slot(device), device) if isinstance(device, str) else History(find_slot(key), None)
+    if "device" in step.key:
+        values, _ = _parse_json(key)
+        if len(values) == len(step.key) and isinstance(device := values[step.key.index("device")], str):
+            return History(find_slot(device), device)
+    return History(find_slot(key), None)
 
 
 def make_relation(name: str, rows: pa.Table) -> Relation:
@@ -122,15 +125,25 @@ class StepInput:
         ]
         while len(hashes) > 1:
             hashes = [reduce("xor({}, {})".format, hashes[at : at + 2]) for at in range(0, len(hashes), 2)]
+        return self._select_with(region, f'''(hash({hashes[0]}) >> 2)::BIGINT AS "{HASH}"''')
+
+    def _select_with(self, region: Region, *columns: str) -> str:
         key = f"json_array({', '.join(map(quote_identifier, self.step.key))})::VARCHAR"
         time = f"epoch_us({quote_identifier(self.plan.time or '')}::TIMESTAMPTZ)"
-        return f"""SELECT *, {key} AS "{KEY}", {time} AS "{TIME}", (hash({hashes[0]}) >> 2)::BIGINT AS "{HASH}"
+        added = ", ".join([f'{key} AS "{KEY}"', f'{time} AS "{TIME}"', *columns])
+        return f"""SELECT *, {added}
             FROM ({self.slicer.select(region)}) WHERE {time} BETWEEN {BEFORE_ALL} AND {AFTER_ALL - 1}"""  # noqa: S608
 
     def query(self, sql: str, **tables: pa.Table) -> pa.Table:
         """Run SQL that reads `select()`, and each of `tables` as "edgewater <name>"."""
         relations = [make_relation(f"edgewater {name}", rows) for name, rows in tables.items()]
         return self.snapshot.query_with(relations, sql, self.plan.reads, self.limits).arrow()
+
+    def find_first_times(self, region: Region) -> dict[str, int]:
+        """Return the time of the first row in `region`, by key."""
+        _ = self.schema  # This rejects a key that is not a column.
+        rows = self.query(f'SELECT "{KEY}", min("{TIME}") FROM ({self._select_with(region)}) GROUP BY 1')  # noqa: S608
+        return dict(zip(rows[0].to_pylist(), rows[1].to_pylist(), strict=True))
 
     def summarize(self, changed: Region, scanned: Region, ranges: Sequence[tuple[str, int, int, bool]]) -> pa.Table:
         """Summarize the rows in `scanned` for each of the `ranges`: (key, low, last, whether ties are wanted).

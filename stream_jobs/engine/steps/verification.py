@@ -13,6 +13,8 @@ from .step_input import StepInput
 
 __all__ = ["Verification", "verify_keys"]
 
+_Suspects = dict[str, list[tuple[int, Checkpoint]]]
+
 
 class _Summary(NamedTuple):
     """The rows that the input now has between two checkpoints. `ties` has the hashes of those at the later one."""
@@ -40,17 +42,49 @@ def verify_keys(
 ) -> Verification:
     """Update the histories for the rows in `changed`. `find_history` adds a new key, unless another engine has it."""
     suspects, scanned = _find_suspects(source, changed, horizon, histories)
+    verification = Verification()
+    if suspects:
+        summaries, first_times = _summarize(source, changed, scanned, histories, suspects)
+        _compare_checkpoints(summaries, horizon, histories, suspects, verification)
+    else:  # All rows are newer than their keys' checkpoints, so none needs a hash.
+        first_times = source.find_first_times(changed)
+    for key, first in first_times.items():
+        if (history := find_history(key)) is not None:
+            history.read_from(first)
+            verification.changed.add(key)
+    return verification
+
+
+def _summarize(
+    source: StepInput, changed: Region, scanned: Region, histories: Mapping[str, History], suspects: _Suspects
+) -> tuple[dict[tuple[str, int], _Summary], dict[str, int]]:
+    """Return the summary of each suspect by its key and time, and the time of each key's first other row."""
     ranges = [
         (key, low, checkpoint.last, checkpoint is histories[key].checkpoints[-1])
         for key, items in suspects.items()
         for low, checkpoint in items
     ]
     columns = (column.to_pylist() for column in source.summarize(changed, scanned, ranges).columns)
-    found = {(key, last): _Summary(*values) for key, last, *values in zip(*columns, strict=True)}
-    verification = Verification()
+    summaries = {}
+    first_times = {}
+    for key, last, rows, hash_sum, first, ties in zip(*columns, strict=True):
+        if last is None:
+            first_times[key] = first
+        else:
+            summaries[key, last] = _Summary(rows, hash_sum, first, ties)
+    return summaries, first_times
+
+
+def _compare_checkpoints(
+    summaries: Mapping[tuple[str, int], _Summary],
+    horizon: int,
+    histories: Mapping[str, History],
+    suspects: _Suspects,
+    verification: Verification,
+) -> None:
     for key, items in suspects.items():
         for _, checkpoint in items:
-            summary = found.get((key, checkpoint.last), _Summary())
+            summary = summaries.get((key, checkpoint.last), _Summary())
             if (summary.rows, summary.hash) == (checkpoint.count, checkpoint.hash):
                 continue
             verification.changed.add(key)
@@ -62,18 +96,13 @@ def verify_keys(
                 verification.ignored.append(Span(horizon, checkpoint.last + 1, None if device is None else (device,)))
             checkpoint.count = summary.rows
             checkpoint.hash = summary.hash
-    for (key, last), summary in found.items():
-        if last is None and summary.first is not None and (history := find_history(key)) is not None:
-            history.read_from(summary.first)
-            verification.changed.add(key)
-    return verification
 
 
 def _find_suspects(
     source: StepInput, changed: Region, horizon: int, histories: Mapping[str, History]
-) -> tuple[dict[str, list[tuple[int, Checkpoint]]], Region]:
+) -> tuple[_Suspects, Region]:
     """Return the checkpoints whose rows may have changed, each with its first possible time, and where those are."""
-    suspects: dict[str, list[tuple[int, Checkpoint]]] = {}
+    suspects: _Suspects = {}
     starts, ends = [span.start for span in changed], [span.end for span in changed]
     is_by_device = source.is_by_device
     for key, history in histories.items():

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from edgewater.errors import EdgewaterError
 from edgewater.system.allocators import get_allocator_variables
+from edgewater.system.gc_tuning import tune_garbage_collector
 from edgewater.system.service_environment import apply_log_format, get_health_variables, start_health_server
 from edgewater.system.status_file import StatusFile
 from edgewater.system.stop_signals import handle_stop_signals
@@ -87,6 +88,7 @@ def _offer_steps(
     job = load_job(file, checks_queries=False)
     override_keys(job, keys)
     start_step_watchdog(*limits)
+    tune_garbage_collector()
     engine.offer_steps(job, inputs)
 
 

@@ -21,6 +21,7 @@ BENCHMARKS = [
     ("devices.py", [], "each row of each device once, with its value"),
     ("small_devices.py", [], "each is there once"),
     ("job_memory.py", [], "each key has remembered its rows"),
+    ("stateful_steps.py", [], "each key and each result is there"),
     ("derived_tables.py", [], "each table equals its query"),
     ("gateway.py", [], "each answer is the function's"),
     ("deployments.py", [], "every device runs the last revision"),

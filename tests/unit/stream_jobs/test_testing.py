@@ -58,10 +58,10 @@ def test_failing_step_dead_letters_only_its_batch() -> None:
 @pytest.mark.parametrize(
     ("result", "reason"),
     [
-        (pa.table({"a": [[1]]}), "has type list<.*which a lake does not store"),
+        (pa.table({"a": [["x"]]}), "has type list<.*which a lake does not store"),
         (pa.table({"a": ["x"]}), "column 'a' of table t is long"),
         (pa.table({"A": [1]}), "has no column 'A' but 'a'"),
-        (5, "it returned int; return a pyarrow.Table or None"),
+        (5, "the rows are of type int; give a pandas, Polars or Arrow table"),
         ({"u": pa.table({"a": [1]})}, "it returned rows for table 'u'; it declares t"),
     ],
 )
@@ -82,7 +82,7 @@ def test_result_that_conflicts_with_the_table_schema_becomes_a_dead_letter(resul
     [
         ("gas", [{"level": 1.5}], "column 'level' of stream gas: .*; give values of one type"),
         ("gas", [{"levle": 1}], r"rows of stream gas have columns \['levle'\]; it has \['ts', 'level'\]"),
-        ("doors", [{"a": 1}, {"a": "x"}], "column 'a' of stream doors: .*; give values of one type"),
+        ("doors", [{"a": 1}, {"a": "x"}], "stream doors: column 'a': .*; give values of one type"),
         ("doors", [{"a": ["x"]}], "has type list<.*which no device sends; use one of"),
         ("doors", pa.table({"a": pa.array([1], pa.int8())}), "has type int8, which no device sends"),
     ],

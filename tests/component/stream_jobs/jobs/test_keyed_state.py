@@ -100,10 +100,10 @@ class TestResults:
         ("function", "why"),
         [
             (lambda row, state: 1 / 0, "ZeroDivisionError"),
-            (lambda row, state: 3, "return a dict column -> value"),
+            (lambda row, state: 3, "the rows are of type int; give a pandas"),
             (lambda row, state: state.update(lsat=1), "no field 'lsat'; it declares last"),
             (lambda row, state: state.update(last="x" * 70_000), "bytes of a key's state"),
-            (lambda row, state: state.update(last={1.5}), "state['last'] has a set, which cannot be stored"),
+            (lambda row, state: state.update(last={1j}), "state['last'] has a complex, which cannot be stored"),
             (lambda row, state: state.update(last=[{"for": row["ts"] - FIRST}]), "has a timedelta"),
             (lambda row, state: state.update(last={FIRST.date(): 1}), "has a date"),
             (lambda row, state: state.update(last=FIRST.replace(tzinfo=None)), "has a time without a zone"),

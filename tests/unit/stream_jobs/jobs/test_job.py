@@ -60,13 +60,21 @@ def test_step_that_raises_fails_only_the_offending_batches() -> None:
     assert "raise KeyError" in failure.reason
 
 
-@pytest.mark.parametrize("result", [5, {"other": ROWS}, {"t": [1]}, [ROWS]])
-def test_undeclared_step_result_is_a_failure(result: object) -> None:
+@pytest.mark.parametrize(
+    ("result", "reason"),
+    [
+        (5, "the rows are of type int; give"),
+        ({"other": ROWS}, "it declares t: return rows for those"),
+        ({"t": [1]}, "could be columns or one row"),
+        ([ROWS, 5], "the rows are of type list of int; give"),
+    ],
+)
+def test_undeclared_step_result_is_a_failure(result: object, reason: str) -> None:
     job = Job("j")
     job.step(stream="readings", table="t")(lambda rows: result)
     output = run_steps(job, "readings", ROWS, [4])
     assert output.appends == {}
-    assert "return" in output.failures[0].reason
+    assert reason in output.failures[0].reason
 
 
 def test_result_that_the_schema_check_rejects_is_a_failure() -> None:

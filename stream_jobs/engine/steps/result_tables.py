@@ -1,0 +1,81 @@
+"""Build a table from the records that a stateful step has returned for a batch, column by column."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import chain
+
+import pyarrow as pa
+
+from edgewater.protocol.time_units import us_to_datetime
+from lake.tables.row_conversion import Record, build_column
+from stream_jobs.jobs.keyed_state import ROW_KEY_COLUMN, ROW_TS_COLUMN, Row
+
+from .failures import CONVERSION_ERRORS, describe_rejected_result
+from .protocol import Failure, encode_rows
+
+__all__ = ["Output", "encode_results"]
+
+Output = tuple[dict[str, list[Record]], Row, int, str]
+"""The records of one call by table, and the row, the time and the key's name of that call."""
+_Result = tuple[Record, Row, int, str]
+
+_TIMESTAMP = pa.timestamp("us", tz="UTC")
+
+
+def encode_results(table: str, key: Sequence[str], outputs: Sequence[Output], failures: list[Failure]) -> list[bytes]:
+    """Return the results for `table` as Arrow tables. Those that Arrow cannot hold become `failures`."""
+    results = [
+        (record, row, time_us, key_name)
+        for by_table, row, time_us, key_name in outputs
+        for record in by_table.get(table, ())
+    ]
+    return [*_encode_with_bisection(table, key, results, failures)] if results else []
+
+
+def _encode_with_bisection(
+    table: str, key: Sequence[str], results: Sequence[_Result], failures: list[Failure]
+) -> Iterator[bytes]:
+    try:
+        yield encode_rows(_build_table(key, results))
+    except (*CONVERSION_ERRORS, ValueError) as error:
+        if len(results) == 1:
+            failures.append(describe_rejected_result(table, _complete_result(key, results[0]), error))
+            return
+        middle = len(results) // 2
+        yield from _encode_with_bisection(table, key, results[:middle], failures)
+        yield from _encode_with_bisection(table, key, results[middle:], failures)
+
+
+def _build_table(key: Sequence[str], results: Sequence[_Result]) -> pa.Table:
+    """Return `ts`, the key, the step's columns and `row_ts`. A column without any value is left out."""
+    records, rows, times, key_names = zip(*results, strict=True)
+    names = dict.fromkeys(chain.from_iterable(records))
+    defaults = {name: [row[name] for row in rows] for name in key}
+    if "ts" in names and "ts" not in key:
+        defaults["ts"] = [*map(us_to_datetime, times)]
+    values = dict(defaults)
+    for name in names:
+        if name in defaults:
+            values[name] = [record.get(name, default) for record, default in zip(records, defaults[name], strict=True)]
+        elif name not in (ROW_TS_COLUMN, ROW_KEY_COLUMN):
+            values[name] = [record.get(name) for record in records]
+    time_column = pa.array(times, _TIMESTAMP)
+    columns = {"ts": time_column} | {name: build_column(name, column) for name, column in values.items()}
+    columns[ROW_TS_COLUMN] = time_column
+    if not names.keys().isdisjoint(key):
+        origins = zip(records, rows, key_names, strict=True)
+        row_keys = [key_name if _overrides_key(key, record, row) else None for record, row, key_name in origins]
+        columns[ROW_KEY_COLUMN] = pa.array(row_keys)
+    return pa.table({name: column for name, column in columns.items() if not pa.types.is_null(column.type)})
+
+
+def _overrides_key(key: Sequence[str], record: Record, row: Row) -> bool:
+    return any(name in record and record[name] != row[name] for name in key)
+
+
+def _complete_result(key: Sequence[str], result: _Result) -> Record:
+    record, row, time_us, key_name = result
+    time = us_to_datetime(time_us)
+    row_key = None if record.keys().isdisjoint(key) else key_name
+    return {"ts": time, **{name: row[name] for name in key}, **record, ROW_TS_COLUMN: time, ROW_KEY_COLUMN: row_key}

@@ -1,0 +1,65 @@
+"""Assign what a step of either kind has returned to its tables. `lake.tables.row_conversion` converts the rows."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+import pyarrow as pa
+
+from edgewater.errors import RejectError, quote_value
+from lake.tables.row_conversion import Record, Rows, convert_rows, convert_to_records, is_frame
+
+__all__ = ["collect_records", "collect_tables"]
+
+
+def collect_tables(result: Any, tables: Sequence[str]) -> dict[str, pa.Table]:
+    """Return the result of a stateless step by table. Raise RejectError if it is not rows for `tables`."""
+    if len(tables) == 1 and not _names_tables(result, tables[0]):
+        by_table = {tables[0]: result}
+    else:
+        by_table = _split_by_table(result, tables)
+    converted = {table: convert_rows(rows) for table, rows in by_table.items()}
+    # The types of an empty frame are guesses, which its table need not accept.
+    return {table: rows for table, rows in converted.items() if rows.num_rows or isinstance(by_table[table], pa.Table)}
+
+
+def collect_records(result: Any, tables: Sequence[str]) -> dict[str, list[Record]]:
+    """Return the result of a stateful step by table. Raise RejectError if it is not rows for `tables`."""
+    if len(tables) == 1:
+        return {tables[0]: convert_to_records(result)}
+    return {table: convert_to_records(rows) for table, rows in _split_by_table(result, tables).items()}
+
+
+def _names_tables(result: Any, table: str) -> bool:
+    """A stateless step may name even its only table. Any other dict that it returns is a row."""
+    if not isinstance(result, Mapping):
+        return False
+    if result.keys() == {table} and isinstance(result[table], list):
+        return all(isinstance(item, Mapping) for item in result[table])
+    return not result or any(hasattr(type(rows), "columns") for rows in result.values())
+
+
+def _split_by_table(result: Any, tables: Sequence[str]) -> dict[str, Rows]:
+    """`result` is a dict of rows by table, or a generator of such dicts."""
+    if not isinstance(result, Iterator):
+        return _check_tables(result, tables)
+    by_table: dict[str, list[Rows]] = {}
+    for part in result:
+        for table, rows in _check_tables(part, tables).items():
+            by_table.setdefault(table, []).extend([rows] if is_frame(rows) else convert_to_records(rows))
+    return by_table
+
+
+def _check_tables(result: Any, tables: Sequence[str]) -> dict[str, Rows]:
+    if not isinstance(result, Mapping):
+        raise RejectError(
+            f"it returned {type(result).__name__}; return a dict of rows for any of {', '.join(tables)}, or None"
+        )
+    for table in result:
+        if table not in tables:
+            raise RejectError(
+                f"it returned rows for table {quote_value(table)}; it declares {', '.join(tables)}: "
+                "return rows for those, or declare the table too"
+            )
+    return {table: rows for table, rows in result.items() if rows is not None}
