@@ -7,7 +7,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from lake.dead_letters.search import DeadLetterFilter, format_payload, get_dead_letter, list_dead_letters
+from lake.dead_letters.details import format_details
+from lake.dead_letters.search import DeadLetterFilter, get_dead_letter, list_dead_letters, summarize_reason
 from lake.internal_snapshot import InternalSnapshot
 
 __all__ = ["LETTERS_MAX", "format_dead_letter", "group_dead_letters"]
@@ -22,7 +23,7 @@ def group_dead_letters(snapshot: InternalSnapshot) -> dict[str, Any]:
     letters, count = list_dead_letters(snapshot, DeadLetterFilter(), LETTERS_MAX)
     groups: dict[tuple[str, str | None], dict[str, Any]] = {}
     for letter in letters:
-        reason = (letter["reason"] or "").strip().partition("\n")[0]
+        reason = summarize_reason(letter["reason"])
         at = None if letter["received_at"] is None else letter["received_at"].timestamp()
         group = groups.setdefault(
             (reason, letter["job"]),
@@ -35,6 +36,5 @@ def group_dead_letters(snapshot: InternalSnapshot) -> dict[str, Any]:
 
 
 def format_dead_letter(snapshot: InternalSnapshot, identifier: str) -> str:
-    """Return a dead letter's full reason and its payload. Raise RejectError if the id does not exist."""
-    letter = get_dead_letter(snapshot, identifier)
-    return "\n".join([(letter["reason"] or "").strip(), "", *format_payload(letter["payload"])])
+    """Return a dead letter's origin, time, reason and payload. Raise RejectError if the id does not exist."""
+    return "\n".join(format_details(get_dead_letter(snapshot, identifier)))

@@ -1,4 +1,4 @@
-"""The commands `edgewater dead-letters list|show`, which show what could not be written and why.
+"""The commands `edgewater dead-letters list|show|discard`, for what could not be written.
 
 Limits: `list` prints `--limit` dead letters. `show` truncates a large payload unless `--raw` is given.
 """
@@ -6,11 +6,13 @@ Limits: `list` prints `--limit` dead letters. `show` truncates a large payload u
 from __future__ import annotations
 
 import argparse
+import dataclasses
 import sys
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from edgewater.errors import RejectError, quote_value
+from edgewater.cli.confirmation import add_yes_option, confirm
+from edgewater.errors import RejectError, SettingsError, quote_value
 from edgewater.text.plurals import count_of
 from lake.cli.shared_options import (
     add_command,
@@ -26,18 +28,20 @@ from lake.cli.since_option import parse_since
 
 if TYPE_CHECKING:
     from lake.dead_letters.search import DeadLetterFilter
+    from lake.internal_snapshot import InternalSnapshot
 
-__all__ = ["add_dead_letter_commands", "add_filter_options", "add_limit_option", "parse_filter_options"]
+__all__ = ["add_dead_letter_commands", "add_limit_option", "add_selection_options", "parse_selection"]
 
 LIMIT = 20
+ROWS = 10
 
 _ID_HELP = """\
-A dead letter's id is its origin: topic/partition/offset in the log, or device/epoch/seq if the device itself rejected
-the input. The suffixes #2, #3 ... distinguish dead letters with the same origin."""
+A dead letter's id is its origin: topic/partition/offset in the log, device/epoch/seq if the device itself rejected the
+input, or table/hash for a step with key=. The suffixes #2, #3 ... distinguish dead letters with the same origin."""
 
 
 def add_dead_letter_commands(parser: argparse.ArgumentParser) -> argparse._SubParsersAction[argparse.ArgumentParser]:
-    """Add `list` and `show` to `edgewater dead-letters`, and return the subparsers so that more can be added."""
+    """Add `list`, `show` and `discard` to `edgewater dead-letters`, and return the subparsers for adding more."""
     commands = parser.add_subparsers(metavar="COMMAND", required=True)
     list_parser = add_command(
         commands,
@@ -49,27 +53,59 @@ def add_dead_letter_commands(parser: argparse.ArgumentParser) -> argparse._SubPa
         "  edgewater dead-letters list --job alerts --since 2026-01-01T00:00Z --json\n",
         _ID_HELP,
     )
-    add_filter_options(list_parser)
+    _add_filter_options(list_parser)
     add_limit_option(list_parser, LIMIT)
     add_json_option(list_parser)
     show = add_command(
         commands,
         "show",
         _run_show,
-        "show one dead letter: its origin, full reason and payload",
+        "show one dead letter: its origin, time, traceback and payload",
         "  edgewater dead-letters show edgewater.batches/0/1234\n"
         "  edgewater dead-letters show edgewater.batches/0/1234 --raw > payload\n",
         _ID_HELP,
     )
     show.add_argument("id", metavar="ID", help="from `edgewater dead-letters list`")
+    show.add_argument(
+        "--rows", type=_parse_limit, default=ROWS, metavar="N", help="the first N rows of a batch; default: %(default)s"
+    )
     output_format = show.add_mutually_exclusive_group()
     output_format.add_argument("--raw", action="store_true", help="write only the payload's bytes, to a file or a pipe")
     output_format.add_argument("--json", action="store_true", help="print one JSON object, with the payload in base64")
+    discard = add_command(
+        commands,
+        "discard",
+        _run_discard,
+        "delete dead letters without processing them",
+        "  edgewater dead-letters discard edgewater.batches/0/1234\n"
+        "  edgewater dead-letters discard --job alerts --yes\n",
+        "A step with key= makes a new dead letter if it fails for the same row again, in a rerun or after a late row.",
+    )
+    add_selection_options(discard, "discard")
+    add_yes_option(discard)
     return commands
 
 
-def add_filter_options(parser: argparse.ArgumentParser) -> None:
-    """Add `--device`, `--job` and `--since`, which `parse_filter_options()` reads."""
+def add_selection_options(parser: argparse.ArgumentParser, verb: str) -> None:
+    """Add the ways to select dead letters, which `parse_selection()` checks."""
+    parser.add_argument("ids", nargs="*", metavar="ID", help="from `edgewater dead-letters list`")
+    parser.add_argument("--all", action="store_true", help=f"{verb} all dead letters")
+    _add_filter_options(parser)
+
+
+def parse_selection(arguments: argparse.Namespace) -> DeadLetterFilter:
+    """Return the filter. Raise SettingsError unless exactly one of ids, a filter and `--all` is given."""
+    if bool(arguments.ids) + arguments.all + _has_filter(arguments) != 1:
+        raise SettingsError("select dead letters in one way: by id, with --device, --job and --since, or with --all")
+    return _parse_filter_options(arguments)
+
+
+def _has_filter(arguments: argparse.Namespace) -> bool:
+    return any(value is not None for value in (arguments.device, arguments.job, arguments.since))
+
+
+def _add_filter_options(parser: argparse.ArgumentParser) -> None:
+    """Add `--device`, `--job` and `--since`, which `_parse_filter_options()` reads."""
     parser.add_argument("--device", metavar="NAME", help="only dead letters from this device")
     parser.add_argument("--job", metavar="NAME", help="only dead letters that this job rejected")
     parser.add_argument("--since", metavar="TIME", help="only since this time: 30min, 2h, 7d ago, or 2026-01-01T00:00Z")
@@ -89,7 +125,7 @@ def _parse_limit(text: str) -> int:
     return number
 
 
-def parse_filter_options(arguments: argparse.Namespace) -> DeadLetterFilter:
+def _parse_filter_options(arguments: argparse.Namespace) -> DeadLetterFilter:
     """Return the filter that the options describe. Raise RejectError if `--since` is invalid."""
     from lake.dead_letters.search import DeadLetterFilter
 
@@ -98,43 +134,46 @@ def parse_filter_options(arguments: argparse.Namespace) -> DeadLetterFilter:
 
 
 def _run_list(arguments: argparse.Namespace) -> None:
-    from lake.dead_letters.search import list_dead_letters
+    from lake.dead_letters.details import format_time
+    from lake.dead_letters.search import list_dead_letters, summarize_reason
 
-    letters, total = list_dead_letters(
-        open_selected_commits(arguments).snapshot(), parse_filter_options(arguments), arguments.limit
-    )
+    snapshot = open_selected_commits(arguments).snapshot()
+    letter_filter = _parse_filter_options(arguments)
+    letters, total = list_dead_letters(snapshot, letter_filter, arguments.limit)
     if arguments.json:
         print_json(letters)
         return
     rows = [
         {
             "id": letter["id"],
-            "time": _format_time(letter["received_at"]),
+            "time": format_time(letter["received_at"]),
             "device": letter["device"],
             "job": letter["job"],
             # For a record of the message log, the topic is already part of the id.
             "place": None if letter["offset"] is not None else letter["topic"],
-            "reason": (letter["reason"] or "").strip().partition("\n")[0],
+            "reason": summarize_reason(letter["reason"]),
         }
         for letter in letters
     ]
     used = [name for name in ("id", "time", "reason", "device", "job", "place") if any(row[name] for row in rows)]
-    print_table(
-        [{name: row[name] for name in used} for row in rows], _get_empty_message(arguments), whole=("id", "time")
-    )
+    empty_message = "no dead letters match" if _has_filter(arguments) else "no dead letters"
+    print_table([{name: row[name] for name in used} for row in rows], empty_message, whole=("id", "time"))
     if total > len(rows):
         print(f"({len(rows):,} of {total:,}; --limit, --since, --device and --job select others)")
+    if letter_filter.since is not None and (untimed := _count_untimed(snapshot, letter_filter)):
+        print(f"(--since leaves out {count_of(untimed, 'dead letter')} that an earlier release stored without a time)")
 
 
-def _get_empty_message(arguments: argparse.Namespace) -> str:
-    has_filter = any(value is not None for value in (arguments.device, arguments.job, arguments.since))
-    return "no dead letters match" if has_filter else "no dead letters"
+def _count_untimed(snapshot: InternalSnapshot, letter_filter: DeadLetterFilter) -> int:
+    from lake.dead_letters.search import build_filter_condition, count_dead_letters
+
+    where, parameters = build_filter_condition(snapshot, dataclasses.replace(letter_filter, since=None))
+    return count_dead_letters(snapshot, f"{where} AND received_at IS NULL", parameters)
 
 
 def _run_show(arguments: argparse.Namespace) -> None:
-    from edgewater.text.tables import escape_text
-    from lake.dead_letters.payload_preview import format_message_preview
-    from lake.dead_letters.search import format_payload, get_dead_letter
+    from lake.dead_letters.details import format_details
+    from lake.dead_letters.search import get_dead_letter
 
     if arguments.raw and sys.stdout.isatty():
         raise RejectError(
@@ -150,19 +189,26 @@ def _run_show(arguments: argparse.Namespace) -> None:
     if arguments.json:
         print_json([letter])
         return
-    for name in ("id", "received_at", "device", "job", "topic", "partition", "offset", "epoch", "seq"):
-        if letter[name] is not None:
-            value = _format_time(letter[name]) if name == "received_at" else str(letter[name])
-            print(f"{name.replace('_at', ''):<10}{escape_text(value)}")
-    print("\nreason")
-    for line in (letter["reason"] or "(none)").splitlines():
-        print(f"  {escape_text(line.expandtabs())}")
-    print(f"\npayload, {count_of(len(payload or b''), 'byte')}")
-    width = get_terminal_width()
-    lines = format_message_preview(payload, None if width is None else width - 2, get_ellipsis())
-    for line in format_payload(payload) if lines is None else lines:
-        print(f"  {line}".rstrip())
+    print("\n".join(format_details(letter, get_terminal_width(), get_ellipsis(), arguments.rows)))
 
 
-def _format_time(timestamp: Any) -> str:
-    return "" if timestamp is None else f"{timestamp:%Y-%m-%d %H:%M:%S}Z"
+def _run_discard(arguments: argparse.Namespace) -> None:
+    from lake.dead_letters.discard import build_id_condition, discard_dead_letters
+    from lake.dead_letters.search import build_filter_condition, count_dead_letters
+    from lake.user_transactions.commit import commit_pending_rows
+
+    letter_filter = parse_selection(arguments)
+    with open_selected_commits(arguments) as lake:
+        commit_pending_rows(lake)
+        snapshot = lake.snapshot(held=False)
+        if arguments.ids:
+            where, parameters = build_id_condition(snapshot, arguments.ids)
+        else:
+            where, parameters = build_filter_condition(snapshot, letter_filter)
+        count = count_dead_letters(snapshot, where, parameters)
+        if not count:
+            print("no dead letters match")
+            return
+        print(f"This deletes {count_of(count, 'dead letter')} without processing any. It cannot be undone.")
+        confirm(f"Discard {count_of(count, 'dead letter')}?", arguments.yes)
+        print(f"discarded {count_of(discard_dead_letters(lake, snapshot, where, parameters), 'dead letter')}")

@@ -1,6 +1,6 @@
 """Format a payload in Edgewater's wire format for display: its header, and its first rows as a table.
 
-Limits: one message is decoded, within the limits of the wire format, and ROWS_SHOWN rows are shown.
+Limits: one message is decoded, within the limits of the wire format, and ROWS_SHOWN rows are shown by default.
 """
 
 from __future__ import annotations
@@ -20,7 +20,9 @@ __all__ = ["ROWS_SHOWN", "format_message_preview"]
 ROWS_SHOWN = 10
 
 
-def format_message_preview(payload: bytes | None, width: int | None = None, ellipsis: str = "…") -> list[str] | None:
+def format_message_preview(
+    payload: bytes | None, width: int | None = None, ellipsis: str = "…", rows_max: int = ROWS_SHOWN
+) -> list[str] | None:
     """Return the preview as lines, with the table fitted to `width`. Return None if `payload` has no valid header."""
     try:
         header, body = decode_header(payload or b"")
@@ -31,15 +33,15 @@ def format_message_preview(payload: bytes | None, width: int | None = None, elli
         return lines
     try:
         columns = decode_columns(header, body)
-        values = [_format_first_values(column) for column in columns]
+        values = [_format_first_values(column, rows_max) for column in columns]
     except (DecodeError, IndexError, UnicodeDecodeError) as error:
         return [*lines, "", f"its rows cannot be read: {escape_text(str(error))}"]
     names = [escape_text(column.name) for column in columns]
     numeric = [column.type in ("float64", "int64") for column in columns]
     text = format_table([names, *map(list, zip(*values, strict=True))], numeric, width=width, ellipsis=ellipsis)
     lines += ["", *text.lines]
-    if header.rows > ROWS_SHOWN:
-        lines.append(f"(the first {ROWS_SHOWN} of {header.rows:,} rows)")
+    if header.rows > rows_max:
+        lines.append(f"(the first {rows_max:,} of {header.rows:,} rows)")
     if text.columns_left_out:
         lines.append(f"(no room for {', '.join(names[-text.columns_left_out :])})")
     return lines
@@ -56,8 +58,8 @@ def _format_header(header: Header) -> list[str]:
     return [f"{name:<10}{value}" for name, value in fields.items() if value]
 
 
-def _format_first_values(column: Column) -> list[str]:
-    return [_format_cell(value, column.type) for value in decode_column_values(column)[:ROWS_SHOWN]]
+def _format_first_values(column: Column, rows_max: int) -> list[str]:
+    return [_format_cell(value, column.type) for value in decode_column_values(column)[:rows_max]]
 
 
 def _format_cell(value: Any, type: str) -> str:

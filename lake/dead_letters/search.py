@@ -1,43 +1,58 @@
 """List dead letters, look one up by id, and format its payload for display.
 
 A dead letter's id is its origin: `topic/partition/offset` in the message log, or `device/epoch/seq` if the device
-itself rejected the input. Several dead letters can have the same origin, such as one record that two jobs rejected, or
-the lines of one batch. The suffixes `#2`, `#3` and so on distinguish them.
+itself rejected the input, or the table of a stateful step and a hash of the row. Several dead letters can have the same
+origin, such as one record that two jobs rejected, or the lines of one batch. The suffixes `#2`, `#3` and so on
+distinguish them.
 
 Limits: a listing returns no payloads. At most SHOWN_BYTES_MAX bytes of a payload are displayed.
 """
 
 from __future__ import annotations
 
+import hashlib
+import re
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
 from edgewater.errors import RejectError, quote_value
 from edgewater.text.tables import escape_text
+from lake.derived.catalog import find_job_id
 from lake.internal_snapshot import InternalSnapshot
 
 __all__ = [
     "LOG_POSITION_SQL",
     "SHOWN_BYTES_MAX",
+    "WITH_IDS_SQL",
     "DeadLetterFilter",
+    "build_filter_condition",
+    "count_dead_letters",
     "format_payload",
+    "format_step_letter_id",
     "get_dead_letter",
+    "is_of_stateful_step",
     "list_dead_letters",
+    "summarize_reason",
 ]
 
 SHOWN_BYTES_MAX = 4096
 _HEX_BYTES_PER_LINE = 16
+_HASH_CHARACTERS = 12
+_RAISED_PATTERN = re.compile(r"(step \S+) raised\n")
 
 LOG_POSITION_SQL = """concat_ws('/', topic, "partition", "offset")"""
 """A SQL expression over `dead_letters` that gives a dead letter's position in the message log."""
 _WITH_ORIGIN = f"""
     SELECT *,
-        CASE WHEN "offset" IS NULL THEN concat_ws('/', device, epoch, seq)
-        ELSE {LOG_POSITION_SQL} END AS place
+        CASE WHEN "offset" IS NOT NULL THEN {LOG_POSITION_SQL}
+        WHEN step_table IS NOT NULL OR (job IS NOT NULL AND epoch IS NULL)
+            THEN concat_ws('/', coalesce(step_table, job), left(md5(payload), {_HASH_CHARACTERS}))
+        ELSE concat_ws('/', device, epoch, seq) END AS place
     FROM dead_letters
 """  # noqa: S608 - constants
-_WITH_IDS = f"""
+WITH_IDS_SQL = f"""
     SELECT *,
         CASE WHEN nth = 1 THEN place ELSE place || '#' || nth END AS id
     FROM (
@@ -48,7 +63,7 @@ _WITH_IDS = f"""
         FROM ({_WITH_ORIGIN})
     )
 """  # noqa: S608 - constants
-_COLUMNS = 'id, received_at, device, job, topic, "partition", "offset", epoch, seq, reason'
+_COLUMNS = 'id, received_at, device, job, topic, "partition", "offset", epoch, seq, step_table, row_key, row_ts, reason'
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,28 +75,41 @@ class DeadLetterFilter:
     since: datetime | None = None
 
 
-def list_dead_letters(
-    snapshot: InternalSnapshot, letter_filter: DeadLetterFilter, limit: int
-) -> tuple[list[dict[str, Any]], int]:
-    """Return the newest `limit` matches, newest first and without payloads, and the total number of matches."""
+def build_filter_condition(snapshot: InternalSnapshot, letter_filter: DeadLetterFilter) -> tuple[str, list[object]]:
+    """Return the filter as a SQL condition on `dead_letters`, and its parameters."""
+    job = letter_filter.job
+    if job is not None:
+        job = find_job_id(snapshot.catalog, job) or job  # A job's id is its name before any renaming.
     conditions = ["true"]
-    parameters = []
+    parameters: list[object] = []
     for condition, value in (
         ("device = ?", letter_filter.device),
-        ("job = ?", letter_filter.job),
+        ("job = ?", job),
         ("received_at >= ?", letter_filter.since),
     ):
         if value is not None:
             conditions.append(condition)
             parameters.append(value)
-    where = " AND ".join(conditions)
+    return " AND ".join(conditions), parameters
+
+
+def count_dead_letters(snapshot: InternalSnapshot, where: str, parameters: Sequence[object] = ()) -> int:
+    """Return the number of dead letters that meet a SQL condition."""
     (total,) = snapshot.query(f"SELECT count(*) AS n FROM dead_letters WHERE {where}", parameters).dicts()  # noqa: S608 - constants
+    return int(total["n"])
+
+
+def list_dead_letters(
+    snapshot: InternalSnapshot, letter_filter: DeadLetterFilter, limit: int
+) -> tuple[list[dict[str, Any]], int]:
+    """Return the newest `limit` matches, newest first and without payloads, and the total number of matches."""
+    where, parameters = build_filter_condition(snapshot, letter_filter)
     rows = snapshot.query(
-        f"SELECT {_COLUMNS}, octet_length(payload) AS payload_bytes FROM ({_WITH_IDS}) WHERE {where} "  # noqa: S608 - constants
+        f"SELECT {_COLUMNS}, octet_length(payload) AS payload_bytes FROM ({WITH_IDS_SQL}) WHERE {where} "  # noqa: S608 - constants
         f"ORDER BY received_at DESC NULLS LAST, id LIMIT {max(0, limit)}",
         parameters,
     )
-    return rows.dicts(), total["n"]
+    return rows.dicts(), count_dead_letters(snapshot, where, parameters)
 
 
 def get_dead_letter(snapshot: InternalSnapshot, identifier: str) -> dict[str, Any]:
@@ -94,16 +122,37 @@ def get_dead_letter(snapshot: InternalSnapshot, identifier: str) -> dict[str, An
     else:
         number = 0  # No dead letter has this number.
     rows = snapshot.query(
-        f"SELECT {_COLUMNS}, payload FROM ({_WITH_IDS}) WHERE place = ? AND nth = ?",  # noqa: S608 - constants
+        f"SELECT {_COLUMNS}, payload FROM ({WITH_IDS_SQL}) WHERE place = ? AND nth = ?",  # noqa: S608 - constants
         [origin, number],
     )
     matches: list[dict[str, Any]] = rows.dicts()
     if not matches:
         raise RejectError(
-            f"there is no dead letter {quote_value(identifier)}; `edgewater dead-letters list` shows their ids "
-            "(topic/partition/offset, or device/epoch/seq)"
+            f"there is no dead letter {quote_value(identifier)}; `edgewater dead-letters list` shows their ids"
         )
     return matches[0]
+
+
+def is_of_stateful_step(letter: Mapping[str, Any]) -> bool:
+    """Return True if a step with `key=` failed. Its rows come from the lake, and have no position in the log."""
+    return letter["job"] is not None and letter["offset"] is None
+
+
+def format_step_letter_id(table: str, payload: bytes) -> str:
+    """Return the id of a dead letter of the stateful step whose first table is `table`."""
+    return f"{table}/{hashlib.md5(payload, usedforsecurity=False).hexdigest()[:_HASH_CHARACTERS]}"
+
+
+def summarize_reason(reason: str | None) -> str:
+    """Return a reason on one line. For a step that raised, this is the step's name and the exception."""
+    reason = (reason or "").strip()
+    match = _RAISED_PATTERN.match(reason)
+    if match is None:
+        return reason.partition("\n")[0]
+    # The exception follows the last frame, whose lines are indented. Its message may have more lines.
+    after_frames = reason[match.end() :].rpartition('\n  File "')[2].splitlines()
+    lines = [line for line in after_frames[1:] if line[:1].strip()] or after_frames[-1:]
+    return f"{match[1]}: {lines[0]}"
 
 
 def format_payload(payload: bytes | None) -> list[str]:

@@ -59,8 +59,11 @@ _DESCRIPTIONS_BY_TABLE = {
         "device": "the device that sent it, if known",
         "epoch": "the device's producer session, if known",
         "seq": "number of its batch in the epoch, if known",
-        "received_at": "when the message log received it",
+        "received_at": "when the message log received it, or when a step with key= failed for it",
         "job": "the job that rejected it, or null",
+        "step_table": "the first table of the step with key= that failed, or null",
+        "row_key": "the key of the row for which that step failed, as a JSON array",
+        "row_ts": "the time of that row",
     },
     "skipped": {
         "device": "the device whose rows will never arrive",

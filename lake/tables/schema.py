@@ -147,12 +147,16 @@ DEAD_LETTERS = pa.schema(
         ("seq", pa.int64()),
         ("received_at", _TIMESTAMP),
         ("job", pa.string()),
+        ("step_table", pa.string()),
+        ("row_key", pa.string()),
+        ("row_ts", _TIMESTAMP),
     ]
 )
 """Messages that could not be written to a table, with the reason.
 
 `topic`, `partition` and `offset` give the position in the message log. If the device itself rejected the data, `topic`
-alone gives its location on the device. `job` is the job that rejected it, or null.
+alone gives its location on the device. `job` is the job that rejected it, or null. The last three columns
+say which step with `key=` failed, and for which row.
 """
 
 SKIPPED = pa.schema(

@@ -1,6 +1,6 @@
-"""The commands `edgewater dead-letters list|show|replay`.
+"""The commands `edgewater dead-letters list|show|discard|replay`.
 
-`list` and `show` come from the `lake` package. `replay` is defined here because it needs jobs and mappings.
+The first three come from the `lake` package. `replay` is defined here because it needs jobs and mappings.
 
 Limits: `replay` processes the newest `--limit` dead letters, and prints the reasons for FAILURES_SHOWN_MAX failures.
 """
@@ -8,20 +8,23 @@ Limits: `replay` processes the newest `--limit` dead letters, and prints the rea
 from __future__ import annotations
 
 import argparse
+import copy
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-from edgewater.errors import SettingsError
 from edgewater.settings.loading import load_settings
 from edgewater.text.escaping import escape_text
-from lake.cli.dead_letters import add_dead_letter_commands, add_filter_options, add_limit_option, parse_filter_options
-from lake.cli.shared_options import add_command, open_selected_commits
+from edgewater.text.plurals import count_of
+from lake.cli.dead_letters import add_dead_letter_commands, add_limit_option, add_selection_options, parse_selection
+from lake.cli.shared_options import DIRECTORY, add_command, open_selected_commits
+from stream_jobs.cli.rerun import locate_journal, register_changed_steps, rerun_steps
 
 if TYPE_CHECKING:
+    from lake.commits import Commits
     from lake.transaction_log.log_state import PositionState
     from stream_jobs.dead_letters.replay import ReplayOutcome
-from edgewater.text.plurals import count_of
+    from stream_jobs.jobs.job import Job
 
 __all__ = ["add_commands"]
 
@@ -30,7 +33,13 @@ FAILURES_SHOWN_MAX = 20
 
 _DESCRIPTION = """\
 Use this after you have fixed a job's step or a mapping, or upgraded Edgewater. One transaction writes the rows and
-deletes the dead letter. Dead letters that still fail are left unchanged."""
+deletes the dead letter. Dead letters that still fail are kept. A step with key= is rerun, which replaces the results
+of all its keys from the earliest selected row on."""
+
+
+class _JobFile(NamedTuple):
+    path: Path
+    job: Job
 
 
 def add_commands(parser: argparse.ArgumentParser) -> None:
@@ -46,9 +55,7 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
         "  edgewater dead-letters replay --all --config edgewater.toml --dry-run\n",
         _DESCRIPTION,
     )
-    replay.add_argument("ids", nargs="*", metavar="ID", help="from `edgewater dead-letters list`")
-    replay.add_argument("--all", action="store_true", help="replay all dead letters")
-    add_filter_options(replay)
+    add_selection_options(replay, "replay")
     add_limit_option(replay, LIMIT)
     replay.add_argument(
         "--jobs",
@@ -69,10 +76,45 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
 
 
 def _run_replay(arguments: argparse.Namespace) -> int:
-    from lake.api import Lake
-    from lake.dead_letters.search import get_dead_letter, list_dead_letters
+    from lake.dead_letters.search import get_dead_letter, is_of_stateful_step, list_dead_letters
     from lake.derived.catalog import find_job_id
     from lake.derived.catalog_listing import list_entries
+    from stream_jobs.jobs.loader import load_job
+
+    letter_filter = parse_selection(arguments)
+    loaded = [_JobFile(file, load_job(file)) for file in arguments.jobs]
+    with open_selected_commits(arguments) as commits:
+        snapshot = commits.snapshot()
+        # Dead letters and positions have the job's id, which is its name before any renaming.
+        files = {find_job_id(list_entries(snapshot), item.job.name) or item.job.name: item for item in loaded}
+        if arguments.ids:
+            ids = dict.fromkeys(arguments.ids)
+            letters = [_strip_payload(get_dead_letter(snapshot, letter_id)) for letter_id in ids]
+            total = len(letters)
+        else:
+            letters, total = list_dead_letters(snapshot, letter_filter, arguments.limit)
+            letters.reverse()
+        messages = [letter for letter in letters if not is_of_stateful_step(letter)]
+        rows_by_job: dict[str, list[Mapping[str, Any]]] = {}
+        for letter in filter(is_of_stateful_step, letters):
+            rows_by_job.setdefault(letter["job"], []).append(letter)
+        # Messages come first, because their rows may be input of the steps that are rerun.
+        outcome = _replay_messages(arguments, commits, files, messages)
+        has_new_rows = outcome.written > 0
+        for job_id, rows in rows_by_job.items():
+            outcome.add(_rerun_failed_rows(arguments, commits, job_id, files.get(job_id), rows))
+        _print_outcome(outcome, dry_run=arguments.dry_run)
+        if total > len(letters):
+            print(f"(only the newest {len(letters):,} of {total:,} were selected; raise --limit, or run it again)")
+        if has_new_rows:
+            _warn_about_stale_jobs(commits.list_positions(), [load_job().name, *files], messages)
+    return 1 if outcome.left else 0
+
+
+def _replay_messages(
+    arguments: argparse.Namespace, commits: Commits, files: Mapping[str, _JobFile], letters: Sequence[Mapping[str, Any]]
+) -> ReplayOutcome:
+    from lake.api import Lake
     from lake.devices.tombstones import TOMBSTONES_POSITION, decode_tombstones
     from stream_jobs.dead_letters.decode import DeadLetterConverter, FindWritten
     from stream_jobs.dead_letters.replay import replay_dead_letters
@@ -80,23 +122,13 @@ def _run_replay(arguments: argparse.Namespace) -> int:
     from stream_jobs.mappings.config import load_mappings
     from stream_jobs.mappings.settings import MappingSettings
 
-    letter_filter = parse_filter_options(arguments)
-    has_filter = any(value is not None for value in (letter_filter.device, letter_filter.job, letter_filter.since))
-    if bool(arguments.ids) + arguments.all + has_filter != 1:
-        raise SettingsError("select dead letters in one way: by id, with --device, --job and --since, or with --all")
-    jobs = [load_job(), *(load_job(file) for file in arguments.jobs)]
+    jobs = [load_job()]
+    for job_id, file in files.items():
+        jobs.append(copy.copy(file.job))
+        jobs[-1].name = job_id
     mappings = [] if arguments.config is None else load_mappings(arguments.config)
     settings = load_settings(MappingSettings, "mapping", file=arguments.config)
-    commits = open_selected_commits(arguments)
     lake = Lake(commits)
-    snapshot = commits.snapshot()
-    for job in jobs[1:]:
-        # Dead letters and positions have the job's id, which is its name before any renaming.
-        job.name = find_job_id(list_entries(snapshot), job.name) or job.name
-    if arguments.ids:
-        letters = [_strip_payload(get_dead_letter(snapshot, letter_id)) for letter_id in dict.fromkeys(arguments.ids)]
-    else:
-        letters = list_dead_letters(snapshot, letter_filter, arguments.limit)[0][::-1]
 
     def create_converter(written: FindWritten) -> DeadLetterConverter:
         tombstones = decode_tombstones(commits.read_position(*TOMBSTONES_POSITION).state)
@@ -104,12 +136,39 @@ def _run_replay(arguments: argparse.Namespace) -> int:
             jobs, mappings, settings.payload_bytes_max, lake.check, written, tombstones, commits.list_positions()
         )
 
-    with lake:
-        outcome = replay_dead_letters(lake, letters, create_converter, dry_run=arguments.dry_run)
-    _print_outcome(outcome, dry_run=arguments.dry_run)
-    if outcome.written:
-        _warn_about_stale_jobs(commits.list_positions(), [job.name for job in jobs], letters)
-    return 1 if outcome.left else 0
+    return replay_dead_letters(lake, letters, create_converter, dry_run=arguments.dry_run)
+
+
+def _rerun_failed_rows(
+    arguments: argparse.Namespace,
+    commits: Commits,
+    job_id: str,
+    file: _JobFile | None,
+    letters: Sequence[Mapping[str, Any]],
+) -> ReplayOutcome:
+    """Rerun each stateful step of a job that has failed for some of `letters`."""
+    from lake.dead_letters.search import format_step_letter_id
+    from stream_jobs.dead_letters.replay import ReplayOutcome
+    from stream_jobs.dead_letters.rerun_plan import FROZEN_REASON, plan_reruns
+
+    plan = plan_reruns(commits.snapshot(merged=False), job_id, None if file is None else file.job, letters)
+    outcome = ReplayOutcome(left=plan.left)
+    if file is None or not plan.reruns:
+        return outcome
+    if not arguments.dry_run:
+        register_changed_steps(commits, file.job)
+    for rerun in plan.reruns:
+        job = copy.copy(file.job)
+        job.stateful_steps = [step for step in job.stateful_steps if step.tables[0] == rerun.step]
+        print(f"rerunning step {job.stateful_steps[0].name} of job {job.name}")
+        journal = locate_journal(Path(arguments.dir or DIRECTORY), f"{job.name}-{rerun.step}")
+        changes = rerun_steps(
+            commits, job, file.path, journal, rerun.since, is_preview=arguments.dry_run, covers_backlog=True
+        )
+        outcome.written += len(changes.cleared)
+        outcome.left += [(letter_id, FROZEN_REASON) for letter_id in rerun.ids if letter_id in changes.frozen]
+        outcome.left += [(format_step_letter_id(rerun.step, row["payload"]), row["reason"]) for row in changes.failing]
+    return outcome
 
 
 def _warn_about_stale_jobs(
@@ -132,6 +191,7 @@ def _strip_payload(letter: dict[str, Any]) -> dict[str, Any]:
 
 
 def _print_outcome(outcome: ReplayOutcome, *, dry_run: bool) -> None:
+    from lake.dead_letters.search import summarize_reason
     from stream_jobs.dead_letters.replay import ReplayOutcome
 
     if outcome == ReplayOutcome():
@@ -150,6 +210,10 @@ def _print_outcome(outcome: ReplayOutcome, *, dry_run: bool) -> None:
     if outcome.left:
         print(f"{count_of(len(outcome.left), 'dead letter')} could not be replayed:")
     for identifier, reason in outcome.left[:FAILURES_SHOWN_MAX]:
-        print(f"  {escape_text(identifier)}  {escape_text(reason.strip().partition(chr(10))[0])}")
+        print(f"  {escape_text(identifier)}  {escape_text(summarize_reason(reason))}")
     if len(outcome.left) > FAILURES_SHOWN_MAX:
         print(f"  ... and {len(outcome.left) - FAILURES_SHOWN_MAX:,} more")
+    if traced := next((item for item in outcome.left if "\n" in item[1].strip()), None):
+        print(f"\n{escape_text(traced[0])} now fails with:")
+        for line in traced[1].splitlines():
+            print(f"  {escape_text(line.expandtabs())}")

@@ -126,6 +126,10 @@ def _list_effects(snapshot: InternalSnapshot, deletion: JobDeletion, is_dropping
         rows = count_of(snapshot.rows(entry.name) if entry.name in snapshot.tables else 0, "row")
         effect = f"is dropped, with its {rows}" if is_dropping else f"keeps its {rows}"
         effects.append((entry.name, "is a view, and is removed" if entry.kind == "view" else effect))
+    if deletion.dead_letters:
+        letters = f"the job's {count_of(deletion.dead_letters, 'dead letter')}"
+        kept = f"keeps {letters}; see `edgewater dead-letters discard --job {deletion.job_id}`"
+        effects.append(("dead_letters", f"loses {letters}" if is_dropping else kept))
     return sorted(effects)
 
 

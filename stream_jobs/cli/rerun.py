@@ -10,14 +10,19 @@ from collections import Counter
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from edgewater.errors import StopError
 from edgewater.text.plurals import count_of
 from edgewater.text.tables import escape_text
 from edgewater.text.units import format_duration
 
-__all__ = ["add_rerun_command"]
+if TYPE_CHECKING:
+    from lake.commits import Commits
+    from stream_jobs.engine.steps.rerun import LetterChanges
+    from stream_jobs.jobs.job import Job
+
+__all__ = ["add_rerun_command", "locate_journal", "register_changed_steps", "rerun_steps"]
 
 _DIFF_ROWS_MAX = 20
 _BAR_CHARACTERS = 30
@@ -29,7 +34,8 @@ def add_rerun_command(commands: Any, directory: str) -> None:
         "rerun",
         help="backfill: reprocess past rows with a changed job",
         formatter_class=argparse.RawDescriptionHelpFormatter,
-        description="Run the job's stateful steps over all rows in the lake, and replace their previous results. "
+        description="Run the job's stateful steps over all rows in the lake, and replace their previous results "
+        "and dead letters. "
         "Tables that are defined by SQL queries need no backfill.",
         epilog="examples:\n  edgewater jobs rerun hot.py --diff\n  edgewater jobs rerun hot.py --from 2026-01-01\n",
     )
@@ -49,12 +55,8 @@ def add_rerun_command(commands: Any, directory: str) -> None:
 def _run_backfill(arguments: argparse.Namespace) -> int:
     from lake.cli.since_option import parse_since
     from lake.commits import open_commits
-    from lake.derived.status import describe_partial_change
+    from lake.dead_letters.search import summarize_reason
     from lake.location import locate_lake
-    from stream_jobs.engine.registration import register_job
-    from stream_jobs.engine.steps.local_runner import describe_job
-    from stream_jobs.engine.steps.rerun import Rerun
-    from stream_jobs.engine.steps.step_engine import find_step_owner
     from stream_jobs.jobs.loader import load_job
 
     job = load_job(arguments.file)
@@ -64,33 +66,73 @@ def _run_backfill(arguments: argparse.Namespace) -> int:
             "cannot be backfilled"
         )
     since = parse_since(arguments.since, datetime.now(UTC), "--from") if arguments.since else None
-    journal = (arguments.dir if arguments.dir.is_dir() else Path()) / f"rerun-{job.name}.notes"
     with open_commits(locate_lake(arguments.dir) or arguments.dir) as lake:
-        snapshot = lake.snapshot()
-        if not arguments.diff and any(
-            not find_step_owner(snapshot, job.name, step) for step in describe_job(job).steps
-        ):
-            register_job(lake, job)
-        total = sum(
-            snapshot.rows(step.stream.lower()) for step in job.stateful_steps if step.stream.lower() in snapshot.tables
-        )
-        backfill = Rerun(lake, job, hashlib.sha256(arguments.file.read_bytes()).hexdigest(), journal, since)
-        if backfill.rows:
-            print(f"resuming after {count_of(backfill.rows, 'row')}")
-        backfill.compute(_ProgressBar(total, backfill.rows))
-        if sys.stderr.isatty():
-            print("\r\x1b[K", end="", file=sys.stderr)
-        if backfill.failures:
-            print(f"{count_of(len(backfill.failures), 'row')} failed; last error: {escape_text(backfill.failures[-1])}")
-        print(
-            "\n".join(line for change in backfill.iter_changes() for line in _format_diff(*change)) or "nothing changes"
-        )
-        for step, horizon in backfill.find_frozen_ends().items():
-            print(f"note: {describe_partial_change(f'step {step}', horizon)}", file=sys.stderr)
         if not arguments.diff:
-            print(f"replaced in transaction {backfill.commit()}")
-    journal.unlink()
+            register_changed_steps(lake, job)
+        journal = locate_journal(arguments.dir, job.name)
+        letters = rerun_steps(lake, job, arguments.file, journal, since, is_preview=arguments.diff)
+    if letters.cleared:
+        verb = "would be cleared" if arguments.diff else "cleared"
+        print(f"{count_of(len(letters.cleared), 'dead letter')} {verb}")
+    if letters.frozen:
+        print(
+            f"{count_of(len(letters.frozen), 'dead letter')} kept, because retention has frozen the results of that "
+            f"time; see `edgewater dead-letters list --job {job.name}`"
+        )
+    if letters.failing:
+        error = summarize_reason(letters.failing[-1]["reason"])
+        print(f"{count_of(len(letters.failing), 'row')} failed; last error: {escape_text(error)}")
     return 0
+
+
+def locate_journal(directory: Path, name: str) -> Path:
+    """Return the path of a rerun's journal, which is in the current directory if the lake is not on a disk."""
+    return (directory if directory.is_dir() else Path()) / f"rerun-{name}.notes"
+
+
+def register_changed_steps(lake: Commits, job: Job) -> None:
+    """Register `job`, if the lake has another definition of one of its stateful steps, or none."""
+    from stream_jobs.engine.registration import register_job
+    from stream_jobs.engine.steps.local_runner import describe_job
+    from stream_jobs.engine.steps.step_engine import find_step_owner
+
+    snapshot = lake.snapshot()
+    if any(not find_step_owner(snapshot, job.name, step) for step in describe_job(job).steps):
+        register_job(lake, job)
+
+
+def rerun_steps(
+    lake: Commits,
+    job: Job,
+    file: Path,
+    journal: Path,
+    since: datetime | None,
+    *,
+    is_preview: bool,
+    covers_backlog: bool = False,
+) -> LetterChanges:
+    """Rerun the stateful steps of `job`, print how their results change, and return what happens to dead letters."""
+    from lake.derived.status import describe_partial_change
+    from stream_jobs.engine.steps.rerun import Rerun
+
+    snapshot = lake.snapshot()
+    total = sum(
+        snapshot.rows(step.stream.lower()) for step in job.stateful_steps if step.stream.lower() in snapshot.tables
+    )
+    backfill = Rerun(lake, job, hashlib.sha256(file.read_bytes()).hexdigest(), journal, since)
+    if backfill.rows:
+        print(f"resuming after {count_of(backfill.rows, 'row')}")
+    backfill.compute(_ProgressBar(total, backfill.rows), covers_backlog=covers_backlog)
+    if sys.stderr.isatty():
+        print("\r\x1b[K", end="", file=sys.stderr)
+    print("\n".join(line for change in backfill.iter_changes() for line in _format_diff(*change)) or "nothing changes")
+    for step, horizon in backfill.find_frozen_ends().items():
+        print(f"note: {describe_partial_change(f'step {step}', horizon)}", file=sys.stderr)
+    letters = backfill.compare_letters()
+    if not is_preview:
+        print(f"replaced in transaction {backfill.commit()}")
+    journal.unlink()
+    return letters
 
 
 class _ProgressBar:

@@ -8,14 +8,17 @@ from msgspec.structs import replace
 
 from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.names import check_stream
+from edgewater.protocol.streams import DEAD_LETTERS
 from lake.commits import Commits
+from lake.dead_letters.search import count_dead_letters
 from lake.derived.catalog import CatalogEntry, find_job_id
 from lake.derived.catalog_change import CatalogChange, change_catalog
 from lake.derived.catalog_listing import list_entries
 from lake.derived.progress import CARRY
 from lake.derived.release import drop_rows, forget_table, release_table
 from lake.internal_snapshot import InternalSnapshot
-from lake.user_transactions.commit import commit_pending_rows
+from lake.user_transactions.commit import TableEdits, commit_pending_rows
+from lake.user_transactions.predicates import parse_predicate
 from stream_jobs.jobs.job import DEFAULT_JOB
 
 from .migration import has_old_state, remove_state
@@ -36,6 +39,7 @@ class JobDeletion:
     entries: tuple[CatalogEntry, ...]
     shared: tuple[str, ...]
     reads_log: bool
+    dead_letters: int
 
 
 def _reads_log(snapshot: InternalSnapshot, job_id: str) -> bool:
@@ -88,13 +92,15 @@ def plan_job_deletion(snapshot: InternalSnapshot, name: str) -> JobDeletion:
     ]
     if readers:
         raise RejectError(f"job {name} cannot be deleted: {', '.join(readers)}; change or delete those jobs first")
-    return JobDeletion(job_id, entries, tuple(sorted(shared)), _reads_log(snapshot, job_id))
+    dead_letters = count_dead_letters(snapshot, "job = ?", [job_id])
+    return JobDeletion(job_id, entries, tuple(sorted(shared)), _reads_log(snapshot, job_id), dead_letters)
 
 
 def delete_job(lake: Commits, name: str, *, data: bool = False) -> None:
     """Remove a job's definitions, state and positions in the log. With `data`, drop its tables too.
 
-    Otherwise the tables become the user's own. Raise RejectError as `plan_job_deletion()` does.
+    Its dead letters go with `data`. Otherwise they stay, and the tables become the user's own.
+    Raise RejectError as `plan_job_deletion()` does.
     """
 
     def plan(change: CatalogChange) -> None:
@@ -110,6 +116,10 @@ def delete_job(lake: Commits, name: str, *, data: bool = False) -> None:
         # A position without a topic tells the trimming of the log to ignore the job and its consumer group.
         change.states |= {(deletion.job_id, partition): b"" for partition in store.list_slots(deletion.job_id)}
         remove_state(change, deletion.job_id)
+        if data and deletion.dead_letters:
+            columns = change.snapshot.columns(DEAD_LETTERS)
+            letters = parse_predicate(DEAD_LETTERS, "job = ?", [deletion.job_id], columns)
+            change.edits[DEAD_LETTERS] = TableEdits([letters])
 
     commit_pending_rows(lake)
     change_catalog(lake, plan)

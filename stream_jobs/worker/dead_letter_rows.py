@@ -38,7 +38,8 @@ def build_dead_letter_rows(letters: Sequence[RejectedRecord]) -> Any:
         "received_at": [letter.record.append_time_ms * 1000 for letter in letters],
         "job": [letter.job for letter in letters],
     }
-    return pa.table(columns, schema=schema.DEAD_LETTERS)
+    absent = {field.name: pa.nulls(len(letters), field.type) for field in schema.DEAD_LETTERS}
+    return pa.table(absent | columns, schema=schema.DEAD_LETTERS)
 
 
 def build_skipped_rows(entries: Sequence[SkippedRows]) -> Any:

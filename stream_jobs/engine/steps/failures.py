@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from datetime import datetime
+import math
+from typing import Any
 
 import msgspec
 import pyarrow as pa
@@ -13,30 +14,51 @@ from stream_jobs.jobs.tracebacks import format_step_traceback
 
 from .protocol import Failure
 
-__all__ = ["CONVERSION_ERRORS", "describe_failed_row", "describe_rejected_result"]
+__all__ = ["CONVERSION_ERRORS", "describe_failed_row", "describe_rejected_result", "encode_payload", "find_origin"]
 
 CONVERSION_ERRORS = (RejectError, pa.ArrowException, OverflowError, TypeError, UnicodeError)
-_PROVENANCE_TYPES = {"device": str, "epoch": int, "seq": int, "received_at": datetime}
 
 
 def describe_failed_row(row: Row, error: RejectError, key: str, time_us: int) -> Failure:
     """Describe the failure of a call. The traceback is that of the cause of `error`."""
-    traceback = _make_encodable(format_step_traceback(error.__cause__ or error))
-    # A table or view may have anything under these names.
-    origin = {name: row[name] for name, kind in _PROVENANCE_TYPES.items() if type(row.get(name)) is kind}
-    return Failure(_encode(row), _make_encodable(str(error)), traceback=traceback, key=key, time_us=time_us, **origin)
+    return Failure(
+        encode_payload(row),
+        _make_encodable(str(error)),
+        traceback=_make_encodable(format_step_traceback(error.__cause__ or error)),
+        key=key,
+        time_us=time_us,
+        **find_origin(row),
+    )
 
 
 def describe_rejected_result(table: str, result: Row, error: Exception) -> Failure:
     values = {name: value for name, value in result.items() if value is not None}
-    return Failure(_encode(values), _make_encodable(f"table {table} does not take this result: {error}"))
+    reason = _make_encodable(f"table {table} does not take this result: {error}")
+    return Failure(encode_payload(values), reason, device=find_origin(values).get("device"))
 
 
-def _encode(row: Row) -> bytes:
+def find_origin(row: Row) -> dict[str, Any]:
+    """Return the row's device, epoch and seq, as far as it has them. A view may have anything under these names."""
+    origin: dict[str, Any] = {name: row[name] for name in ("epoch", "seq") if type(row.get(name)) is int}
+    # `devices erase` ignores the case of the column's name, and takes numbers for names.
+    for name, value in row.items():
+        if str(name).lower() == "device" and type(value) in (str, int):
+            origin["device"] = _make_encodable(str(value))
+    return origin
+
+
+def encode_payload(row: Row) -> bytes:
+    """Return the row as a JSON object. A value that JSON cannot hold becomes text."""
+    return msgspec.json.encode({_make_encodable(str(name)): _encode_value(value) for name, value in row.items()})
+
+
+def _encode_value(value: object) -> msgspec.Raw:
+    if isinstance(value, float) and not math.isfinite(value):
+        value = str(value)  # It would become null, which hides the cause of the failure.
     try:
-        return msgspec.json.encode(dict(row), enc_hook=repr)
-    except (TypeError, UnicodeError):
-        return msgspec.json.encode(ascii(row))
+        return msgspec.Raw(msgspec.json.encode(value, enc_hook=repr))
+    except (TypeError, UnicodeError, OverflowError, RecursionError):
+        return msgspec.Raw(msgspec.json.encode(ascii(value)))
 
 
 def _make_encodable(text: str) -> str:

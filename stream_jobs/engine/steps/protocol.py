@@ -5,7 +5,6 @@ All messages can be encoded with msgspec's MessagePack. Tables are Arrow IPC str
 
 from __future__ import annotations
 
-from datetime import datetime
 from typing import Protocol
 
 import msgspec
@@ -95,6 +94,7 @@ class Failure(msgspec.Struct, frozen=True):
     """A row or a result that becomes a dead letter. `payload` is its JSON.
 
     `key` and `time_us` are those of the row. They are None for a result, whose payload has them.
+    `traceback` is shown below the reason.
     """
 
     payload: bytes
@@ -102,7 +102,6 @@ class Failure(msgspec.Struct, frozen=True):
     device: str | None = None
     epoch: int | None = None
     seq: int | None = None
-    received_at: datetime | None = None
     traceback: str = ""
     key: str | None = None
     time_us: int | None = None

@@ -3,8 +3,8 @@
 Each key starts from its checkpoint at the retention horizon, if it has one, so totals and earlier results survive.
 
 Guarantees: progress is appended to a journal file part by part, so an interrupted rerun of the same job resumes where
-it stopped. The new results and checkpoints replace the old ones in one transaction. The live job then processes the
-rows that have changed since the rerun began.
+it stopped. The new results, dead letters and checkpoints replace the old ones in one transaction. The live job then
+processes the rows that have changed since the rerun began.
 
 Limits: all results are held in memory, as Arrow tables.
 """
@@ -13,16 +13,19 @@ from __future__ import annotations
 
 import copy
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
+from typing import Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
 from msgspec.structs import replace
 
 from edgewater.errors import FencedError, RejectError, RetryError
+from edgewater.protocol.streams import DEAD_LETTERS
 from edgewater.protocol.time_units import datetime_to_us, us_to_datetime
 from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock, SystemClock
@@ -38,23 +41,25 @@ from lake.query.engine import QueryLimits
 from lake.tables.schema import JOB_MEMORY
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, EVERYTHING, Span, clip_region, merge_spans
 from stream_jobs.jobs.job import Job
-from stream_jobs.jobs.keyed_state import ROW_TS_COLUMN
+from stream_jobs.jobs.keyed_state import ROW_KEY_COLUMN, ROW_TS_COLUMN
 from stream_jobs.jobs.state_store import TOMBSTONE
 
 from .feeding import Feeder, Timing
 from .history import UNKNOWN, History
 from .local_runner import LocalRunner
 from .pauses import update_pause
-from .protocol import StepDescription, decode_rows, encode_rows
+from .protocol import Failure, StepDescription, decode_rows, encode_rows
 from .rerun_journal import JournalEntry, append_entry, read_entries
 from .results import Range, conform_results, list_result_keys, plan_results, read_results
 from .retention import group_slots, list_horizons
 from .state_entries import StateTable, encode_history, load_histories
+from .status import combine_progress
 from .step_engine import find_step_owner
 from .step_input import StepInput, check_step_input, create_history
+from .step_letters import StepLetters, combine_letter_edits
 from .verification import verify_keys
 
-__all__ = ["Rerun"]
+__all__ = ["LetterChanges", "Rerun"]
 
 _ATTEMPTS_MAX = 30
 _PAUSE_US = 120_000_000
@@ -68,6 +73,21 @@ class _Share:
     histories: dict[str, History] = field(default_factory=dict)
     starts: dict[str, int] = field(default_factory=dict)
     idle_results: set[tuple[str, int]] = field(default_factory=set)
+
+
+@dataclass(slots=True)
+class LetterChanges:
+    """The effect of a rerun on dead letters.
+
+    Attributes:
+        cleared: The ids of those whose rows now succeed, or have been deleted.
+        frozen: The ids of those that stay, because their rows are before the retention horizon.
+        failing: The `step_table`, `payload` and `reason` of each row that fails in the rerun.
+    """
+
+    cleared: set[str] = field(default_factory=set)
+    frozen: set[str] = field(default_factory=set)
+    failing: list[dict[str, Any]] = field(default_factory=list)
 
 
 class Rerun:
@@ -91,16 +111,22 @@ class Rerun:
         self._identity = f"{lake.lake_id} {version} {self._describe_origin(snapshot)}"
         self._shares: dict[str, dict[tuple[int, ...], _Share]] = {step.id: {} for step in self._job.steps}
         self._results: dict[str, list[pa.Table]] = {}
+        self._failures: dict[str, list[Failure]] = {step.id: [] for step in self._job.steps}
         self.rows = 0
-        self.failures: list[str] = []
         for entry in read_entries(journal, self._identity):
             self._apply(entry)
 
-    def compute(self, on_progress: Callable[[int], None] = lambda _: None) -> None:
-        """Process the remaining rows. After each part, call `on_progress` with the total number of rows done."""
+    def compute(self, on_progress: Callable[[int], None] = lambda _: None, *, covers_backlog: bool = False) -> None:
+        """Process the remaining rows. After each part, call `on_progress` with the total number of rows done.
+
+        The live job does not read these rows again. With `covers_backlog`, those that it has not processed yet get
+        their results even if they are before `since`.
+        """
         snapshot = self._take_snapshot()
         for source in self._list_sources(snapshot):
             check_step_input(source.step, source.plan, read_retentions(snapshot.progress, source.plan.tables))
+            if covers_backlog:
+                self._since = min(self._since, _find_backlog_start(source))
             shares = self._shares[source.step.id]
             remaining = {*range(SLOTS)}.difference(*shares)
             for horizon, group in group_slots(snapshot.progress, source.step.id, remaining).items():
@@ -114,6 +140,26 @@ class Rerun:
             ranges = self._list_ranges(source)
             for table in source.step.tables:
                 yield table, read_results(source, table, ranges), self._get_results(table) or pa.table({})
+
+    def compare_letters(self) -> LetterChanges:
+        """Return what `commit()` would do to the dead letters of the steps."""
+        changes = LetterChanges()
+        for source in self._list_sources(self._take_snapshot()):
+            letters = self._build_letters(source)
+            changes.failing += letters.select(["step_table", "payload", "reason"]).to_pylist()
+            times = letters[ROW_TS_COLUMN].cast(pa.int64()).to_pylist()
+            failing = Counter(zip(letters[ROW_KEY_COLUMN].to_pylist(), times, strict=True))
+            ranges: dict[str, list[range]] = {}
+            for key, start, end in self._list_ranges(source):
+                ranges.setdefault(key, []).append(range(start, end))
+            for letter_id, (key, time_us) in StepLetters(source, self._job_id).locate().items():
+                if failing[key, time_us]:
+                    failing[key, time_us] -= 1
+                elif any(time_us in times_us for times_us in ranges.get(key, ())):
+                    changes.cleared.add(letter_id)
+                elif time_us >= self._since:
+                    changes.frozen.add(letter_id)
+        return changes
 
     def find_frozen_ends(self) -> dict[str, int]:
         """Return the time before which results stay as they are, for each step that has frozen results."""
@@ -163,6 +209,7 @@ class Rerun:
         """Return what the journal depends on. Once a horizon has moved, its remaining rows may be gone."""
         return [
             (
+                source.step.id,
                 source.definition,
                 self._find_lost_horizon(source),
                 group_slots(snapshot.progress, source.step.id, range(SLOTS)),
@@ -226,7 +273,7 @@ class Rerun:
             for table, parts in part.results.items():
                 if (rows := conform_results(self._lake, table, parts, part.failures)) is not None:
                     entry.results[table] = encode_rows(rows)
-            entry.failures = [failure.reason for failure in part.failures]
+            entry.failures = part.failures
             self._record(entry)
             if part.rows:
                 on_progress(self.rows)
@@ -242,18 +289,19 @@ class Rerun:
         share.starts |= entry.starts
         share.idle_results.update(entry.idle_results)
         self.rows += entry.rows
-        self.failures += entry.failures
+        self._failures[entry.step] += entry.failures
         for table, content in entry.results.items():
             self._results.setdefault(table, []).append(decode_rows(content))
 
     # Replacing
 
     def _list_ranges(self, source: StepInput) -> list[Range]:
-        """Return the stored results that are replaced."""
+        """Return the stored results and dead letters that are replaced."""
         shares = self._shares[source.step.id]
         by_slot = {slot: share for slots, share in shares.items() for slot in slots}
         ranges = [(key, at, at + 1) for share in shares.values() for key, at in share.idle_results if at >= self._since]
-        for key in list_result_keys(source, Span(self._since, AFTER_ALL)):
+        failed_keys = StepLetters(source, self._job_id).list_keys(self._since)
+        for key in failed_keys | list_result_keys(source, Span(self._since, AFTER_ALL)):
             if (share := by_slot.get(create_history(source.step, key).slot)) is not None:
                 start = share.starts.get(key, share.progress.horizon)
                 ranges.append((key, max(start, self._since), AFTER_ALL))
@@ -265,10 +313,15 @@ class Rerun:
         rows = pa.concat_tables(self._results[table], promote_options="permissive")
         return self._lake.check(table, rows.filter(pc.field(ROW_TS_COLUMN) >= us_to_datetime(self._since)))
 
+    def _build_letters(self, source: StepInput) -> pa.Table:
+        letters = StepLetters(source, self._job_id).build(self._failures[source.step.id], self._clock.time_us())
+        return letters.filter(pc.field(ROW_TS_COLUMN) >= us_to_datetime(self._since))
+
     def _commit_once(self, snapshot: InternalSnapshot) -> int:
         changes: dict[str, Replacement] = {}
         store = snapshot.progress
         state_rows = []
+        letter_edits = []
         links = [update_pause(store, step.id, None) for step in self._job.steps]
         for source in self._list_sources(snapshot):
             step = source.step
@@ -276,9 +329,12 @@ class Rerun:
             if find_step_owner(snapshot, self._job.name, step) != self._job_id:
                 raise RejectError(f"the lake has another definition of step {step.name}, or none; start the job first")
             changes |= {table: plan_results(source, table, self._get_results(table), ranges) for table in step.tables}
+            letter_edits.append(StepLetters(source, self._job_id).plan(self._build_letters(source), ranges))
             state_rows.append(self._build_state_rows(snapshot, step))
             for slots, share in self._shares[step.id].items():
                 links += [store.update_progress(step.id, self._finish(source, share, slot), slot) for slot in slots]
+        if letters := combine_letter_edits(snapshot, letter_edits):
+            changes[DEAD_LETTERS] = letters
         if any(rows.num_rows for rows in state_rows):
             changes[JOB_MEMORY] = Replacement(pa.concat_tables(state_rows))
         return commit_replacements(self._lake, changes, links)
@@ -304,3 +360,19 @@ class Rerun:
             excluded_before=max(live.excluded_before, share.progress.excluded_before),
             applied_from=live.applied_from,
         )
+
+
+def _find_backlog_start(source: StepInput) -> int:
+    """Return the time of the earliest row for which the stored results may be missing or outdated."""
+    snapshot = source.snapshot
+    slots = [snapshot.progress.read_progress(source.step.id, slot) or Progress() for slot in range(SLOTS)]
+    progress = combine_progress(slots)
+    if progress.definition != source.definition:
+        return BEFORE_ALL
+    spans = [
+        *source.slicer.find_affected(lambda table: snapshot.journal.find_changes(table, progress.processed)),
+        *source.slicer.find_affected(lambda table: find_uncommitted_region(snapshot, table)),
+        *progress.provisional,
+        *(span for slot in slots for span in slot.invalid),
+    ]
+    return min((span.start for span in spans), default=AFTER_ALL)

@@ -12,6 +12,7 @@ from edgewater.protocol.decoding_types import prepare_type
 from lake.derived.progress import Progress
 
 from .history import History
+from .protocol import Failure
 
 __all__ = ["JournalEntry", "append_entry", "read_entries"]
 
@@ -36,7 +37,7 @@ class JournalEntry(msgspec.Struct):
     idle_results: list[tuple[str, int]] = []
     rows: int = 0
     results: dict[str, bytes] = {}
-    failures: list[str] = []
+    failures: list[Failure] = []
 
 
 def append_entry(path: Path, entry: JournalEntry) -> None:

@@ -1,18 +1,15 @@
-"""Turn what a stateful step has returned into changes to its tables and to `dead_letters`."""
+"""Turn what a stateful step has returned into changes to its tables."""
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterator, Sequence
 
-import msgspec
 import pyarrow as pa
 
 from lake.commits import Commits
 from lake.derived.replacement import Replacement
 from lake.internal_snapshot import InternalSnapshot
 from lake.tables.row_regions import span_condition
-from lake.tables.schema import DEAD_LETTERS
 from lake.tables.sql_quoting import quote_identifier
 from lake.tables.staging import Removal
 from lake.transaction_log.regions import Span
@@ -24,7 +21,7 @@ from .failures import CONVERSION_ERRORS, describe_rejected_result
 from .protocol import Failure
 from .step_input import KEY, StepInput, make_relation
 
-__all__ = ["Range", "build_dead_letters", "conform_results", "list_result_keys", "plan_results", "read_results"]
+__all__ = ["Range", "conform_results", "list_result_keys", "plan_results", "read_results"]
 
 Range = tuple[str, int, int]
 """The results of a key from a row time up to, but not including, another."""
@@ -143,26 +140,3 @@ def _plan_removal(source: StepInput, table: str, ranges: Sequence[Range]) -> Rem
 
 def _split(ranges: Sequence[Range]) -> Iterator[Sequence[Range]]:
     return (ranges[start : start + _PREDICATE_KEYS_MAX] for start in range(0, len(ranges), _PREDICATE_KEYS_MAX))
-
-
-def build_dead_letters(
-    snapshot: InternalSnapshot, job: str, failures: Sequence[Failure], *, is_replay: bool
-) -> pa.Table:
-    """Return a dead letter for each failure. In a replay, those that the lake has already are left out."""
-    written = Counter[tuple[bytes, str]]()
-    if is_replay and "dead_letters" in snapshot.tables:
-        sql = "SELECT payload, reason FROM dead_letters WHERE job = ? AND payload IN (SELECT unnest(?))"
-        found = snapshot.query(sql, [job, [failure.payload for failure in failures]]).arrow().to_pylist()
-        written.update(_identify(row["payload"], row["reason"]) for row in found)
-    letters = []
-    for failure in failures:
-        written[identity := _identify(failure.payload, failure.reason)] -= 1
-        if written[identity] < 0:
-            reason = f"{failure.reason}\n{failure.traceback}" if failure.traceback else failure.reason
-            letters.append({**msgspec.structs.asdict(failure), "reason": reason, "job": job})
-    return pa.Table.from_pylist(letters, DEAD_LETTERS)
-
-
-def _identify(payload: bytes, reason: str) -> tuple[bytes, str]:
-    """A reason starts with the step or table. The rest may change with the job's file."""
-    return payload, reason.partition(":")[0]

@@ -170,14 +170,16 @@ class StepInput:
         rows += "" if rows_max is None else f' ORDER BY "{TIME}" LIMIT {rows_max}'
         return self.query(f'FROM ({rows}) ORDER BY "{KEY}", "{TIME}", {self._order_ties()}', starts=bounds)
 
+    def list_key_types(self) -> list[tuple[str, str]]:
+        """Return the name of each key column, and the SQL type in which results store it."""
+        fields = pa.schema([self.schema.field(name) for name in self.step.key])
+        return [(column.name, SQL_TYPES[column.type]) for column in find_storable_columns(fields, self.step.input)]
+
     def name_result_key(self, columns: Sequence[str]) -> str:
         """Return SQL for the key of a result in a table with these columns."""
-        types = find_storable_columns(pa.schema([self.schema.field(name) for name in self.step.key]), self.step.input)
         values = [
-            f"TRY_CAST({quote_identifier(column.name)} AS {SQL_TYPES[column.type]})"
-            if column.name in columns
-            else "NULL"
-            for column in types
+            f"TRY_CAST({quote_identifier(name)} AS {sql_type})" if name in columns else "NULL"
+            for name, sql_type in self.list_key_types()
         ]
         key = f"json_array({', '.join(values)})::VARCHAR"
         return f"coalesce({ROW_KEY_COLUMN}::VARCHAR, {key})" if ROW_KEY_COLUMN in columns else key

@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from edgewater.limits import KIB, MIB
+from edgewater.protocol.streams import DEAD_LETTERS
 from edgewater.system.clock import Clock
 from lake.commits import Commits
 from lake.derived.frozen_results import find_excluded_before, find_unapplied_changes, has_results
@@ -33,11 +34,12 @@ from stream_jobs.jobs.state_store import StateEntries
 from .feeding import Feeder, Part, Timing
 from .history import UNKNOWN, History
 from .protocol import StepRunner
-from .results import build_dead_letters, conform_results, list_result_keys, plan_results
+from .results import conform_results, list_result_keys, plan_results
 from .retention import list_horizons
 from .state_entries import StateTable, encode_history, load_histories, mark_rewound
 from .status import REPORTED_SPANS_MAX, combine_progress
 from .step_input import StepInput, create_history
+from .step_letters import StepLetters, combine_letter_edits
 from .verification import verify_keys
 
 __all__ = ["CHECKPOINT_BYTES_PER_DAY", "CHECKPOINT_INTERVAL_S", "PassReport", "StepShare"]
@@ -172,13 +174,17 @@ class StepShare:
 
         verification = verify_keys(source, changed, horizon, self.histories, find_history)
         self._report_ignored(verification.ignored)
-        # Results that were committed after the last checkpoint may be of rows that no longer exist.
-        for key in list_result_keys(source, Span(changed[0].start, AFTER_ALL)) if is_first else ():
+        for key in self._list_keys_with_outcomes(source, changed[0].start) if is_first else ():
             if (history := find_history(key)) is not None:
                 history.read_from(max(history.last + 1, changed[0].start))
                 verification.changed.add(key)
         self._unsaved |= verification.changed
         self._pending.update(key for key in verification.changed if self.histories[key].resume is not None)
+
+    def _list_keys_with_outcomes(self, source: StepInput, start_us: int) -> set[str]:
+        """Results and dead letters that were committed after the last checkpoint may be of rows that are gone."""
+        failed = StepLetters(source, self._states.job).list_keys(start_us)
+        return failed | list_result_keys(source, Span(start_us, AFTER_ALL))
 
     def _collect_changes(self, source: StepInput) -> Region:
         snapshot = source.snapshot
@@ -297,12 +303,12 @@ class StepShare:
             if change := plan_results(source, table, rows, part.replaced):
                 changes[table] = change
                 report.results += 0 if change.appended is None else change.appended.num_rows
-        if part.failures:
-            letters = build_dead_letters(
-                source.snapshot, self._states.job, part.failures, is_replay=bool(part.replaced)
-            )
-            changes |= {"dead_letters": Replacement(letters)} if letters.num_rows else {}
-            report.dead_letters += letters.num_rows
+        if part.failures or part.replaced:
+            letters = StepLetters(source, self._states.job)
+            edit = letters.plan(letters.build(part.failures, self._clock.time_us()), part.replaced)
+            report.dead_letters += edit.new
+            if change := combine_letter_edits(source.snapshot, [edit]):
+                changes[DEAD_LETTERS] = change
         return changes
 
     def _is_checkpoint_due(self, *, has_results: bool) -> bool:

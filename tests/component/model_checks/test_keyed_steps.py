@@ -163,5 +163,5 @@ def test_sessions_match_a_loop_despite_deletes_power_losses_kills_and_rebalances
     rows = world.lake.snapshot().query("FROM readings").dicts()
     found = sorted(world.query("SELECT row_ts, n, sum FROM sessions"))
     assert found == loop_over(rows, key, FIRST + timedelta(minutes=now))
-    letters = world.column("SELECT payload FROM dead_letters")
-    assert len(letters) == len({*letters}) >= sum(row["value"] == 13 for row in rows)
+    letters = sorted(world.query("SELECT row_ts, device, seq FROM dead_letters"))
+    assert letters == sorted((row["ts"], row["device"], row["seq"]) for row in rows if row["value"] == 13)

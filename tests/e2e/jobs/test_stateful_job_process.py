@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -101,4 +102,23 @@ def test_row_that_exceeds_the_step_time_or_memory_limit_is_a_dead_letter_and_lea
     assert here.snapshot().query("SELECT rows FROM counts").dicts() == [{"rows": 1}, {"rows": 2}]
     loops, eats = here.snapshot().query("SELECT reason FROM dead_letters").dicts()
     assert "ran for more than 4 s" in loops["reason"]
+    assert "Traceback" in loops["reason"]
     assert "took more than 20,000,000 bytes" in eats["reason"]
+
+
+def test_replay_beside_the_running_job_processes_its_failed_rows(tmp_path: Path) -> None:
+    file, fixed, place = tmp_path / "changes.py", tmp_path / "fixed.py", tmp_path / "lake"
+    file.write_text(JOB.replace('state["rows"] += 1', 'state["rows"] += 1; assert row["value"] != 13'))
+    fixed.write_text(JOB)
+    rows = rows_of(random.Random(4), 30)
+    failing = sum(row["value"] == 13 for row in rows)
+    assert failing
+    command = edgewater("worker", "run", "--job", file, "--lake", place, "--name", "job", *no_log())
+    with open_commits(place, create=True) as here:
+        here.write({"readings": table_of(rows)})
+    with Product(tmp_path / "run", "job", [*command, "--run-dir", str(tmp_path / "run")]), lake.open(place) as opened:
+        until(lambda: len(opened.query("FROM dead_letters").dicts()) == failing, what="the dead letters")
+        replay = edgewater("dead-letters", "replay", "--job", "changes", "--jobs", fixed, "--dir", place)
+        subprocess.run(replay, check=True)
+        assert opened.query("FROM dead_letters").dicts() == []
+        assert sorted(map(result, opened.query("FROM changes").dicts())) == expected(load_job(fixed), rows)

@@ -67,6 +67,7 @@ def landed_lake(directory: Path) -> lake.Lake:
             "seq": [2, 2, None, 1],
             "received_at": [moment(0), moment(1), moment(2), moment(3)],
             "job": [None, "alerts", None, None],
+            **{name: [None] * 4 for name in ("step_table", "row_key", "row_ts")},
         },
         schema=DEAD_LETTERS,
     )

@@ -13,6 +13,7 @@ import { joinWith, moment, onPhone, safeLines, safeText, soft } from "../shared/
 /** @import { Column } from "../shared/table.js" */
 
 const USUAL_LAG_BATCHES = 100;
+const DEFAULT_JOB = "readings";
 const KINDS = { view: "view", batch: "step", keyed: "key= step", stored: "stored", final: "final" };
 
 /** @param {Api.JobTable} table */
@@ -110,18 +111,34 @@ function listStepNotices({ job, failing }) {
   );
 }
 
-/** @param {{ id: string }} props */
-function DeadLetter({ id }) {
+/** @param {{ id: string, job: string | null }} props */
+function ReplayAdvice({ id, job }) {
+  if (!job || job === DEFAULT_JOB) {
+    return html`
+      <p class="soft">Fix the cause, then replay it. This command shows what would be written:</p>
+      <${StackCommand} text="edgewater dead-letters replay ${quoteForShell(id)} --dry-run" />
+    `;
+  }
+  const options = `--job ${quoteForShell(job)} --jobs ${quoteForShell(`${job}.py`)}`;
+  return html`
+    <p class="soft">Fix the job, then process its failed rows. Give the path of its file after --jobs:</p>
+    <${StackCommand} text="edgewater dead-letters replay ${options}" />
+  `;
+}
+
+/** @param {{ id: string, job: string | null }} props */
+function DeadLetter({ id, job }) {
   /** @type {() => Promise<{ text: string }>} */
   const load = () => get("letter", { id });
   const { data, error, reload } = useRequest(load, []);
   return html`
     <div class="inside">
-      <p class="soft">The newest one, as it was received:</p>
+      <p class="soft">The newest one:</p>
       <${ErrorNotice} error=${error} reload=${reload} />
       ${data && html`<pre>${safeLines(data.text)}</pre>`}
-      <p class="soft">Fix the cause, then replay it. This command shows what would be written:</p>
-      <${StackCommand} text="edgewater dead-letters replay ${quoteForShell(id)} --dry-run" />
+      <${ReplayAdvice} id=${id} job=${job} />
+      <p class="soft">Or delete this one without processing it:</p>
+      <${StackCommand} text="edgewater dead-letters discard ${quoteForShell(id)}" />
     </div>
   `;
 }
@@ -139,7 +156,7 @@ function DeadLetterGroup({ group: { reason, count, job, devices, last, newest } 
   return html`
     <details onToggle=${() => setShownId(shownId || newest)}>
       <summary><span>${safeText(reason || "no reason")}</span>${soft(joinWith(", ", facts.filter(Boolean)))}</summary>
-      ${shownId && html`<${DeadLetter} id=${shownId} />`}
+      ${shownId && html`<${DeadLetter} id=${shownId} job=${job} />`}
     </details>
   `;
 }
@@ -152,7 +169,7 @@ function DeadLetters({ letters: { groups, count, shown } }) {
   return html`
     <section id="letters">
       <h2>Dead letters</h2>
-      <p class="soft">Data that could not be written, with the reason. It is kept until you replay it.</p>
+      <p class="soft">Data that could not be written, with the reason. It is kept until you replay or discard it.</p>
       ${count ? html`<ul class="letters">${items}</ul>` : html`<p>None. All received data was written.</p>`}
       ${count > shown && html`<p class="soft">Showing the newest ${formatFixed(shown)} of ${formatFixed(count)}.</p>`}
     </section>

@@ -356,7 +356,9 @@ def test_jobs_groups_dead_letters_by_reason_newest_first(tmp_path: Path) -> None
         assert (found["count"], found["shown"], sum(one["count"] for one in found["groups"])) == (4, 4, 4)
         assert found["groups"][0]["newest"] == "pi6/3/1"
         assert all("\n" not in one["reason"] for one in found["groups"])
-        assert page.get("/api/letter", params={"id": "edgewater.batches/0/7"}).json()["text"]
+        shown = page.get("/api/letter", params={"id": "edgewater.batches/0/7#2"}).json()["text"]
+        assert "received  2026-09-21 14:13:21Z" in shown
+        assert 'File "job.py", line 3' in shown
         assert "there is no dead letter" in page.get("/api/letter", params={"id": "nix"}).json()["error"]
 
 

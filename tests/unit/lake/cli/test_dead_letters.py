@@ -18,7 +18,7 @@ from edgewater.protocol.wire import encode_batch, encode_close, encode_columns
 from lake.cli.dead_letters import add_dead_letter_commands
 from lake.cli.since_option import parse_since
 from lake.dead_letters.payload_preview import format_message_preview
-from lake.dead_letters.search import format_payload
+from lake.dead_letters.search import format_payload, summarize_reason
 from tests.support.data.landed_lake import EPOCHS, TRACEBACK, landed_lake
 
 _RAW = "--raw into a file or a pipe gives all"
@@ -139,6 +139,37 @@ def test_show_of_an_unknown_id_says_how_to_list_ids(directory: str, wrong: str) 
 def test_directory_without_a_lake_is_an_error_with_advice(tmp_path: Path) -> None:
     with pytest.raises(StopError, match=r"there is no lake in .*`edgewater up --dir"):
         _run("list", "--dir", str(tmp_path))
+
+
+@pytest.mark.parametrize(
+    ("reason", "summary"),
+    [
+        ('step a raised\nTraceback:\n  File "a.py", line 3\n    f()\nValueError: x\nmore\n', "step a: ValueError: x"),
+        ("step a raised\nTypeError: no frames\n", "step a: TypeError: no frames"),
+        ('step a: KeyError: 1 (a.py:3)\nTraceback:\n  File "a.py", line 3\n', "step a: KeyError: 1 (a.py:3)"),
+        (None, ""),
+    ],
+)
+def test_summary_of_a_reason_names_the_exception(reason: str | None, summary: str) -> None:
+    assert summarize_reason(reason) == summary
+
+
+@pytest.mark.parametrize(
+    ("selection", "left"), [(["--device", "pi4"], 2), (["edgewater.batches/0/7#2"], 3), (["--all"], 0)]
+)
+def test_discard_deletes_the_selection_only_after_a_confirmation(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], selection: list[str], left: int
+) -> None:
+    landed_lake(tmp_path / "lake")
+    command = ["discard", "--dir", str(tmp_path), *selection]
+    with pytest.raises(StopError, match="add --yes"):
+        _run(*command)
+    assert f"This deletes {4 - left} dead letter" in capsys.readouterr().out
+    assert len(_ids(str(tmp_path), capsys)) == 4
+    assert _run(*command, "--yes") == 0
+    capsys.readouterr()
+    assert len(_ids(str(tmp_path), capsys)) == left
+    assert _ids(str(tmp_path), capsys, "--job", "alerts") == []
 
 
 def test_since_accepts_a_time_or_an_age() -> None:
