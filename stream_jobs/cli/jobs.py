@@ -27,6 +27,7 @@ from stream_jobs.worker.settings import WorkerSettings
 if TYPE_CHECKING:
     from lake.internal_snapshot import InternalSnapshot
     from stream_jobs.jobs.job import Job
+    from stream_jobs.jobs.keyed_state import StatefulStep
 
 __all__ = ["add_jobs_commands"]
 
@@ -147,15 +148,13 @@ def _check_against_lake(job: Job, directory: str) -> tuple[InternalSnapshot, lis
 
 def _describe_job(job: Job, snapshot: InternalSnapshot | None = None) -> list[str]:
     rows = [("step", "stream", "tables", "line")]
-    for step in job.steps:
-        code = getattr(step.function, "__code__", None)
-        rows.append((step.name, step.stream, ", ".join(step.tables), str(code.co_firstlineno) if code else "-"))
+    rows += [(step.name, step.stream, ", ".join(step.tables), _find_line(step.function)) for step in job.steps]
     lines = [f"job {job.name}", *(f"  {line}" for line in align_columns(rows) if job.steps)]
     if job.stateful_steps:
         stateful_rows = [("step", "stream", "tables", "state", "line")]
         for definition in job.stateful_steps:
-            state = f"{', '.join(definition.state) or 'nothing'} by {', '.join(definition.key)}"
-            line = str(definition.function.__code__.co_firstlineno)
+            state = f"{_describe_state(definition)} by {', '.join(definition.key)}"
+            line = _find_line(definition.function)
             stateful_rows.append((definition.name, definition.stream, ", ".join(definition.tables), state, line))
         lines += [f"  {line}" for line in align_columns(stateful_rows)]
     if job.queries or job.stateful_steps:
@@ -165,6 +164,18 @@ def _describe_job(job: Job, snapshot: InternalSnapshot | None = None) -> list[st
         schema = ", ".join(f"{name} {kind}" for name, kind in columns.items()) if columns else "as they are sent"
         lines.append(f"stream {stream}: columns {schema}")
     return lines
+
+
+def _describe_state(step: StatefulStep) -> str:
+    if step.codec is not None:
+        return f"{type(step.state).__name__} with a codec"
+    return ", ".join(map(str, step.state)) or "nothing"
+
+
+def _find_line(function: object) -> str:
+    """Return the first line of a step's function. A partial function or a callable object has none."""
+    code = getattr(function, "__code__", None)
+    return "-" if code is None else str(code.co_firstlineno)
 
 
 def _describe_plans(job: Job, snapshot: InternalSnapshot | None) -> list[str]:

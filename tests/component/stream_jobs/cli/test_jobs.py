@@ -88,6 +88,26 @@ def test_check_prints_the_plan_of_each_table(tmp_path: Path, capsys: pytest.Capt
     assert note == "note: the columns of machines are not known, so the plan of sites may change"
 
 
+@pytest.mark.parametrize(
+    ("options", "function", "ending"),
+    [
+        ("state=object(), codec=(repr, eval)", "lambda row, state: None", "object with a codec by device 4"),
+        ("state=[1], codec=(repr, eval)", "lambda row, state: None", "list with a codec by device 4"),
+        ("state={'n': 0}", "partial(lambda limit, row, state: None, 5)", "n by device -"),
+    ],
+)
+def test_check_lists_a_step_with_any_state_or_callable(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], options: str, function: str, ending: str
+) -> None:
+    path = tmp_path / "model.py"
+    path.write_text(
+        "from functools import partial\nfrom edgewater import Job\njob = Job('model')\n"
+        f"job.step(stream='readings', table='scores', key='device', {options})({function})\n"
+    )
+    assert main(["jobs", "check", str(path)]) == 0
+    assert " ".join(capsys.readouterr().out.splitlines()[2].split()).endswith(ending)
+
+
 def test_check_reports_the_line_of_an_error_without_a_traceback(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
