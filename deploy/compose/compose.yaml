@@ -153,6 +153,7 @@ services:
       - gateway-certificate:/certificates/gateway
       - controller-certificate:/certificates/controller
       - alarms-certificate:/certificates/alarms
+      - mapping-certificate:/certificates/mapping
       - console-certificate:/certificates/console
       - import-certificate:/certificates/import
       - cli-certificate:/certificates/local
@@ -189,6 +190,24 @@ services:
       - ./config:/config:ro,z
       - alarms:/data
       - alarms-certificate:/certificates/alarms:ro
+
+  # It needs [[mappings]] in the settings, and starts only with COMPOSE_PROFILES=mapping.
+  mapping:
+    <<: *service
+    profiles: [mapping]
+    command: mapping run --config /config/edgewater.toml --run-dir edgewater-data/run
+    networks: [services, outside]
+    ports: ["${BIND_ADDRESS:-0.0.0.0}:8086:8086"]
+    environment:
+      <<: *log
+      EDGEWATER_MAPPING__MQTT: mqtts://mqtt:8883
+      EDGEWATER_MAPPING__IDENTITY: /certificates/mapping
+      EDGEWATER_MAPPING__HTTP_HOST: 0.0.0.0
+      EDGEWATER_MAPPING__HTTP_CERTIFICATE_DIR: /certificates/mapping
+      HTTP_TOKEN: ${HTTP_TOKEN:-}
+    volumes:
+      - ./config:/config:ro,z
+      - mapping-certificate:/certificates/mapping:ro
 
   gateway:
     <<: *service
@@ -296,4 +315,5 @@ volumes:
   device-tokens:
   gateway-certificate:
   import-certificate:
+  mapping-certificate:
   mqtt-certificate:

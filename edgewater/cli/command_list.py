@@ -53,7 +53,7 @@ COMMANDS = {
         "set a deployed function's passwords and keys",
     ),
     "login": ("edge_agent.cli.login:add_login_command", "log in to deploy from another machine than the server"),
-    "mapping": ("stream_jobs.cli.mapping:add_commands", "ingest MQTT messages from third-party devices"),
+    "mapping": ("stream_jobs.cli.mapping:add_commands", "ingest MQTT, Kafka and HTTP messages of other senders"),
     "gateway": (
         "edgewater_server.cli.gateway:add_gateway_command",
         "serve the HTTP gateway for calling functions on devices",

@@ -38,6 +38,7 @@ __all__ = [
     "REVOKED",
     "client_context",
     "identity_file_versions",
+    "public_server_context",
     "read_certificate_info",
     "server_context",
 ]
@@ -77,6 +78,23 @@ def server_context(directory: Path) -> ssl.SSLContext:
     context = _ReloadingContext(ssl.PROTOCOL_TLS_SERVER)
     context.verify_mode = ssl.CERT_REQUIRED
     return context.watch(directory, partial(_load_identity, directory=directory))
+
+
+def public_server_context(directory: Path) -> ssl.SSLContext:
+    """Return a server context that asks for no client certificate. The certificate may be from any CA.
+
+    Raises:
+        SettingsError: The key or the certificate in `directory` is missing or invalid.
+    """
+
+    def configure(context: ssl.SSLContext) -> None:
+        try:
+            context.load_cert_chain(directory / CERTIFICATE, directory / KEY, password="")
+        except OSError as error:  # ssl.SSLError too
+            reason = "they do not match, or are not PEM files" if isinstance(error, ssl.SSLError) else error.strerror
+            raise SettingsError(f"cannot load {CERTIFICATE} and {KEY} from {directory}: {reason}") from None
+
+    return _ReloadingContext(ssl.PROTOCOL_TLS_SERVER).watch(directory, configure)
 
 
 def read_certificate_info(directory: Path) -> CertificateInfo:

@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import fnmatch
 import functools
-import os
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import datetime
-from pathlib import Path
 from typing import Any, Literal
 
-from edgewater.errors import StopError
 from edgewater.settings.toml_table import TomlTable
 from edgewater.text.durations import parse_duration_seconds
 from edgewater.text.tables import escape_text
@@ -22,7 +19,6 @@ from .schedules import WeeklySchedule
 
 __all__ = [
     "FIELD",
-    "SECRET_PREFIXES",
     "AlarmRule",
     "DeviceDetails",
     "DeviceFilter",
@@ -30,11 +26,9 @@ __all__ = [
     "ResultExport",
     "fill_template",
     "parse_seconds",
-    "resolve_secret",
     "sanitize_field",
 ]
 
-SECRET_PREFIXES = ("env:", "file:")
 FIELD = re.compile(r"\{([\w.]+)\}")
 _FIELD_CHARACTERS_MAX = 200
 
@@ -49,26 +43,6 @@ def parse_seconds(table: TomlTable, key: str) -> float:
         table.fail(f'{key} = {value} has no unit: "{value}s"?', key)
     with table.errors_at(key):
         return parse_duration_seconds(str(value))
-
-
-def resolve_secret(reference: str) -> str:
-    """Return the secret that `env:NAME` or `file:PATH` refers to. Return any other string unchanged.
-
-    Raise StopError if the secret cannot be read. The error message never contains the secret.
-    """
-    kind, _, location = reference.partition(":")
-    if f"{kind}:" not in SECRET_PREFIXES:
-        return reference
-    if kind == "env":
-        if location not in os.environ:
-            raise StopError(f"there is no environment variable {location}; set it for the alarms service")
-        return os.environ[location]
-    try:
-        return Path(location).expanduser().read_text("utf-8-sig").strip()
-    except UnicodeDecodeError:
-        raise StopError(f"{location} is not UTF-8 text; save it with that encoding") from None
-    except OSError as error:
-        raise StopError(f"{location} cannot be read: {error.strerror}") from None
 
 
 def sanitize_field(text: str) -> str:

@@ -24,9 +24,10 @@ import msgspec
 from edgewater.errors import RejectError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
+from edgewater.settings.secret_references import SECRET_PREFIXES
 from edgewater.system.atomic_files import Sync, open_replacement
 
-from .config_types import SECRET_PREFIXES, Receiver
+from .config_types import Receiver
 from .schedules import WeeklySchedule
 
 __all__ = ["DESTINATIONS_FILE", "Destination", "DestinationBook", "split_receiver"]

@@ -14,12 +14,13 @@ from typing import Any
 
 from edgewater.errors import SettingsError, quote_value
 from edgewater.protocol.mqtt_url import parse_mqtt_url
+from edgewater.settings.secret_references import SECRET_PREFIXES
 from edgewater.settings.sections import suggest_name
 from edgewater.settings.toml_table import TomlTable
 from stream_jobs.jobs.loader import load_module
 
 from .calls.receiver import CallReceiver, parse_call_receiver
-from .config_types import FIELD, SECRET_PREFIXES, Receiver, parse_seconds
+from .config_types import FIELD, Receiver, parse_seconds
 from .keys import BROKER_KEYS, CALL_KEYS, MAIL_KEYS, RECEIVER_KINDS, RECEIVER_OPTIONS, RESULT_KEYS
 from .notification import FIELDS
 from .receivers.addresses import parse_mail_server, parse_web_address

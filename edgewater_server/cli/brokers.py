@@ -157,7 +157,7 @@ def _list_mapping_topics(file: Path | None) -> list[str]:
         return []
     from stream_jobs.mappings.config import load_mappings
 
-    return [mapping.topic for mapping in load_mappings(file) if not mapping.kafka]
+    return [mapping.topic for mapping in load_mappings(file) if mapping.uses_mqtt]
 
 
 def _print_mosquitto_configuration(arguments: argparse.Namespace) -> int:

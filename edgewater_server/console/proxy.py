@@ -7,7 +7,6 @@ each request. The pages and redirects use relative addresses, so only the cookie
 
 from __future__ import annotations
 
-import ipaddress
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -16,14 +15,13 @@ from urllib.parse import urlsplit
 
 from edgewater.errors import SettingsError, quote_value, redact_url
 from edgewater.system.listen_addresses import format_host_port
+from edgewater.system.trusted_proxies import Address, Network, parse_peer_address, parse_trusted_proxies
 
 from .settings import ConsoleSettings
 
 __all__ = ["ProxyConfig", "PublicUrl", "looks_forwarded", "parse_proxy_config"]
 
 Scope = Mapping[str, Any]
-_Address = ipaddress.IPv4Address | ipaddress.IPv6Address
-_Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 _DEFAULT_PORTS = {"http": 80, "https": 443}
 _URL = re.compile(
@@ -55,7 +53,7 @@ class ProxyConfig:
     """The console's public URL and its trusted proxies. By default it has neither."""
 
     url: PublicUrl | None = None
-    networks: tuple[_Network, ...] = ()
+    networks: tuple[Network, ...] = ()
 
     def check_peer(self, scope: Scope) -> str:
         """Return the reason to reject a request that bypasses the proxies, or "" if it is acceptable."""
@@ -76,11 +74,11 @@ class ProxyConfig:
         client = _get_peer(scope)
         # Each proxy appends its peer. Whatever precedes the first untrusted address was written by the client.
         hops = ",".join(_get_headers(scope, b"x-forwarded-for")).split(",")
-        while hops and self._is_trusted(client) and (previous := _parse_address(hops.pop())) is not None:
+        while hops and self._is_trusted(client) and (previous := parse_peer_address(hops.pop())) is not None:
             client = previous
         return "" if client is None else str(client)
 
-    def _is_trusted(self, address: _Address | None) -> bool:
+    def _is_trusted(self, address: Address | None) -> bool:
         return address is not None and any(address in network for network in self.networks)
 
 
@@ -96,8 +94,7 @@ def looks_forwarded(scope: Scope) -> bool:
 
 def parse_proxy_config(settings: ConsoleSettings) -> ProxyConfig:
     """Parse `url` and `trusted_proxies`. Raise SettingsError if one is invalid."""
-    entries = filter(None, map(str.strip, settings.trusted_proxies.split(",")))
-    networks = tuple(_parse_network(entry) for entry in entries)
+    networks = parse_trusted_proxies(settings.trusted_proxies, "[console] trusted_proxies")
     if networks and not settings.url:
         raise SettingsError(
             "[console] trusted_proxies needs [console] url, the address that browsers use, such as "
@@ -123,38 +120,9 @@ def _parse_url(text: str) -> PublicUrl:
     return PublicUrl(parts.scheme, hostname, host, parts.path.rstrip("/") + "/")
 
 
-def _parse_network(text: str) -> _Network:
-    try:
-        network = ipaddress.ip_network(text, strict=False)
-    except ValueError:
-        raise SettingsError(
-            f"[console] trusted_proxies has {quote_value(text)}; write addresses or networks, as in "
-            "127.0.0.1,10.42.0.0/16"
-        ) from None
-    if network.prefixlen == 0:
-        raise SettingsError(
-            f"[console] trusted_proxies has {text}, which would trust every client; give the proxies' own network"
-        )
-    return network
-
-
 def _get_headers(scope: Scope, header_name: bytes) -> list[str]:
     return [value.decode("latin-1") for name, value in scope["headers"] if name.lower() == header_name]
 
 
-def _get_peer(scope: Scope) -> _Address | None:
-    return _parse_address((scope.get("client") or [""])[0])
-
-
-def _parse_address(text: str) -> _Address | None:
-    """Parse an IP address, or return None. Some proxies append the client's port."""
-    text = text.strip()
-    if text.startswith("["):
-        text = text[1:].partition("]")[0]
-    elif text.count(":") == 1:
-        text = text.partition(":")[0]
-    try:
-        address = ipaddress.ip_address(text.partition("%")[0])
-    except ValueError:
-        return None
-    return getattr(address, "ipv4_mapped", None) or address
+def _get_peer(scope: Scope) -> Address | None:
+    return parse_peer_address((scope.get("client") or [""])[0])

@@ -71,7 +71,7 @@ def _list_mapping_checks(file: Path, default_urls: str) -> Iterator[_Check]:
 
     settings = load_settings(MappingSettings, "mapping", file=file)
     for mapping in load_mappings(file):
-        urls = "" if mapping.kafka else mapping.mqtt or default_urls
+        urls = (mapping.mqtt or default_urls) if mapping.uses_mqtt else ""
         for url in parse_broker_urls(urls) if urls else ():
             probe = functools.partial(
                 MqttProbe, url, mapping.consumer_name, [mapping.topic], identity=settings.identity

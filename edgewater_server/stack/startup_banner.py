@@ -35,6 +35,7 @@ def format_banner(
     join: str = "",
     console: str = "",
     gateway: str = "",
+    mapping_url: str = "",
     loaded: Mapping[str, Sequence[str]] | None = None,
 ) -> str:
     """Return the banner.
@@ -54,6 +55,7 @@ def format_banner(
     ]
     lines += [f"  HTTP    {url}{_format_port_note(taken, 'http')}" for url in http_urls]
     lines += [
+        *([f"  writes  {mapping_url}   (for webhooks and InfluxDB's clients)"] if mapping_url else ()),
         *([f"  calls   {gateway}/f/NAME/"] if gateway else ()),
         f"  log     {addresses.bootstrap_servers}   (for Kafka clients)",
         f"  lake    {addresses.lake}",

@@ -37,6 +37,7 @@ from edgewater_server.stack import console_service
 from edgewater_server.stack.controller_service import start_controller, wait_for_controller
 from edgewater_server.stack.gateway_service import start_gateway
 from edgewater_server.status.data_directory import check_port, choose_port, find_free_ports
+from edgewater_server.status.raw_values import as_mapping, as_string
 from edgewater_server.status.service_logs import format_log_line
 from lake.stores.paths import TABLES
 
@@ -162,6 +163,8 @@ class UpCommand:
     def _format_banner(self, addresses: StackAddresses, seconds: float) -> str:
         options = self.options
         job_workers = name_job_workers(options.jobs)
+        mapping_status = self._stack.supervisor.status("mapping") if self._configuration.has_mappings else None
+        mapping_port = as_mapping((mapping_status or {}).get("http"))
         return format_banner(
             options.directory,
             addresses,
@@ -176,6 +179,7 @@ class UpCommand:
                 self._console_port, options.directory, self._host, options.config
             ),
             gateway=self._gateway,
+            mapping_url=as_string(mapping_port.get("url")),
             loaded=list_loaded_items(self._stack.supervisor, self._agent, job_workers, self._configuration),
         )
 

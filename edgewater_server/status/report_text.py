@@ -65,6 +65,7 @@ class StatusRenderer:
             self._add_functions()
             self._add_jobs()
             self._add_alarm_counts()
+            self._add_http()
             self._add_processes()
             self._add_throughput()
             self._add_lake()
@@ -146,6 +147,23 @@ class StatusRenderer:
             )
         if rows:
             self._add_table(["PROCESS", "STATE", "PID", "SINCE", "RESTARTS", "MEMORY", ""], rows, "llrrrrl")
+
+    def _add_http(self) -> None:
+        rows = []
+        for entry in (entry for service in self.document["bridges"] for entry in service["http"]):
+            last_at_s = entry["last_accepted_at"]
+            rows.append(
+                [
+                    escape_text(entry["mapping"]) or "(none)",
+                    escape_text(entry["url"]),
+                    _format_count(entry["accepted"]),
+                    "-" if last_at_s is None else _format_time(last_at_s, self.document["at"]),
+                    _format_count(entry["refused"]),
+                    escape_text(entry["last_refusal"]),
+                ]
+            )
+        if rows:
+            self._add_table(["HTTP MAPPING", "ADDRESS", "ACCEPTED", "LAST", "REFUSED", "LAST REFUSAL"], rows, "llrrrl")
 
     def _add_throughput(self) -> None:
         document = self.document

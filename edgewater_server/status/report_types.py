@@ -18,6 +18,7 @@ __all__ = [
     "DeviceSection",
     "DeviceStats",
     "FunctionStats",
+    "HttpStats",
     "LakeStats",
     "MaintenanceStats",
     "OpenAlarm",
@@ -77,6 +78,17 @@ class BrokerConnection(TypedDict):
     state: str
 
 
+class HttpStats(TypedDict):
+    """The HTTP requests of a mapping. If `mapping` is "", they are those that had no valid token."""
+
+    mapping: str
+    url: str
+    accepted: int
+    refused: int
+    last_accepted_at: float | None
+    last_refusal: str
+
+
 class BridgeStats(TypedDict):
     """The counters of a bridge, which moves rows from MQTT to the log."""
 
@@ -89,6 +101,7 @@ class BridgeStats(TypedDict):
     duplicates: int
     refused: int
     dead_letters: int
+    http: list[HttpStats]
 
 
 class StepFailure(TypedDict):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from .raw_values import StackObservation, StatusFields, as_int, as_mapping, as_mappings, as_number, as_string
-from .report_types import BridgeStats, BrokerStats, FunctionStats, PartitionProgress, WorkerStats
+from .report_types import BridgeStats, BrokerStats, FunctionStats, HttpStats, PartitionProgress, WorkerStats
 
 __all__ = ["get_bridge_stats", "get_broker_stats", "get_function_stats", "get_worker_stats"]
 
@@ -38,7 +38,26 @@ def get_bridge_stats(name: str, now: StackObservation, before: StackObservation 
         "duplicates": as_int(file.get("duplicates")),
         "refused": as_int(file.get("refused")),
         "dead_letters": as_int(file.get("dead_letters")),
+        "http": _list_http_stats(file),
     }
+
+
+def _list_http_stats(file: StatusFields) -> list[HttpStats]:
+    port = as_mapping(file.get("http"))
+    entries = [entry for entry in as_mappings(file.get("mappings")) if entry.get("http")]
+    if port.get("refused"):
+        entries.append(port)
+    return [
+        {
+            "mapping": as_string(entry.get("mapping")),
+            "url": as_string(port.get("url")),
+            "accepted": as_int(entry.get("messages")),
+            "refused": as_int(entry.get("refused")),
+            "last_accepted_at": as_number(entry.get("last_message_at")),
+            "last_refusal": as_string(entry.get("last_refusal")),
+        }
+        for entry in entries
+    ]
 
 
 def get_worker_stats(name: str, now: StackObservation, before: StackObservation | None) -> WorkerStats:

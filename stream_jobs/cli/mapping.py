@@ -202,7 +202,8 @@ def _run_check(arguments: argparse.Namespace) -> int:
             raise SettingsError("--payload needs its --topic, because the topic selects the mapping")
         for mapping in mappings:
             preset = f", preset {mapping.preset}" if mapping.preset else ""
-            print(escape_text(f"{mapping.name}: {mapping.topic} -> {mapping.stream}{preset} ({mapping.place})"))
+            source = f"HTTP {mapping.topic}" if mapping.http_token else mapping.topic
+            print(escape_text(f"{mapping.name}: {source} -> {mapping.stream}{preset} ({mapping.place})"))
         return 0
     matching = [mapping for mapping in mappings if topic_matches(mapping.topic, arguments.topic)]
     if not matching:

@@ -32,6 +32,7 @@ from stream_jobs.jobs.append_buffer import AppendBuffer, SchemaCheck, concat_chu
 from stream_jobs.jobs.job import DEFAULT_JOB, KNOWN_STREAMS, Job, parse_failed_step
 from stream_jobs.mappings.batch_rows import BatchColumns
 from stream_jobs.mappings.decode import DecodedItem, MessageDecoder
+from stream_jobs.mappings.formats.line_protocol import find_line_precision
 from stream_jobs.mappings.rules import READINGS_TEXT, Mapping
 from stream_jobs.worker.dead_letter_rows import DEAD_LETTERS
 from stream_jobs.worker.decoding import AcceptedRecord, DeduplicationResult
@@ -184,10 +185,13 @@ class DeadLetterConverter:
         mapping = next((mapping for mapping in self._mappings if mapping.name == match[1]), None)
         if mapping is None:
             raise RejectError(f"mapping {match[1]} rejected it; name the file that has it with --config")
+        decoder = MessageDecoder(mapping, self._payload_bytes_max)
+        precision = find_line_precision(letter.reason[match.end() :]) if mapping.format == "influx" else None
         try:
-            items = MessageDecoder(mapping, self._payload_bytes_max).decode(
-                letter.topic, letter.payload, letter.received_at_us
-            )
+            if precision is None:
+                items = decoder.decode(letter.topic, letter.payload, letter.received_at_us)
+            else:
+                items = decoder.decode_line(letter.topic, letter.payload, precision, letter.received_at_us)
         except DecodeError as error:
             raise RejectError(f"mapping {mapping.name}: {error}") from None
         if not items:

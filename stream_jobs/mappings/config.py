@@ -28,6 +28,7 @@ from edgewater.protocol.mqtt_url import parse_broker_urls
 from edgewater.protocol.streams import READINGS, check_user_stream
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, LOG_SHARDS, LOG_TABLES
 from edgewater.settings.loading import get_declared_fields
+from edgewater.settings.secret_references import SECRET_PREFIXES
 from edgewater.settings.sections import suggest_name
 from edgewater.settings.toml_file import TomlFile
 from edgewater.settings.toml_table import TomlTable
@@ -89,6 +90,7 @@ KEYS: Map[str, tuple[str, str]] = {
     "sasl_username": ("text", "the user name at that Kafka"),
     "sasl_password_file": ("text", "file that contains that user's password"),
     "ca_file": ("text", "PEM file with the CAs of that Kafka (default: the system's)"),
+    "http_token": ("text", 'take HTTP requests with this token instead: "file:PATH" or "env:NAME"; see docs/http.md'),
     "preset": ("text", f"a built-in mapping: {', '.join(PRESETS)}"),
     "format": ("text", f"encoding of the payloads: {', '.join(FORMATS)} (default: json, or a plain value)"),
     "rebirth": (
@@ -156,6 +158,7 @@ def _parse_document(document: TomlFile) -> tuple[Mapping, ...]:
 
 
 def _parse_mapping(table: TomlTable) -> Mapping:
+    http_token = _parse_http_token(table)
     _check_keys(table)
     name = table.values.get("name")
     if name is None:
@@ -170,9 +173,9 @@ def _parse_mapping(table: TomlTable) -> Mapping:
     kafka = _parse_kafka_topic(table)
     topic = table.text("topic")
     topic_in_key = bool(kafka and (topic or preset))
-    topic = topic or _choose_default_topic(kafka, preset)
+    topic = topic or ("#" if http_token else _choose_default_topic(kafka, preset))
     if not topic:
-        table.fail('this mapping has no topic; write topic = "..." (an MQTT filter), preset = "..." or kafka = "..."')
+        table.fail('this mapping has no topic; write topic = "..." (an MQTT filter), preset, kafka or http_token')
     _apply_check(table, "topic", _check_topic_filter, topic)
     if preset is None and "device" not in table:
         table.fail('this mapping has no device; write device = "{1}" for level 1 of the topic, counted from 0')
@@ -189,6 +192,8 @@ def _parse_mapping(table: TomlTable) -> Mapping:
     else:
         rules = _apply_check(table, "device", preset.rules, device)
     rules = tuple(_apply_overrides(rule, table, columns) for rule in rules)
+    if http_token and preset is not None and preset.has_webhook:
+        rules = tuple(dataclasses.replace(rule, topic="#") for rule in rules)
     if payload_format == "influx" and preset is None:
         rules = (_adapt_to_line_protocol(rules[0], has_reading="reading" in table),)
     return Mapping(
@@ -198,6 +203,7 @@ def _parse_mapping(table: TomlTable) -> Mapping:
         kafka=kafka,
         source=_parse_source(table),
         topic_in_key=topic_in_key,
+        http_token=http_token,
         stream=stream,
         preset=preset_name,
         format=payload_format,
@@ -223,7 +229,7 @@ def _parse_format(table: TomlTable) -> str:
     name: str = table.values.get("format", "json")
     if name not in FORMATS:
         table.fail(_format_unknown("format", name, list(FORMATS)), "format")
-    if table.flag("rebirth") and (name != "sparkplug" or "kafka" in table):
+    if table.flag("rebirth") and (name != "sparkplug" or "kafka" in table or "http_token" in table):
         table.fail('rebirth is for a mapping of MQTT topics with format = "sparkplug"', "rebirth")
     if name in _FORMAT_PRESETS:
         if table.values.get("preset", _FORMAT_PRESETS[name]) != _FORMAT_PRESETS[name]:
@@ -306,6 +312,21 @@ def _parse_kafka_topic(table: TomlTable) -> str:
     if kafka in _OWN_TOPICS:
         table.fail(f"kafka is {kafka}, in which Edgewater keeps its rows; choose another topic", "kafka")
     return kafka
+
+
+def _parse_http_token(table: TomlTable) -> str:
+    """Return the reference to the token, or "" if the mapping takes no HTTP requests. No error shows the value."""
+    if "http_token" not in table:
+        return ""
+    reference = table.values["http_token"]
+    if not isinstance(reference, str) or not reference.startswith(SECRET_PREFIXES):
+        table.fail('this file gets copied and displayed, so write http_token = "file:PATH" or "env:NAME"', "http_token")
+    for key in ("mqtt", "kafka"):
+        if key in table:
+            table.fail(f"a mapping reads from {key} or takes HTTP requests; write two mappings for both", key)
+    if str(table.values.get("topic")).startswith("/"):
+        table.fail("a request's topic is its path without the first slash; remove that slash", "topic")
+    return reference
 
 
 class _SourceConnection(KafkaConnection):

@@ -33,6 +33,7 @@ from edgewater.protocol.streams import READINGS
 from .column_values import CellValue, build_row
 from .device_names import DeviceNames
 from .formats.detection import describe_binary
+from .formats.line_protocol import parse_point
 from .formats.parsers import PARSERS
 from .formats.sparkplug_nodes import SparkplugNodes
 from .items import Item, split_items
@@ -329,6 +330,24 @@ class MessageDecoder:
         except RejectError as error:
             raise DecodeError(str(error)) from None
         return self.decode_value(topic, value, received_us)
+
+    def decode_line(self, topic: str, line: bytes, precision: str, received_us: int) -> list[DecodedItem]:
+        """Like `decode()`, for one line of line protocol whose sender is told of errors.
+
+        A timestamp that is not valid is therefore an error, and is not replaced with the time of receipt.
+        """
+        check_payload_size(line, self._payload_bytes_max)
+        point = parse_point(line, precision)
+        items = self.decode_value(topic, [point], received_us)
+        timestamp = point["timestamp"]
+        if items and timestamp is not None:
+            is_other_unit = bool(precision) and items[0].time_us != timestamp // 1000
+            if items[0].time_received or is_other_unit:
+                text = quote_value(line.decode())
+                raise DecodeError(
+                    f"{text} has a time outside the years 2000 to 2099; check the precision and the clock"
+                )
+        return items
 
     def _decode_sparkplug(
         self, nodes: SparkplugNodes, topic: str, payload: bytes, received_us: int

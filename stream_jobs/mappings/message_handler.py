@@ -1,4 +1,4 @@
-"""Decode third-party messages from MQTT or Kafka by the rules of a mapping, and count and report the problems.
+"""Decode third-party messages from MQTT, Kafka or HTTP by the rules of a mapping, and count and report the problems.
 
 An undecodable message is encoded as a dead letter, a record with its payload and the reason, which the caller appends
 to the log. Problems are reported through the `alarm` callback. It raises a service alert, which is a warning in the
@@ -110,7 +110,7 @@ class MappingMessageHandler:
         """`on_devices_seen` is called with the devices that have sent data since its last call."""
         self.mapping = mapping
         self.counts = MappingCounters()
-        self._decoder = MessageDecoder(mapping, payload_bytes_max)
+        self.decoder = MessageDecoder(mapping, payload_bytes_max)
         self._clock = clock
         self._alarm = alarm
         self._dead_letters = dead_letters
@@ -125,17 +125,28 @@ class MappingMessageHandler:
         self, topic: str, payload: bytes, received_us: int, *, retained: bool = False
     ) -> tuple[list[DecodedItem], bytes | None]:
         """Return the message's items and, if it is undecodable, its dead letter. Call `report_activity()` regularly."""
-        counts = self.counts
-        counts.messages += 1
+        self.counts.messages += 1
         try:
-            items = self._decoder.decode(topic, payload, received_us)
+            items = self.decoder.decode(topic, payload, received_us)
         except DecodeError as error:
-            dead_letter = self._dead_letters.encode(self.mapping.name, topic, payload, str(error), received_us)
-            counts.dead_letters += dead_letter is not None
-            counts.dead_letters_dropped += dead_letter is None
-            return [], dead_letter
+            return [], self.reject(topic, payload, str(error), received_us)
         if not items:
-            counts.ignored += 1
+            self.counts.ignored += 1
+        self.count_items(topic, payload, items, received_us, retained=retained)
+        return items, None
+
+    def reject(self, topic: str, payload: bytes, reason: str, received_us: int) -> bytes | None:
+        """Count an undecodable message. Return its dead letter, or None if there are too many."""
+        dead_letter = self._dead_letters.encode(self.mapping.name, topic, payload, reason, received_us)
+        self.counts.dead_letters += dead_letter is not None
+        self.counts.dead_letters_dropped += dead_letter is None
+        return dead_letter
+
+    def count_items(
+        self, topic: str, payload: bytes, items: Sequence[DecodedItem], received_us: int, *, retained: bool = False
+    ) -> None:
+        """Count the rows and devices of a decoded message, and report its problems."""
+        counts = self.counts
         is_live = not (retained or payload in _AVAILABILITY_PAYLOADS or _is_availability_topic(topic))
         activity = self._activity
         rows_by_device = activity.rows if is_live else activity.indirect_rows
@@ -149,18 +160,17 @@ class MappingMessageHandler:
                 activity.clock_offsets_us[item.device] = item.time_us - received_us
             if item.left_out:
                 self._report_skipped_values(topic, item.left_out)
-        if self._decoder.device_names.collisions or self._decoder.device_names.twins:
+        if self.decoder.device_names.collisions or self.decoder.device_names.twins:
             self._report_name_collisions()
-        return items, None
 
     def on_connect(self) -> None:
         """Note a new connection to the source, before which messages may have been missed."""
-        if self._decoder.sparkplug is not None:
-            self._decoder.sparkplug.forget_aliases()
+        if self.decoder.sparkplug is not None:
+            self.decoder.sparkplug.forget_aliases()
 
     def take_rebirth_request(self) -> tuple[str, bytes] | None:
         """Return the topic and payload to publish if the last message needs the births of its Sparkplug node."""
-        nodes = self._decoder.sparkplug
+        nodes = self.decoder.sparkplug
         topic = nodes.take_rebirth_topic(self._clock.monotonic_s()) if nodes and self.mapping.rebirth else None
         return None if topic is None else (topic, encode_rebirth_request(self._clock.time_us()))
 
@@ -168,7 +178,7 @@ class MappingMessageHandler:
         """Decode an array of objects with the same layout. For any other message, return None; call `handle()` then."""
         if payload[:1] != b"[" or _is_availability_topic(topic):
             return None
-        items = self._decoder.decode_array(topic, payload, received_us)
+        items = self.decoder.decode_array(topic, payload, received_us)
         if items is not None:
             self._count_uniform(items, 1, [received_us] * len(items.devices))
         return items
@@ -186,7 +196,7 @@ class MappingMessageHandler:
         """
         if any(map(_is_availability_topic, {*topics})) or not _AVAILABILITY_PAYLOADS.isdisjoint(payloads):
             return 0
-        items = self._decoder.decode_uniform(topics, payloads, received_us)
+        items = self.decoder.decode_uniform(topics, payloads, received_us)
         if items is None:
             return 0
         added = add(items)
@@ -240,7 +250,7 @@ class MappingMessageHandler:
             self._alarm(f"mapping {self.mapping.name}: a value on {quote_value(topic)} is left out: {reasons[0]}")
 
     def _report_name_collisions(self) -> None:
-        names = self._decoder.device_names
+        names = self.decoder.device_names
         for device, (first, second) in names.collisions.items():
             self._alarm(
                 f"mapping {self.mapping.name}: {quote_value(first)} and {quote_value(second)} are both the "

@@ -26,6 +26,8 @@ class Preset:
     device: str
     rules: Callable[[str], tuple[MappingRule, ...]]
     ignore_topics: tuple[str, ...] = ()
+    has_webhook: bool = False
+    """Whether the payload alone names the device, so that a request may have any path."""
 
 
 _SWITCH_VALUES = {"ON": 1.0, "OFF": 0.0}
@@ -228,10 +230,11 @@ PRESETS = {
         _rules_with_unpacker("#", vendor_formats.unpack_thingsboard),
     ),
     "things-network": Preset(
-        "v3/APPLICATION/devices/DEVICE/up of The Things Stack",
+        "v3/APPLICATION/devices/DEVICE/up of The Things Stack, or its webhook",
         "v3/#",
         "{3}",
         _rules_with_unpacker("+/+/devices/+/up", vendor_formats.unpack_things_network),
+        has_webhook=True,
     ),
     "chirpstack": Preset(
         "application/ID/device/EUI/event/... of ChirpStack",

@@ -76,7 +76,7 @@ class MappingRule:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Mapping:
-    """One `[[mappings]]` table. `topic` is the MQTT filter to subscribe to, or the filter for Kafka records."""
+    """One `[[mappings]]` table. `topic` is the MQTT filter to subscribe to, or the filter for other sources."""
 
     name: str
     topic: str
@@ -88,6 +88,8 @@ class Mapping:
     """The connection to the Kafka cluster that has that topic, or None for the process's message log."""
     topic_in_key: bool = False
     """Whether a record's key is the MQTT topic of its message."""
+    http_token: str = ""
+    """Where the token is, as `env:NAME` or `file:PATH`, if the mapping takes HTTP requests instead of MQTT."""
     stream: str = READINGS
     preset: str = ""
     format: str = "json"
@@ -98,6 +100,10 @@ class Mapping:
     rules: tuple[MappingRule, ...]
     place: str = ""
     """The file and line of the definition, for messages."""
+
+    @property
+    def uses_mqtt(self) -> bool:
+        return not (self.kafka or self.http_token)
 
     @property
     def function(self) -> str:

@@ -1,4 +1,4 @@
-"""The mapping process: receive third-party messages over MQTT and append their rows to the message log.
+"""The mapping process: receive third-party messages and append their rows to the message log.
 
 A mapping is a set of rules that turns such messages into rows. "Session" here means an MQTT session. A "producer
 session" is something else: a numbered series of batches in the log (see `collector.py`).
@@ -6,6 +6,7 @@ session" is something else: a numbered series of batches in the log (see `collec
 A single thread runs an event loop with one MQTT session per mapping and broker. Each message is decoded immediately.
 Its rows are collected for `flush_interval_s` and appended as a batch, or earlier if the broker waits for
 acknowledgements (see `flush_schedule.py`). Mappings of Kafka topics run in their own threads; see `kafka_source.py`.
+HTTP requests arrive in another thread, and are decoded in this loop; see `http_source/`.
 
 Guarantees: at least once. A message is acknowledged to its broker once the log has its rows (acks=all). `kill -9` loses
 nothing that the broker's session holds: unacknowledged messages are redelivered and may be written twice. Messages
@@ -27,7 +28,7 @@ import select
 import threading
 import time
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from edgewater.protocol.mqtt_url import parse_broker_urls
 from edgewater.system.clock import Clock, SystemClock
@@ -47,6 +48,9 @@ from .message_handler import DeadLetterEncoder, DeviceActivity, MappingMessageHa
 from .pubacks import PendingMessage, PubackQueue
 from .rules import Mapping
 from .settings import MappingSettings
+
+if TYPE_CHECKING:
+    from .http_source.source import HttpSource
 
 __all__ = ["MappingService"]
 
@@ -136,7 +140,7 @@ class MappingService:
                 for url in parse_broker_urls(handler.mapping.mqtt or settings.mqtt)
             ]
             for handler in handlers
-            if not handler.mapping.kafka
+            if handler.mapping.uses_mqtt
         ]
         self._kafka_mappings = [
             KafkaMapping(handler, settings, self._clock, self._alert) for handler in handlers if handler.mapping.kafka
@@ -145,6 +149,14 @@ class MappingService:
         self._numbers = BatchNumbering(settings.devices_max, lambda: secrets.randbits(32))
         self._log_writer = log_writer(settings, self._numbers, self._clock, self._on_durable, self._alert)
         self._collector = BatchCollector(settings.batch_rows_max, self._log_writer.sessions.name_for_device)
+        self._http: HttpSource | None = None
+        if http_handlers := [handler for handler in handlers if handler.mapping.http_token]:
+            from .http_source import source
+
+            self._http = source.HttpSource(
+                http_handlers, settings, self._clock, self._alert, self._collector, self._log_writer
+            )
+        self._uses_log_writer = bool(self._sessions or http_handlers)
         self._status = StatusFile(settings.run_dir or None, settings.name)
         self._device_files = PresenceFiles(settings.run_dir, settings.name, self._devices, self._clock.time_us())
         self._durable_batches = self._durable_rows = 0
@@ -163,12 +175,17 @@ class MappingService:
         try:
             for kafka_mapping in self._kafka_mappings:
                 kafka_mapping.start()
+            if self._http is not None:
+                self._http.server.start()
+                _log.info("accepting HTTP requests at %s", self._http.server.url)
             while not self._stopping:
                 self._run_once()
             self._shut_down()
             with self._devices_lock:
                 self._device_files.write_last(self._clock.time_us())
         finally:
+            if self._http is not None:
+                self._http.server.stop()
             for kafka_mapping in self._kafka_mappings:
                 kafka_mapping.stop()
             for session in self._sessions:
@@ -180,9 +197,9 @@ class MappingService:
 
     @property
     def _log_writers(self) -> list[MappingLogWriter]:
-        """One writer for all MQTT mappings together, and one for each Kafka mapping."""
+        """One writer for all MQTT and HTTP mappings together, and one for each Kafka mapping."""
         return [
-            *([self._log_writer] if self._sessions else []),
+            *([self._log_writer] if self._uses_log_writer else []),
             *(kafka_mapping.log_writer for kafka_mapping in self._kafka_mappings),
         ]
 
@@ -197,12 +214,16 @@ class MappingService:
         for kafka_mapping in self._kafka_mappings:
             if kafka_mapping.failure is not None:
                 raise kafka_mapping.failure
+        if self._http is not None and self._http.server.failure is not None:
+            raise self._http.server.failure
         if now_s >= self._tick_at_s:
             self._tick_at_s = now_s + _TICK_INTERVAL_S
-            if self._sessions:
+            if self._uses_log_writer:
                 self._log_writer.tick(now_s)
                 self._tick_mqtt(now_s)
         self._poll_sockets(now_s)
+        if self._http is not None and self._has_capacity:
+            self._http.decode_step()
         self._flush_if_due(self._clock.monotonic_s())
         self._append_and_acknowledge()
         now_s = self._clock.monotonic_s()
@@ -225,6 +246,8 @@ class MappingService:
         for session in self._sessions:
             session.acknowledge()
             session.handler.report_activity()
+        if self._http is not None:
+            self._http.acknowledge()
 
     def _tick_mqtt(self, now_s: float) -> None:
         if self._has_capacity:
@@ -251,6 +274,8 @@ class MappingService:
         for connection in connections:
             connection.register(poll, reading=has_capacity)
         unread = has_capacity and any(connection.unread for connection in connections)
+        if self._http is not None:
+            unread |= (has_capacity and bool(self._http.queue.admitted)) or self._http.is_flush_due(now_s)
         if not unread and any(len(session.acknowledgements) >= _FLOOD_MESSAGES for session in self._sessions):
             time.sleep(_GATHER_S)
             now_s += _GATHER_S
@@ -315,18 +340,22 @@ class MappingService:
         )
 
     def _flush_if_due(self, now_s: float) -> None:
-        if now_s >= self._flush_due_s():
+        if now_s >= self._flush_due_s() or (self._http is not None and self._http.is_flush_due(now_s)):
             self._flush()
 
     def _flush(self) -> None:
         now_s = self._clock.monotonic_s()
         for session in self._sessions:
             session.flush_schedule.on_flush(now_s, len(session.acknowledgements))
+        if self._http is not None:
+            self._http.on_flush(now_s)
         for batch in self._collector.take_batches(everything=True):
             self._log_writer.put(batch)
 
     def _on_durable(self, entry: LogEntry) -> None:
         """Count an entry that is now durable, and release the messages that were waiting for it."""
+        if self._http is not None:
+            self._http.queue.note_progress()
         if isinstance(entry, MappedBatch):
             self._durable_batches += 1
             self._durable_rows += entry.rows
@@ -342,6 +371,11 @@ class MappingService:
         deadline_s = time.monotonic() + self._settings.stop_timeout_s
         for kafka_mapping in self._kafka_mappings:
             kafka_mapping.stop()
+        if self._http is not None:
+            self._http.queue.is_closed = True
+            while self._http.queue.admitted and self._log_writer.ready and time.monotonic() < deadline_s:
+                self._http.decode_step()
+                self._append_and_acknowledge()
         self._flush()
         self._drain(deadline_s)
         for device, value in self._numbers.close_idle_sessions(everything=True):
@@ -373,9 +407,12 @@ class MappingService:
 
     def _write_status(self, state: str) -> None:
         kafka_mappings = self._kafka_mappings
+        http = self._http
+        http_handlers = http.handlers.values() if http else ()
         counts = [
             *(sessions[0].counts for sessions in self._sessions_by_mapping),
             *(source.counts for source in kafka_mappings),
+            *(handler.counts for handler in http_handlers),
         ]
         writers = self._log_writers
         states = {session.connection.state for session in self._sessions}
@@ -415,7 +452,9 @@ class MappingService:
                 }
                 for sessions in self._sessions_by_mapping
             ]
-            + [source.status() for source in kafka_mappings],
+            + [source.status() for source in kafka_mappings]
+            + ([http.get_mapping_status(name) for name in http.handlers] if http else []),
+            http=http.get_status() if http else None,
             **self._alerts.get_status_fields(),
         )
 

@@ -2,14 +2,15 @@
 
 The mapping process turns third-party messages into rows in the message log.
 
-Limits: memory is bounded by about four times `in_flight_bytes_max`, plus about 500 bytes per device.
+Limits: memory is bounded by about four times `in_flight_bytes_max`, plus about 500 bytes per device. HTTP adds
+about three times `http_body_bytes_max`.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
-from edgewater.limits import MIB
+from edgewater.limits import KIB, MIB
 from edgewater.protocol.dead_letter_records import PAYLOAD_BYTES_MAX
 from edgewater.protocol.mqtt_url import MQTT_URL_DEFAULT
 from edgewater.settings.loading import setting, shared_section
@@ -73,6 +74,20 @@ class MappingSettings:
     log_timeout_s: float = setting(5.0, help="timeout for requests to the log", minimum=0.1, maximum=60)
     stop_timeout_s: float = setting(
         5.0, help="how long to wait for appends in flight at shutdown", minimum=0, maximum=60
+    )
+    http_host: str = setting("127.0.0.1", help="address to listen on, if a mapping has an http_token")
+    http_port: int = setting(8086, help="port for those mappings; 0: any free one", minimum=0, maximum=65535)
+    http_certificate_dir: str = setting(
+        "", help="folder with key.pem and certificate.pem, with which that port serves HTTPS; empty: no TLS"
+    )
+    http_trusted_proxies: str = setting(
+        "",
+        help="addresses or networks of the reverse proxies that end TLS, separated by commas; that port then serves "
+        "only them and this machine",
+    )
+    http_allow_plain: bool = setting(False, help="let other machines send their tokens and data without TLS")
+    http_body_bytes_max: int = setting(
+        16 * MIB, help="maximum size of a request's body, also when it is unpacked", minimum=KIB, maximum=256 * MIB
     )
     kafka_client: KafkaConnection = shared_section(KafkaConnection(), inherited=("bootstrap_servers",))
 

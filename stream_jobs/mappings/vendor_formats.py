@@ -113,7 +113,12 @@ def unpack_things_network(topic: str, value: Any, _received_us: int) -> list[Any
         or next((reception.get("time") for reception in receptions), None)
     )
     decoded = _require_object(uplink.get("decoded_payload") or {}, "decoded_payload")
-    return [_make_message(topic.split("/")[3], {**_best_signal(receptions, "rssi", "snr"), **decoded}, time=time)]
+    levels = topic.split("/")
+    if len(levels) == 5 and levels[2] == "devices" and levels[4] == "up":
+        device: Any = levels[3]
+    else:  # A webhook has any path.
+        device = _require_object(value.get("end_device_ids"), "end_device_ids").get("device_id")
+    return [_make_message(device, {**_best_signal(receptions, "rssi", "snr"), **decoded}, time=time)]
 
 
 def unpack_chirpstack(topic: str, value: Any, _received_us: int) -> list[Any]:

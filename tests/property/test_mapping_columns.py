@@ -107,7 +107,7 @@ def test_arrays_over_mqtt_give_the_batches_and_dead_letters_of_the_general_path(
         service._log_writer.put = entries.append
         session.handler._alarm = alerts.append
         if general:
-            session.handler._decoder._fast_paths.clear()
+            session.handler.decoder._fast_paths.clear()
         with closing(service._log_writer):
             sizes = []
             for number, (topic, payload) in enumerate(messages, 1):
@@ -141,7 +141,7 @@ def test_kafka_records_give_the_chunks_of_the_general_path(rule, seed, as_column
             mapping, 6000, clock, alerts.append, DeadLetterEncoder(clock, alerts.append), devices.append
         )
         if general:
-            handler._decoder._fast_paths.clear()
+            handler.decoder._fast_paths.clear()
         with closing(kafka_source.KafkaMapping(handler, MappingSettings(batch_rows_max=45), clock, print)) as source:
             while left:
                 count, batches, dead_letters = source._decode_chunk(left, 5, "session")

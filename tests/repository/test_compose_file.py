@@ -36,6 +36,7 @@ def test_only_the_console_and_tls_ports_are_published() -> None:
         "ca": ["8443"],
         "controller": ["8444"],
         "gateway": ["8090"],
+        "mapping": ["8086"],
     }
 
 

@@ -35,6 +35,11 @@ WRITERS = {
     "mapping": ["stream_jobs.mappings.service:MappingService._write_status"],
     "mapping's broker": ["stream_jobs.mappings.service:MappingService._broker_statuses"],
     "Kafka mapping": ["stream_jobs.mappings.kafka_source:KafkaMapping.status"],
+    "HTTP mapping": [
+        "stream_jobs.mappings.http_source.source:HttpSource.get_mapping_status",
+        "stream_jobs.mappings.message_handler:MappingCounters",
+    ],
+    "HTTP port": ["stream_jobs.mappings.http_source.source:HttpSource.get_status"],
     "worker": [
         f"{_WORKER}status:build_status_fields",
         f"{_WORKER}service:WorkerService._build_status",
@@ -75,7 +80,7 @@ READERS = {
     "coverage:count_missing_shards": {"file": "bridge", "status": "mapping"},
     "coverage:_count_unserved_shards": {"status": "bridge"},
     "coverage:is_replaced": {"ended": "bridge | mapping | engine | worker"},
-    "coverage:_get_mappings": {"status": "mapping", "mapping": "mapping & Kafka mapping"},
+    "coverage:_get_mappings": {"status": "mapping", "mapping": "mapping & Kafka mapping & HTTP mapping"},
     "device_stats:read_presence_list": {"observation": "any"},
     "device_stats:_count_entries": {"entry": "device"},
     "device_stats:_rank_relevance": {"entry": "device"},
@@ -113,6 +118,7 @@ READERS = {
         "_compute_rate": "bridge & mapping",
         "broker": "bridge's broker & mapping's broker",
     },
+    "throughput:_list_http_stats": {"file": "mapping", "port": "HTTP port", "entry": "HTTP mapping"},
     "throughput:get_worker_stats": {
         "file": "worker | job without consumer | step engine",
         "_compute_rate": "worker & job without consumer & step engine",

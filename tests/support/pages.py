@@ -121,7 +121,7 @@ class _Page:
         self._name = name
         self._programs = programs
         self._directory = directory
-        self._ports = {port: free_port() for port in ("1883", "8025", "8080", "8090", "8443", "8444")}
+        self._ports = {port: free_port() for port in ("1883", "8025", "8080", "8086", "8090", "8443", "8444")}
         self._token = ""
         self._local_port: dict[str, str] = {}
         self._background: list[subprocess.Popen[bytes]] = []
@@ -134,6 +134,7 @@ class _Page:
         return {
             **kept,
             **self._local_port,
+            "EDGEWATER_MAPPING__HTTP_PORT": str(self._ports["8086"]),
             "PATH": path,
             "HOME": str(home),
             "XDG_STATE_HOME": str(home / "state"),

@@ -17,7 +17,7 @@ issue() {
     echo "$*" > "$folder/issued"
 }
 
-for server in mqtt gateway controller; do
+for server in mqtt gateway controller mapping; do
     issue service:$server --host $server --host "$PUBLIC_HOST"
 done
 for client in service:bridge service:alarms service:console service:import user:local; do

@@ -78,6 +78,13 @@ mapping:
   enabled: false  # It needs [[mappings]] in the settings.
   identitySecret: ""
   mqttSecret: ""
+  http:  # Port 8086 of the Service, for mappings with an http_token. It needs one of the last three values.
+    enabled: false
+    tokensSecret: ""  # A key for each mapping, which says http_token = "file:/secrets/tokens/KEY".
+    certificateSecret: ""  # For TLS. Keys: key.pem, certificate.pem.
+    trustedProxies: ""  # For an Ingress of your own: the network of its controller's pods, such as 10.42.0.0/16.
+    allowPlain: false
+  service: {type: ClusterIP, annotations: {}}
   resources:  # Assumed to be like a bridge.
     requests: {cpu: 100m, memory: 96Mi}
     limits: {memory: 512Mi}

@@ -8,7 +8,8 @@ import string
 from collections.abc import Callable, Iterator, Sequence
 
 from edgewater.errors import StopError
-from edgewater_server.alarms.config_types import Receiver, resolve_secret
+from edgewater.settings.secret_references import resolve_secret
+from edgewater_server.alarms.config_types import Receiver
 from edgewater_server.alarms.notification import COUNTED, SENT, Notification, Outcome
 
 __all__ = ["send"]

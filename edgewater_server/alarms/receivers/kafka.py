@@ -9,8 +9,9 @@ from dataclasses import dataclass, field
 from typing import Any, ClassVar
 
 from edgewater.errors import RetryError, StopError
+from edgewater.settings.secret_references import resolve_secret
 from edgewater.tls.certificate_names import LOG_SERVICE
-from edgewater_server.alarms.config_types import Receiver, fill_template, resolve_secret, sanitize_field
+from edgewater_server.alarms.config_types import Receiver, fill_template, sanitize_field
 from edgewater_server.alarms.notification import SENT, Notification, Outcome
 from stream_jobs.kafka_client.connecting import create_client
 from stream_jobs.kafka_client.kafka_python import KafkaProducer, kafka_errors

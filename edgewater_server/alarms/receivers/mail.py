@@ -16,8 +16,9 @@ from email.utils import format_datetime
 from zoneinfo import ZoneInfo
 
 from edgewater.errors import StopError
+from edgewater.settings.secret_references import resolve_secret
 from edgewater.system.listen_addresses import is_loopback
-from edgewater_server.alarms.config_types import Receiver, resolve_secret, sanitize_field
+from edgewater_server.alarms.config_types import Receiver, sanitize_field
 from edgewater_server.alarms.notification import SENT, Notification, Outcome
 
 from .addresses import MailServer, parse_mail_server

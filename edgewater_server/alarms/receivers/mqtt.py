@@ -14,8 +14,9 @@ from typing import Any
 
 from edgewater.errors import StopError
 from edgewater.protocol.mqtt_url import MqttAddress, parse_mqtt_url
+from edgewater.settings.secret_references import resolve_secret
 from edgewater.tls.certificate_names import MQTT_SERVICE
-from edgewater_server.alarms.config_types import Receiver, resolve_secret
+from edgewater_server.alarms.config_types import Receiver
 from edgewater_server.alarms.notification import SENT, Notification, Outcome
 from stream_jobs.mqtt_client.one_shot import OneShotMqttClient
 

@@ -18,7 +18,8 @@ from http import HTTPStatus
 from importlib.metadata import version
 
 from edgewater.errors import SettingsError, StopError
-from edgewater_server.alarms.config_types import Receiver, resolve_secret
+from edgewater.settings.secret_references import resolve_secret
+from edgewater_server.alarms.config_types import Receiver
 from edgewater_server.alarms.notification import SENT, Notification, Outcome
 
 from .addresses import WebAddress, parse_web_address

@@ -15,7 +15,15 @@ from typing import Any
 from edgewater.errors import DecodeError, quote_value
 from stream_jobs.mappings.payloads import decode_text
 
-__all__ = ["PRECISIONS_NS", "add_series_names", "parse_line_protocol", "parse_point", "split_lines"]
+__all__ = [
+    "PRECISIONS_NS",
+    "add_series_names",
+    "describe_line",
+    "find_line_precision",
+    "parse_line_protocol",
+    "parse_point",
+    "split_lines",
+]
 
 PRECISIONS_NS = {
     "ns": 1,
@@ -36,6 +44,7 @@ _FIELDS = re.compile(_FIELD, re.DOTALL)
 _LINE = re.compile(
     rb"\s*+(?:#[^\n]*|(?P<line>(?:\\ |[^ \n])++(?: ++(?P<fields>%b(?:,%b)*+))?[^\n]*)|\Z)" % (_FIELD, _FIELD), re.DOTALL
 )
+_LINE_DESCRIPTION = re.compile(rf"line \d+(?:, precision ({'|'.join(PRECISIONS_NS)}))?: ")
 _BYTE_ORDER_MARK = b"\xef\xbb\xbf"
 
 
@@ -96,6 +105,17 @@ def _has_repeated_field(line: bytes, point: dict[str, Any]) -> bool:
 def parse_line_protocol(payload: bytes) -> list[dict[str, Any]] | None:
     """Return an object for each line, or None if there is none. Raise DecodeError if any line is malformed."""
     return [parse_point(line) for _, line in split_lines(decode_text(payload).encode())] or None
+
+
+def describe_line(number: int, precision: str) -> str:
+    """Return the start of the reason why a line is rejected. A dead letter keeps its precision there."""
+    return f"line {number}, precision {precision}: " if precision else f"line {number}: "
+
+
+def find_line_precision(reason: str) -> str | None:
+    """Return the precision that `describe_line()` was given, or None if the reason is not about a single line."""
+    match = _LINE_DESCRIPTION.match(reason)
+    return None if match is None else match[1] or ""
 
 
 def add_series_names(points: list[dict[str, Any]] | None, used_fields: Collection[str]) -> list[Any]:

@@ -6,12 +6,14 @@ All tests share one start of the containers, and run in this order: the deployme
 from __future__ import annotations
 
 import csv
+import http.client
 import json
 import re
 import ssl
 import subprocess
 from collections import Counter
 from collections.abc import Iterator
+from contextlib import closing
 
 import pytest
 
@@ -46,6 +48,12 @@ to = "valve"
 call = "valve"
 start = { percent = 12 }
 identity = "/certificates/alarms"
+
+[[mappings]]
+name = "telegraf"
+http_token = "env:HTTP_TOKEN"
+format = "influx"
+device = "{field:tags.host}"
 """
 METER = """
 from pathlib import Path
@@ -154,6 +162,22 @@ def test_job_keeps_its_table_and_the_console_lists_it(project: ComposeProject) -
     assert "heat" in json.dumps(project.call("/api/jobs")["jobs"])
     assert "heat" in project.run("jobs", "list")
     project.run("dead-letters", "list")
+
+
+def test_mapping_takes_line_protocol_over_https_once_its_profile_is_started(project: ComposeProject) -> None:
+    secret = "0123456789abcdef"  # noqa: S105 - it is for this test only
+    (project.folder / ".env").write_text(f"HTTP_TOKEN={secret}\n")
+    done = project.compose("--profile", "mapping", "up", "--detach", "--no-build", "--no-deps", "mapping")
+    assert done.returncode == 0, done.stderr
+    project.wait_until_healthy("mapping")
+    trust = ssl.create_default_context(cadata=project["mapping"].exec("cat", "/certificates/mapping/authorities.pem"))
+    with closing(http.client.HTTPConnection("localhost", 8086)) as connection:
+        connection.sock = trust.wrap_socket(project.podman.connect("127.0.0.1", 8086), server_hostname="localhost")
+        connection.request("POST", "/api/v2/write", "cpu,host=boiler-1 idle=93", {"Authorization": f"Token {secret}"})
+        assert connection.getresponse().status == 204
+    sql = "SELECT device, value::INT FROM readings WHERE name = 'cpu.idle'"
+    until(lambda: query(project, sql) == [["boiler-1", "93"]], what="the written row", poll_s=1)
+    until(lambda: "telegraf" in project["cli"].attempt("edgewater", "status").stdout, what="the mapping in the status")
 
 
 def test_files_are_imported_once_by_command_and_by_upload(project: ComposeProject) -> None:

@@ -58,6 +58,7 @@ MINIMAL = {
     "lake": {"url": "s3://plant/lake"},
     "console": {"passwordSecret": "admin"},
 }
+TOKEN = "0123456789abcdef"  # noqa: S105 - it is for this test only
 COMPONENTS = {"alarms", "bridge", "console", "controller", "gateway", "job-heat", "mapping", "worker"}
 
 
@@ -127,6 +128,7 @@ def secrets(tmp_path_factory: pytest.TempPathFactory) -> dict[str, dict[str, str
         "kafka": {"username": "edgewater", "password": "hunter2"},
         "kafka-ca": {"ca.crt": identities["bridge"]["authorities.pem"]},
         "mqtt": {"url": "mqtts://bridge:hunter2@broker.example"},
+        "tokens": {"hook": TOKEN},
         "s3": {"AWS_ACCESS_KEY_ID": "key", "AWS_SECRET_ACCESS_KEY": "hunter2"},
         "settings": {"edgewater.toml": SETTINGS},
     }
@@ -155,6 +157,7 @@ def test_settings_may_take_a_password_from_the_environment(tmp_path: Path) -> No
         ({"settings": '[kafka_client]\nsasl_password = "hunter2"'}, "use settingsSecret"),
         ({"settings": '[bridge]\nmqtt = "mqtts://a:hunter2@b"'}, "use settingsSecret"),
         ({"alarms": {"enabled": True}}, "need their rules"),
+        ({"settings": SETTINGS, "mapping": {"enabled": True, "http": {"enabled": True}}}, "or allowPlain"),
         ({"controller": {"replicas": 2}}, "'replicas' not allowed"),
         ({"controller": {"enabled": True}}, "controller.identitySecret is required"),
         ({"console": {"passwordSecret": ""}}, "console.passwordSecret is required"),
@@ -271,6 +274,34 @@ def start_pod(manifests: list[Any], component: str, secrets: dict[str, dict[str,
     }
     injected = {"EDGEWATER_CONSOLE_PORT": "tcp://127.0.0.1:1", "EDGEWATER_GATEWAY_SERVICE_HOST": "127.0.0.1"}
     return ProbedService(root, "data", arguments, **variables, **injected, EDGEWATER_CONTAINER="1")
+
+
+def test_the_mappings_pod_takes_https_requests_with_a_token_from_its_secret(
+    tmp_path: Path, secrets: dict[str, dict[str, str]]
+) -> None:
+    root = tmp_path / "pod"
+    settings = f'[[mappings]]\nname = "hook"\nhttp_token = "file:{root}/secrets/tokens/hook"\ndevice = "{{0}}"\n'
+    http = {"enabled": True, "tokensSecret": "tokens", "certificateSecret": "gateway"}
+    with embedded_services(tmp_path) as services:
+        kafka = {
+            "bootstrapServers": services.bootstrap_servers,
+            "securityProtocol": "PLAINTEXT",
+            "credentialsSecret": "",
+        }
+        values = {"kafka": kafka, "settings": settings, "mapping": {"enabled": True, "http": http}}
+        manifests = render(tmp_path, merge(MINIMAL, values))
+        ports = {item["metadata"]["name"]: item["spec"]["ports"] for item in manifests if item["kind"] == "Service"}
+        assert ports["edgewater-mapping"] == [{"name": "api", "port": 8086, "targetPort": "api"}]
+        pod = start_pod(manifests, "mapping", secrets, root)
+        port = free_port()
+        pod.environment |= {"EDGEWATER_MAPPING__HTTP_HOST": "127.0.0.1", "EDGEWATER_MAPPING__HTTP_PORT": str(port)}
+        trust = ssl.create_default_context(cadata=secrets["gateway"]["authorities.pem"])
+        trust.check_hostname = False  # The Service's name does not resolve here.
+        with pod:
+            pod.expect("/readyz", 200)
+            url = f"https://127.0.0.1:{port}/pump/flow?token={TOKEN}"
+            with urllib.request.urlopen(url, b"3.5", context=trust, timeout=DEADLINE_S) as response:
+                assert response.status == 204
 
 
 def test_the_containers_commands_become_ready_ingest_rows_and_outlive_the_bucket(

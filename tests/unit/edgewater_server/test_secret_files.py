@@ -9,9 +9,9 @@ import pytest
 
 from edgewater.errors import StopError
 from edgewater.protocol.mqtt_url import parse_mqtt_url
+from edgewater.settings.secret_references import resolve_secret
 from edgewater.tls.join_token import JoinToken
 from edgewater.tls.login_token import LoginToken
-from edgewater_server.alarms.config_types import resolve_secret
 from edgewater_server.cli.console import _read_password
 from edgewater_server.console import first_user
 from edgewater_server.password_files import read_password_file

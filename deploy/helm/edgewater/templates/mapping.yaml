@@ -1,9 +1,29 @@
-{{- /* Exactly one, because two would take each other's MQTT sessions. */}}
-{{- if .Values.mapping.enabled }}
+{{- /* Exactly one, because two would take each other's MQTT sessions, and would not recognize each other's retries. */}}
+{{- $mapping := .Values.mapping }}
+{{- $http := $mapping.http }}
+{{- if and $http.enabled (not $mapping.enabled) }}
+{{- fail "mapping.http.enabled needs mapping.enabled" }}
+{{- end }}
+{{- if $mapping.enabled }}
+{{- $env := dict "EDGEWATER_MAPPING__IDENTITY" (and $mapping.identitySecret "/secrets/identity") }}
+{{- if $http.enabled }}
+{{- if not (or $http.certificateSecret $http.trustedProxies $http.allowPlain) }}
+{{- fail "mapping.http needs a certificateSecret, trustedProxies, or allowPlain: true" }}
+{{- end }}
+{{- $env = merge $env (dict
+  "EDGEWATER_MAPPING__HTTP_HOST" "0.0.0.0"
+  "EDGEWATER_MAPPING__HTTP_PORT" "8086"
+  "EDGEWATER_MAPPING__HTTP_CERTIFICATE_DIR" (and $http.certificateSecret "/secrets/https")
+  "EDGEWATER_MAPPING__HTTP_TRUSTED_PROXIES" $http.trustedProxies
+  "EDGEWATER_MAPPING__HTTP_ALLOW_PLAIN" $http.allowPlain) }}
+{{- end }}
 {{- include "edgewater.workload" (dict
-  "root" . "component" "mapping" "values" .Values.mapping "kind" "StatefulSet"
+  "root" . "component" "mapping" "values" $mapping "kind" "StatefulSet" "port" (and $http.enabled 8086)
   "args" (list "mapping" "run")
   "mqttVariable" "EDGEWATER_MAPPING__MQTT"
-  "env" (dict "EDGEWATER_MAPPING__IDENTITY" (and .Values.mapping.identitySecret "/secrets/identity"))
-  "secrets" (dict "/secrets/identity" .Values.mapping.identitySecret)) }}
+  "env" $env
+  "secrets" (dict
+    "/secrets/identity" $mapping.identitySecret
+    "/secrets/https" $http.certificateSecret
+    "/secrets/tokens" $http.tokensSecret)) }}
 {{- end }}

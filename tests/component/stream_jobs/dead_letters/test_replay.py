@@ -21,6 +21,7 @@ from stream_jobs.jobs.append_buffer import AppendBuffer
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.loader import load_job
+from stream_jobs.mappings.formats.line_protocol import describe_line
 from stream_jobs.worker.record_buffer import ConsumedRecord
 from stream_jobs.worker.step import PhaseTimer, process_micro_batch
 from tests.support.data.keyed_steps import catch_up, start_steps
@@ -201,6 +202,17 @@ def test_third_party_message_is_replayed_through_its_current_mapping(
     (row,) = world.rows("readings")
     assert (row["device"], row["name"], row["value"], row["function"]) == ("oven", "power", 12.5, "mapping.plugs")
     assert world.letters() == 0
+
+
+def test_line_of_an_http_request_is_replayed_with_its_precision(world: World) -> None:
+    reason = f"mapping influx: {describe_line(7, 'h')}field tags.host is None"
+    value = encode_dead_letter(b"cpu idle=1 490000", topic="write", reason=reason, time_us=NOW_US)
+    world.land(records_of(0, [value]), default_job)
+    config = world.folder / "edgewater.toml"
+    config.write_text('[[mappings]]\nname = "influx"\nhttp_token = "env:UNSET"\nformat = "influx"\ndevice = "pc"\n')
+    assert world.replay("--all", "--config", config) == 0
+    (row,) = world.rows("readings")
+    assert (row["device"], row["name"], row["ts"].timestamp()) == ("pc", "cpu.idle", 490_000 * 3600)
 
 
 def test_unrecoverable_dead_letters_stay_with_their_reasons(world: World, capsys: pytest.CaptureFixture[str]) -> None:

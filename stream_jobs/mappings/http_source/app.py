@@ -1,0 +1,200 @@
+"""The ASGI app that answers webhooks and InfluxDB's clients.
+
+    GET  /ping    204 while the log can be reached; it needs no token
+    POST /query   accepts CREATE DATABASE, which clients of InfluxDB 1 send before they write
+    POST /PATH    a message with the topic PATH, for the mapping that the token selects
+
+Guarantees: the answer is 204, or 400 with "partial write", only once the log has the rows. The token is checked before
+the body is read. Neither the query string nor the path of a request without a valid token is recorded anywhere.
+
+Limits: a body may pause for BODY_PAUSE_S, and take BODY_TIMEOUT_S in all. A path has at most PATH_CHARACTERS_MAX.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+from collections.abc import Awaitable, Callable
+from collections.abc import Mapping as Map
+from typing import Any, NamedTuple
+from urllib.parse import parse_qsl
+
+from edgewater.errors import quote_value
+from stream_jobs.mappings.formats.line_protocol import PRECISIONS_NS
+from stream_jobs.mappings.rules import Mapping
+from stream_jobs.mappings.settings import MappingSettings
+
+from .access import HttpAccess
+from .bodies import RequestBody
+from .counters import RequestCounters
+from .refusals import RefusedRequestError
+from .writes import Write, WriteQueue
+
+__all__ = ["HttpApp", "Receive", "Response"]
+
+BODY_PAUSE_S = 15.0
+BODY_TIMEOUT_S = 300.0
+PATH_CHARACTERS_MAX = 500
+"""A dead letter keeps a topic of this length."""
+RETRY_AFTER_S = 5
+_LOG_CHECK_INTERVAL_S = 0.25
+_QUERY_BYTES_MAX = 4096
+_WRITE_ROUTES = ("write", "api/v2/write", "api/v3/write_lp")
+_PRECISION_ALIASES = {"auto": "", "nanosecond": "ns", "microsecond": "us", "millisecond": "ms", "second": "s"}
+"""The names that InfluxDB 3 has."""
+_ERROR_CODES = {401: "unauthorized", 403: "forbidden", 404: "not found", 413: "request too large", 503: "unavailable"}
+_STATUS_HEADERS = {
+    401: (b"www-authenticate", b'Basic realm="Edgewater"'),
+    405: (b"allow", b"POST, PUT"),
+    503: (b"retry-after", b"%d" % RETRY_AFTER_S),
+}
+
+Receive = Callable[[], Awaitable[Map[str, Any]]]
+
+
+class Response(NamedTuple):
+    status: int
+    body: bytes = b""
+
+    @classmethod
+    def for_error(cls, status: int, message: str) -> Response:
+        """InfluxDB 1's clients read `error`, and those of InfluxDB 2 `code` and `message`."""
+        document = {"code": _ERROR_CODES.get(status, "invalid"), "message": message, "error": message}
+        return cls(status, json.dumps(document).encode())
+
+    def list_headers(self) -> list[tuple[bytes, bytes]]:
+        # Clients take a ping without a version for a failure.
+        headers = [(b"x-influxdb-version", b"1.8-edgewater")]
+        if self.body:
+            headers += [(b"content-type", b"application/json"), (b"content-length", b"%d" % len(self.body))]
+        if self.status in _STATUS_HEADERS:
+            headers.append(_STATUS_HEADERS[self.status])
+        return headers
+
+
+class HttpApp:
+    """Answers the requests for all HTTP mappings of a process. It runs in the HTTP thread."""
+
+    def __init__(
+        self, settings: MappingSettings, access: HttpAccess, writes: WriteQueue, counters: RequestCounters
+    ) -> None:
+        self._settings = settings
+        self._access = access
+        self._writes = writes
+        self._counters = counters
+
+    async def respond(self, scope: Map[str, Any], receive: Receive, *, is_overloaded: bool) -> Response | None:
+        """Return the response, or None if the client has disconnected."""
+        client = (scope.get("client") or [""])[0]
+        topic = scope["path"].removeprefix("/")
+        headers = {name: value.decode("latin-1") for name, value in scope["headers"]}
+        parameters = dict(parse_qsl(scope["query_string"].decode("latin-1")))
+        mapping = None
+        try:
+            if is_overloaded:
+                raise RefusedRequestError(503, "there are too many connections; send the request again")
+            self._access.check_peer(client)
+            if topic == "ping" and scope["method"] in ("GET", "HEAD"):
+                self._writes.check_log()
+                return Response(204)
+            mapping = self._access.find_mapping(headers.get(b"authorization", ""), parameters)
+            if topic == "query" and mapping.format == "influx":
+                return await self._answer_query(headers, parameters, receive)
+            _check_route(mapping, scope["method"], topic)
+            precision = _parse_precision(parameters) if mapping.format == "influx" else ""
+            body = await self._read_body(headers, receive, self._settings.http_body_bytes_max)
+            write, is_retry = self._writes.admit(mapping.name, topic, precision, body)
+            self._counters.retries[mapping.name] += is_retry
+            await self._wait_until_durable(write, receive)
+        except RefusedRequestError as error:
+            self._counters.record_refusal(mapping.name if mapping else "", client, error)
+            return Response.for_error(error.status, str(error))
+        except ConnectionAbortedError:
+            return None
+        self._writes.mark_answered(write)
+        return _report_result(write, mapping)
+
+    async def _answer_query(self, headers: Map[bytes, str], parameters: Map[str, str], receive: Receive) -> Response:
+        form = await self._read_body(headers, receive, _QUERY_BYTES_MAX)
+        query = parameters.get("q") or dict(parse_qsl(form.decode("latin-1"))).get("q", "")
+        if not re.fullmatch(r"\s*CREATE\s+DATABASE\s[^;]*;?\s*", query, re.IGNORECASE):
+            raise RefusedRequestError(404, "this port only accepts writes; query the rows with `edgewater query`")
+        return Response(200, b'{"results":[{"statement_id":0}]}')
+
+    async def _read_body(self, headers: Map[bytes, str], receive: Receive, bytes_max: int) -> bytes:
+        """Return the unpacked body. Raise ConnectionAbortedError if the client disconnects."""
+        body = RequestBody(headers.get(b"content-encoding", ""), int(headers.get(b"content-length", 0)), bytes_max)
+        loop = asyncio.get_running_loop()
+        deadline_s = loop.time() + BODY_TIMEOUT_S
+        reserved = 0
+        try:
+            while True:
+                async with asyncio.timeout_at(min(deadline_s, loop.time() + BODY_PAUSE_S)):
+                    event = await receive()
+                if event["type"] == "http.disconnect":
+                    raise ConnectionAbortedError
+                body.add(event["body"])
+                growth = len(body) - reserved
+                reserved = len(body)
+                self._writes.reserve(growth)
+                if not event["more_body"]:
+                    return body.finish()
+        except TimeoutError:
+            message = f"the body paused for {BODY_PAUSE_S:g} s, or took more than {BODY_TIMEOUT_S:g} s"
+            raise RefusedRequestError(408, message) from None
+        finally:
+            self._writes.release(reserved)
+
+    async def _wait_until_durable(self, write: Write, receive: Receive) -> None:
+        """Raise ConnectionAbortedError if the client gives up, because it will then retry the write."""
+        loop = asyncio.get_running_loop()
+        deadline_s = loop.time() + self._settings.delivery_timeout_s
+        disconnect = asyncio.ensure_future(receive())
+        events: list[asyncio.Future[Any]] = [write.durable, disconnect]
+        try:
+            while True:
+                await asyncio.wait(events, timeout=_LOG_CHECK_INTERVAL_S, return_when=asyncio.FIRST_COMPLETED)
+                if disconnect.done():
+                    raise ConnectionAbortedError
+                if write.durable.done():
+                    return
+                self._writes.check_log()
+                if loop.time() > deadline_s:
+                    raise RefusedRequestError(503, "the rows are not durable yet; send the request again")
+        finally:
+            disconnect.cancel()
+
+
+def _check_route(mapping: Mapping, method: str, topic: str) -> None:
+    if method not in ("POST", "PUT"):
+        raise RefusedRequestError(405, "send the message with POST")
+    if len(topic) > PATH_CHARACTERS_MAX:
+        raise RefusedRequestError(414, f"the path has {len(topic)} characters; use at most {PATH_CHARACTERS_MAX}")
+    if topic in _WRITE_ROUTES and mapping.format != "influx":
+        raise RefusedRequestError(403, f'/{topic} takes line protocol; give this mapping format = "influx"')
+    if topic.startswith(("api/v2/", "api/v3/")) and topic not in _WRITE_ROUTES and mapping.format == "influx":
+        raise RefusedRequestError(404, "of InfluxDB's API, this port has only the routes for writing")
+    if mapping.rule_for(topic) is None and not mapping.ignores(topic):
+        preset = f", and its preset {mapping.preset} reads only its system's topics" if mapping.preset else ""
+        raise RefusedRequestError(
+            404, f"the path {quote_value(topic)} does not match; this mapping's topic is {mapping.topic}{preset}"
+        )
+
+
+def _parse_precision(parameters: Map[str, str]) -> str:
+    precision = parameters.get("precision", "")
+    precision = _PRECISION_ALIASES.get(precision, precision)
+    if precision and precision not in PRECISIONS_NS:
+        raise RefusedRequestError(400, f"precision is {quote_value(precision)}; use ns, us, ms, s, m or h")
+    return precision
+
+
+def _report_result(write: Write, mapping: Mapping) -> Response:
+    if not write.rejected:
+        return Response(204)
+    reasons = "; ".join(write.reasons)
+    if mapping.format == "influx":
+        # Telegraf looks for these words, and then does not send the batch again.
+        return Response.for_error(400, f"partial write: {reasons}; dropped={write.rejected}")
+    return Response.for_error(400, reasons)

@@ -1,0 +1,15 @@
+"""The error with which a request is refused before any of its rows is queued."""
+
+from __future__ import annotations
+
+from edgewater.errors import RejectError
+
+__all__ = ["RefusedRequestError"]
+
+
+class RefusedRequestError(RejectError):
+    """The request gets this HTTP status. The message goes to the client and to the service's status."""
+
+    def __init__(self, status: int, message: str) -> None:
+        super().__init__(message)
+        self.status = status
