@@ -90,6 +90,14 @@ def test_export_gives_the_rows_of_the_live_messages(world, kind, mapping, seed, 
     assert (counts.rows, counts.rejected, counts.devices) == (40, 0, {"nas", "pi-4"})
 
 
+def test_string_with_line_breaks_stays_whole_at_any_border_of_the_windows(monkeypatch):
+    lines = ["m f=1 1\n", 'm s="a\n', "b\n", 'c" 2\n'] * 10
+    for size in range(14, 60):
+        monkeypatch.setattr(messages, "WINDOW_BYTES", size)
+        read = [(message.line % 4, message.point["fields"]) for message in messages.read_line_protocol(lines, "s")]
+        assert read == [(1, {"f": 1}), (2, {"s": "a\nb\nc"})] * 10
+
+
 def test_bad_and_untimed_lines_become_dead_letters_and_old_times_stay(world):
     bad = ["m,host=a f=1", 'm,host=a s="open 1', "m f=1 5"]
     counts = run(world, "\n".join(["# INFLUXDB EXPORT: all", *bad, "m,host=a f=2 0", "m,host=a f=3 -1000000000"]))

@@ -61,9 +61,9 @@ def test_invalid_rows_become_dead_letters_and_null_is_no_reading(world):
     assert (world.rows().total(), world.dead_letters().total()) == (1, 6)
 
 
-def test_names_that_exceed_one_batch_are_split(world):
-    world.run_query_import(select(name="md5(range::TEXT) || repeat('n', 96)") + " FROM range(5000)")
-    assert len(world.rows()) == 5000
+def test_names_that_exceed_one_batch_even_when_compressed_are_split(world):
+    world.run_query_import(select(name="sha256(range::TEXT) || sha256(range || 'x')") + " FROM range(9000)")
+    assert len(world.rows()) == 9000
 
 
 @pytest.mark.parametrize(
