@@ -25,14 +25,13 @@ from lake.stores.storage import Storage
 from lake.tables.minute_view import MINUTES, convert_file_list, is_view
 from lake.tables.schema import (
     BUILTIN_TABLES,
-    DROPPED,
     JOB_CATALOG,
     JOB_TABLES,
     add_builtin_columns,
     get_builtin_columns,
 )
 from lake.transaction_log.invalidations import Journal
-from lake.transaction_log.log_state import PositionState
+from lake.transaction_log.log_state import DROPPED, PositionState
 from lake.transaction_log.records import Column
 
 if TYPE_CHECKING:

@@ -13,7 +13,7 @@ from edgewater.protocol.time_units import datetime_to_us, us_to_datetime
 from edgewater.text.durations import match_duration
 from lake.snapshot_files import TableVersion
 from lake.timestamps import parse_timestamp
-from lake.transaction_log.log_state import LogState, PublishedSnapshot
+from lake.transaction_log.log_state import LogState, PublishedSnapshot, TableState
 
 __all__ = ["format_record_time", "parse_snapshot_selector", "resolve_snapshot"]
 
@@ -74,14 +74,17 @@ def resolve_snapshot(
         return 0, {}
     files = log_state.published_files() if published is log_state.published else {}
     return published.through, {
-        name: TableVersion(
-            version,
-            log_state.tables[name].schema,
-            log_state.tables[name].schema_number > log_state.tables[name].created,
-            files.get(name),
-        )
+        name: _describe_table(log_state.tables[name], version, published.through, files.get(name))
         for name, version in sorted(published.versions.items())
     }
+
+
+def _describe_table(table: TableState, version: int, through: int, files: list[str] | None) -> TableVersion:
+    """Return the table as of the transaction `through`. Its files may be those of a dropped table of that name."""
+    later = [number for number in table.former_schemas if number > through]
+    if later and files != []:
+        return TableVersion(version, table.former_schemas[min(later)], evolved=True, files=files)
+    return TableVersion(version, table.schema, table.schema_number > table.created, files)
 
 
 def _find_by_transaction(log_state: LogState, at: int) -> PublishedSnapshot:

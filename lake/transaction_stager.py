@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+import msgspec
 import pyarrow as pa
 
 from edgewater.errors import RejectError, RetryError
@@ -104,7 +105,7 @@ class TransactionStager:
         removed = dict(removals or {})
         wider = _find_widened_columns(schemas, appends)
         if not wider:
-            return stage(self._storage, staging, schemas, appends, links, removed, states)
+            return self._mark_replaced_schemas(stage(self._storage, staging, schemas, appends, links, removed, states))
         from lake.user_transactions.schema_evolution import check_widening
         from lake.user_transactions.table_migration import WideningTransaction, get_live_tables
 
@@ -117,7 +118,7 @@ class TransactionStager:
             if table in removed:
                 columns = extend_columns(schemas[table], appends[table].schema, table)
                 removed[table] = replace(removed[table], rest=_conform_parts(removed[table].rest, columns, table))
-        staged = stage(self._storage, staging, schemas, appends, links, removed, states)
+        staged = self._mark_replaced_schemas(stage(self._storage, staging, schemas, appends, links, removed, states))
         old_schemas = {table: schemas[table] for table in wider}
         prepared = WideningTransaction(
             self._storage,
@@ -131,6 +132,21 @@ class TransactionStager:
             # Only this call knows the staging id, so it can never be committed.
             self.delete_staged_files(prepared)
             raise
+        return prepared
+
+    def _mark_replaced_schemas(self, prepared: PreparedTransaction) -> PreparedTransaction:
+        """Let the first write to a dropped table replace the columns that the transaction log still has for it."""
+        changes = prepared.decision.changes
+        if not any(change.schema for change in changes.values()):
+            return prepared
+
+        def read_dropped(log_state: LogState) -> dict[str, tuple[Column, ...]]:
+            live = get_columns_by_table(log_state)
+            return {name: table.schema for name, table in log_state.tables.items() if name not in live}
+
+        for name, former in self._coordinator.poll_state(read_dropped).items():
+            if name in changes and changes[name].schema not in (None, former):
+                changes[name] = msgspec.structs.replace(changes[name], replaces_schema=True)
         return prepared
 
     def delete_staged_files(self, prepared: PreparedTransaction) -> None:

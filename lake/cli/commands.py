@@ -70,7 +70,7 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
         _run_drop,
         "delete all rows of one of your own tables, and hide it",
         "  edgewater lake drop prices\n",
-        "The name can be used again. A new table of that name keeps the old columns and their types.",
+        "The name can be used again, with any columns.",
     )
     drop.add_argument("table", metavar="TABLE", help="the name of a table, see `edgewater lake tables`")
     add_yes_option(drop)

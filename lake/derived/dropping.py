@@ -1,6 +1,6 @@
 """Drop one of the user's own tables: empty it, and hide it until something is written under its name again.
 
-Limits: the transaction log cannot remove a column. A table that takes the name keeps the old columns and their types.
+The first write under the name replaces the columns (see `transaction_stager.py`).
 """
 
 from __future__ import annotations

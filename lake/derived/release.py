@@ -13,7 +13,8 @@ from lake.derived.catalog import CatalogEntry, find_owners
 from lake.derived.catalog_change import CatalogChange
 from lake.derived.progress import CARRY, REFRESH, REFUSED, RELEASED, SLOTS, WAITS, Progress
 from lake.internal_snapshot import InternalSnapshot
-from lake.tables.schema import DROPPED, JOB_MEMORY
+from lake.tables.schema import JOB_MEMORY
+from lake.transaction_log.log_state import DROPPED
 from lake.user_transactions.commit import TableEdits
 from lake.user_transactions.predicates import parse_predicate
 

@@ -15,9 +15,10 @@ from lake.query.engine import QueryLimits
 from lake.query.wide_selection import select_wide_columns
 from lake.query.wide_view import WIDE, WideColumn, wide_sql
 from lake.tables.minute_view import MINUTE_US
-from lake.tables.schema import BUILTIN_TABLES, DROPPED
+from lake.tables.schema import BUILTIN_TABLES
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.invalidations import find_device_column, find_time_axis
+from lake.transaction_log.log_state import DROPPED
 from lake.transaction_log.records import Column
 
 if TYPE_CHECKING:

@@ -319,6 +319,8 @@ class DeltaLog:
         if columns is None:  # a table from a release that wrote no list
             files = pa.table(table.get_add_actions(flatten=True))
             columns = data_skipping.bounded_in_file_list(data_skipping.eligible_columns(schema), files)
+        if any(change.replaces_schema for change in missing):
+            columns = data_skipping.eligible_columns(schema)
         columns = data_skipping.bounded_in_files(columns, net_changes(missing)[0])
         if columns != listed:
             table.alter.set_table_properties(
@@ -328,11 +330,13 @@ class DeltaLog:
         return columns
 
     def _evolve_columns(self, table: DeltaTable, schema: tuple[Column, ...], missing: Sequence[TableChange]) -> bool:
-        """Add the columns of `schema` that the table lacks. Return True if types must be widened instead.
+        """Add the columns of `schema` that the table lacks. Return True if the schema must be overwritten instead.
 
-        Widening is left to the commit of `missing`, which must remove every file. Adding columns is a separate Delta
-        commit, which is harmless if nothing follows it: the next leader finds the columns already there.
+        Widening or replacing is left to the commit of `missing`, which must remove every file. Adding columns is a
+        separate Delta commit, which is harmless if nothing follows it: the next leader finds the columns already there.
         """
+        if any(change.replaces_schema for change in missing):
+            return True
         desired = {field.name: field for field in DeltaSchema.from_arrow(arrow_schema(schema)).fields}
         present = {field.name: field for field in table.schema().fields}
         changed = [name for name in desired if name in present and desired[name].type != present[name].type]

@@ -30,7 +30,6 @@ __all__ = [
     "CLOCK_CORRECTIONS",
     "COLUMNS_MAX",
     "DEAD_LETTERS",
-    "DROPPED",
     "HOURS",
     "JOB_CATALOG",
     "JOB_MEMORY",
@@ -186,8 +185,6 @@ HOURS = "readings_1h"
 """The name of the view of the hourly rollup (see `derived/hours.py`)."""
 STORED_HOURS = "edgewater_readings_1h"
 """The name of the table that stores the rows of that view."""
-DROPPED = "/dropped"
-"""The suffix of the consumer position that marks a table as dropped (see `derived/progress.py`)."""
 
 BUILTIN_TABLES: dict[str, pa.Schema] = {
     "readings": READINGS,

@@ -26,6 +26,7 @@ from lake.transaction_log.log_state import (
 )
 from lake.transaction_log.records import (
     CHECKPOINT_FORMAT,
+    REPLACED_SCHEMA_VERSION,
     Column,
     Decision,
     JobState,
@@ -62,11 +63,12 @@ class _StoredLease(msgspec.Struct, frozen=True):
     sign_us: int
 
 
-class _StoredTable(msgspec.Struct, frozen=True):
+class _StoredTable(msgspec.Struct, frozen=True, omit_defaults=True):
     schema: tuple[Column, ...]
     created: int
     schema_number: int
     files: dict[str, int]
+    former_schemas: dict[int, tuple[Column, ...]] = {}
 
 
 class _StoredSnapshot(msgspec.Struct, frozen=True):
@@ -98,12 +100,18 @@ def is_checkpoint_due(log_state: LogState, checkpoint: int) -> bool:
     return log_state.number - checkpoint >= max(RECORDS_BETWEEN_MIN, log_state.entries // _ENTRIES_PER_RECORD)
 
 
+def _choose_checkpoint_version(log_state: LogState) -> int:
+    if any(table.former_schemas for table in log_state.tables.values()):
+        return REPLACED_SCHEMA_VERSION
+    return choose_version(column for table in log_state.tables.values() for column in table.schema)
+
+
 def encode_checkpoint(log_state: LogState) -> bytes:
     lease = log_state.lease
     return encode_checksummed(
         _Checkpoint(
             format=CHECKPOINT_FORMAT,
-            version=choose_version(column for table in log_state.tables.values() for column in table.schema),
+            version=_choose_checkpoint_version(log_state),
             number=log_state.number,
             clock_us=log_state.clock_us,
             lease=_StoredLease(lease.number, lease.lease, lease.sign_number, lease.sign_us) if lease else None,
@@ -122,7 +130,7 @@ def encode_checkpoint(log_state: LogState) -> bytes:
                 for (job, partition), chain in log_state.chains.items()
             ],
             tables={
-                name: _StoredTable(table.schema, table.created, table.schema_number, table.files)
+                name: _StoredTable(table.schema, table.created, table.schema_number, table.files, table.former_schemas)
                 for name, table in log_state.tables.items()
             },
             decided=log_state.decided,
@@ -159,7 +167,7 @@ def decode_checkpoint(content: bytes, number: int, parameters: LakeParameters) -
         for chain in stored.chains
     }
     log_state.tables = {
-        name: TableState(table.schema, table.created, table.schema_number, table.files)
+        name: TableState(table.schema, table.created, table.schema_number, table.files, table.former_schemas)
         for name, table in stored.tables.items()
     }
     log_state.decided = stored.decided

@@ -11,7 +11,8 @@ record is rejected for one of these reasons:
     aborted   the staging id is aborted already
     chain     a position update does not continue from the position's last transaction, or a position is updated twice
     files     a removed file is not live, or an added file is or was in the table
-    schema    the schema is incompatible with the table's, or files are added to a table that has no schema
+    schema    the schema is incompatible with the table's, or replaces that of a table with files, or files are
+              added to a table that has no schema
     lease     a lease does not replace the current one, or a publication is not under the current lease
     order     a publication covers nothing new, or covers a transaction that is not committed
 
@@ -42,6 +43,7 @@ from lake.transaction_log.records import (
 )
 
 __all__ = [
+    "DROPPED",
     "PUBLICATIONS_MAX",
     "LakeParameters",
     "LeaseState",
@@ -54,6 +56,8 @@ __all__ = [
 ]
 
 PUBLICATIONS_MAX = 16_384
+DROPPED = "/dropped"
+"""The suffix of the consumer position that marks a table as dropped (see `derived/progress.py`)."""
 
 _WIDER_TYPES = {
     "byte": ("short", "integer", "long", "double"),
@@ -100,13 +104,15 @@ class LeaseState:
 class TableState:
     """A table's columns, the transactions that created it and last changed its columns, and its live files.
 
-    `files` maps each path to the transaction that added it.
+    `files` maps each path to the transaction that added it. `former_schemas` has the columns that a transaction
+    replaced, by its number, for as long as snapshots from before it are kept.
     """
 
     schema: tuple[Column, ...]
     created: int
     schema_number: int
     files: dict[str, int] = field(default_factory=dict)
+    former_schemas: dict[int, tuple[Column, ...]] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -233,7 +239,10 @@ class LogState:
     def _schema_conflict(self, decision: Decision) -> str | None:
         for name, change in decision.changes.items():
             table = self.tables.get(name)
-            if change.schema is None:
+            if change.replaces_schema:
+                if table is None or table.files or not change.schema:
+                    return "schema"
+            elif change.schema is None:
                 if table is None:
                     return "schema"
             elif merge_schemas(table.schema if table else (), change.schema) is None:
@@ -266,7 +275,11 @@ class LogState:
             )
         for name, change in body.changes.items():
             table = self.tables.setdefault(name, TableState((), record.number, record.number))
-            if change.schema:
+            if change.schema and change.replaces_schema:
+                table.former_schemas[record.number] = table.schema
+                table.schema = change.schema
+                table.created = table.schema_number = record.number
+            elif change.schema:
                 schema = merge_schemas(table.schema, change.schema)
                 assert schema is not None, "checked by _schema_conflict"
                 # If two writers created the table concurrently, the files of one may lack columns.
@@ -347,6 +360,9 @@ class LogState:
         if expired_count:
             self.forgotten_through = self.publications[expired_count - 1].through
             del self.publications[:expired_count]
+            for table in self.tables.values():
+                for number in [number for number in table.former_schemas if number <= self.publications[0].through]:
+                    del table.former_schemas[number]
         for name, paths in list(self.removed.items()):
             # Collect the paths first: finding the first entry of a dict gets slower with each entry deleted from its
             # front.
@@ -357,4 +373,13 @@ class LogState:
 
 
 def get_columns_by_table(log_state: LogState) -> dict[str, tuple[Column, ...]]:
-    return {name: table.schema for name, table in log_state.tables.items()}
+    """Return the columns that new rows must fit. A dropped table has none, until it is written again."""
+    return {name: table.schema for name, table in log_state.tables.items() if not _is_vacant(log_state, name, table)}
+
+
+def _is_vacant(log_state: LogState, name: str, table: TableState) -> bool:
+    """Return True if nothing has been written since the table was dropped, or since a job then took its name."""
+    if table.files or (mark := log_state.chains.get((name + DROPPED, 0))) is None:
+        return False
+    changes = [number for number, _ in log_state.journal.tables.get(name, ())]
+    return max([table.schema_number, *changes]) <= mark.transaction

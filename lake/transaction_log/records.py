@@ -1,9 +1,9 @@
 """The records of the transaction log and their encoding. The specification is docs/internals/transaction-log.md.
 
 A record is one line of JSON that ends with its CRC-32. Records and checkpoints carry a format name and a version. This
-module reads versions 1 and 2 and rejects newer versions, because an unknown rule might invalidate a record that it
-would accept. Version 2 adds array columns. It is written only where one occurs, so that earlier releases can still use
-a lake that has none.
+module reads versions 1 to 3 and rejects newer versions, because an unknown rule might invalidate a record that it
+would accept. Version 2 adds array columns, and version 3 replaces the columns of a dropped table. Each is written only
+where that occurs, so that earlier releases can still use other lakes.
 
 Guarantees: a truncated or damaged record does not decode.
 
@@ -36,6 +36,7 @@ __all__ = [
     "LINKS_MAX",
     "RECORD_BYTES_MAX",
     "RECORD_FORMAT",
+    "REPLACED_SCHEMA_VERSION",
     "VERSION",
     "Abort",
     "Blob",
@@ -64,7 +65,8 @@ RECORD_FORMAT = "edgewater-transaction"
 CHECKPOINT_FORMAT = "edgewater-checkpoint"
 ARRAY_TYPES = ("array<float>", "array<double>")
 _ARRAYS_VERSION = 2
-_NEWEST_VERSIONS = {RECORD_FORMAT: _ARRAYS_VERSION, CHECKPOINT_FORMAT: _ARRAYS_VERSION}
+REPLACED_SCHEMA_VERSION = 3
+_NEWEST_VERSIONS = {RECORD_FORMAT: REPLACED_SCHEMA_VERSION, CHECKPOINT_FORMAT: REPLACED_SCHEMA_VERSION}
 """The formats that have a later version than `VERSION`."""
 
 RECORD_BYTES_MAX = 64 * MIB
@@ -108,6 +110,7 @@ class TableChange(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 
     `schema` is set if the commit may create the table or change its columns. `data_change` is False if the rows stay
     the same, as in compaction. `invalidates` contains all rows that are added or deleted; older releases omit it.
+    With `replaces_schema`, a table without files gets exactly the columns of `schema`.
     """
 
     schema: tuple[Column, ...] | None = None
@@ -115,6 +118,7 @@ class TableChange(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     removes: tuple[RemovedFile, ...] = ()
     data_change: bool = True
     invalidates: Region | None = None
+    replaces_schema: bool = False
 
 
 class Blob(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -229,6 +233,8 @@ def choose_version(columns: Iterable[Column]) -> int:
 def choose_record_version(body: RecordBody) -> int:
     """Return the lowest version of a record with this body."""
     changes = body.changes.values() if isinstance(body, Decision) else ()
+    if any(change.replaces_schema for change in changes):
+        return REPLACED_SCHEMA_VERSION
     return choose_version(column for change in changes for column in change.schema or ())
 
 

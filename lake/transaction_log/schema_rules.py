@@ -1,5 +1,7 @@
 """The rules of schema evolution: columns may be added at the end, and types widened if all files are rewritten.
 
+Only the first write after a table was dropped replaces its columns.
+
 The log's state accepts any wider type and does not know the types in each file. Readers need every live file to have
 its table's types, so a writer rejects its own commit if it:
 
@@ -48,7 +50,7 @@ def keeps_file_types_consistent(log_state: LogState, decision: Decision) -> bool
     for name, change in decision.changes.items():
         table = log_state.tables.get(name)
         if change.schema is not None:
-            present = table.schema if table else ()
+            present = table.schema if table and not change.replaces_schema else ()
             columns = evolve_schema(present, change.schema)
             if columns is None:
                 return False

@@ -39,8 +39,9 @@ from lake.derived.view_pins import record_view_pins
 from lake.query.saved_queries import find_referenced_tables
 from lake.query.syntax_tree import format_query
 from lake.query.wide_view import WIDE
-from lake.tables.schema import DROPPED, JOB_CATALOG, JOB_MEMORY, JOB_TABLES, STORED_HOURS
+from lake.tables.schema import JOB_CATALOG, JOB_MEMORY, JOB_TABLES, STORED_HOURS
 from lake.tables.sql_quoting import quote_identifier
+from lake.transaction_log.log_state import DROPPED
 from lake.transaction_log.regions import BEFORE_ALL
 from lake.user_transactions.commit import commit_pending_rows
 from stream_jobs.jobs.job import Job

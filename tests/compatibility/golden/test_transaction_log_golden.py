@@ -22,9 +22,9 @@ GOLDEN = Path(__file__).parent / "transaction-log"
 RECORDS = [paths.transaction_path(number) for number in range(1, 7)]
 CHECKPOINT = paths.checkpoint_path(6)
 NEWER = {
-    paths.IDENTITY: "lake.json is in version 3 of edgewater-lake, this Edgewater reads up to 1",
-    RECORDS[5]: "transaction 6 is in version 3 of edgewater-transaction, this Edgewater reads up to 2",
-    CHECKPOINT: "checkpoint 6 is in version 3 of edgewater-checkpoint, this Edgewater reads up to 2",
+    paths.IDENTITY: "lake.json is in version 4 of edgewater-lake, this Edgewater reads up to 1",
+    RECORDS[5]: "transaction 6 is in version 4 of edgewater-transaction, this Edgewater reads up to 3",
+    CHECKPOINT: "checkpoint 6 is in version 4 of edgewater-checkpoint, this Edgewater reads up to 3",
 }
 """Which documents exist in a newer version, and what is said of each."""
 
@@ -34,8 +34,8 @@ def _golden(path: str, folder: Path = GOLDEN) -> bytes:
 
 
 def newer(content: bytes) -> bytes:
-    """Return the document as version 3, with an extra member and a valid checksum."""
-    text = content[:-21].replace(b'"version":1', b'"version":3', 1) + b',"quorum":3'
+    """Return the document as version 4, with an extra member and a valid checksum."""
+    text = content[:-21].replace(b'"version":1', b'"version":4', 1) + b',"quorum":3'
     return text + b',"crc32":"%08x"}\n' % zlib.crc32(text)
 
 
@@ -109,10 +109,10 @@ def test_newer_record_stops_an_open_lake_from_writing(root: Path) -> None:
     (root / paths.transaction_path(7)).write_bytes(newer(_golden(RECORDS[4])).replace(b'"number":5', b'"number":7'))
     with pytest.raises(StopError, match="transaction 7 is damaged"):
         here._commits.progress()
-    text = _golden(RECORDS[4])[:-21].replace(b'"version":1,"number":5', b'"version":3,"number":7')
+    text = _golden(RECORDS[4])[:-21].replace(b'"version":1,"number":5', b'"version":4,"number":7')
     (root / paths.transaction_path(7)).write_bytes(text + b',"crc32":"%08x"}\n' % zlib.crc32(text))
     for use in (here._commits.progress, here._commits.publish, here.snapshot, here.close):
-        with pytest.raises(StopError, match="transaction 7 is in version 3"):
+        with pytest.raises(StopError, match="transaction 7 is in version 4"):
             use()
     assert not (root / paths.transaction_path(8)).exists()
 
@@ -123,7 +123,7 @@ def test_newer_record_would_be_misread_without_the_version_check(root: Path) -> 
     (root / RECORDS[5]).write_bytes(_golden(RECORDS[5], GOLDEN / "newer"))
     edit = Edit("lake.transaction_log.records:_check_head", "if head.version > newest:", "if False:")
     with sabotaged(Sabotage("a newer version is refused", (edit,), "")):
-        assert _opened(root)._commits.records()[5][0].version == 3
+        assert _opened(root)._commits.records()[5][0].version == 4
 
 
 def test_version_0_is_rejected(root: Path) -> None:

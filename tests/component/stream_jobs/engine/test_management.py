@@ -24,6 +24,7 @@ from stream_jobs.engine.management import delete_job, rename_job
 from stream_jobs.engine.registration import register_job
 from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.state_store import SCHEMA
+from tests.support.data.keyed_steps import catch_up, start_steps
 from tests.support.data.lake_rows import START_US, readings
 from tests.support.data.registered_jobs import HOURLY, add_step, build_job, list_kinds, query, refresh
 
@@ -147,6 +148,20 @@ class TestDrop:
         register_job(lake, build_job("other", kind, prices=HOURLY))
         refresh(lake)
         assert lake.snapshot().query("FROM prices").arrow().column_names == ["device", "start", "total"]
+
+    def test_stored_query_under_the_name_may_have_other_types(self, lake: Commits) -> None:
+        refresh(lake)
+        delete_job(lake, "plant", data=True)
+        register_job(lake, build_job("other", sums=HOURLY.replace("sum(value)", "'much' || count(*)")))
+        refresh(lake)
+        assert {total[:4] for (total,) in query(lake, "SELECT total FROM sums")} == {"much"}
+
+    def test_step_under_the_name_may_have_other_types(self, lake: Commits) -> None:
+        drop_table(lake, "prices")
+        job = Job("other")
+        job.step(stream="readings", table="prices", key="device")(lambda row, state: {"price": "high"})
+        catch_up(start_steps(lake, job))
+        assert query(lake, "SELECT DISTINCT price FROM prices") == [("high",)]
 
     @pytest.mark.parametrize(
         ("table", "reason"),

@@ -163,8 +163,8 @@ def _sealed(text: bytes) -> bytes:
 
 
 def test_newer_version_is_rejected_with_advice_to_upgrade() -> None:
-    text = encode_record(golden_records()[0])[:-21].replace(b'"version":1', b'"version":3')
-    with pytest.raises(StopError, match=r"transaction 1 is in version 3 of .*reads up to 2; upgrade Edgewater"):
+    text = encode_record(golden_records()[0])[:-21].replace(b'"version":1', b'"version":4')
+    with pytest.raises(StopError, match=r"transaction 1 is in version 4 of .*reads up to 3; upgrade Edgewater"):
         decode_record(_sealed(text), 1)
 
 
