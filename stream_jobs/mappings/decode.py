@@ -38,6 +38,7 @@ from .formats.parsers import PARSERS
 from .formats.sparkplug_nodes import SparkplugNodes
 from .items import Item, split_items
 from .json_fast_path import FlatJsonReader, ObjectColumns
+from .line_fast_path import SeriesCache, can_cache_series
 from .payload_times import parse_formatted_time_us, parse_time_us, parse_times_us
 from .payloads import DEPTH_MAX, BinaryPayloadError, check_payload_size, find_field
 from .rules import Mapping, MappingRule
@@ -294,6 +295,7 @@ class MessageDecoder:
         self.sparkplug = SparkplugNodes(payload_bytes_max) if mapping.format == "sparkplug" else None
         self._payload_bytes_max = payload_bytes_max
         self._routes: dict[str, _TopicRoute | None] = {}
+        self._series = SeriesCache(self._extract_series) if can_cache_series(mapping) else None
         self._fast_paths = {
             id(rule): _create_fast_path(rule)
             for rule in mapping.rules
@@ -338,16 +340,28 @@ class MessageDecoder:
         """
         check_payload_size(line, self._payload_bytes_max)
         point = parse_point(line, precision)
-        items = self.decode_value(topic, [point], received_us)
         timestamp = point["timestamp"]
+        if self._series is not None and (series := self._series.read(topic, point, len(line))) is not None:
+            layout, readings = series
+            at_us = parse_time_us(timestamp, "UTC")
+            items = [DecodedItem(layout.device, at_us or received_us, at_us is None, readings, (), layout.bytes)]
+        else:
+            items = self.decode_value(topic, [point], received_us)
         if items and timestamp is not None:
             is_other_unit = bool(precision) and items[0].time_us != timestamp // 1000
             if items[0].time_received or is_other_unit:
                 text = quote_value(line.decode())
-                raise DecodeError(
-                    f"{text} has a time outside the years 2000 to 2099; check the precision and the clock"
-                )
+                raise DecodeError(f"{text} has a time outside the years 2000 to 2099; check the precision")
         return items
+
+    def _extract_series(self, topic: str, point: dict[str, Any]) -> tuple[str, dict[str, float], int] | None:
+        try:
+            items = self.decode_value(topic, [point], 0)
+        except DecodeError:
+            return None
+        if len(items) != 1 or items[0].left_out:
+            return None
+        return items[0].device, items[0].readings, items[0].bytes
 
     def _decode_sparkplug(
         self, nodes: SparkplugNodes, topic: str, payload: bytes, received_us: int

@@ -13,7 +13,6 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from edgewater.errors import DecodeError, SettingsError
-from edgewater.protocol.dead_letter_records import PAYLOAD_BYTES_MAX
 
 from .config import MAPPINGS_MAX
 from .formats.detection import describe_binary, detect_format
@@ -27,6 +26,7 @@ from .learning.review import correct_draft, review_draft, separate_topics
 from .learning.samples import Finding, Keys, Sample, list_leaves
 from .learning.tables import format_comment, format_key, format_table, parse_table
 from .learning.tracing import Row, decode_samples
+from .payloads import PAYLOAD_BYTES_MAX
 from .presets import PRESETS
 
 __all__ = ["MappingProposal", "SampledMessage", "parse_sample", "propose_mappings"]

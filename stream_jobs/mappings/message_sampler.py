@@ -12,10 +12,10 @@ from collections.abc import Callable
 from pathlib import Path
 
 from edgewater.errors import SettingsError, StopError
-from edgewater.protocol.dead_letter_records import PAYLOAD_BYTES_MAX
 from stream_jobs.mqtt_client.connection import MqttConnection
 
 from .inference import SampledMessage
+from .payloads import PAYLOAD_BYTES_MAX
 from .recorded_messages import parse_recording
 
 __all__ = ["MessageSample", "sample_broker", "sample_file"]

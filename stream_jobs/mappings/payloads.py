@@ -8,9 +8,11 @@ import re
 from typing import Any
 
 from edgewater.errors import DecodeError, quote_value
+from edgewater.limits import KIB
 
 __all__ = [
     "DEPTH_MAX",
+    "PAYLOAD_BYTES_MAX",
     "BinaryPayloadError",
     "check_payload_size",
     "decode_text",
@@ -20,6 +22,8 @@ __all__ = [
 ]
 
 DEPTH_MAX = 16
+PAYLOAD_BYTES_MAX = 500 * KIB
+"""A dead letter keeps more than this, so a payload that was cut there is too large to be replayed."""
 _BINARY = re.compile(r"[\x00\x01\x05-\x08\x0e-\x1a]|\A[\x00-\x1f]+\Z")
 """Control characters, except for those that terminals, serial devices and barcode readers put into text."""
 

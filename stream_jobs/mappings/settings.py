@@ -11,10 +11,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from edgewater.limits import KIB, MIB
-from edgewater.protocol.dead_letter_records import PAYLOAD_BYTES_MAX
 from edgewater.protocol.mqtt_url import MQTT_URL_DEFAULT
 from edgewater.settings.loading import setting, shared_section
 from stream_jobs.kafka_connection import KafkaConnection
+
+from .payloads import PAYLOAD_BYTES_MAX
 
 __all__ = ["MappingSettings"]
 

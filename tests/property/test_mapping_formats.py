@@ -11,6 +11,7 @@ import cbor2
 import msgspec
 import pytest
 
+from edgewater.errors import DecodeError
 from stream_jobs.mappings.formats.detection import detect_format
 from stream_jobs.mappings.formats.sparkplug_nodes import MissingBirthError
 from tests.support.data.mapped_rows import RECEIVED_US, list_rows, make_decoder
@@ -100,6 +101,39 @@ def test_sparkplug_gives_the_right_name_or_a_reason_when_births_reassign_aliases
             assert rows == [(device[1:] or "n", AT_S * 10**6 + step * 1000, name, value)]
     assert decoded > 100
     assert bool(rejected) == bool(loss)
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        'device = "{field:tags.host}"',
+        'device = "{0}"\nprefix = "{field:tags.room}"\nignore = ["m.b", "tags.host"]\nnames = { "m.a" = "m.c" }',
+        'device = "d{field:fields.a}"',
+        'device = "d"\nscale = { "*a" = 0.5 }',
+        'preset = "telegraf"',
+    ],
+)
+def test_lines_give_the_same_items_with_and_without_the_cache_of_series(lines, seed):
+    generator = random.Random(seed)
+    cached, general = (make_decoder(f'topic = "#"\nformat = "influx"\n{lines}') for _ in range(2))
+    general._series = None
+    values = ("1.5", "-2i", "3i", "7u", "t", "9007199254740993i", "1e300", '"007"')
+
+    def decode(decoder, *arguments):
+        try:
+            items = decoder.decode_line(*arguments, RECEIVED_US)
+            return items, repr(list_rows(items))  # The text shows the order and the types too.
+        except DecodeError as error:
+            return str(error)
+
+    for _ in range(500):
+        tags = "".join(f",{tag}={generator.choice('xy')}" for tag in ("host", "room") if generator.random() < 0.9)
+        names = generator.sample(["a", "b", "c", "n" * 200], generator.randint(1, 2))
+        fields = ",".join(f"{name}={generator.choice(values)}" for name in names)
+        line = f"m{tags} {fields} {generator.choice(('', 5, AT_S, AT_S * 1000))}".strip().encode()
+        arguments = (generator.choice("st"), line, generator.choice(("", "s", "ms")))
+        assert decode(cached, *arguments) == decode(general, *arguments)
+    assert cached._series is None or any(cached._series._layouts.values())
 
 
 @pytest.mark.parametrize("births", [0, 0.1])

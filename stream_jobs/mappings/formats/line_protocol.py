@@ -8,6 +8,7 @@ Unless a precision is given, it follows from the timestamp's magnitude, as for a
 
 from __future__ import annotations
 
+import io
 import re
 from collections.abc import Collection, Iterator
 from typing import Any
@@ -52,7 +53,7 @@ def split_lines(payload: bytes) -> Iterator[tuple[int, bytes]]:
     """Yield each line with its number, counted from 1. Comments and empty lines are skipped."""
     payload = payload.removeprefix(_BYTE_ORDER_MARK).rstrip(b"\0")
     if b'"' not in payload:
-        for number, padded_line in enumerate(payload.split(b"\n"), 1):
+        for number, padded_line in enumerate(io.BytesIO(payload), 1):
             line = padded_line.strip()
             if line and not line.startswith(b"#"):
                 yield number, line

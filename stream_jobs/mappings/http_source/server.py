@@ -20,7 +20,7 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 from edgewater.errors import StopError
 from edgewater.system.listen_addresses import format_host_port
 
-from .app import HttpApp, Receive
+from .app import HttpApp, Receive, Response
 
 __all__ = ["HttpServer"]
 
@@ -30,6 +30,8 @@ SOCKETS_MAX = 640
 """A process may usually open 1,024 files."""
 IDLE_S = 15
 _STOP_TIMEOUT_S = 1
+_CLOSE_S = 0.01
+"""asyncio closes the socket of an aborted connection in a later iteration."""
 
 
 class _BoundedListener(socket.socket):
@@ -124,15 +126,28 @@ class HttpServer:
 
     def _run(self) -> None:
         try:
-            self._loop.run_until_complete(self._server.serve([self._listener]))
+            self._loop.run_until_complete(self._serve())
         except BaseException as error:  # noqa: BLE001 - the main loop raises it
             self.failure = error
+
+    async def _serve(self) -> None:
+        await self._server.serve([self._listener])
+        # uvicorn waits neither for the requests that it has cancelled, nor for their connections.
+        state = self._server.server_state
+        if state.tasks:
+            await asyncio.wait(state.tasks, timeout=_STOP_TIMEOUT_S)
+        for connection in list(state.connections):
+            connection.transport.abort()
+        await asyncio.sleep(_CLOSE_S)
 
     async def _serve_request(self, scope: Any, receive: Receive, send: Any) -> None:
         connection: _TimedProtocol = scope["state"]["connection"]
         connections = self._server.server_state.connections
         connection.stop_idle_timer()
-        response = await self._app.respond(scope, receive, is_overloaded=len(connections) > CONNECTIONS_MAX)
+        try:
+            response = await self._app.respond(scope, receive, is_overloaded=len(connections) > CONNECTIONS_MAX)
+        except asyncio.CancelledError:  # uvicorn ends the remaining requests when it stops, and would answer 500.
+            response = Response.for_error(503, "the service is stopping; send the request again")
         if response is None:
             return
         # The timer also ends a client that reads no response, or that keeps sending a body which was refused.

@@ -12,9 +12,9 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from edgewater.errors import DecodeError
-from edgewater.protocol.dead_letter_records import PAYLOAD_BYTES_MAX
 from stream_jobs.mappings.decode import DecodedItem, MessageDecoder
 from stream_jobs.mappings.device_names import describe_twins
+from stream_jobs.mappings.payloads import PAYLOAD_BYTES_MAX
 from stream_jobs.mappings.rules import Mapping
 
 from .samples import LeafPath, Sample, list_leaves

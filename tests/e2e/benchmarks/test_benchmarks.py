@@ -15,6 +15,7 @@ from tests.support.wait import DEADLINE_S
 BENCHMARKS = [
     ("log_beside_kafka.py", ["--embedded-only"], "every record was given back as it was appended"),
     ("mapping.py", [], "each value published is in the log exactly once"),
+    ("mapping_http.py", [], "each value is in the log exactly once"),
     ("table_files.py", [], "both have the same values"),
     ("import_history.py", [], "each reading is stored once"),
     ("import_overlap.py", [], "each reading is stored once"),

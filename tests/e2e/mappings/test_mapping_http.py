@@ -230,6 +230,7 @@ def test_retrying_client_and_an_outage_of_the_log_give_each_row_once(serve, embe
             client.write_api(SYNCHRONOUS).write("bucket", record=make_lines(host, 3000), write_precision="s")
 
     write("before")
+    until(lambda: mappings.get_status()["durable_rows"] == 3000 and not mappings.get_status("influx")["unacknowledged"])
     with ThreadPoolExecutor() as pool:
         os.kill(embedded_log.pid, signal.SIGSTOP)
         try:
@@ -252,6 +253,8 @@ def test_retrying_client_and_an_outage_of_the_log_give_each_row_once(serve, embe
 
 def test_retry_after_the_clients_timeout_joins_the_attempt_that_became_durable_since(serve, embedded_log):
     mappings = serve()
+    assert mappings.post("influx", "/write", make_lines("a", 1).encode()).status == 204
+    until(lambda: mappings.get_status()["durable_rows"] == 1 and not mappings.get_status("influx")["unacknowledged"])
     body = make_lines("a", 10).encode()
     with frozen(embedded_log):
         with HttpCaller(mappings.port) as caller:
@@ -259,9 +262,19 @@ def test_retry_after_the_clients_timeout_joins_the_attempt_that_became_durable_s
             until(lambda: mappings.get_status("influx")["unacknowledged"] == 1)
         # The server handles its connections in order, so it has seen the disconnect once it answers this.
         assert mappings.post("hook", "/other", b"").status == 404
-    until(lambda: mappings.get_status()["durable_rows"] == 10)
+    until(lambda: mappings.get_status()["durable_rows"] == 11)
     assert mappings.post("influx", "/write", body).status == 204
-    assert read_log(embedded_log.bootstrap_servers)[0] == expect_rows("a", 10)
+    assert read_log(embedded_log.bootstrap_servers)[0] == expect_rows("a", 1) + expect_rows("a", 10)
+
+
+def test_stopping_service_answers_an_unfinished_request_with_503(embedded_log, tmp_path):
+    with ExitStack() as stack:
+        with serve_http_mappings(tmp_path, embedded_log.bootstrap_servers) as mappings:
+            caller = stack.enter_context(HttpCaller(mappings.port))
+            caller.send(format_head("/write", 1000) + b"cpu")
+            until(lambda: mappings.get_status()["http"]["buffered_bytes"])
+        answer = caller.answer()
+    assert (answer.status, answer.headers["retry-after"]) == (503, "5")
 
 
 def test_https_serves_a_certificate_from_any_ca(serve, tmp_path):

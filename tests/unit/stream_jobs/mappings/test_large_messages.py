@@ -8,6 +8,7 @@ import pytest
 
 from edgewater import limits
 from edgewater.errors import DecodeError
+from edgewater.protocol.dead_letter_records import decode_dead_letter, encode_dead_letter
 from stream_jobs.mappings.collector import BatchCollector
 from stream_jobs.mappings.pubacks import PendingMessage
 from stream_jobs.mappings.settings import MappingSettings
@@ -58,3 +59,10 @@ def test_message_beyond_a_limit_is_rejected(value, reason):
     decoder = make_decoder(PLAIN + ('prefix = "{field:id}"' if "id" in value else ""), PAYLOAD_BYTES_MAX)
     with pytest.raises(DecodeError, match=reason):
         decoder.decode("t", json.dumps(value).encode(), RECEIVED_US)
+
+
+def test_payload_that_its_dead_letter_has_cut_cannot_be_replayed():
+    letter = decode_dead_letter(encode_dead_letter(b"m f=123456\n" * 60_000, topic="t", reason="large", time_us=0))
+    assert len(letter.payload) < letter.payload_bytes
+    with pytest.raises(DecodeError, match="payload_bytes_max"):
+        make_decoder(PLAIN + 'format = "influx"', PAYLOAD_BYTES_MAX).decode("t", letter.payload, RECEIVED_US)
