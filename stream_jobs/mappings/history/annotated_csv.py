@@ -20,7 +20,7 @@ from typing import Any
 
 from edgewater.errors import DecodeError, StopError, quote_value
 from edgewater.protocol.time_units import datetime_to_us
-from stream_jobs.mappings.payloads import to_json_float
+from stream_jobs.mappings.payloads import decode_text, to_json_float
 
 from .messages import Message
 
@@ -114,7 +114,8 @@ def _parse_time_us(text: str) -> int:
 
 def _read_rows(lines: Iterable[str]) -> Iterator[tuple[int, list[str]]]:
     """Yield each row with the number of its first line."""
-    reader = csv.reader(lines, strict=True)
+    # InfluxDB writes a carriage return before each newline, even within a string, and removes it when it reads.
+    reader = csv.reader((line.replace("\r\n", "\n") for line in lines), strict=True)
     line = 1
     try:
         for row in reader:
@@ -146,6 +147,7 @@ def read_annotated_csv(lines: Iterable[str]) -> Iterator[Message]:
         else:
             text = ",".join(row)
             try:
+                decode_text(text.encode("utf-8", "surrogateescape"))
                 point, time_us = table.parse_row(row)
             except DecodeError as error:
                 yield Message(line, text, error=str(error))

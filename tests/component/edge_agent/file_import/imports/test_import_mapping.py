@@ -51,7 +51,7 @@ FIELDS = [
     ("3u", "unsignedLong", "3"),
     ("true", "boolean", "true"),
     ('"007"', "string", "007"),
-    ('"a, \\"b\\"\n# c\nd e=1 2"', "string", '"a, ""b""\n# c\nd e=1 2"'),
+    ('"a, \\"b\\"\n# c\nd e=1 2"', "string", '"a, ""b""\r\n# c\r\nd e=1 2"'),
 ]
 """Values as line protocol has them, with their type and cell in annotated CSV."""
 
@@ -196,6 +196,7 @@ ROW = ",,0,2026-01-01T00:00:00Z,1,f,m,a\n"
         ('r/a {"at": 5}\n', JSON + 'stream = "events"\ncolumns = { at = "int64" }\n', "only readings"),
         (HEADER + ROW + "\n,error,reference\n,out of memory,\n", INFLUX, "incomplete.*out of memory"),
         (HEADER.replace("_field", "x") + ROW, INFLUX, "lacks _field"),
+        ((HEADER + ROW.replace(",a", ",Küche")).encode("cp1252"), INFLUX, "line 2: .*not UTF-8"),
         (HEADER + ROW + ',,0,"open\n', INFLUX, "line 3 is not valid CSV"),
     ],
 )
