@@ -206,7 +206,8 @@ class StepEngine:
             # A replayed row that fails again gets no second dead letter.
             dead_letters = sum(report.dead_letters for report in reports)
             self._dead_letters += dead_letters
-            self._failing.record_failure(step.name, dead_letters, failures[-1].reason)
+            error = failures[-1].reason.removeprefix(f"step {step.name}: ")  # The status names the step itself.
+            self._failing.record_failure(step.name, dead_letters, error)
             self._log_error(failures[-1].reason, len(failures))
         elif has_rows:
             self._failing.record_success(step.name)

@@ -381,5 +381,6 @@ def test_good_rows_of_another_key_do_not_hide_a_failure_and_replays_count_it_onc
         catch_up(engine)
         (failure,) = engine.fields()["failing"]
         assert failure["batches"] == engine.fields()["dead_letters"] == 1
+        assert failure["last_error"].startswith("ZeroDivisionError")
     world.clock.advance(61)
     assert engine.fields()["failing"] == []
