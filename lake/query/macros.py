@@ -14,7 +14,7 @@ WINDOW_MACROS = {
     "session": ("rows", "gap", "key", "split"),
     "resample": ("rows", "every", "fill", "max_gap", "timezone"),
     "time_weighted_avg": ("rows", "every", "fill", "max_gap", "timezone"),
-    "counter_increase": ("rows", "every", "max_gap", "timezone"),
+    "counter_increase": ("rows", "every", "max_gap", "timezone", "tolerance"),
 }
 """The parameters of the table macros whose first argument is a table or a subquery."""
 

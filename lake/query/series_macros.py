@@ -66,6 +66,11 @@ def _fill(elapsed_us: str) -> str:
 
 
 _OPTIONS = "max_gap := NULL, timezone := NULL"
+# Without the margin for rounding, a fall from 50000.3 to 50000.2 would exceed a tolerance of 0.1.
+_IS_RESET = """
+    CASE WHEN tolerance::DOUBLE = 0 THEN next_value < value
+        WHEN tolerance::DOUBLE > 0 THEN value - next_value > tolerance::DOUBLE + abs(value) * 1e-15
+        ELSE error('tolerance is 0 or more, not ' || coalesce(tolerance::VARCHAR, 'NULL')) END"""
 
 SERIES_MACROS = (
     f"""CREATE MACRO resample(rows, every, fill := 'previous', {_OPTIONS}) AS TABLE
@@ -78,11 +83,11 @@ SERIES_MACROS = (
             / sum(to_us - from_us) AS mean,
         sum(to_us - from_us) / 1e6 AS covered_s
     FROM ({_select_pieces("avg")}) WHERE to_us > from_us GROUP BY ALL""",
-    f"""CREATE MACRO counter_increase(rows, every, {_OPTIONS}) AS TABLE
+    f"""CREATE MACRO counter_increase(rows, every, {_OPTIONS}, tolerance := 0) AS TABLE
     SELECT device, name, window_start,
-        sum(CASE WHEN next_value < value THEN next_value ELSE next_value - value END * ((to_us - from_us) / span_us))
+        sum(CASE WHEN {_IS_RESET} THEN next_value ELSE next_value - value END * ((to_us - from_us) / span_us))
             AS increase,
-        count(*) FILTER (next_value < value AND to_us = epoch_us(next_ts)) AS resets,
+        count(*) FILTER ({_IS_RESET} AND to_us = epoch_us(next_ts)) AS resets,
         sum(to_us - from_us) / 1e6 AS covered_s
     FROM ({_select_pieces("max")}) WHERE to_us > from_us GROUP BY ALL""",
 )

@@ -193,9 +193,20 @@ def test_equal_times_unset_clocks_and_subqueries(tmp_path):
 
 
 @pytest.mark.parametrize(
+    ("tolerance", "increase", "resets"), [(0, 150_003.6, 4), (0.05, 150_003.6, 4), (0.1, 2.9, 1), (1e6, -49_997.2, 0)]
+)
+def test_fall_within_the_tolerance_is_no_reset_and_is_not_counted_twice(tmp_path, tolerance, increase, resets):
+    values = [50_000.2, 50_000.1, 50_000.3, 50_000.2, 50_000.1, 3]
+    sql = f"SELECT increase, resets FROM counter_increase(samples, '1 day', tolerance := {tolerance})"
+    with create_lake(tmp_path, [("a", "x", minute(at), value) for at, value in enumerate(values)]) as opened:
+        assert opened.query(sql).dicts() == [{"increase": pytest.approx(increase), "resets": resets}]
+
+
+@pytest.mark.parametrize(
     ("call", "message"),
     [
         ("resample(samples, '1 min', fill := 'next')", "fill is 'previous' or 'linear', not next"),
+        ("counter_increase(samples, '1 day', tolerance := -1)", "tolerance is 0 or more, not -1"),
         ("time_weighted_avg(samples, '0 min')", "must be greater than 0"),
         ("counter_increase(samples, '1 day', timezone := 'Mars/Base')", "Mars/Base"),
         ("counter_increase((SELECT device, ts, value FROM samples), '1 day')", "name"),
