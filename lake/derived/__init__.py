@@ -6,6 +6,7 @@ docs/internals/derived-tables.md.
     catalog, progress        what is defined, and how far each table has been refreshed
     sources, inlining        the tables that a query reads, with views and CTEs expanded
     planner, plan            how the rows of a result depend on the times and devices of its inputs
+    remedies                 the rewrites that bound a query which retention would make wrong
     slicing, neighbors       which results a change affects, and the SQL that recomputes them
     horizons                 which results are frozen, because retention deletes their input
     frozen_results           the frozen results that a change misses or hides, and the rows that a table excludes

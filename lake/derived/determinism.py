@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from edgewater.errors import RejectError
-from lake.query.saved_queries import parse_query
+from lake.query.saved_queries import HASH_ADVICE, parse_query
 from lake.query.syntax_tree import Node, walk_syntax_tree
 
 __all__ = ["CLOCK_FUNCTIONS", "VOLATILE_FUNCTIONS", "check_determinism", "is_deterministic"]
@@ -72,7 +72,7 @@ def _explain(node: Node) -> str:
         return "SAMPLE is not deterministic; filter by a hash instead, such as hash(device, ts) % 10 = 0"
     name = str(node.get("function_name", "")).lower()
     if name in VOLATILE_FUNCTIONS:
-        return f"{name}() is not deterministic; compute the value from the row, for example with hash(device, ts)"
+        return f"{name}() is not deterministic; {HASH_ADVICE}"
     if name in CLOCK_FUNCTIONS:
         return f"{name}() is not deterministic; {_CLOCK_ADVICE}"
     if name == "age" and _count_arguments(node) == 1:

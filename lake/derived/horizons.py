@@ -14,8 +14,10 @@ from msgspec.structs import replace
 
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from edgewater.text.units import format_duration
-from lake.derived.plan import Neighbors, Plan, Scan, Shift, sum_shifts
+from lake.derived import remedies
+from lake.derived.plan import Neighbors, Plan, Scan, sum_shifts
 from lake.derived.progress import RETENTION, Progress, ProgressStore, Retention
+from lake.derived.zone_columns import HAD_NO_ZONE
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL
 
 __all__ = [
@@ -25,6 +27,8 @@ __all__ = [
     "find_lost_horizon",
     "find_next_cutoff",
     "find_refusal",
+    "has_other_windows",
+    "has_outdated_carry",
     "read_retentions",
 ]
 
@@ -34,7 +38,6 @@ OTHER_WINDOWS = (
 )
 
 _STEPS_PER_AGE = 8
-_ROLLUP_ADVICE = "store a rollup with shorter windows (for example daily), and read that table instead"
 
 
 def read_retentions(
@@ -97,19 +100,34 @@ def find_keep_from(plan: Plan, horizon: int, expiring: Iterable[str]) -> dict[st
 
 def find_refusal(plan: Plan, progress: Progress | None, retentions: Mapping[str, Retention]) -> str:
     """Return why a stored table with this plan could not stay equal to a recomputation, or an empty string."""
+    if plan.missing:
+        return ""  # The plan is a guess until the columns of all inputs are known.
     for scan in plan.scans:
         for table in scan.source.tables:
             retention = retentions.get(table, Retention())
-            if retention.age_s is not None and (problem := _explain_conflict(plan, scan, retention.age_s)):
-                return f"retention deletes rows of {table} after {format_duration(retention.age_s)}, and {problem}"
+            if retention.age_s is not None and (conflict := _find_conflict(plan, scan, retention.age_s)):
+                problem, remedy = conflict
+                deletes = f"retention deletes rows of {table} after {format_duration(retention.age_s)}"
+                return f"{deletes}, and {problem}; {remedies.fill_period(remedy, retention.age_s)}"
             if (scan.reach is None or plan.full_refresh_reason) and _has_lost_rows(progress, retention):
                 return (
                     f"its results depend on all rows of {table}, and retention has deleted some of them; to start "
                     "again from the remaining rows, give the table another name"
                 )
-    if progress is not None and progress.horizon > BEFORE_ALL and progress.shape != plan.shape and not plan.missing:
+    if progress is not None and progress.horizon > BEFORE_ALL and has_other_windows(plan, progress):
         return OTHER_WINDOWS
     return ""
+
+
+def has_other_windows(plan: Plan, progress: Progress) -> bool:
+    """Return True if the horizon in `progress` means something else for this plan."""
+    return progress.shape != plan.shape and progress.windows != plan.windows and not plan.missing
+
+
+def has_outdated_carry(plan: Plan, progress: Progress) -> bool:
+    """Return True if the carried rows were chosen for another filter, partition or number of neighbors."""
+    needs_carry = progress.horizon > BEFORE_ALL and any(scan.neighbors for scan in plan.scans)
+    return needs_carry and progress.carry not in ("", plan.carry)
 
 
 def _has_lost_rows(progress: Progress | None, retention: Retention) -> bool:
@@ -118,23 +136,30 @@ def _has_lost_rows(progress: Progress | None, retention: Retention) -> bool:
     return has_results and retention.cutoff > BEFORE_ALL
 
 
-def _explain_conflict(plan: Plan, scan: Scan, age_s: int) -> str:
+def _find_conflict(plan: Plan, scan: Scan, age_s: int) -> tuple[str, str] | None:
+    """Return why a retention of `age_s` would change the results of a scan, and the remedy."""
     if scan.reach is None or plan.full_refresh_reason:
-        reason = plan.full_refresh_reason or f"{scan.source.name} is read without a time range"
-        return f"the results depend on all rows ({reason}); {_ROLLUP_ADVICE}"
+        # What follows the cause in a reason is advice for a lake without retention.
+        cause = plan.full_refresh_reason.partition(";")[0] or f"{scan.source.name} is read without a time range"
+        remedy = plan.remedy or (remedies.ROLLUP if plan.full_refresh_reason else remedies.BOUND_JOIN)
+        if plan.full_refresh_reason == HAD_NO_ZONE:
+            remedy = remedies.DEFAULT_ZONE
+        return f"the results depend on all rows ({cause})", remedy
     shift = sum_shifts(scan.reach)
     if 4 * max(shift.window, shift.high - shift.low) > 3 * age_s * 1_000_000:
-        return f"a window is longer than three quarters of that; {_ROLLUP_ADVICE}"
+        return "a window with its margins is longer than three quarters of that", remedies.SHORTEN
     if any(step.gap is not None for step in scan.neighbors):
-        return "a session can last longer; end sessions at fixed times with split := INTERVAL '1 day'"
+        return "a session can last longer", remedies.SPLIT_SESSIONS
     if any(step.after for step in scan.neighbors):
-        return "a result waits for the next row however long that takes; use lag() instead, or a RANGE frame"
-    return "" if _can_carry(scan) else "lag() or ASOF reads a computed table; store that table first, and read it"
+        return "a result waits for the next row however long that takes", remedies.LOOK_BACK
+    if not _can_carry(scan):
+        return "lag() or ASOF reads rows that are computed from other times", remedies.STORE_FIRST
+    return None
 
 
 def _can_carry(scan: Scan) -> bool:
     """Return True if the scan has no neighbors, or its neighbors are plain rows of the source."""
     reach = scan.reach or ()
-    first = next((index for index, step in enumerate(reach) if isinstance(step, Neighbors)), len(reach))
-    steps = reach[first:]
-    return not any(isinstance(step, Shift) for step in steps) and len({*steps}) <= 1
+    return all(
+        step.siblings == len(reach[index + 1 :]) for index, step in enumerate(reach) if isinstance(step, Neighbors)
+    )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 
-from lake.derived.lineage import Lineage, Scope, Trace
+from lake.derived.lineage import Column, Lineage, Scope, Trace
 from lake.derived.neighbor_rules import select_neighbors
 from lake.derived.plan import Neighbors, Shift
 from lake.query.syntax_tree import Node, parse_template
@@ -41,7 +41,7 @@ def apply_filter(scope: Scope, condition: Node | None) -> None:
     _carry_bounds(scope, _list_comparisons(scope, _split_conjunction(condition)), lambda _: True)
 
 
-def plan_join(join: Node, left: Scope, right: Scope) -> Scope:
+def plan_join(join: Node, left: Scope, right: Scope, *, bounds_full_joins: bool) -> Scope:
     """Return the columns of a join."""
     width = len(left.columns)
     kind = join["join_type"]
@@ -72,7 +72,31 @@ def plan_join(join: Node, left: Scope, right: Scope) -> Scope:
     if kind == "RIGHT":
         _carry_bounds(scope, across, lambda index: index >= width)
         return scope.forget(positions[width:])
-    return scope.forget()
+    return _plan_full_join(scope, across, shared) if kind == "FULL" and bounds_full_joins else scope.forget()
+
+
+def _plan_full_join(scope: Scope, comparisons: list[_Comparison], shared: list[str]) -> Scope:
+    """Return the columns of a FULL JOIN, with a further one for each pair of equal keys.
+
+    Either key of a pair can be NULL, so only the first that is not NULL bounds the row. USING gives it the name of the
+    keys, and otherwise `coalesce()` selects it.
+    """
+    merged_at: dict[int, list[Column]] = {}
+    for comparison in comparisons:
+        traces = comparison.smaller.trace, comparison.greater.trace
+        if comparison.is_equality and not any(trace.shifts for trace in traces):
+            position, other = sorted(trace.column for trace in traces)
+            left = scope.columns[position]
+            right = scope.columns[other]
+            merged = Column(left.name, left.lineage | right.lineage, merged=left.parts | right.parts)
+            is_shared = left.name.lower() in shared and right.name.lower() == left.name.lower() and not left.is_hidden
+            merged_at.setdefault(position, []).append(replace(merged, is_hidden=not is_shared))
+    columns = []
+    for position, column in enumerate(scope.forget().columns):
+        added = merged_at.get(position, [])
+        is_replaced = any(not merged.is_hidden for merged in added)
+        columns += [*added, replace(column, is_hidden=column.is_hidden or is_replaced)]
+    return Scope(columns, scope.is_open)
 
 
 def _split_conjunction(condition: Node | None) -> list[Node]:
@@ -105,7 +129,8 @@ def _list_ordered_pairs(condition: Node) -> Iterator[tuple[Node, Node]]:
 
 def _list_shared_columns(join: Node, left: Scope, right: Scope) -> list[str]:
     if join["ref_type"] == "NATURAL":
-        return [column.name.lower() for column in left.columns if right.find([column.name]) is not None]
+        names = dict.fromkeys(column.name.lower() for column in left.columns)
+        return [name for name in names if right.find([name]) is not None]
     return [name.lower() for name in join["using_columns"]]
 
 

@@ -10,7 +10,8 @@ import msgspec
 
 from lake.derived.plan import Reach, Shift, sum_shifts
 from lake.derived.time_expressions import unwrap_time, without_locations
-from lake.query.syntax_tree import Node, walk_syntax_tree
+from lake.derived.zone_columns import find_zone_argument, is_text
+from lake.query.syntax_tree import Node, parse_template, walk_syntax_tree
 
 __all__ = ["Column", "Lineage", "Scope", "Trace"]
 
@@ -37,12 +38,27 @@ class Lineage:
 
 @dataclass(frozen=True, slots=True)
 class Column:
-    """A column of a FROM clause or of a result. `is_hidden` marks the second copy of a column in USING."""
+    """A column of a FROM clause or of a result.
+
+    Attributes:
+        is_hidden: Whether its name alone does not refer to it, as for the second copy of a column in USING.
+        sample: An expression without columns that has its type, if that is known.
+        device_tables: If it is a copy of the column `device` of some tables, those tables.
+        merged: If it is the first of several equal columns of a FULL JOIN that is not NULL, their tables and names.
+    """
 
     name: str
     lineage: Lineage = Lineage()
     table: str = ""
     is_hidden: bool = False
+    sample: Node | None = None
+    device_tables: frozenset[str] = frozenset()
+    merged: frozenset[tuple[str, str]] = frozenset()
+
+    @property
+    def parts(self) -> frozenset[tuple[str, str]]:
+        """The tables and names of the columns that supply its value."""
+        return self.merged or frozenset({(self.table, self.name.lower())})
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,19 +93,24 @@ class Scope:
         """Return these columns as those of `table`, with the first ones renamed."""
         if names and self.is_open:
             return Scope(is_open=True)
-        renamed = [
-            Column(names[index] if index < len(names) else column.name, column.lineage, table.lower())
-            for index, column in enumerate(self.columns)
-        ]
+        renamed = []
+        for index, column in enumerate(self.columns):
+            name = names[index] if index < len(names) else column.name
+            renamed.append(replace(column, name=name, table=table.lower(), is_hidden=False, merged=frozenset()))
         return Scope(renamed, self.is_open)
 
     def forget(self, keep: Iterable[int] = ()) -> Scope:
         """Return the scope without the lineage of any column but those at the positions `keep`."""
         kept = {*keep}
         columns = [
-            column if index in kept else replace(column, lineage=Lineage()) for index, column in enumerate(self.columns)
+            column if index in kept else replace(column, lineage=Lineage(), device_tables=frozenset())
+            for index, column in enumerate(self.columns)
         ]
         return Scope(columns, self.is_open)
+
+    def list_timed_scans(self) -> set[int]:
+        """Return the scans whose times some column bounds."""
+        return {scan for column in self.columns for scan in column.lineage.reaches}
 
     def add_lineage(self, index: int, lineage: Lineage) -> None:
         self.columns[index] = replace(self.columns[index], lineage=self.columns[index].lineage | lineage)
@@ -118,12 +139,51 @@ class Scope:
         """Follow an expression down to a column, or return None if it is anything else."""
         levels = [self.resolve(node)]
         shifts = []
-        while (inner := unwrap_time(levels[-1])) is not None:
+        while (inner := unwrap_time(self._with_constant_zone(levels[-1]))) is not None:
             levels.append(inner[0])
             shifts.append(inner[1])
-        if levels[-1]["class"] != "COLUMN_REF" or (index := self.find(levels[-1]["column_names"])) is None:
+        if (index := self._find_column(levels[-1])) is None:
             return None
         return Trace(index, tuple(map(self._identify, levels)), tuple(shifts))
+
+    def _find_column(self, node: Node) -> int | None:
+        """Return the position of the column that a name, or `coalesce()` over the keys of a FULL JOIN, stands for."""
+        if node["class"] == "COLUMN_REF":
+            return self.find(node["column_names"])
+        if node["type"] != "OPERATOR_COALESCE":
+            return None
+        parts: set[tuple[str, str]] = set()
+        for child in node["children"]:
+            if (index := self._find_column(child)) is None:
+                return None
+            parts |= self.columns[index].parts
+        return next((index for index, column in enumerate(self.columns) if column.merged == parts), None)
+
+    def find_sample(self, expression: Node) -> Node | None:
+        """Return an expression of the same type without columns, or None if the type of a column is not known."""
+        sample: Node = without_locations(self.resolve(expression))
+        for node in [*walk_syntax_tree(sample)]:
+            if node.get("class") in ("SUBQUERY", "STAR"):
+                return None
+            if node.get("class") == "COLUMN_REF":
+                # A path can go on to a field, as in `label.zone`.
+                path = node["column_names"]
+                index = self.find(path)
+                if index is None and len(path) > 1:
+                    index = self.find(path[:-1])
+                if index is None or (column_sample := self.columns[index].sample) is None:
+                    return None
+                node.clear()
+                node.update(column_sample)
+        return sample
+
+    def _with_constant_zone(self, node: Node) -> Node:
+        """Return a call with a literal zone in place of one from a column. Both have the same reach."""
+        zone = find_zone_argument(node)
+        if zone is None or (sample := self.find_sample(zone["expression"])) is None or not is_text(sample):
+            return node
+        literal = zone | {"expression": parse_template("SELECT 'UTC'")["select_list"][0]}
+        return node | {"arguments": [literal if argument is zone else argument for argument in node["arguments"]]}
 
     def get_lineage(self, trace: Trace | None) -> Lineage:
         if trace is None:
@@ -131,10 +191,14 @@ class Scope:
         lineage = self.columns[trace.column].lineage
         return lineage.extend(trace.shifts) if trace.shifts else lineage
 
+    def get_tables(self, trace: Trace | None) -> frozenset[str]:
+        """Return the value of `Column.device_tables` for an expression."""
+        return frozenset() if trace is None or trace.shifts else self.columns[trace.column].device_tables
+
     def _identify(self, node: Node) -> bytes:
         """Return a value that is equal for equal expressions, however they spell their columns."""
         copy = without_locations(node)
         for item in walk_syntax_tree(copy):
-            if item.get("class") == "COLUMN_REF":
-                item["column_names"] = self.find(item["column_names"])
+            if item.get("class") == "COLUMN_REF" and (index := self.find(item["column_names"])) is not None:
+                item["column_names"] = index
         return msgspec.json.encode(copy)

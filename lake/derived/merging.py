@@ -4,7 +4,8 @@ A query sees the stored rows outside the invalid region, and the table's definit
 as current as the rows under them, also while no engine runs, and nothing is written while nobody reads.
 
 Limits: full refreshes, windows of more than a day, and tables that are paused or failing show their stored rows.
-So do results that a refresh has just frozen, for the moment until that refresh is published.
+So do results that a refresh has just frozen, for the moment until that refresh is published. After an edit that
+changes the carried rows, a table shows its stored rows until its next refresh.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from typing import TYPE_CHECKING
 from edgewater.errors import RejectError
 from lake.derived.catalog import CatalogEntry
 from lake.derived.frozen_results import explain_hidden_columns
-from lake.derived.horizons import find_lost_horizon, find_refusal, read_retentions
+from lake.derived.horizons import find_lost_horizon, find_refusal, has_outdated_carry, read_retentions
 from lake.derived.merged_table import MergedTable, name_stored_rows
 from lake.derived.plan import Plan
 from lake.derived.planner import plan_in_snapshot
@@ -103,7 +104,7 @@ class Merger:
         is_current = progress.definition == plan.fingerprint
         if problem := find_refusal(plan, progress, retentions) or (progress.error if is_current else ""):
             raise RejectError(problem)
-        if plan.missing or not plan.is_merged_on_read:
+        if plan.missing or not plan.is_merged_on_read or has_outdated_carry(plan, progress):
             return self._show_stored(entry, progress)
         slicer = Slicer(snapshot, entry.name, plan, progress)
         changed = self.find_changed(entry.name, slicer, progress) if is_current and exists else EVERYTHING
@@ -115,6 +116,8 @@ class Merger:
         if problem := explain_hidden_columns(snapshot, entry.name, plan.time, progress, (c.name for c in columns)):
             raise RejectError(problem)
         select = recomputed = cast_results(slicer.select(changed), columns)
+        if plan.unguarded_sql:  # A row without a zone must fail here, and not in the reader's query.
+            slicer.run(f"SELECT count(COLUMNS(*)) FROM ({select})")  # noqa: S608 - the user's query
         if exists and changed != EVERYTHING:
             names = ", ".join(quote_identifier(column.name) for column in columns if column.name in stored)
             device = plan.device if plan.device in stored else None

@@ -57,13 +57,17 @@ def apply_partitionings(scope: Scope, trace: Trace | None, partitionings: Sequen
             step = partitioning.frame
         else:
             return Lineage()
-        if step not in inserted[level]:
+        if step not in inserted[level] and step != Shift(0, 0):
             inserted[level].append(step)
     if not any(inserted):
         return scope.get_lineage(trace)
     steps: Reach = ()
+    siblings = sum(map(len, inserted))
     for index, frames in enumerate(inserted):
-        steps += (*frames, *trace.shifts[index : index + 1])
+        for frame in frames:
+            siblings -= 1
+            steps += (replace(frame, siblings=siblings) if isinstance(frame, Neighbors) else frame,)
+        steps += trace.shifts[index : index + 1]
     return scope.columns[trace.column].lineage.extend(steps)
 
 
@@ -174,7 +178,8 @@ def plan_series(call: Node, rows: Scope) -> Scope:
         (find_macro_argument(call, name) or {}).get("expression") for name in ("every", "max_gap", "timezone")
     )
     time = rows.find(["ts"])
-    device = rows.find(["device"])
+    position = rows.find(["device"])
+    device = Column("device") if position is None else rows.columns[position]
     zones = [] if zone is None else [zone]
     # Only a literal zone gets the margin for clock changes.
     window = shift_of_bucket(read_interval(every), zones) if all("literal" in item for item in zones) else None
@@ -186,7 +191,7 @@ def plan_series(call: Node, rows: Scope) -> Scope:
     name = call["function"]["function_name"]
     return Scope(
         [
-            Column("device", Lineage(frozenset() if device is None else rows.columns[device].lineage.device_scans)),
+            Column("device", Lineage(device.lineage.device_scans), device_tables=device.device_tables),
             Column("name"),
             Column(SERIES_COLUMNS[name][0], lineage),
             *map(Column, SERIES_COLUMNS[name][1:]),

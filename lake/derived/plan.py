@@ -44,6 +44,8 @@ class Neighbors:
         after: How many later rows it depends on.
         gap: For a session window, the longest pause within a session. `before` and `after` are then 0.
         probe: For an ASOF join, a SELECT like `rows` of the rows that look for a neighbor. Otherwise it equals `rows`.
+        siblings: How many of the later steps of the reach are other windows of the same SELECT. They read the same
+            rows as this one. Any further step means that those rows are computed from other times.
     """
 
     rows: str
@@ -53,6 +55,7 @@ class Neighbors:
     before: int = 0
     after: int = 0
     gap: int | None = None
+    siblings: int = 0
 
 
 Reach = tuple[Shift | Neighbors, ...]
@@ -95,6 +98,9 @@ class Plan:
         columns: The names of the result's columns, or of all input columns if the planner cannot tell.
         full_refresh_reason: Why any change makes the engine recompute all times. It is empty for an incremental plan.
         stored_shape: The value of `shape`, if it does not follow from the scans.
+        remedy: For a full refresh, the rewrite that would bound it (see `remedies.py`).
+        unguarded_sql: `sql` without the checks that only a part of the results needs, if it has any.
+        device_tables: If the query joins the view `devices` only to the devices of some tables, those tables.
     """
 
     sql: str
@@ -104,6 +110,9 @@ class Plan:
     columns: tuple[str, ...]
     full_refresh_reason: str = ""
     stored_shape: str = ""
+    remedy: str = ""
+    unguarded_sql: str = ""
+    device_tables: frozenset[str] = frozenset()
 
     @property
     def sources(self) -> dict[str, Source]:
@@ -160,8 +169,27 @@ class Plan:
 
     @property
     def shape(self) -> str:
-        """A value that changes with the windows, and so with the meaning of a horizon."""
+        """A value that changes with `windows`, and with the rows among which neighbors are found.
+
+        Earlier releases have stored only this value, so it must stay the same for the same query.
+        """
         return self.stored_shape or self._digest_reaches()
+
+    @property
+    def windows(self) -> str:
+        """A value that changes with the windows, and so with the meaning of a horizon."""
+        reaches = set()
+        for scan in self.scans:
+            if scan.reach is not None:
+                shifts = sorted((step.low, step.high) for step in scan.reach if isinstance(step, Shift))
+                sessions = [step.rows for step in scan.neighbors if step.gap is not None]
+                reaches.add(repr((scan.source.name, shifts, sessions)))
+        return _digest((self.time, sorted(reaches)))
+
+    @property
+    def carry(self) -> str:
+        """A value that changes with the rows that have to be carried over a horizon."""
+        return _digest(sorted({(step.rows, step.before) for scan in self.scans for step in scan.neighbors}))
 
     def _digest_reaches(self) -> str:
         reaches = {
@@ -174,7 +202,14 @@ class Plan:
     def without_reach(self, reason: str) -> Plan:
         """Return a plan that recomputes the whole table after every change."""
         scans = tuple(replace(scan, reach=None, by_device=False) for scan in self.scans)
-        return replace(self, scans=scans, time=None, device=None, full_refresh_reason=reason, stored_shape="")
+        sql = self.unguarded_sql or self.sql
+        return replace(self, sql=sql, scans=scans, time=None, device=None, full_refresh_reason=reason, stored_shape="")
+
+    def with_version(self, source: str, version: str) -> Plan:
+        """Return the plan with another version of one source."""
+        changed = replace(self.sources[source], version=version)
+        scans = tuple(replace(scan, source=changed) if scan.source.name == source else scan for scan in self.scans)
+        return replace(self, scans=scans)
 
     def _list_names(self) -> str:
         """Return a lower-case text that contains the name of every input column that the query uses."""

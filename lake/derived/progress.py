@@ -65,7 +65,10 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     Attributes:
         definition: The fingerprint of the plan that produced the rows. With another plan, all rows are invalid.
-        shape: The fingerprint of that plan's windows. It cannot change once results are frozen.
+        shape: The value of `Plan.shape`. Once results are frozen, either it or `windows` must stay the same.
+        windows: The value of `Plan.windows`. Earlier releases did not store it, nor `carry`.
+        carry: The value of `Plan.carry` for which the carried rows were chosen.
+        searched: The input times in which an edit found its carried rows, if retention had deleted earlier ones.
         columns: The columns of the result. The table may have more, from earlier definitions.
         readings: The columns of `wide` that the definition uses. It keeps them when their last rows are deleted.
         processed: The last transaction whose changes are either applied or included in `invalid` or `failed`.
@@ -86,6 +89,9 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     definition: str = ""
     shape: str = ""
+    windows: str = ""
+    carry: str = ""
+    searched: Region = ()
     columns: tuple[str, ...] = ()
     readings: tuple[WideColumn, ...] = ()
     processed: int = 0

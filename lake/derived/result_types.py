@@ -12,7 +12,7 @@ from lake.tables.schema import columns_from_schema
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.records import Column
 
-__all__ = ["cast_results", "find_storable_columns"]
+__all__ = ["cast_results", "explain_overflow", "find_storable_columns"]
 
 
 def find_storable_columns(schema: pa.Schema, table: str) -> tuple[Column, ...]:
@@ -34,6 +34,13 @@ def find_storable_columns(schema: pa.Schema, table: str) -> tuple[Column, ...]:
             kind = pa.list_(pa.float64())
         fields.append((field.name, kind))
     return columns_from_schema(pa.schema(fields), table)
+
+
+def explain_overflow(error: str) -> str:
+    """Return the error of a query, with a remedy if a result is too large for BIGINT."""
+    if "out of range for the destination type INT64" not in error:
+        return error
+    return f"{error}; a stored integer has 63 bits and a sign, so write hash(...) >> 1, or cast to DOUBLE or VARCHAR"
 
 
 def cast_results(select: str, columns: Sequence[Column]) -> str:

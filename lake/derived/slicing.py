@@ -11,7 +11,7 @@ from edgewater.errors import RejectError
 from lake.derived.neighbors import NeighborSearch
 from lake.derived.plan import Neighbors, Plan, Scan, Shift
 from lake.derived.progress import Progress, Retention
-from lake.derived.result_types import find_storable_columns
+from lake.derived.result_types import explain_overflow, find_storable_columns
 from lake.derived.sources import Source
 from lake.query.engine import QueryLimits, Relation
 from lake.query.row_limits import limit_rows_by_bytes
@@ -119,7 +119,7 @@ class Slicer:
             return self.snapshot.query_with([*self.carried.values()], sql, self.plan.reads, self._limits).arrow()
         except RejectError as error:
             # DuckDB's excerpt would show the rewritten query, which the user has never seen.
-            error.args = (str(error).partition("\nLINE ")[0].rstrip(),)
+            error.args = (explain_overflow(str(error).partition("\nLINE ")[0].rstrip()),)
             raise
 
     def find_columns(self) -> tuple[Column, ...]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
@@ -24,7 +24,18 @@ from lake.transaction_log.records import Column
 if TYPE_CHECKING:
     from lake.internal_snapshot import InternalSnapshot
 
-__all__ = ["Source", "describe_missing", "describe_source", "describe_table", "describe_wide", "get_input_name"]
+__all__ = [
+    "DEVICES_VIEW",
+    "Source",
+    "describe_missing",
+    "describe_source",
+    "describe_table",
+    "describe_wide",
+    "find_devices_version",
+    "get_input_name",
+]
+
+DEVICES_VIEW = "devices"
 
 _HAS_TIME = f"{UNSET_CLOCK} IS NULL AND ts IS NOT NULL"
 """Rows of a stream without a usable time belong to no window and have no place in the order of time."""
@@ -89,7 +100,7 @@ def describe_source(snapshot: InternalSnapshot, name: str, reader: str | None = 
         if reader is None:
             return describe_wide(select_wide_columns(snapshot, snapshot.wide_columns(), query))
         return describe_wide(list_reader_columns(snapshot, reader, query))
-    if name == "devices":
+    if name == DEVICES_VIEW:
         labels = ("label",) if get_labels(snapshot.stored_columns(DEVICES)) else ()
         # The view also has a row for each device that has readings but no entry in the registry.
         version = hashlib.sha256(repr(snapshot.devices()).encode()).hexdigest()
@@ -98,6 +109,24 @@ def describe_source(snapshot: InternalSnapshot, name: str, reader: str | None = 
     if name == LIMITS:
         return Source(name, tuple(limits_schema().names), f"FROM {LIMITS}", (LIMITS,), device="device")
     return describe_missing(name)
+
+
+def find_devices_version(snapshot: InternalSnapshot, tables: Collection[str]) -> str:
+    """Return the version of the view `devices` for a query that looks up only the devices of `tables` in it.
+
+    The rows of a new device are changes to `tables` anyway. Other results change only if a device that has rows there
+    gets its first reading or loses its last. That alters both the devices with readings and those without, so either
+    group can serve as the version. The smaller one changes less often.
+    """
+    others = [table for table in tables if table != READINGS and table in snapshot.tables]
+    joined = {device for table in others for device in snapshot.distinct_values(table, "device")}
+    without_readings = joined.difference(snapshot.devices()) if joined else joined
+    with_readings = joined - without_readings
+    if READINGS in tables or len(without_readings) <= len(with_readings):
+        group = "without readings", sorted(without_readings)
+    else:
+        group = "with readings", sorted(with_readings)
+    return hashlib.sha256(repr(group).encode()).hexdigest()
 
 
 def _replaces_dropped_stream(snapshot: InternalSnapshot, table: str) -> bool:

@@ -10,10 +10,11 @@ from msgspec.structs import replace
 from edgewater.errors import RejectError
 from edgewater.text.units import format_duration
 from lake.derived.catalog import CatalogEntry
-from lake.derived.horizons import find_lost_horizon, find_refusal, read_retentions
+from lake.derived.horizons import find_lost_horizon, find_refusal, has_outdated_carry, read_retentions
 from lake.derived.merging import plan_stored_table
 from lake.derived.plan import Plan, Scan, sum_shifts
 from lake.derived.progress import Progress
+from lake.derived.zone_columns import HAD_NO_ZONE
 from lake.tables.row_regions import format_time
 from lake.transaction_log.regions import BEFORE_ALL, Region
 
@@ -85,7 +86,9 @@ def list_warnings(progress: Progress) -> list[str]:
         warnings.append(
             "results depend on the order in which rows are read; give first(), last() and OVER an ORDER BY without ties"
         )
-    return [*warnings, progress.check_failure] if progress.check_failure else warnings
+    if progress.check_failure not in ("", HAD_NO_ZONE):
+        warnings.append(progress.check_failure)
+    return warnings
 
 
 def list_notes(progress: Progress) -> list[str]:
@@ -95,6 +98,11 @@ def list_notes(progress: Progress) -> list[str]:
         notes.append(
             f"its results start at {format_time(progress.excluded_before)}; older rows are excluded, because retention "
             "has deleted rows before that and their results could be partial"
+        )
+    if progress.searched:
+        notes.append(
+            f"in a series with too few rows {_format_times(progress.searched)}, the first results after its edit may "
+            "have another previous row or none, because retention had deleted the earlier rows"
         )
     return notes
 
@@ -123,5 +131,5 @@ def read_stored_status(snapshot: InternalSnapshot, entry: CatalogEntry) -> Table
     is_behind = bool(progress.definition != plan.fingerprint or progress.invalid or progress.failed) or any(
         snapshot.journal.find_changes(table, progress.processed) for table in plan.tables
     )
-    queries_see = "the last refresh" if problem else describe_freshness(plan)
+    queries_see = "the last refresh" if problem or has_outdated_carry(plan, progress) else describe_freshness(plan)
     return TableStatus(describe_refresh(plan), queries_see, progress, is_behind, tuple(plan.missing), problem)

@@ -32,6 +32,7 @@ from lake.derived.horizons import (
     find_lost_horizon,
     find_next_cutoff,
     find_refusal,
+    has_outdated_carry,
     read_retentions,
 )
 from lake.derived.merging import Merger, plan_stored_table
@@ -39,6 +40,7 @@ from lake.derived.plan import Plan
 from lake.derived.progress import Progress, Retention
 from lake.derived.readers import is_input_backfilling
 from lake.derived.slicing import Slicer, find_uncommitted_region
+from lake.derived.zone_columns import HAD_NO_ZONE, NO_ZONE
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits
 from lake.tables.row_regions import format_time
@@ -145,6 +147,8 @@ class _Refresh:
             elif not plan.missing:
                 self._note_unapplied_changes(plan, retentions)
                 self.compute_with_plan(plan, retentions, cuts)
+                if NO_ZONE in self.progress.error and not retentions:
+                    self._refresh_rows_without_zone(plan, cuts)
         except RejectError as error:
             self._replacement = Replacement()
             self.has_queried = self.has_failed = True
@@ -187,6 +191,13 @@ class _Refresh:
         elif self._keeps_too_much(plan, retentions):
             self._move_horizon(self._slice(plan), retentions, self.progress.horizon)
 
+    def _refresh_rows_without_zone(self, plan: Plan, cuts: list[int]) -> None:
+        """Change to a full refresh, which such rows need. That is possible while no input has a retention."""
+        self._replacement = Replacement()
+        self.is_merged_on_read = False
+        self.progress = replace(self.progress, distrusted=plan.fingerprint, check_failure=HAD_NO_ZONE)
+        self.compute_with_plan(plan.without_reach(HAD_NO_ZONE), {}, cuts)
+
     def _keeps_too_much(self, plan: Plan, retentions: Mapping[str, Retention]) -> bool:
         """Return True if an input has got a retention since the horizon last moved."""
         needed = find_keep_from(plan, self.progress.horizon, retentions)
@@ -214,15 +225,35 @@ class _Refresh:
     def _start_definition(self, plan: Plan, retentions: Mapping[str, Retention]) -> None:
         if plan.full_refresh_reason != self.progress.check_failure:  # The distrusted query has been edited.
             self.progress = replace(self.progress, check_failure="", distrusted="")
+        if has_outdated_carry(plan, self.progress):
+            self._choose_carry_again(plan, retentions)
         self.progress = replace(
             self.progress,
             definition=plan.fingerprint,
             shape=plan.shape,
+            windows=plan.windows,
+            carry=plan.carry,
             processed=self._snapshot.transaction,
             invalid=clip_region(EVERYTHING, self.progress.horizon),
             failed=(),
             keep_from=find_keep_from(plan, self.progress.horizon, retentions),
         )
+
+    def _choose_carry_again(self, plan: Plan, retentions: Mapping[str, Retention]) -> None:
+        """Find the neighbors of an edited query among the rows that retention has not touched, and the carried ones.
+
+        The horizon is ahead of the cutoff, so a series that was not silent in between gets its true neighbors.
+        """
+        progress = self.progress
+        complete_from = {
+            table: min(start, retentions.get(table, Retention()).cutoff) for table, start in progress.keep_from.items()
+        }
+        remaining = replace(progress, keep_from=complete_from)
+        slicer = Slicer(self._snapshot, self._entry.name, plan, remaining, self._context.limits)
+        self._carry = _find_carry(slicer, find_keep_from(plan, progress.horizon, retentions))
+        start = max(complete_from.values(), default=BEFORE_ALL)
+        if start > BEFORE_ALL:
+            self.progress = replace(progress, searched=(Span(start, max(progress.keep_from.values())),))
 
     def _collect_changes(self, plan: Plan) -> Region:
         """Add the results that have changed to `invalid`, and return those that depend on uncommitted rows."""
@@ -269,10 +300,7 @@ class _Refresh:
 
     def _move_horizon(self, slicer: Slicer, retentions: Mapping[str, Retention], horizon: int) -> None:
         keep_from = find_keep_from(slicer.plan, horizon, retentions)
-        carry = {}
-        for source in {scan.source.name: scan.source for scan in slicer.plan.scans if scan.neighbors}.values():
-            if (start := max(keep_from[table] for table in source.tables)) > BEFORE_ALL:
-                carry[source.name] = slicer.run(slicer.select_carry(source, start))
+        carry = _find_carry(slicer, keep_from)
         self._carry = carry if carry or slicer.carried else None
         # A warning about ignored rows lasts until the horizon moves again.
         is_reported = self._stored is not None and self._stored.ignored == self.progress.ignored
@@ -323,6 +351,15 @@ class _Refresh:
             if self.progress.horizon > BEFORE_ALL:
                 remedy = "add the new values as another column, or rename the table"
             raise RejectError(f"{error}; a stored column keeps its type, so {remedy}") from None
+
+
+def _find_carry(slicer: Slicer, keep_from: Mapping[str, int]) -> dict[str, pa.Table]:
+    """Return the rows of each source before `keep_from` that are neighbors of later rows."""
+    carry = {}
+    for source in {scan.source.name: scan.source for scan in slicer.plan.scans if scan.neighbors}.values():
+        if (start := max(keep_from[table] for table in source.tables)) > BEFORE_ALL:
+            carry[source.name] = slicer.run(slicer.select_carry(source, start))
+    return carry
 
 
 def _describe_times(failed: Region) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 from functools import lru_cache
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -19,6 +19,7 @@ __all__ = [
     "get_arguments",
     "read_count",
     "read_interval",
+    "read_text",
     "shift_of_bucket",
     "unwrap_time",
     "without_inferred_margins",
@@ -55,7 +56,7 @@ def get_arguments(function: Node) -> list[Node]:
     return [argument["expression"] for argument in function["arguments"]]
 
 
-def without_locations(node: object) -> object:
+def without_locations(node: object) -> Any:
     """Return a copy of a tree that is equal for equal expressions, wherever they stand and whatever their alias is."""
     if isinstance(node, list):
         return [without_locations(item) for item in node]
@@ -110,10 +111,10 @@ def unwrap_time(node: Node) -> tuple[Node, Shift] | None:
     if name == "time_bucket":
         shift = shift_of_bucket(read_interval(first), rest)
         return None if shift is None else (second, shift)
-    if name in ("date_trunc", "datetrunc") and (unit := _UNITS.get(_read_text(first).lower().removesuffix("s"))):
+    if name in ("date_trunc", "datetrunc") and (unit := _UNITS.get(read_text(first).lower().removesuffix("s"))):
         shift = shift_of_bucket(read_interval(parse_template(f"SELECT '{unit}'")["select_list"][0]), [])
         return None if shift is None else (second, shift)
-    if name == "timezone" and _read_text(first):
+    if name == "timezone" and read_text(first):
         return second, Shift(-_ZONE_MARGIN_US, _ZONE_MARGIN_US)
     if name == "-" and (interval := read_interval(second)):
         return first, Shift(interval.shortest, interval.longest)
@@ -133,7 +134,7 @@ def shift_of_bucket(length: Interval | None, rest: list[Node]) -> Shift | None:
     margin = 0
     if rest and length.shortest != length.longest:
         margin = _MONTH_MARGIN_US
-    elif rest and _read_text(rest[0]):
+    elif rest and read_text(rest[0]):
         margin = _CLOCK_CHANGE_MARGIN_US
     elif rest and (offset := read_interval(rest[0])):
         margin = offset.longest - offset.shortest
@@ -158,12 +159,13 @@ def without_inferred_margins(query: Node) -> Node | None:
     """Return a copy of `query` in which `_infer_margin()` adds nothing, or None if it is never called for it."""
     marked = copy.deepcopy(query)
     buckets = [node for node in walk_syntax_tree(marked) if node.get("function_name") == "time_bucket"]
-    arguments = [argument for bucket in buckets for argument in get_arguments(bucket)[2:] if not _read_text(argument)]
+    arguments = [argument for bucket in buckets for argument in get_arguments(bucket)[2:] if not read_text(argument)]
     for argument in arguments:
         argument[_NO_MARGIN] = True
     return marked if arguments else None
 
 
-def _read_text(node: Node) -> str:
+def read_text(node: Node) -> str:
+    """Return the value of a literal text, or an empty string for any other expression."""
     literal = node.get("literal") or {}
     return str(literal["text"]) if literal.get("kind") == "STRING" else ""

@@ -28,6 +28,7 @@ from lake.query.syntax_tree import find_macro_argument, walk_syntax_tree
 from lake.tables.schema import JOB_TABLES
 
 __all__ = [
+    "HASH_ADVICE",
     "JOB_TABLES",
     "SCHEMA",
     "TEXT_MAX",
@@ -41,6 +42,10 @@ __all__ = [
 ]
 
 TEXT_MAX = 100_000
+HASH_ADVICE = (
+    "compute the value from the row, for example with hash(device, ts) >> 1 for an id, or hash(device, ts) / 2 ** 64 "
+    "for a number from 0 to 1"
+)
 _CACHED_TREES_MAX = 256
 SCHEMA = pa.schema([(name, pa.string()) for name in ("name", "query", "job", "reads")])
 """The schema of `job_tables`. `reads` is a comma-separated list of table names."""
@@ -109,11 +114,10 @@ def check_query(table: str, query: str) -> None:
             names |= _CLOCK_KEYWORDS & {str(node["column_names"][-1]).lower()}
         if nondeterministic := _NONDETERMINISTIC_FUNCTIONS & names:
             name = nondeterministic.pop()
-            raise RejectError(
-                f"{table}: {name}{'' if name in _CLOCK_KEYWORDS else '()'} is not deterministic; use ts, "
-                "or received_at "
-                "for when the row came"
-            )
+            call = name if name in _CLOCK_KEYWORDS else f"{name}()"
+            is_random = "random" in name or "uuid" in name
+            advice = HASH_ADVICE if is_random else "use ts, or received_at for when the row came"
+            raise RejectError(f"{table}: {call} is not deterministic; {advice}")
 
 
 def lint_query(table: str, query: str) -> list[str]:

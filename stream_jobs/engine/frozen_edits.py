@@ -16,7 +16,7 @@ from edgewater.errors import RejectError
 from lake.derived.catalog import KIND_NAMES, CatalogEntry
 from lake.derived.catalog_change import CatalogChange
 from lake.derived.frozen_results import explain_hidden_columns, has_results
-from lake.derived.horizons import OTHER_WINDOWS, find_lost_horizon, read_retentions
+from lake.derived.horizons import OTHER_WINDOWS, find_lost_horizon, has_other_windows, read_retentions
 from lake.derived.plan import Plan
 from lake.derived.planner import list_views, plan_query
 from lake.derived.progress import DEFINITION, REFRESH, REFUSED, SLOTS, Progress
@@ -113,11 +113,14 @@ class FrozenEdits:
             new_plan = checker.plan(old.name, new.select)
         except RejectError:
             return ""  # Registration or the engine reports a definition that has no plan.
+        if old.kind == "stored" and progress.shape == old_plan.shape and not progress.windows:
+            self._complete_progress(old.name, old_plan)
         lost = find_lost_horizon(old_plan, read_retentions(snapshot.progress, old_plan.tables))
         horizon = max(progress.horizon, lost)
         is_stored = old.kind == new.kind == "stored"
-        has_other_windows = new_plan.shape not in (old_plan.shape, progress.shape) and not new_plan.missing
-        if is_stored and has_other_windows and progress.horizon > BEFORE_ALL:
+        is_same = new_plan.shape == old_plan.shape or new_plan.windows == old_plan.windows
+        changes_windows = not is_same and has_other_windows(new_plan, progress)
+        if is_stored and changes_windows and progress.horizon > BEFORE_ALL:
             return OTHER_WINDOWS
         time = old_plan.time if old.kind == "stored" else ROW_TS_COLUMN
         if not has_results(snapshot, old.name, clip_region(EVERYTHING, end=horizon), time):
@@ -127,7 +130,7 @@ class FrozenEdits:
                 f"it has frozen results that cannot be recomputed, so it cannot become {KIND_NAMES[new.kind]}; give "
                 "the new table another name"
             )
-        if is_stored and has_other_windows:
+        if is_stored and changes_windows:
             return OTHER_WINDOWS
         if is_stored:
             columns = _list_columns(checker, old.name, new_plan) or progress.columns
@@ -142,6 +145,12 @@ class FrozenEdits:
         if new_plan.sql != old_plan.sql:
             self._applied_from[old.name] = horizon
         return ""
+
+    def _complete_progress(self, table: str, plan: Plan) -> None:
+        """Add what an earlier release did not store about a table's plan, while that plan is still known."""
+        if (progress := self._change.read_progress(table)) is not None:
+            progress = replace(progress, windows=plan.windows, carry=plan.carry)
+            self._change.states[table + REFRESH, 0] = msgspec.json.encode(progress)
 
     def _refuse_queries(self, causes: set[str], reason: str) -> None:
         """Keep the previous queries of `causes`, and the edited ones that read them or that those read."""

@@ -9,10 +9,11 @@ import pytest
 from tests.property.derived.model import run_scenario
 from tests.property.derived.sabotages import SABOTAGES
 from tests.property.derived.scenarios import generate_scenario
-from tests.property.derived.templates import SERIES_TEMPLATES, TEMPLATES
+from tests.property.derived.templates import BOUNDED_TEMPLATES, SERIES_TEMPLATES, TEMPLATES
 from tests.simulation.lake_transaction.sabotages import edited
 
 CI_SEEDS = 24
+BOUNDED_IN_CI = ("lag and moving sum", "full join using", "rollup")
 
 
 @pytest.mark.parametrize("number", range(CI_SEEDS))
@@ -34,6 +35,14 @@ def test_tables_of_every_template_equal_a_recomputation_and_few_are_excused(seed
     events = outcomes.pop("frozen"), outcomes.pop("killed")
     assert min(events) >= 10
     assert outcomes["equal"] >= 0.6 * outcomes.total(), outcomes
+
+
+@pytest.mark.parametrize(
+    "name",
+    [pytest.param(name, marks=[] if name in BOUNDED_IN_CI else pytest.mark.extended) for name in BOUNDED_TEMPLATES],
+)
+def test_bounded_query_is_accepted_with_retention_and_equals_a_recomputation(seed: int, name: str) -> None:
+    assert run_scenario(generate_scenario(seed, BOUNDED_TEMPLATES[name]))["equal"] > 0
 
 
 @pytest.mark.extended

@@ -10,7 +10,7 @@ from __future__ import annotations
 import pickle
 import re
 import tempfile
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack, closing, nullcontext
 from datetime import date, timedelta
@@ -93,7 +93,6 @@ class Model:
         self._highest_cutoff = NEVER
         self._published_horizons: dict[str, int] = {}
         self._has_previous_release = False
-        self._dropped: defaultdict[str, list[str]] = defaultdict(list)
         self._reshaped: set[str] = set()
         self._job_names: dict[str, str] = {}
 
@@ -200,10 +199,6 @@ class Model:
     def _may_refuse(self, definition: op.Definition, reason: str) -> bool:
         """Return True if the manual allows refusing or pausing a definition with this reason."""
         known = self.oracle.tables.get(definition.name)
-        if "a stored column keeps its type" in reason:  # A dropped table is only emptied, so it keeps its columns.
-            return any(
-                _list_odd_types(sql) != _list_odd_types(definition.sql) for sql in self._dropped[definition.name]
-            )
         if "results with other windows" in reason:
             has_changed = known is not None and _list_windows(known.definition) != _list_windows(definition)
             return known is not None and known.horizon > NEVER and (has_changed or definition.name in self._reshaped)
@@ -223,8 +218,6 @@ class Model:
         with self.world.turn() as lake, pytest.raises(RejectError) if is_read or not own else nullcontext():
             delete_job(lake, self._job_names.get(delete.job, delete.job), data=True)
         if not is_read:
-            for name in own:
-                self._dropped[name].append(self.oracle.tables[name].definition.sql)
             self.oracle.tables = {name: table for name, table in self.oracle.tables.items() if name not in own}
             self._job_names.pop(delete.job, None)
             self._reshaped -= own
@@ -318,10 +311,12 @@ class Model:
                 self._follow_step_horizons(table, inputs, before, store)
                 continue
             progress = store.read_progress(name)
+            earlier = before.progress.read_progress(name) or Progress()
+            if progress is not None and earlier.carry not in ("", progress.carry):
+                self._search_neighbors_again(table, inputs, before)
             if progress is None or progress.horizon <= max(table.horizon, BEFORE_ALL):
                 continue
             self._check_horizon(table, progress.horizon)
-            earlier = before.progress.read_progress(name) or Progress()
             if (lost := self._find_lost_time(name, before)) > NEVER:
                 if not earlier.columns:
                     table.optional_before = lost
@@ -386,6 +381,19 @@ class Model:
             remaining = {*map(_identify, snapshot.query(f"FROM {stream}").dicts())}
             rows = tuple(row for row in inputs[stream] if get_time(row) < cutoff and _identify(row) in remaining)
             table.withheld[stream] = cutoff, rows
+
+    def _search_neighbors_again(self, table: Table, inputs: Inputs, snapshot: InternalSnapshot) -> None:
+        """An edited table finds its neighbors among the rows from the cutoff on, and those that it carried."""
+        carry = snapshot.progress.read_carry(table.definition.name)
+        for stream in carry.keys() & table.withheld.keys():
+            start, rows = table.withheld[stream]
+            cutoff = min(start, snapshot.progress.read_retention(stream).cutoff)
+            carried = {*map(_identify, carry[stream].to_pylist())}
+            older = [row for row in rows if get_time(row) < cutoff and _identify(row) in carried]
+            table.withheld[stream] = (
+                start,
+                (*older, *(row for row in inputs[stream] if cutoff <= get_time(row) < start)),
+            )
 
     def _is_inexact(self, name: str, snapshot: InternalSnapshot) -> bool:
         table, progress = self.oracle.tables[name], snapshot.progress.read_progress(name)
@@ -489,14 +497,9 @@ def _reads_neighbors(definition: op.Definition) -> bool:
     return bool(re.search(r"lag\(|ROWS|ASOF", definition.sql))
 
 
-def _list_odd_types(sql: str) -> list[str]:
-    """Return the expressions that give a column another type than it has in other templates."""
-    return [expression for expression in ("::DATE", "lag(device)") if expression in sql]
-
-
 def _list_windows(definition: op.Definition) -> list[str]:
-    """Return what determines a definition's windows: its intervals, and the rows among which it finds neighbors."""
-    return [definition.sql] if _reads_neighbors(definition) else re.findall(r"INTERVAL '.*?'", definition.sql)
+    """Return what determines a definition's windows: its intervals."""
+    return re.findall(r"INTERVAL '.*?'", definition.sql)
 
 
 def _format_value(value: object) -> str:

@@ -65,7 +65,8 @@ def from_us(time_us: int) -> datetime:
 
 def get_time(row: Row) -> int:
     """Return the time of an input row or a result. A row without one is never frozen."""
-    value = row.get("row_ts") or row.get("start") or row.get("ts")
+    unnamed = (value for name, value in row.items() if name.startswith("time_bucket(") and value)
+    value = row.get("row_ts") or row.get("start") or row.get("ts") or next(unnamed, None)
     return -NEVER if value is None else to_us(value)
 
 

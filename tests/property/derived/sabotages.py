@@ -70,7 +70,7 @@ SABOTAGES = {
     ),
     "no-carried-rows": _replace(
         1707,
-        f"{_REFRESH}_move_horizon",
+        "lake.derived.stored_tables:_find_carry",
         "slicer.select_carry(source, start)",
         "slicer.select_carry(source, start) + ' LIMIT 0'",
     ),

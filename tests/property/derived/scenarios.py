@@ -13,12 +13,14 @@ from dataclasses import replace
 
 from . import operations as op
 from .steps import FIRST_STEPS
-from .templates import FINALS, FIRST_LINKS, NEXT_LINKS, TEMPLATES, Template, fill_template
+from .templates import BOUNDED_TEMPLATES, FINALS, FIRST_LINKS, NEXT_LINKS, TEMPLATES, Template, fill_template
 
 DEVICES = ("a", "b", "c")
 _HISTORY_UNITS = 40
 _YEAR_US = 365 * 86_400_000_000
 _ALL_SLOTS = 0xFFFF
+_FIRST_MIXED_SEED = 10_000
+"""Lower seeds use only TEMPLATES, because the sabotages depend on their scenarios."""
 _SITES = (("a", "north"), ("b", "south"))
 _LASTING_ROWS = tuple(op.Reading(300 * _YEAR_US, name, 1.0) for name in ("heat", "power"))
 """The view `wide` has a column only while there is a row of that name, so no operation removes these."""
@@ -26,7 +28,10 @@ _LASTING_ROWS = tuple(op.Reading(300 * _YEAR_US, name, 1.0) for name in ("heat",
 
 def generate_scenario(seed: int, first: Template | None = None) -> list[op.Operation]:
     """Return a scenario whose first table is made from `first`. By default, consecutive seeds try all templates."""
-    return Generator(seed, first or [*TEMPLATES.values()][seed % len(TEMPLATES)]).generate()
+    templates = [*TEMPLATES.values()]
+    if seed >= _FIRST_MIXED_SEED:
+        templates += 2 * [*BOUNDED_TEMPLATES.values()]
+    return Generator(seed, first or templates[seed % len(templates)]).generate()
 
 
 class Generator:
@@ -37,6 +42,10 @@ class Generator:
         self._unit_s = self._random.choices((600, 7200), (3, 1))[0]
         self._now_units = 0
         self._has_retention = self._random.random() < 0.4
+        if first in BOUNDED_TEMPLATES.values():
+            self._has_retention = True
+            if first.margin_h:
+                self._unit_s = 7200  # Shorter retention ages leave no room for the margins of time zones.
         self._jobs: dict[str, list[tuple[str, Template, str]]] = {}
         self._streams = ["readings"]
         self._needs_time = False

@@ -277,6 +277,72 @@ SERIES_TEMPLATES = {
 }
 """They are apart from TEMPLATES, because the seeds of the sabotages depend on the number of those."""
 
+_LAG = f"lag(value) OVER ({_ORDER}) AS before"
+_MOVING = "sum(value) OVER (PARTITION BY device ORDER BY ts RANGE {a} PRECEDING) AS moving"
+_COUNTS = f"SELECT device, {_BUCKET}, count(*) AS n FROM {{}} GROUP BY ALL"
+_HIGH_COUNTS = _COUNTS.replace("{}", "readings WHERE value > {limit}")
+_DOOR_COUNTS = _COUNTS.replace("{}", "doors")
+_ZONES = (
+    "(SELECT device, CASE site WHEN 'north' THEN 'Europe/Berlin' WHEN 'south' THEN 'America/Havana' "
+    "ELSE 'Pacific/Auckland' END AS zone FROM sites)"
+)
+BOUNDED_TEMPLATES = {
+    "lag and moving sum": Template(f"SELECT ts, device, {_LAG}, {_MOVING} FROM readings WHERE value > {{limit}}"),
+    "lags over several partitions": Template(
+        f"SELECT ts, device, {_LAG}, {_MOVING}, lag(value, 2) OVER ({_ORDER}) AS older, "
+        "max(ts) OVER (PARTITION BY device ORDER BY ts ROWS {n} PRECEDING) AS last, "
+        "count(*) OVER (PARTITION BY device, time_bucket({b}, ts)) AS n, "
+        "epoch_us(lag(ts, {n}) OVER (PARTITION BY device ORDER BY ts, name, value)) AS seen FROM readings"
+    ),
+    "buckets of two lags": Template(
+        f"SELECT device, {_BUCKET}, sum(before) AS a, sum(older) AS b FROM (SELECT ts, device, {_LAG}, "
+        f"lag(value, 3) OVER ({_ORDER}) AS older FROM readings WHERE value > {{limit}}) GROUP BY ALL"
+    ),
+    "full join using": Template(
+        f"SELECT device, start, r.n, d.n AS doors FROM ({_HIGH_COUNTS}) r FULL JOIN ({_DOOR_COUNTS}) d "
+        "USING (device, start)"
+    ),
+    "full join on": Template(
+        "SELECT coalesce(d.start, r.start) AS start, r.device, r.n, d.n AS doors "
+        f"FROM ({_HIGH_COUNTS}) r FULL JOIN ({_DOOR_COUNTS}) d ON r.device = d.device AND r.start = d.start"
+    ),
+    "rollup": Template(f"SELECT {_BUCKET}, device, name, {_TOTALS} FROM readings GROUP BY 1, ROLLUP (device, name)"),
+    "grouping sets": Template(
+        f"SELECT {_BUCKET}, device, name, {_TOTALS}, sum(count(*)) OVER (PARTITION BY device, start) AS twice "
+        "FROM readings WHERE value > {limit} GROUP BY GROUPING SETS ((device, start, name), (start, device))"
+    ),
+    "unpivot": Template(
+        f"UNPIVOT (SELECT device, {_BUCKET}, min(value) AS low, max(value) AS top FROM readings GROUP BY ALL) "
+        "ON low, top INTO NAME name VALUE value"
+    ),
+    "lag of unpivoted rows": Template(
+        f"SELECT ts, device, name, {_LAG} FROM (UNPIVOT (SELECT ts, device, value AS plain, 2 * value AS twice "
+        "FROM readings) ON COLUMNS(* EXCLUDE (ts, device)))"
+    ),
+    "union by name": Template(
+        f"SELECT device, {_BUCKET}, {_TOTALS} FROM (SELECT ts, device, value FROM readings "
+        "UNION ALL BY NAME SELECT value, ts + {b} AS ts FROM doors) GROUP BY ALL"
+    ),
+    "bucket without an alias": Template(
+        "SELECT device, time_bucket({a}, ts), count(*), sum(value) FROM readings WHERE value > {limit} GROUP BY ALL"
+    ),
+    "days in each site's zone": Template(
+        f"SELECT device, time_bucket(INTERVAL '1 day', ts, zone) AS start, {_TOTALS} "
+        f"FROM readings JOIN {_ZONES} USING (device) GROUP BY ALL",
+        margin_h=3,
+    ),
+    "hours on each site's clock": Template(
+        f"SELECT zone, time_bucket({{a}}, ts AT TIME ZONE coalesce(zone, 'UTC'))::TIMESTAMPTZ AS start, {_TOTALS} "
+        f"FROM readings LEFT JOIN {_ZONES} USING (device) GROUP BY ALL",
+        margin_h=16,
+    ),
+    "counter with a tolerance": Template(
+        f"{_WINDOWS} resets, {_ROUNDED.format('increase')} "
+        "FROM counter_increase(readings, {a}, max_gap := {b}, tolerance := {limit})"
+    ),
+}
+"""Queries that were once refused under retention. Their scenarios always have one, and windows that fit into it."""
+
 
 def fill_template(
     template: Template, name: str, unit_s: int, windows: random.Random, limit: int, source: str = ""

@@ -17,6 +17,7 @@ ARGUMENTS = (
     "CAST('America/Havana' AS character varying)",
     "'Europe/' || 'Berlin'",
     "CASE WHEN true THEN 'Antarctica/Troll' END",
+    "CASE WHEN minute(ts) = 30 AND hour(ts) % 2 = 0 THEN 'Australia/Lord_Howe' ELSE 'Antarctica/Troll' END",
     "INTERVAL 1 MONTH",
     "coalesce(INTERVAL 1 MONTH)",
     "to_months(abs(1))",

@@ -13,73 +13,25 @@ from edgewater import Job
 from edgewater.errors import StopError
 from lake.commits import open_commits
 from lake.maintenance.row_expiry import RetentionEnforcer
-from lake.maintenance.scheduler import Maintenance
 from lake.tables.schema import BUILTIN_TABLES
 from lake.user_transactions.transaction import transact
 from stream_jobs.engine.registration import register_job
 from stream_jobs.engine.sql_engine import SqlEngine
-from stream_jobs.engine.steps.local_runner import LocalRunner
 from stream_jobs.engine.steps.rerun import Rerun
-from stream_jobs.engine.steps.step_engine import StepEngine
-from stream_jobs.engine.table_status import describe_tables
 from stream_jobs.worker.hosting.table_watch import TableWatch
-from tests.support.data.keyed_steps import FIRST, TOTALS, StepWorld, Totals, catch_up
+from tests.support.data.keyed_steps import FIRST, TOTALS, Totals, catch_up
 from tests.support.data.registered_jobs import build_job, refresh
+from tests.support.data.retention_world import DAY, DAY_S, RetentionWorld
 from tests.support.wait import DEADLINE_S
 
-DAY = 1440
-DAY_S = 86_400
 DAILY = "SELECT device, ts::DATE AS day, sum(value) AS total FROM readings GROUP BY ALL"
 RENAMED = DAILY.replace("AS total", "AS kwh")
 
 
-class World(StepWorld):
-    """A lake at noon of day 100, whose readings are kept for 32 days. Each call is a new process."""
-
-    def __init__(self, folder: Path) -> None:
-        super().__init__(folder, 100.5 * DAY)
-        self.ages = {"readings": 32 * DAY_S}
-
-    def send_days(self, *days: float) -> None:
-        for day in days:
-            self.send(day * DAY)
-
-    def expire(self, after_days: float = 0) -> list[str]:
-        """Run maintenance, and return its notices."""
-        self.clock.advance(after_days * DAY_S)
-        maintenance = Maintenance(self.lake, self.ages)
-        while maintenance.step():
-            pass
-        return [f"{notice['level']}: {notice['text']}" for notice in maintenance.report.notices]
-
-    def run(self, job: Job) -> None:
-        register_job(self.lake, job, keeps_previous=True)
-        refresh(self.lake, self.clock.time_us(), self.ages)
-        catch_up(StepEngine(self.lake, self.clock, LocalRunner(job), retention_s=self.ages))
-
-    def freeze(self, *jobs: Job) -> None:
-        """Give the jobs one reading that then expires, and one that stays."""
-        self.send_days(1, 99)
-        for job in jobs:
-            self.run(job)
-        self.expire()
-        assert self.count("readings") == 1
-
-    def load(self, table: str, **columns: list[object]) -> None:
-        transact(self.lake, lambda change: change.overwrite(table, pa.table(columns)), DEADLINE_S)
-
-    def count(self, table: str) -> int:
-        return self.column(f"SELECT count(*) FROM {table}")[0]
-
-    def list_remarks(self) -> str:
-        tables = [table.to_json(self.clock.time_us()) for table in describe_tables(self.lake.snapshot())]
-        return "\n".join(text for row in tables for text in (row["problem"], *row["warnings"], *row["notes"]) if text)
-
-
 @pytest.fixture
-def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[World]:
+def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[RetentionWorld]:
     monkeypatch.setattr("lake.transaction_log.log.CLOCK_AHEAD_S_MAX", float("inf"))
-    world = World(tmp_path)
+    world = RetentionWorld(tmp_path)
     with world.lake:
         yield world
 
@@ -90,7 +42,7 @@ def job(request: pytest.FixtureRequest) -> Job:
 
 
 class TestWaiting:
-    def test_new_retention_waits_until_a_job_has_read_the_history(self, world: World, job: Job) -> None:
+    def test_new_retention_waits_until_a_job_has_read_the_history(self, world: RetentionWorld, job: Job) -> None:
         world.send_days(1, 99)
         register_job(world.lake, job)
         (notice,) = world.expire()
@@ -100,7 +52,7 @@ class TestWaiting:
         assert (world.list_remarks(), world.expire()) == ("", [])
         assert (world.count("totals"), world.count("readings")) == (2, 1)
 
-    def test_job_that_never_runs_is_overtaken_after_a_quarter_of_the_age(self, world: World, job: Job) -> None:
+    def test_job_that_never_runs_is_overtaken_after_a_quarter_of_the_age(self, world: RetentionWorld, job: Job) -> None:
         world.send_days(1, 99)
         register_job(world.lake, job)
         world.expire()
@@ -113,7 +65,7 @@ class TestWaiting:
         assert "may be incomplete" in world.list_remarks()
 
     def test_backfill_that_advances_may_take_longer(
-        self, world: World, job: Job, monkeypatch: pytest.MonkeyPatch
+        self, world: RetentionWorld, job: Job, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr("lake.derived.evaluation.ROWS_MAX", 1)
         monkeypatch.setattr("stream_jobs.engine.steps.feeding.PART_ROWS", 1)
@@ -129,7 +81,9 @@ class TestWaiting:
         assert (world.count("totals"), world.count("readings")) == (5, 0)
 
     @pytest.mark.parametrize("change", ["new row", "late row", "edit"])
-    def test_stopped_table_holds_only_rows_whose_results_are_not_stored(self, world: World, change: str) -> None:
+    def test_stopped_table_holds_only_rows_whose_results_are_not_stored(
+        self, world: RetentionWorld, change: str
+    ) -> None:
         world.send_days(1)
         register_job(world.lake, build_job(totals=DAILY))
         refresh(world.lake)
@@ -141,7 +95,7 @@ class TestWaiting:
         world.run(job)
         assert (world.column("SELECT sum(total) FROM totals"), world.list_remarks()) == ([2], "")
 
-    def test_failing_query_does_not_hold_retention_for_ever(self, world: World) -> None:
+    def test_failing_query_does_not_hold_retention_for_ever(self, world: RetentionWorld) -> None:
         job = build_job(totals=DAILY.replace("sum(value)", "sum(name::INT)"))
         for day in (1, 101, 106):
             world.send_days(day)
@@ -149,7 +103,7 @@ class TestWaiting:
             world.expire(5)
         assert "stopped waiting" in world.expire(1)[0]
 
-    def test_shortened_retention_waits_again_and_removed_one_not_at_all(self, world: World) -> None:
+    def test_shortened_retention_waits_again_and_removed_one_not_at_all(self, world: RetentionWorld) -> None:
         world.send_days(1, 80)
         register_job(world.lake, build_job(totals=DAILY))
         world.expire()
@@ -162,7 +116,7 @@ class TestWaiting:
         assert world.expire() == []
         assert "wait" not in world.list_remarks()
 
-    def test_only_the_inputs_of_a_job_wait_also_through_views(self, world: World) -> None:
+    def test_only_the_inputs_of_a_job_wait_also_through_views(self, world: RetentionWorld) -> None:
         world.send_days(1)
         world.load("doors", ts=[FIRST])
         world.ages["doors"] = DAY_S
@@ -174,7 +128,7 @@ class TestWaiting:
         assert world.count("readings") == 0
 
     def test_job_that_registers_during_a_deletion_keeps_its_rows(
-        self, world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+        self, world: RetentionWorld, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         commit_expiry = RetentionEnforcer._commit_expiry
 
@@ -190,7 +144,9 @@ class TestWaiting:
         world.lake.publish()
         assert (world.count("readings"), world.count("totals")) == (1, 1)
 
-    def test_step_is_not_frozen_while_its_input_backfills(self, world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    def test_step_is_not_frozen_while_its_input_backfills(
+        self, world: RetentionWorld, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
         monkeypatch.setattr("lake.derived.evaluation.ROWS_MAX", 1)
         world.ages = {"copies": 32 * DAY_S}
         world.send_days(1, 99)
@@ -201,7 +157,7 @@ class TestWaiting:
         world.run(job)
         assert world.column(TOTALS) == [1, 2]
 
-    def test_frozen_table_releases_an_input_that_gets_a_longer_retention_later(self, world: World) -> None:
+    def test_frozen_table_releases_an_input_that_gets_a_longer_retention_later(self, world: RetentionWorld) -> None:
         world.load("doors", ts=[FIRST])
         world.freeze(job := build_job(times="SELECT ts FROM readings UNION ALL SELECT ts FROM doors"))
         world.ages["doors"] = 64 * DAY_S
@@ -210,7 +166,7 @@ class TestWaiting:
 
 
 class TestLateJobs:
-    def test_older_rows_are_reported_as_excluded_until_they_are_gone(self, world: World, job: Job) -> None:
+    def test_older_rows_are_reported_as_excluded_until_they_are_gone(self, world: RetentionWorld, job: Job) -> None:
         world.freeze()
         world.send_days(5)
         world.run(job)
@@ -224,13 +180,13 @@ class TestLateJobs:
         assert world.list_remarks() == ""
 
     @pytest.mark.parametrize(("day", "windows"), [(68.75, 1), (69, 2)])
-    def test_window_that_retention_has_cut_is_excluded(self, world: World, day: float, windows: int) -> None:
+    def test_window_that_retention_has_cut_is_excluded(self, world: RetentionWorld, day: float, windows: int) -> None:
         world.freeze()
         world.send_days(day)
         world.run(build_job(totals=DAILY))
         assert (world.count("totals"), "excluded" in world.list_remarks()) == (windows, windows == 1)
 
-    def test_retention_of_texts_does_not_shorten_a_table_of_numbers(self, world: World) -> None:
+    def test_retention_of_texts_does_not_shorten_a_table_of_numbers(self, world: RetentionWorld) -> None:
         world.ages = {"readings_text": 32 * DAY_S}
         for day in (1, 99):
             world.send(day * DAY, name="power")
@@ -242,7 +198,7 @@ class TestLateJobs:
 
 
 class TestEdits:
-    def test_damaging_edits_are_refused_and_the_old_query_keeps_running(self, world: World) -> None:
+    def test_damaging_edits_are_refused_and_the_old_query_keeps_running(self, world: RetentionWorld) -> None:
         world.freeze(original := build_job(totals=DAILY))
         edits = {
             "values in total would be hidden": build_job(totals=RENAMED),
@@ -260,18 +216,18 @@ class TestEdits:
         world.run(original)
         assert world.list_remarks() == ""
 
-    def test_edits_are_free_while_nothing_lies_before_the_horizon(self, world: World) -> None:
+    def test_edits_are_free_while_nothing_lies_before_the_horizon(self, world: RetentionWorld) -> None:
         world.send_days(99)
         for job in (build_job(days=DAILY), Totals().job, build_job(days=RENAMED), Totals(key="name").job):
             world.run(job)
         assert (world.query("SELECT kwh, name FROM days, totals"), world.list_remarks()) == ([(1, "t")], "")
 
-    def test_refusal_keeps_the_readers_of_the_table_and_applies_other_edits(self, world: World) -> None:
+    def test_refusal_keeps_the_readers_of_the_table_and_applies_other_edits(self, world: RetentionWorld) -> None:
         world.freeze(build_job(totals=DAILY, sums="SELECT sum(total) AS n FROM totals", other="SELECT 1 AS n"))
         world.run(build_job(totals=RENAMED, sums="SELECT sum(kwh) AS n FROM totals", other="SELECT 5 AS n"))
         assert world.query("SELECT sums.n, other.n AS other FROM sums, other") == [(2, 5)]
 
-    def test_view_cannot_hide_the_frozen_columns_of_another_job(self, world: World) -> None:
+    def test_view_cannot_hide_the_frozen_columns_of_another_job(self, world: RetentionWorld) -> None:
         world.freeze(build_job("views", "view", days=DAILY), build_job(totals="FROM days"))
         world.run(build_job("views", "view", days=RENAMED))
         assert world.column("SELECT total FROM totals") == [1, 1]
@@ -279,14 +235,14 @@ class TestEdits:
         watch.check()
         assert "table totals cannot be changed" in watch.tables[0]["notes"]
 
-    def test_table_that_was_removed_comes_back_with_its_frozen_columns(self, world: World) -> None:
+    def test_table_that_was_removed_comes_back_with_its_frozen_columns(self, world: RetentionWorld) -> None:
         world.freeze(build_job(totals=DAILY))
         world.run(build_job(kind="view", other="SELECT 1"))
         world.send_days(99)
         world.run(build_job(totals=RENAMED))
         assert world.column("SELECT total FROM totals ORDER BY day") == [1, 2]
 
-    def test_columns_that_are_known_only_later_pause_the_table(self, world: World) -> None:
+    def test_columns_that_are_known_only_later_pause_the_table(self, world: RetentionWorld) -> None:
         world.freeze(build_job(totals=DAILY))
         register_job(world.lake, job := build_job(totals=f"FROM ({RENAMED}), prices"))
         world.load("prices", price=[1.5])
@@ -295,7 +251,7 @@ class TestEdits:
         assert world.column("SELECT total FROM totals") == [1, 1]
         assert "paused: its results before" in world.list_remarks()
 
-    def test_formula_says_from_when_it_applies(self, world: World, caplog: pytest.LogCaptureFixture) -> None:
+    def test_formula_says_from_when_it_applies(self, world: RetentionWorld, caplog: pytest.LogCaptureFixture) -> None:
         world.freeze(build_job(totals=DAILY))
         world.run(build_job(totals=f"{DAILY} -- in kWh"))
         assert world.list_remarks() == ""
@@ -304,7 +260,9 @@ class TestEdits:
         assert world.list_remarks().startswith("the change to its definition applies from 2026-03-12")
         assert world.list_remarks() in caplog.text
 
-    def test_lookup_table_says_from_when_it_applies_unless_no_frozen_result_needs_it(self, world: World) -> None:
+    def test_lookup_table_says_from_when_it_applies_unless_no_frozen_result_needs_it(
+        self, world: RetentionWorld
+    ) -> None:
         job = Totals(stream="priced").job
         job.sql("priced", "SELECT ts, device, value * price AS value FROM readings JOIN prices USING (device)")
         job.sql("costs", "FROM priced", stored=True)
@@ -318,7 +276,7 @@ class TestEdits:
         assert (world.column("SELECT value FROM costs ORDER BY ts"), world.column(TOTALS)) == ([1.5, 2.5], [1.5, 4])
         assert world.list_remarks().count("the change to prices applies from 2026-03-12") == 2
 
-    def test_tariff_with_times_is_reported_only_if_it_reaches_frozen_results(self, world: World) -> None:
+    def test_tariff_with_times_is_reported_only_if_it_reaches_frozen_results(self, world: RetentionWorld) -> None:
         world.load("prices", ts=[FIRST], price=[1.5])
         world.freeze(job := build_job(costs="SELECT ts, price FROM readings ASOF JOIN prices USING (ts)"))
         for day in (90, 0.5):
@@ -327,7 +285,7 @@ class TestEdits:
             assert ("the change to prices applies" in world.list_remarks()) == (day == 0.5)
 
     @pytest.mark.parametrize("has_results", [True, False])
-    def test_step_keeps_the_key_of_its_frozen_states(self, world: World, has_results: bool) -> None:
+    def test_step_keeps_the_key_of_its_frozen_states(self, world: RetentionWorld, has_results: bool) -> None:
         world.freeze(Totals().job)
         if not has_results:
             transact(world.lake, lambda change: change.delete("totals", "total = 1"), DEADLINE_S)
@@ -336,7 +294,7 @@ class TestEdits:
         assert world.column(TOTALS)[-2:] == [2, 3]
         assert "with the key (device); restore that key" in world.list_remarks()
 
-    def test_rerun_knows_from_when_it_applies(self, world: World, tmp_path: Path) -> None:
+    def test_rerun_knows_from_when_it_applies(self, world: RetentionWorld, tmp_path: Path) -> None:
         world.freeze(job := Totals().job)
         rerun = Rerun(world.lake, job, "1", tmp_path / "notes", None, world.clock)
         rerun.compute()

@@ -22,7 +22,7 @@ VIEWS = {"temps": "FROM readings WHERE name = 'temp'", "a": "FROM b", "b": "FROM
 
 
 def describe(name):
-    lookup = (Column("device", "string"), Column("site", "string"))
+    lookup = (Column("device", "string"), Column("site", "string"), Column("opened", "timestamp"))
     return describe_table(name, lookup if name == "sites" else get_builtin_columns("readings"))
 
 
@@ -53,6 +53,19 @@ def plan(query):
         ("FROM resample(temps, '1 min', max_gap := '1 hour')", "ts", "device"),
         ("FROM counter_increase(temps, '1 day', '1 hour', 'Europe/Berlin')", "window_start", "device"),
         ("PIVOT (SELECT ts, name, value FROM readings) ON name IN ('a') USING max(value) GROUP BY ts", "ts", None),
+        ("SELECT ts::DATE, count(*) FROM readings GROUP BY ALL", "CAST(ts AS DATE)", None),
+        ("FROM readings FULL JOIN doors USING (device, ts) FULL JOIN temps USING (ts, device)", "ts", "device"),
+        ("SELECT ts, r.device FROM readings r FULL JOIN doors USING (device, ts)", "ts", None),
+        (f"SELECT device, {HOUR} AS h FROM readings GROUP BY h, CUBE (device, name)", "h", None),
+        ("SELECT ts, device FROM readings UNION BY NAME SELECT device, 1 AS n, ts FROM doors", "ts", "device"),
+        (f"SELECT {HOUR} AS h FROM (UNPIVOT readings ON value INTO NAME k VALUE v) GROUP BY h, ROLLUP (k)", "h", None),
+        ("UNPIVOT readings ON COLUMNS('^val')", "ts", "device"),
+        ("SELECT ts FROM readings UNPIVOT (v FOR k IN (device, name))", "ts", None),
+        ("SELECT (ts AT TIME ZONE site)::DATE AS day FROM readings, sites", "day", None),
+        ("SELECT time_bucket('1 day', ts, if(device < 'm', 'Asia/Tokyo', 'UTC')) AS day FROM readings", "day", None),
+        # These had a plan before the extended rules, and frozen results depend on it.
+        (f"SELECT {HOUR}, ts::DATE AS day FROM readings", "day", None),
+        ("SELECT ts AT TIME ZONE site AS local, date_trunc('week', ts) AS week FROM readings, sites", "week", None),
     ],
 )
 def test_query_is_incremental_by_these_columns(query, time, device):
@@ -79,10 +92,26 @@ def test_query_is_incremental_by_these_columns(query, time, device):
         "SELECT ts + to_seconds(value) AS at FROM readings",
         "SELECT * REPLACE (received_at AS ts) FROM readings",
         "SELECT ts FROM readings UNION ALL SELECT received_at FROM doors",
+        "SELECT ts FROM readings UNION ALL BY NAME SELECT ts AS other FROM doors",
+        "SELECT r.ts FROM readings r FULL JOIN doors d USING (ts)",
+        "SELECT coalesce(r.ts, d.ts) AS ts FROM readings r FULL JOIN doors d USING (device)",
+        "SELECT coalesce(r.ts, d.received_at) AS ts FROM readings r FULL JOIN doors d USING (ts)",
+        f"SELECT {HOUR} AS h FROM readings GROUP BY ts, ROLLUP (h)",
+        f"SELECT {HOUR} AS h, lag(count(*)) OVER (ORDER BY h) FROM readings GROUP BY h, ROLLUP (device)",
+        "SELECT ts, count(*) OVER (PARTITION BY ts::DATE) FROM readings GROUP BY ts, ROLLUP (ts::DATE)",
+        "UNPIVOT readings ON ts, received_at INTO NAME kind VALUE ts",
+        "UNPIVOT (SELECT ts, received_at, device FROM readings) ON COLUMNS(* EXCLUDE (device))",
+        "SELECT time_bucket(INTERVAL 1 DAY, ts, opened) AS day FROM readings, sites",
     ],
 )
 def test_query_whose_results_can_depend_on_any_time_gets_a_full_refresh(query):
     assert ".ts" in plan(query).full_refresh_reason
+
+
+def test_new_input_column_changes_the_fingerprint_of_an_unpivot_of_all_columns():
+    query = "SELECT ts, count(*) AS n FROM readings UNPIVOT INCLUDE NULLS (v FOR k IN (* EXCLUDE (ts))) GROUP BY ts"
+    wider = (*get_builtin_columns("readings"), Column("humidity", "double"))
+    assert plan(query).fingerprint != plan_query("t", query, {}, lambda name: describe_table(name, wider)).fingerprint
 
 
 def test_reach_adds_up_through_buckets_offsets_and_frames():
@@ -99,6 +128,8 @@ def test_query_whose_tables_cannot_be_determined_is_refused(query, why):
         plan(query)
 
 
+LAG = f"lag(value) OVER ({BY_DEVICE})"
+MOVING = f"avg(value) OVER ({BY_DEVICE} RANGE INTERVAL 1 HOUR PRECEDING)"
 SESSION = "SELECT window_start FROM session(readings, gap := INTERVAL 1 HOUR, key := device{})"
 
 
@@ -113,10 +144,13 @@ SESSION = "SELECT window_start FROM session(readings, gap := INTERVAL 1 HOUR, ke
         (SESSION.format(""), "split :="),
         (SESSION.format(", split := INTERVAL 1 DAY"), ""),
         (f"SELECT ts, lag(value) OVER ({BY_DEVICE}) FROM temps", ""),
+        (f"SELECT ts, {LAG}, {MOVING}, lag(value, 2) OVER (ORDER BY ts) FROM readings", ""),
+        (f"SELECT ts, {LAG} FROM (SELECT ts, device, {MOVING} AS value FROM readings)", "as a table of their own"),
+        (f"SELECT ts, {LAG}, lead(value) OVER ({BY_DEVICE}) FROM readings", "waits for the next row"),
         (f"SELECT ts, lead(value) OVER ({BY_DEVICE}) FROM readings", "waits for the next row"),
         (
             f"SELECT ts, lag(n) OVER (ORDER BY ts) FROM (SELECT {HOUR} AS ts, count(*) n FROM readings GROUP BY 1)",
-            "store that",
+            "as a table of their own",
         ),
     ],
 )

@@ -1,0 +1,196 @@
+"""Stored queries with edited filters, a time zone for each site, or the view `devices`, with and without retention."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import timedelta
+from pathlib import Path
+from unittest.mock import patch
+
+import pytest
+from msgspec.structs import replace
+
+from edgewater.errors import StopError
+from lake.derived.planner import _build_plan, _plan_node
+from lake.derived.progress import Progress
+from lake.derived.replacement import commit_replacements
+from stream_jobs.engine.registration import register_job
+from stream_jobs.engine.table_status import describe_tables
+from tests.support.data.keyed_steps import FIRST
+from tests.support.data.registered_jobs import build_job, query
+from tests.support.data.retention_world import DAY, RetentionWorld
+
+
+@pytest.fixture
+def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[RetentionWorld]:
+    monkeypatch.setattr("lake.transaction_log.log.CLOCK_AHEAD_S_MAX", float("inf"))
+    world = RetentionWorld(tmp_path)
+    with world.lake:
+        yield world
+
+
+def read_progress(world: RetentionWorld) -> Progress:
+    progress = world.lake.snapshot().progress.read_progress("t")
+    assert progress is not None
+    return progress
+
+
+def describe_refresh(world: RetentionWorld) -> str:
+    (table,) = describe_tables(world.lake.snapshot())
+    return table.status.refresh
+
+
+class TestEditedNeighbors:
+    """The cutoff is at day 68.5, and the horizon at day 70."""
+
+    LAG = "SELECT ts, value, lag(value) OVER (PARTITION BY device ORDER BY ts) AS prior FROM readings WHERE value > 4"
+    PRIOR = "SELECT prior FROM t ORDER BY ts"
+
+    @pytest.fixture(params=["this release", "an earlier release"])
+    def frozen(self, world: RetentionWorld, request: pytest.FixtureRequest) -> RetentionWorld:
+        for day, value in [(1, 5), (68.6, 6), (68.7, 7), (68.8, 2), (99, 8)]:
+            world.send(day * DAY, value=value)
+        world.run(build_job(t=self.LAG))
+        world.expire()
+        assert (world.count("readings"), world.column(self.PRIOR)) == (4, [None, 5, 6, 7])
+        if request.param == "an earlier release":
+            stored = replace(read_progress(world), windows="", carry="")
+            commit_replacements(world.lake, {}, [world.lake.snapshot().progress.update_progress("t", stored)])
+        return world
+
+    @pytest.mark.parametrize(
+        ("old", "new", "prior"),
+        [("> 4", "> 1", 2), ("> 4", "> 4 AND value <> 7", 6), ("lag(value)", "lag(value, 2)", 6)],
+    )
+    def test_first_result_after_the_horizon_gets_its_true_neighbor(
+        self, frozen: RetentionWorld, old: str, new: str, prior: int
+    ) -> None:
+        job = build_job(t=self.LAG.replace(old, new))
+        register_job(frozen.lake, job)
+        assert frozen.column(self.PRIOR) == [None, 5, 6, 7], "the carried rows do not fit the new query yet"
+        frozen.run(job)
+        assert frozen.column(self.PRIOR) == [None, 5, 6, prior]
+        assert "a series with too few rows from 2026-03-10 12:00:00Z" in frozen.list_remarks()
+
+    def test_added_frame_is_refused_because_its_rows_are_gone(self, frozen: RetentionWorld) -> None:
+        frame = "avg(value) OVER (ORDER BY ts RANGE INTERVAL 5 DAY PRECEDING) AS mean FROM"
+        with pytest.raises(StopError, match="other windows"):
+            register_job(frozen.lake, build_job(t=self.LAG.replace("FROM", f", {frame}")))
+
+
+class TestZones:
+    DAYS = """SELECT device, time_bucket(INTERVAL 1 DAY, ts, zone) AS start, count(*) AS n
+        FROM readings LEFT JOIN sites USING (device) GROUP BY ALL"""
+
+    def test_days_have_23_hours_when_the_clocks_of_their_site_change(self, world: RetentionWorld) -> None:
+        world.load("sites", device=["a", "b"], zone=["Europe/Berlin", "America/New_York"])
+        for device in "ab":
+            world.send(*(60 * hour for hour in range(60 * 24, 95 * 24)), device=device)
+        expected = query(world.lake, self.DAYS)
+        for days in (0, 9, 9, 9):
+            world.expire(days)
+            world.run(build_job(t=self.DAYS))
+        world.expire()
+        assert (query(world.lake, "FROM t"), world.list_remarks()) == (expected, "")
+        short_days = "SELECT device, day(start) FROM t WHERE n = 23 AND day(start) > 2"
+        assert query(world.lake, short_days) == [("a", 28), ("b", 8)]
+        assert world.count("readings") == 0
+
+    def test_row_without_a_zone_stops_a_table_with_retention_until_it_has_one(self, world: RetentionWorld) -> None:
+        world.load("sites", device=["a"], zone=["Europe/Berlin"])
+        world.send_days(99)
+        world.run(build_job(t=self.DAYS))
+        world.send(98 * DAY, device="b")
+        assert world.column("SELECT device FROM t") == ["a"]
+        world.run(build_job(t=self.DAYS))
+        assert "time zone is NULL" in world.list_remarks()
+        world.load("sites", device=["a", "b"], zone=["Europe/Berlin", "Asia/Kolkata"])
+        world.run(build_job(t=self.DAYS))
+        assert (query(world.lake, "FROM t"), world.list_remarks()) == (query(world.lake, self.DAYS), "")
+
+    def test_row_without_a_zone_does_no_harm_if_the_query_drops_it(self, world: RetentionWorld) -> None:
+        world.load("sites", device=["a", "b"], zone=["Europe/Berlin", None])
+        for device in "abc":
+            world.send(99 * DAY, device=device)
+        world.run(build_job(t=self.DAYS.replace("GROUP BY", "WHERE zone <> '' OR value < 0 GROUP BY")))
+        assert (query(world.lake, "SELECT device FROM t"), world.list_remarks()) == ([("a",)], "")
+
+    def test_rows_without_a_zone_get_a_full_refresh_without_retention(self, world: RetentionWorld) -> None:
+        ages, world.ages = world.ages, {}
+        world.load("sites", device=["a"], zone=["Europe/Berlin"])
+        for day in (1, 99):
+            world.send(day * DAY, device="b")
+            world.run(build_job(t=self.DAYS))
+        assert (query(world.lake, "FROM t"), world.list_remarks()) == ([("b", None, 2)], "")
+        assert describe_refresh(world).startswith("FULL REFRESH: a row has had no time zone")
+        world.ages = ages
+        world.expire()
+        assert "coalesce(zone, 'UTC')" in world.list_remarks()
+        world.run(build_job(t=self.DAYS.replace("zone", "coalesce(zone, 'UTC')")))
+        assert query(world.lake, "FROM t") == [("b", FIRST + timedelta(days=day), 1) for day in (1, 99)]
+
+
+class TestDevices:
+    SITES = "SELECT site, ts::DATE AS day, count(*) AS n FROM {rows} JOIN devices USING (device) GROUP BY ALL"
+
+    @pytest.mark.parametrize("rows", ["readings", "wide", "(SELECT device, ts FROM device_readings)"])
+    def test_new_device_does_not_invalidate_other_results(self, world: RetentionWorld, rows: str) -> None:
+        job = build_job(t=self.SITES.format(rows=rows))
+        world.send_days(98)
+        world.run(job)
+        definition = read_progress(world).definition
+        world.send(99 * DAY, device="b")
+        world.run(job)
+        assert read_progress(world).definition == definition
+        assert query(world.lake, "SELECT n FROM t") == [(1,), (1,)]
+
+    @pytest.mark.parametrize(
+        "sql",
+        [
+            SITES.format(rows="doors"),
+            "SELECT ts, device FROM doors, devices d(other) WHERE other > 'a'",
+            "SELECT ts, n FROM readings JOIN devices USING (device), (SELECT count(*) AS n FROM devices)",
+        ],
+    )
+    @pytest.mark.parametrize("doors", ["ab", "bcd"])
+    def test_first_reading_of_a_device_changes_the_results_that_depend_on_it(
+        self, world: RetentionWorld, sql: str, doors: str
+    ) -> None:
+        world.load("doors", device=[*doors], ts=[FIRST + timedelta(days=90)] * len(doors))
+        world.send_days(98)
+        world.run(build_job(t=sql))
+        before = query(world.lake, "FROM t")
+        world.send(99 * DAY, device="b")
+        world.run(build_job(t=sql))
+        assert before != query(world.lake, "FROM t") == query(world.lake, sql)
+
+
+def test_table_that_an_earlier_release_has_paused_continues_with_its_old_results(world: RetentionWorld) -> None:
+    job = build_job(t="SELECT device, ts::DATE, count(*) AS n FROM readings GROUP BY ALL")
+    ages = world.ages
+    world.ages = {}
+    world.send_days(1, 98)
+    _build_plan.cache_clear()
+    with patch("lake.derived.planner._plan_with_extended_rules", _plan_node):
+        world.run(job)
+        world.ages = ages
+        for days in (0, 9, 1):
+            world.expire(days)
+        assert (world.count("readings"), "paused" in world.list_remarks()) == (1, True)
+    _build_plan.cache_clear()
+    world.send_days(98.5)
+    world.run(job)
+    assert world.column("SELECT n FROM t ORDER BY n") == [1, 2]
+    assert describe_refresh(world).startswith("incremental")
+
+
+def test_hash_that_the_refusal_of_random_recommends_can_be_stored(world: RetentionWorld) -> None:
+    world.send_days(*range(80, 99))
+    with pytest.raises(StopError) as refusal:
+        world.run(build_job(t="SELECT ts, random() AS x FROM readings"))
+    expressions = "hash(device, ts) >> 1", "hash(device, ts) / 2 ** 64"
+    assert all(expression in str(refusal.value) for expression in expressions), refusal.value
+    world.run(build_job(t="SELECT ts, hash(device, ts) AS id FROM readings"))
+    assert "write hash(...) >> 1" in world.list_remarks()
+    world.run(build_job(t=f"SELECT ts, {expressions[0]} AS id, {expressions[1]} AS share FROM readings"))
+    assert query(world.lake, "SELECT count(DISTINCT id), min(share) >= 0 AND max(share) <= 1 FROM t") == [(19, True)]
