@@ -24,14 +24,15 @@ from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.reading_values import ABSENT_TYPES
 from lake.tables.large_values import is_list_type
 
-__all__ = ["Record", "Rows", "build_column", "convert_rows", "convert_to_records", "is_frame"]
+__all__ = ["PLAIN_TYPES", "Record", "Rows", "build_column", "convert_rows", "convert_to_records", "is_frame"]
 
 Rows = Any
 """Rows in any of the forms that this module accepts."""
 Record = dict[str, Any]
+PLAIN_TYPES = frozenset({type(None), bool, int, float, str, bytes, datetime})
+"""The types of the values that a record keeps as they are."""
 
 _TIMESTAMP = pa.timestamp("us", tz="UTC")
-_PLAIN_TYPES = frozenset({type(None), bool, int, float, str, bytes, datetime})
 _STORED_TYPES = {
     pa.uint8(): pa.int16(),
     pa.uint16(): pa.int32(),
@@ -74,8 +75,6 @@ def convert_rows(rows: Rows, *, naive_is_utc: bool = False) -> pa.Table:
 
 def convert_to_records(rows: Rows) -> list[Record]:
     """Return `rows` as new dicts that share no mutable value with `rows`. Raise RejectError if they are not rows."""
-    if type(rows) is dict and _PLAIN_TYPES.issuperset(map(type, rows.values())):
-        return [rows.copy()]  # Most calls of a stateful step end here.
     records = []
     for item in _iter_items(rows):
         if is_frame(item):
@@ -149,7 +148,7 @@ def _convert_record(item: Any) -> Record:
         fields = item._asdict().items()  # type: ignore[attr-defined]  # `_is_record` has checked it.
     else:
         fields = ((field.name, getattr(item, field.name)) for field in dataclasses.fields(item))
-    return {name: value if type(value) in _PLAIN_TYPES else _convert_value(value) for name, value in fields}
+    return {name: value if type(value) in PLAIN_TYPES else _convert_value(value) for name, value in fields}
 
 
 def _convert_value(value: Any) -> Any:
@@ -157,7 +156,7 @@ def _convert_value(value: Any) -> Any:
     if type(value).__name__ in ABSENT_TYPES:
         return None
     if isinstance(value, (list, tuple, deque)):
-        return [item if type(item) in _PLAIN_TYPES else _convert_value(item) for item in value]
+        return [item if type(item) in PLAIN_TYPES else _convert_value(item) for item in value]
     if isinstance(value, array):
         return value[:]
     if isinstance(value, (pa.Array, pa.ChunkedArray)):

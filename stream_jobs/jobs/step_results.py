@@ -8,7 +8,7 @@ from typing import Any
 import pyarrow as pa
 
 from edgewater.errors import RejectError, quote_value
-from lake.tables.row_conversion import Record, Rows, convert_rows, convert_to_records, is_frame
+from lake.tables.row_conversion import PLAIN_TYPES, Record, Rows, convert_rows, convert_to_records, is_frame
 
 __all__ = ["collect_records", "collect_tables"]
 
@@ -24,11 +24,14 @@ def collect_tables(result: Any, tables: Sequence[str]) -> dict[str, pa.Table]:
     return {table: rows for table, rows in converted.items() if rows.num_rows or isinstance(by_table[table], pa.Table)}
 
 
-def collect_records(result: Any, tables: Sequence[str]) -> dict[str, list[Record]]:
-    """Return the result of a stateful step by table. Raise RejectError if it is not rows for `tables`."""
-    if len(tables) == 1:
-        return {tables[0]: convert_to_records(result)}
-    return {table: convert_to_records(rows) for table, rows in _split_by_table(result, tables).items()}
+def collect_records(result: Any, tables: Sequence[str]) -> list[tuple[str, Record]]:
+    """Return each table and row in the result of a stateful step. Raise RejectError if it is not rows for `tables`."""
+    if len(tables) > 1:
+        by_table = _split_by_table(result, tables)
+        return [(table, record) for table, rows in by_table.items() for record in convert_to_records(rows)]
+    if type(result) is dict and PLAIN_TYPES.issuperset(map(type, result.values())):
+        return [(tables[0], result.copy())]  # Most calls end here.
+    return [(tables[0], record) for record in convert_to_records(result)]
 
 
 def _names_tables(result: Any, table: str) -> bool:

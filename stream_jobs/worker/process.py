@@ -135,6 +135,7 @@ def _run_own_engine(lake: Commits, settings: WorkerSettings, job: Job, job_id: s
     stopping = threading.Event()
     handle_stop_signals(stopping.set)
     status = StatusFile(settings.run_dir or None, settings.name)
+    tune_garbage_collector()
     engine = OwnEngine(lake, settings, job, job_id)
     with JobNameWatch(lake, job, parse_retention(settings.retention)) as names:
         while not (stopping.is_set() or deletion.should_exit):

@@ -129,11 +129,14 @@ class Feeder:
         if rows.num_rows <= rows_max:
             return rows, end
         # With known cuts, the following parts need not scan all later rows.
-        self._cuts = self._cuts or evaluation.find_cuts(source.slicer, region, rows_max // 2 or 1)
+        self._cuts = self._cuts or evaluation.find_cuts(source.slicer, region, rows_max * 3 // 4 or 1)
         end = pc.max(rows[TIME]).as_py()
         if pc.min(rows[TIME]).as_py() < end:
             return rows.filter(pc.less(rows[TIME], end)), end
-        return source.read(clip_region(region, end=end + 1), starts, None), end + 1
+        rows = source.read(clip_region(region, end=end + 1), starts, None)
+        # With that many keys, a last part without rows would cost almost as much as this one.
+        has_later_rows = source.read(clip_region(region, end + 1), starts, 1).num_rows > 0
+        return rows, end + 1 if has_later_rows else AFTER_ALL
 
     def _run(
         self, source: StepInput, rows: pa.Table, works: list[_Work], part: Part

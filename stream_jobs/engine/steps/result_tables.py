@@ -16,25 +16,20 @@ from .protocol import Failure, encode_rows
 
 __all__ = ["Output", "encode_results"]
 
-Output = tuple[dict[str, list[Record]], Row, int, str]
-"""The records of one call by table, and the row, the time and the key's name of that call."""
-_Result = tuple[Record, Row, int, str]
+Output = tuple[Record, Row, int, str, str]
+"""A record that a call has returned, with the row, the time and the key's name of that call, and the record's table."""
 
 _TIMESTAMP = pa.timestamp("us", tz="UTC")
 
 
 def encode_results(table: str, key: Sequence[str], outputs: Sequence[Output], failures: list[Failure]) -> list[bytes]:
     """Return the results for `table` as Arrow tables. Those that Arrow cannot hold become `failures`."""
-    results = [
-        (record, row, time_us, key_name)
-        for by_table, row, time_us, key_name in outputs
-        for record in by_table.get(table, ())
-    ]
+    results = [output for output in outputs if output[-1] == table]
     return [*_encode_with_bisection(table, key, results, failures)] if results else []
 
 
 def _encode_with_bisection(
-    table: str, key: Sequence[str], results: Sequence[_Result], failures: list[Failure]
+    table: str, key: Sequence[str], results: Sequence[Output], failures: list[Failure]
 ) -> Iterator[bytes]:
     try:
         yield encode_rows(_build_table(key, results))
@@ -47,9 +42,9 @@ def _encode_with_bisection(
         yield from _encode_with_bisection(table, key, results[middle:], failures)
 
 
-def _build_table(key: Sequence[str], results: Sequence[_Result]) -> pa.Table:
+def _build_table(key: Sequence[str], results: Sequence[Output]) -> pa.Table:
     """Return `ts`, the key, the step's columns and `row_ts`. A column without any value is left out."""
-    records, rows, times, key_names = zip(*results, strict=True)
+    records, rows, times, key_names, _ = zip(*results, strict=True)
     names = dict.fromkeys(chain.from_iterable(records))
     defaults = {name: [row[name] for row in rows] for name in key}
     if "ts" in names and "ts" not in key:
@@ -74,8 +69,8 @@ def _overrides_key(key: Sequence[str], record: Record, row: Row) -> bool:
     return any(name in record and record[name] != row[name] for name in key)
 
 
-def _complete_result(key: Sequence[str], result: _Result) -> Record:
-    record, row, time_us, key_name = result
+def _complete_result(key: Sequence[str], result: Output) -> Record:
+    record, row, time_us, key_name, _ = result
     time = us_to_datetime(time_us)
     row_key = None if record.keys().isdisjoint(key) else key_name
     return {"ts": time, **{name: row[name] for name in key}, **record, ROW_TS_COLUMN: time, ROW_KEY_COLUMN: row_key}

@@ -74,7 +74,7 @@ def read_results(source: StepInput, table: str, ranges: Sequence[Range]) -> pa.T
 
 def plan_results(source: StepInput, table: str, rows: pa.Table | None, ranges: Sequence[Range]) -> Replacement:
     """Return the change that adds `rows` to `table` in place of its results in `ranges`. Equal rows are left alone."""
-    if not ranges or not _list_result_columns(source.snapshot, table):
+    if not _has_results(source, table, ranges):
         return Replacement(rows if rows is not None and rows.num_rows else None)
     names = [*_list_result_columns(source.snapshot, table), *(() if rows is None else rows.column_names)]
     both = f'SELECT *, 0 AS "is new" FROM ({_select_stored(source, table, ranges)})'  # noqa: S608 - names are quoted
@@ -96,6 +96,14 @@ def plan_results(source: StepInput, table: str, rows: pa.Table | None, ranges: S
     obsolete = [(key, first, last + 1) for key, first, last in dict.fromkeys(bounds) if first is not None]
     appended = found.select(rows.column_names).take(indexes) if rows is not None and indexes else None
     return Replacement(appended, _plan_removal(source, table, obsolete))
+
+
+def _has_results(source: StepInput, table: str, ranges: Sequence[Range]) -> bool:
+    """A backfill has none, and this is much cheaper than comparing its rows with none."""
+    if not ranges or not _list_result_columns(source.snapshot, table):
+        return False
+    sql = f"SELECT 1 {_select_stored(source, table, ranges)} LIMIT 1"
+    return bool(_query(source, table, sql, ranges=_to_table(ranges)).num_rows)
 
 
 def _list_result_columns(snapshot: InternalSnapshot, table: str) -> list[str]:

@@ -147,7 +147,8 @@ class RowLoop:
             row = rows[index]
             result = function(row.copy(), state)
             if result is not None:
-                self.outputs.append((collect_records(result, tables), row, times[index], self._key))
+                for table, record in collect_records(result, tables):
+                    self.outputs.append((record, row, times[index], self._key, table))
             if store is None:
                 self._replays.append((function, row))
             else:
@@ -158,7 +159,7 @@ class RowLoop:
     def _fail(self, row: Row, time_us: int, error: BaseException) -> None:
         self.failures.append(describe_failed_row(row, self.step.describe_error(error), self._key, time_us))
         for calls in (self.outputs, self._replays):
-            if calls and calls[-1][1] is row:
+            while calls and calls[-1][1] is row:
                 calls.pop()
         if not self._can_restore:
             self._is_lost = True

@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any
 
 from edgewater.errors import EdgewaterError
 from edgewater.system.clock import SystemClock
+from edgewater.system.gc_tuning import tune_garbage_collector
 from edgewater.system.service_environment import apply_log_format
 from edgewater.system.status_file import StatusFile
 from edgewater.system.stop_signals import handle_stop_signals
@@ -98,6 +99,7 @@ class _EngineProcess:
         names = NameWatch(lake, lambda _: [name for job in [*self._jobs.values()] for name in job.references])
         tables.start()
         names.start()
+        tune_garbage_collector()
         while not self._stopping.is_set():
             self._follow_runners(lake)
             status.write(

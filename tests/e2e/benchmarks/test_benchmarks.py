@@ -23,6 +23,7 @@ BENCHMARKS = [
     ("small_devices.py", [], "each is there once"),
     ("job_memory.py", [], "each key has remembered its rows"),
     ("stateful_steps.py", [], "each key and each result is there"),
+    ("stateful_kafka.py", [], "each message has its result"),
     ("derived_tables.py", [], "each table equals its query"),
     ("gateway.py", [], "each answer is the function's"),
     ("deployments.py", [], "every device runs the last revision"),
