@@ -1,6 +1,6 @@
 """Compare the console's PostgreSQL port with a real PostgreSQL that has the same readings.
 
-    python benchmarks/postgres_port.py [--readings 1000000] [--runs 5]
+    python benchmarks/postgres_port.py [--readings 1000000] [--runs 5] [--dialect duckdb]
     python benchmarks/postgres_port.py --quick
 
 PostgreSQL has its default settings and an index on device and time. It is reached over a Unix socket without TLS, and
@@ -45,9 +45,13 @@ def list_cases(fleet: Fleet) -> list[tuple[str, str, str]]:
     since = datetime.fromtimestamp(START_S + fleet.each * INTERVAL_S - 3600, UTC)
     hour = f"{ALL_ROWS} WHERE device = '{fleet.name(fleet.devices // 2)}' AND ts >= '{since}'"
     hourly = "SELECT date_trunc('hour', ts), device, count(*), max(value) FROM readings GROUP BY 1, 2"
+    start = f"TO_TIMESTAMP('{since:%Y-%m-%d %H:%M:%S}', 'YYYY-MM-DD HH24:MI:SS')"
+    grain = "DATE_TRUNC('hour', ts) + INTERVAL '15 minutes' * FLOOR(EXTRACT(MINUTE FROM ts) / 15)"
+    chart = f"SELECT {grain}, device, max(value) FROM public.readings WHERE ts >= {start} GROUP BY 1, 2"  # noqa: S608
     return [
         ("SELECT 1", "psycopg", "SELECT 1"),
         ("one device's hour", "psycopg", hour),
+        ("Superset's chart of the last hour", "psycopg", chart),
         ("hourly maximum of each device", "psycopg", hourly),
         ("all rows as text, psycopg", "psycopg", ALL_ROWS),
         ("all rows in binary, psycopg", "psycopg binary", ALL_ROWS),
@@ -56,12 +60,13 @@ def list_cases(fleet: Fleet) -> list[tuple[str, str, str]]:
 
 
 @contextmanager
-def start_console(directory: Path) -> Iterator[tuple[str, int]]:
+def start_console(directory: Path, dialect: str) -> Iterator[tuple[str, int]]:
     """Run the console with its PostgreSQL port, and provide the port's URI and the process id."""
     port = PostgresPort(free_port(), directory / "console" / "authorities.pem")
     set_password(directory, port.user, port.password, "look")
     command = [sys.executable, "-m", "edgewater.cli.main", "console", "--dir", str(directory), "--port", "0"]
-    with subprocess.Popen([*command, "--postgres-port", str(port.port)], stdout=subprocess.PIPE) as server:
+    command += ["--postgres-port", str(port.port), "--postgres-dialect", dialect]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as server:
         try:
             assert server.stdout is not None
             server.stdout.readline()
@@ -112,10 +117,10 @@ def sort_rows(result: Any) -> Any:
     return result.sort_by([(name, "ascending") for name in result.column_names]).columns
 
 
-def compare(directory: Path, fleet: Fleet, runs: int) -> bool:
+def compare(directory: Path, fleet: Fleet, runs: int, dialect: str) -> bool:
     """Print the table, and return whether both servers gave the same answers."""
     is_right = True
-    with Postgres() as postgres, start_console(directory) as (uri, pid), ExitStack() as stack:
+    with Postgres() as postgres, start_console(directory, dialect) as (uri, pid), ExitStack() as stack:
         load_postgres(postgres.url, directory)
         ours = connect_clients(uri, stack)
         theirs = connect_clients(postgres.url, stack)
@@ -140,12 +145,13 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--readings", type=int, default=1_000_000)
     parser.add_argument("--runs", type=int, default=5)
+    parser.add_argument("--dialect", choices=("postgresql", "duckdb"), default="postgresql")
     parser.add_argument("--quick", action="store_true", help="a few seconds' worth")
     arguments = parser.parse_args()
     fleet = Fleet(10, 360, 0) if arguments.quick else Fleet(DEVICES, max(1, arguments.readings // DEVICES), 0)
     with tempfile.TemporaryDirectory(prefix="edgewater-bench-") as folder:
         make_fleet(Path(folder, "lake"), fleet)
-        if not compare(Path(folder), fleet, 1 if arguments.quick else arguments.runs):
+        if not compare(Path(folder), fleet, 1 if arguments.quick else arguments.runs, arguments.dialect):
             return 1
     print("both servers gave the same answers")
     return 0

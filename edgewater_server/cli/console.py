@@ -122,7 +122,7 @@ def _run(arguments: argparse.Namespace) -> int:
             arguments.run_dir,
             ready,
             proxy,
-            postgres_port=settings.postgres_port,
+            settings,
             timezone=timezone,
         )
 

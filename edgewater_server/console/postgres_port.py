@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 from edgewater.errors import RetryError, StopError
 from edgewater_server.listener import open_listener
 from edgewater_server.postgres.server import PostgresServer
+from edgewater_server.postgres.session_settings import Dialect
 from edgewater_server.status.data_directory import check_port
 
 from .auth import Authenticator
@@ -49,6 +50,7 @@ async def serve_postgres(
     directory: Path,
     access: Authenticator,
     get_snapshot: Callable[[], InternalSnapshot],
+    dialect: str,
 ) -> AsyncIterator[None]:
     """Serve `listener` in other threads while the context is open. `access` is used only in the running event loop."""
     loop = asyncio.get_running_loop()
@@ -60,7 +62,7 @@ async def serve_postgres(
             raise RetryError("the console is stopping; try again later") from None
 
     stack = ExitStack()
-    stack.enter_context(PostgresServer(listener, tls, ConsoleUsers(directory), sign_in, get_snapshot))
+    stack.enter_context(PostgresServer(listener, tls, ConsoleUsers(directory), sign_in, get_snapshot, Dialect(dialect)))
     try:
         yield
     finally:

@@ -32,6 +32,7 @@ from .postgres_port import open_postgres_listener, serve_postgres
 from .proxy import ProxyConfig
 from .security_middleware import LOOPBACK_NAMES
 from .sessions import FOLDER as SESSIONS_FOLDER
+from .settings import ConsoleSettings
 from .status_poller import POLL_INTERVAL_S, StatusPoller
 from .users import ConsoleUsers, has_users
 
@@ -49,8 +50,8 @@ def run_console(
     run_dir: Path | None,
     ready: Callable[[str], None],
     proxy: ProxyConfig,
+    settings: ConsoleSettings,
     *,
-    postgres_port: int = 0,
     timezone: str | None = None,
 ) -> int:
     """Serve in the foreground and return the exit code. `ready` is called with the console's URL.
@@ -64,11 +65,13 @@ def run_console(
     start_closing_idle_databases()
     if not has_users(directory) and not is_loopback(host):
         host = LOOPBACK_NAMES[0]
+    postgres_port = settings.postgres_port
     with (
         take_inherited_listener() or open_listener(host, port) as listener,
         open_postgres_listener(host, postgres_port) if postgres_port else contextlib.nullcontext() as postgres_listener,
     ):
-        return asyncio.run(_serve(directory, host, listener, postgres_listener, run_dir, ready, proxy, timezone))
+        serving = _serve(directory, host, listener, postgres_listener, run_dir, ready, proxy, settings, timezone)
+        return asyncio.run(serving)
 
 
 def _lower_cpu_priority() -> None:
@@ -87,6 +90,7 @@ async def _serve(
     run_dir: Path | None,
     ready: Callable[[str], None],
     proxy: ProxyConfig,
+    settings: ConsoleSettings,
     timezone: str | None,
 ) -> int:
     poller = StatusPoller(directory)
@@ -105,14 +109,17 @@ async def _serve(
     if is_https or postgres_listener:
         from .remote_access import RemoteAccess
 
-        remote = RemoteAccess(directory, host, public_names)
+        further_names = filter(None, map(str.strip, settings.host_names.split(",")))
+        remote = RemoteAccess(directory, host, [*public_names, *further_names])
         tls = remote.create_tls_context()
         if is_https:
             console.app.names = remote.names
     server = WebServer(console.app, tls if is_https else None, _SHUTDOWN_TIMEOUT_S)
     postgres: contextlib.AbstractAsyncContextManager[None] = contextlib.nullcontext()
     if postgres_listener and tls:
-        postgres = serve_postgres(postgres_listener, tls, directory, console.app.access, console.get_snapshot)
+        postgres = serve_postgres(
+            postgres_listener, tls, directory, console.app.access, console.get_snapshot, settings.postgres_dialect
+        )
 
     def stop() -> None:
         console.ending.set()

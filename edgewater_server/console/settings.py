@@ -23,6 +23,11 @@ class ConsoleSettings:
         help="addresses or networks of the reverse proxies that end TLS, separated by commas; the console then serves "
         "plain HTTP, to them and to this machine only, and takes the client's address from their X-Forwarded-For",
     )
+    host_names: str = setting(
+        "",
+        help="further names by which other machines reach the console and its PostgreSQL port directly, separated by "
+        "commas; the certificate includes them",
+    )
     admin_password_file: str = setting(
         "", help="file with a password for the user admin, who is created at a start if there has never been a user"
     )
@@ -32,4 +37,9 @@ class ConsoleSettings:
         maximum=65535,
         help="port at which BI tools read the lake with PostgreSQL's protocol, such as 5432; it requires TLS and a "
         "user of the console; 0: off",
+    )
+    postgres_dialect: str = setting(
+        "duckdb",
+        choices=("duckdb", "postgresql"),
+        help="whose answers that port gives where the two differ, as in 7 / 2; BI tools need postgresql",
     )

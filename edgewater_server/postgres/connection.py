@@ -1,7 +1,7 @@
 """Answer the messages of a client that has signed in, in the simple and in the extended query protocol.
 
 The order of messages follows the chapter "Message Flow" of PostgreSQL's manual. Unlike there, errors in a query's SQL
-are reported by Describe or Execute, not by Parse.
+are reported by Describe or Execute, and by Parse only if it has to infer the type of a parameter.
 
 Limits: a message has at most MESSAGE_BYTES_MAX.
 """
@@ -21,7 +21,7 @@ from .channel import Channel, DisconnectedError
 from .copy_out import encode_copy, parse_copy
 from .errors import PostgresError, add_sqlstate
 from .messages import PROTOCOL_VIOLATION, MessageReader, encode_error, encode_strings, frame
-from .parameters import decode_parameter, infer_parameter_types, make_placeholder
+from .parameters import decode_parameter
 from .queries import Cursor
 from .session import Portal, PreparedStatement, Session
 from .statements import parse_statement, split_statements
@@ -157,7 +157,7 @@ class Connection:
         if others:
             raise PostgresError("42601", "cannot insert multiple commands into a prepared statement")
         prepared = self._prepare(text)
-        prepared.parameter_types = infer_parameter_types(text, declared)
+        prepared.parameter_types = self._session.find_parameter_types(prepared, declared)
         self._session.add_prepared(name, prepared)
         self._channel.send(frame(b"1"))
 
@@ -194,10 +194,7 @@ class Connection:
         description = frame(b"n")
         if prepared.returns_rows:
             self._session.check_allowed(prepared.statement)
-            placeholders = {
-                str(number): make_placeholder(types[number - 1]) for number in prepared.statement.parameters
-            }
-            prepared.schema = self._session.describe(prepared.statement, placeholders)
+            prepared.schema = self._session.describe(prepared)
             description = _encode_row_description(prepared.schema, ())
         self._channel.send(frame(b"t", struct.pack(f"!H{len(types)}I", len(types), *types)) + description)
 
@@ -238,7 +235,7 @@ class Connection:
             # Execute nearly always follows, and starting now saves binding the query twice.
             prepared.schema = (portal.cursor or self._session.start(portal)).schema
         else:
-            prepared.schema = self._session.describe(prepared.statement, {})
+            prepared.schema = self._session.describe(prepared)
         self._channel.send(_encode_row_description(prepared.schema, portal.formats))
 
     def _execute(self, portal: Portal, rows_max: int) -> None:

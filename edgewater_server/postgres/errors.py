@@ -17,6 +17,7 @@ _CODES_BY_TEXT = {
     "Out of Memory Error": "53200",
     "Conversion Error": "22P02",
     "Out of Range Error": "22003",
+    "Invalid Input Error: Division by zero": "22012",
     "Invalid Input Error": "22023",
     "Not implemented Error": "0A000",
 }

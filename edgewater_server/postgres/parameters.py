@@ -1,7 +1,8 @@
 """Find the types of a statement's parameters, and convert their values to the Python objects that DuckDB takes.
 
 DuckDB does not say which type it expects for a parameter. One that has neither a declared type nor a cast is reported
-as text, and DuckDB then converts its value as it would a quoted constant.
+as text, and DuckDB then converts its value as it would a quoted constant. In PostgreSQL's dialect,
+`dialect/parameter_types.py` then looks at its place in the query.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from .times import DAY_US, INFINITE_DAYS, INFINITE_US
 from .tokens import tokenize
 from .types import TYPES
 
-__all__ = ["decode_parameter", "infer_parameter_types", "make_placeholder"]
+__all__ = ["TYPE_ALIASES", "decode_parameter", "infer_parameter_types", "list_open_parameters", "make_placeholder"]
 
 PARAMETERS_MAX = 65_535
 """The protocol counts parameters in two bytes."""
@@ -31,7 +32,7 @@ PARAMETERS_MAX = 65_535
 _UNKNOWN_OIDS = (0, 705)
 _NAMES = {kind.oid: kind.name for kind in TYPES.values()}
 _ELEMENTS = {kind.array_oid: kind.oid for kind in TYPES.values()}
-_ALIASES = {
+TYPE_ALIASES = {
     "bigint": "int8", "blob": "bytea", "boolean": "bool", "datetime": "timestamp", "decimal": "numeric",
     "double": "float8", "float": "float8", "int": "int4", "integer": "int4", "real": "float4", "smallint": "int2",
 }  # fmt: skip
@@ -86,6 +87,12 @@ def infer_parameter_types(sql: str, declared: Sequence[int]) -> list[int]:
     return [inferred.get(number, TYPES["text"].oid) for number in range(1, count + 1)]
 
 
+def list_open_parameters(oids: Sequence[int], declared: Sequence[int]) -> set[int]:
+    """Return the numbers of the parameters that `infer_parameter_types()` made text without the client saying so."""
+    texts = {number for number, oid in enumerate(oids, 1) if oid in (TYPES["text"].oid, TYPES["text"].array_oid)}
+    return texts - {number for number, oid in enumerate(declared, 1) if oid not in _UNKNOWN_OIDS}
+
+
 def _simplify(sql: str) -> str:
     """Return `sql` without comments and quoted text, and without the IN of `position(a IN b)`, which takes no list."""
     words = [""]
@@ -103,7 +110,7 @@ def _simplify(sql: str) -> str:
 def _infer_type(match: re.Match[str]) -> int | None:
     if match["type"]:
         name = match["type"].lower()
-        name = _ALIASES.get(name, name) + ("tz" if match["zoned"] else "")
+        name = TYPE_ALIASES.get(name, name) + ("tz" if match["zoned"] else "")
         kind = TYPES.get(name, TYPES["text"])
         return kind.array_oid if match["array"] else kind.oid
     if match["count"]:

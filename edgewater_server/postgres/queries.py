@@ -11,7 +11,7 @@ import time
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 import pyarrow as pa
@@ -21,6 +21,7 @@ from lake.internal_snapshot import InternalSnapshot
 from lake.query.errors import QueryCancelledError, QueryTimeoutError
 
 from .catalog import CatalogDatabase, is_catalog_query
+from .dialect import Context, infer_open_parameters, rewrite_query
 from .errors import PostgresError
 from .session_settings import SessionSettings
 
@@ -93,45 +94,81 @@ class Cursor:
         self._resources.close()
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Query:
-    """A statement for DuckDB, and all that it needs to run. `slots` bounds how many queries run at once."""
+    """A client's statement, and all that it needs to run. `slots` bounds how many queries run at once.
+
+    `parameters` and `parameter_types` have the values and the OIDs, by number.
+    """
 
     sql: str
     parameters: Mapping[str, object]
+    parameter_types: Mapping[str, int]
     snapshot: InternalSnapshot
     settings: SessionSettings
     slots: threading.Semaphore
     cancel: threading.Event
+    _started_s: float = field(init=False, default=0.0)
 
     @property
     def _timeout_s(self) -> float:
         return min(self.settings.statement_timeout_s or TIMEOUT_S, TIMEOUT_S)
 
+    def infer_parameter_types(self) -> dict[str, int]:
+        """Return `parameter_types` with those of the missing ones that follow from their places in the query."""
+        context = self._build_context()
+        if not is_catalog_query(self.sql):
+            with self._hold_slot(), _translate_interruptions(self._timeout_s):
+                infer_open_parameters(context)
+        return context.parameter_types
+
     def describe(self) -> pa.Schema:
         """Return the schema of the result without running the query."""
         with self._hold_slot(), _translate_interruptions(self._timeout_s):
-            return self._choose_source().describe(self.sql, self.parameters, **self._get_options())
+            source, sql, parameters = self._prepare()
+            return source.describe(sql, parameters, **self._get_options())
 
     def start(self) -> Cursor:
         """Start the query. The caller must close the cursor."""
         with ExitStack() as resources, _translate_interruptions(self._timeout_s):
             resources.enter_context(self._hold_slot())
-            stream = self._choose_source().stream(
-                self.sql, self.parameters, batch_rows=BATCH_ROWS, **self._get_options()
-            )
+            source, sql, parameters = self._prepare()
+            stream = source.stream(sql, parameters, batch_rows=BATCH_ROWS, **self._get_options())
             result = resources.enter_context(stream)
             return Cursor(result.schema, result, resources.pop_all(), self._timeout_s)
 
-    def _choose_source(self) -> InternalSnapshot | CatalogDatabase:
+    def _prepare(self) -> tuple[InternalSnapshot | CatalogDatabase, str, Mapping[str, object]]:
+        """Return what runs the query, and the SQL and the parameters to give it."""
+        dialect = self.settings.dialect
         if not is_catalog_query(self.sql):
-            return self.snapshot
+            return self.snapshot, *rewrite_query(self._build_context(), dialect)
         values = self.settings.values
-        return CatalogDatabase(self.snapshot, user=values["session_authorization"], settings=values)
+        catalog = CatalogDatabase(self.snapshot, values["session_authorization"], values, dialect.schema)
+        return catalog, self.sql, self.parameters
+
+    def _build_context(self) -> Context:
+        def describe(sql: str, parameters: Mapping[str, object]) -> pa.Schema:
+            return self.snapshot.describe(sql, parameters, **self._get_options())
+
+        types = dict(self.parameter_types)
+        return Context(self.sql, self.settings.timezone, self.parameters, types, describe, self._check_limits)
+
+    def _check_limits(self) -> float:
+        """Return the time that is left. Raise PostgresError if there is none, or if the query was cancelled."""
+        if self.cancel.is_set():
+            raise _build_cancel_error()
+        remaining_s = self._started_s + self._timeout_s - time.monotonic()
+        if remaining_s <= 0:
+            raise _build_timeout_error(self._timeout_s)
+        return remaining_s
 
     def _get_options(self) -> dict[str, Any]:
-        timezone = self.settings.timezone
-        return {"timeout_s": self._timeout_s, "memory_bytes": MEMORY_BYTES, "timezone": timezone, "cancel": self.cancel}
+        return {
+            "timeout_s": self._check_limits(),
+            "memory_bytes": MEMORY_BYTES,
+            "timezone": self.settings.timezone,
+            "cancel": self.cancel,
+        }
 
     @contextmanager
     def _hold_slot(self) -> Iterator[None]:
@@ -141,6 +178,7 @@ class Query:
                 raise _build_cancel_error()
             if time.monotonic() > deadline_s:
                 raise PostgresError("53000", "too many other queries are running; try again in a moment")
+        self._started_s = time.monotonic()
         try:
             yield
         finally:

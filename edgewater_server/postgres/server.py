@@ -31,7 +31,7 @@ from edgewater_server.console.users import ConsoleUser, ConsoleUsers
 from .channel import CHECK_INTERVAL_S, Channel, DisconnectedError
 from .errors import PostgresError, add_sqlstate
 from .messages import encode_error
-from .session_settings import SessionSettings
+from .session_settings import Dialect, SessionSettings
 from .startup import CancelRequest, SignInRequest, read_request
 
 if TYPE_CHECKING:
@@ -81,12 +81,14 @@ class PostgresServer:
         users: ConsoleUsers,
         sign_in: Callable[[str, str, str], ConsoleUser],
         get_snapshot: Callable[[], InternalSnapshot],
+        dialect: Dialect = Dialect.DUCKDB,
     ) -> None:
         self._listener = listener
         self._tls = tls
         self._users = users
         self._sign_in = sign_in
         self._get_snapshot = get_snapshot
+        self._dialect = dialect
         self._slots = threading.BoundedSemaphore(QUERIES_MAX)
         self._clients: set[_Client] = set()
         self._lock = threading.Condition()
@@ -166,7 +168,7 @@ class PostgresServer:
 
     def _run_session(self, client: _Client, request: SignInRequest) -> None:
         user = self._verify(client.address, request)
-        settings = SessionSettings(request.user, request.settings)
+        settings = SessionSettings(request.user, request.settings, self._dialect)
         with self._lock:
             if sum(other.account is not None for other in self._clients) >= SESSIONS_MAX:
                 raise PostgresError("53300", f"sorry, too many clients already; the limit is {SESSIONS_MAX}")

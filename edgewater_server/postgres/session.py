@@ -20,8 +20,9 @@ from lake.internal_snapshot import InternalSnapshot
 
 from .copy_out import CopyRequest
 from .errors import PostgresError
+from .parameters import infer_parameter_types, list_open_parameters, make_placeholder
 from .queries import Cursor, Query
-from .session_settings import SessionSettings, SettingChanges, get_display_name
+from .session_settings import Dialect, SessionSettings, SettingChanges, get_display_name
 from .statements import Statement
 
 __all__ = ["Portal", "PreparedStatement", "Session"]
@@ -51,6 +52,11 @@ class PreparedStatement:
     @property
     def returns_rows(self) -> bool:
         return self.statement.kind in ("query", "show", "set_config")
+
+    @property
+    def types_by_number(self) -> dict[str, int]:
+        """The OIDs of the parameters that occur in the statement."""
+        return {str(number): self.parameter_types[number - 1] for number in self.statement.parameters}
 
     @property
     def size(self) -> int:
@@ -180,10 +186,27 @@ class Session:
 
     # Statements that return rows
 
-    def describe(self, statement: Statement, parameters: Mapping[str, object]) -> pa.Schema:
+    def find_parameter_types(self, prepared: PreparedStatement, declared: Sequence[int]) -> list[int]:
+        """Return the OID of each parameter. `declared` has the client's OIDs, with 0 for unknown ones."""
+        statement = prepared.statement
+        oids = infer_parameter_types(statement.sql, declared)
+        # In DuckDB's dialect, programs rely on passing text for a parameter without a type.
+        if statement.kind != "query" or self.settings.dialect is Dialect.DUCKDB:
+            return oids
+        open_numbers = list_open_parameters(oids, declared)
+        types = {str(number): oids[number - 1] for number in statement.parameters - open_numbers}
+        if len(types) < len(statement.parameters):
+            values = {str(number): make_placeholder(types.get(str(number), 0)) for number in statement.parameters}
+            types = self._build_query(statement.sql, values, types).infer_parameter_types()
+        return [types.get(str(number), oid) for number, oid in enumerate(oids, 1)]
+
+    def describe(self, prepared: PreparedStatement) -> pa.Schema:
         """Return the schema of a statement's rows without running it."""
+        statement = prepared.statement
         if statement.kind == "query":
-            return self._build_query(statement.sql, parameters).describe()
+            types = prepared.types_by_number
+            placeholders = {number: make_placeholder(oid) for number, oid in types.items()}
+            return self._build_query(statement.sql, placeholders, types).describe()
         if statement.name is None:
             names = ["name", "setting", "description"]
         elif statement.kind == "show":
@@ -198,7 +221,8 @@ class Session:
         statement = portal.prepared.statement
         copy = portal.prepared.copy
         if copy is not None or statement.kind == "query":
-            portal.cursor = self._build_query(copy.query if copy else statement.sql, portal.parameters).start()
+            sql = copy.query if copy else statement.sql
+            portal.cursor = self._build_query(sql, portal.parameters, portal.prepared.types_by_number).start()
             return portal.cursor
         if statement.name is None:
             names, values = zip(*sorted(self.settings.values.items()), strict=True)
@@ -207,12 +231,12 @@ class Session:
             if statement.kind == "set_config":
                 self.settings.set(statement.name, statement.value, is_local=statement.is_local)
             columns = [[self.settings.get(statement.name)]]
-        schema = self.describe(statement, {})
+        schema = self.describe(portal.prepared)
         portal.cursor = Cursor(schema, [pa.record_batch(columns, schema=schema)])
         return portal.cursor
 
-    def _build_query(self, sql: str, parameters: Mapping[str, object]) -> Query:
-        return Query(sql, parameters, self._take_snapshot(), self.settings, self._slots, self.cancel)
+    def _build_query(self, sql: str, parameters: Mapping[str, object], types: Mapping[str, int]) -> Query:
+        return Query(sql, parameters, types, self._take_snapshot(), self.settings, self._slots, self.cancel)
 
     # Statements that return no rows
 

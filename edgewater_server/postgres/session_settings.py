@@ -11,13 +11,14 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
+from enum import StrEnum
 
 from edgewater.errors import LimitError, RejectError, quote_value
 from edgewater.system.time_zones import check_timezone
 
 from .errors import PostgresError
 
-__all__ = ["SessionSettings", "SettingChanges", "get_display_name"]
+__all__ = ["Dialect", "SessionSettings", "SettingChanges", "get_display_name"]
 
 SETTINGS_MAX = 100
 CHARACTERS_MAX = 1000
@@ -41,6 +42,8 @@ _SINGLE_VALUES = {
     "intervalstyle": ("postgres", "postgres"),
     "role": ("none", "none"),
     "standard_conforming_strings": ("on", "on|true"),
+    # Npgsql, the driver of Power BI, sets this when it connects with TLS.
+    "ssl_renegotiation_limit": ("0", "0"),
     # Drivers switch these off when they take a connection for writing, which fails only once they write.
     "default_transaction_read_only": ("on", "on|off|true|false"),
     "transaction_read_only": ("on", "on|off|true|false"),
@@ -58,7 +61,6 @@ _DEFAULTS = {
     "idle_in_transaction_session_timeout": "0",
     "jit": "off",
     "lock_timeout": "0",
-    "search_path": "main",
 }
 _REPORTED = (
     "application_name", "client_encoding", "datestyle", "integer_datetimes", "intervalstyle", "is_superuser",
@@ -70,6 +72,18 @@ _DISPLAY_NAMES = {name.lower(): name for name in ("DateStyle", "IntervalStyle", 
 _DURATION = re.compile(r"([0-9]{1,10}) *(ms|s|min|h|d|)")
 _UNITS_S = {"": 0.001, "ms": 0.001, "s": 1, "min": 60, "h": 3600, "d": 86400}
 _OFFSET = re.compile(r"(gmt|utc|)([+-]?)([0-9]{1,2})(:00|)", re.IGNORECASE)
+
+
+class Dialect(StrEnum):
+    """The meaning of a client's SQL where DuckDB and PostgreSQL differ."""
+
+    DUCKDB = "duckdb"
+    POSTGRESQL = "postgresql"
+
+    @property
+    def schema(self) -> str:
+        """The schema in which the catalog lists the lake's tables. A query may name either."""
+        return "public" if self is Dialect.POSTGRESQL else "main"
 
 
 def get_display_name(name: str) -> str:
@@ -88,11 +102,13 @@ class SettingChanges:
 class SessionSettings:
     """The settings of `user`, by lower-case name. Raises PostgresError if one from the `startup` message is invalid."""
 
-    def __init__(self, user: str, startup: Mapping[str, str]) -> None:
+    def __init__(self, user: str, startup: Mapping[str, str], dialect: Dialect = Dialect.DUCKDB) -> None:
+        self.dialect = dialect
         self.changes = self._committed = SettingChanges({}, {})
         self._reported: dict[str, str] = {}
         self._initial = _CONSTANTS | _DEFAULTS | {name: value for name, (value, _) in _SINGLE_VALUES.items()}
         self._initial["session_authorization"] = user
+        self._initial["search_path"] = dialect.schema
         for name, value in startup.items():
             self._initial[name.lower()] = self._check(name.lower(), value)
 

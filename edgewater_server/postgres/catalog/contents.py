@@ -18,7 +18,6 @@ __all__ = ["build_base_relations"]
 
 _FIRST_TABLE_OID = 16384
 _TABLE_OIDS = 1 << 30
-_SCHEMAS = [(CATALOG_OID, "pg_catalog"), (MAIN_OID, "main"), (13000, "information_schema")]
 _SQL_NAMES = {
     "bool": "boolean",
     "int2": "smallint",
@@ -43,11 +42,12 @@ _UNDERSCORED = ("numeric", "date", "time", "timestamp", "timestamptz", "interval
 """The types whose functions are named like `date_recv` instead of `int8recv`. ADBC chooses its decoder by that name."""
 
 
-def build_base_relations(tables: Sequence[ListedTable], settings: Mapping[str, str]) -> list[Relation]:
+def build_base_relations(tables: Sequence[ListedTable], settings: Mapping[str, str], schema: str) -> list[Relation]:
     """Return the relations `schema rows`, `type rows`, `table rows`, `column rows` and `setting rows`."""
     by_oid = _assign_oids(tables)
+    schemas = [(CATALOG_OID, "pg_catalog"), (MAIN_OID, schema), (13000, "information_schema")]
     return [
-        _make_relation("schema", {"oid": int, "name": str}, _SCHEMAS),
+        _make_relation("schema", {"oid": int, "name": str}, schemas),
         _make_relation(
             "type",
             dict.fromkeys(("oid", "size", "element", "array"), int)

@@ -16,6 +16,7 @@ import pyarrow as pa
 
 from edgewater.errors import quote_value
 from edgewater_server.postgres.errors import PostgresError
+from edgewater_server.postgres.nodes import build_nesting_error, parse_select
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import BATCH_ROWS, QueryParameters, ResultStream, stream_query
 from lake.query.limits import QueryLimits
@@ -25,7 +26,6 @@ from lake.query.table_listing import list_tables
 from .contents import build_base_relations
 from .functions import MACROS
 from .rewriting import rewrite_query
-from .routing import parse_select
 from .tables import VIEWS
 
 __all__ = ["CatalogDatabase"]
@@ -39,12 +39,13 @@ _NAMES_THAT_NEED_TABLES = ("pg_class", "pg_attribute", "pg_tables", "pg_views", 
 class CatalogDatabase:
     """The catalog of `snapshot`, as `user` sees it in a session with `settings`, which have lower-case names.
 
-    Its methods take the same arguments as those of `Snapshot`.
+    It lists the lake's tables in `schema`. Its methods take the same arguments as those of `Snapshot`.
     """
 
     snapshot: InternalSnapshot
     user: str
     settings: Mapping[str, str]
+    schema: str = "main"
 
     def stream(
         self,
@@ -88,10 +89,10 @@ class CatalogDatabase:
         if query is None:
             raise PostgresError("42601", f"a catalog query is one SELECT statement, this is not: {quote_value(sql)}")
         try:
-            sql = rewrite_query(query, sql, self.user, self.settings)
+            sql = rewrite_query(query, sql, self.user, self.settings, self.schema)
         except RecursionError:
-            raise PostgresError("54001", "the query is nested too deeply; simplify it") from None
+            raise build_nesting_error() from None
         # Most drivers ask for the version or the types when they connect, which should not wait for the lake.
         needs_tables = any(name in sql for name in _NAMES_THAT_NEED_TABLES)
         tables = list_tables(self.snapshot, limits) if needs_tables else []
-        return [*build_base_relations(tables, self.settings), *_VIEWS], sql
+        return [*build_base_relations(tables, self.settings, self.schema), *_VIEWS], sql

@@ -1,13 +1,22 @@
-"""Translate a catalog query from PostgreSQL's dialect to DuckDB's. Queries of the lake's data are never translated."""
+"""Translate a catalog query from PostgreSQL's dialect to DuckDB's. Those of the lake's data go to `dialect/`."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
 from edgewater.errors import quote_value
+from edgewater_server.postgres.column_names import name_columns
+from edgewater_server.postgres.dialect.texts import LIKE_FUNCTIONS
 from edgewater_server.postgres.errors import PostgresError
+from edgewater_server.postgres.nodes import (
+    get_arguments,
+    get_function_name,
+    is_current_schema,
+    make_call,
+    make_string,
+    replace_node,
+)
 from lake.query.syntax_tree import Node, format_query, parse_template, walk_syntax_tree
-from lake.tables.sql_quoting import quote_identifier
 
 from .functions import MACRO_NAMES, OBJECT_TYPES, USER_KEYWORDS
 from .routing import find_catalog_name, find_tables, is_user_keyword
@@ -23,14 +32,13 @@ _RENAMED_FUNCTIONS = {
     "json_build_object": "json_object",
     "array_length": "array_upper",
 }
-_LIKE_FUNCTIONS = {"~~": "like_escape", "!~~": "not_like_escape", "~~*": "ilike_escape", "!~~*": "not_ilike_escape"}
 _RENAMED_TYPES = {"name": "text", "oid": "int8", "xid": "int8"}
 _FUNCTION_COLUMNS = ("typinput", "typoutput", "typreceive", "typsend")
 """Columns of the type `regproc`, which is both a number and a name in PostgreSQL. Here it is a name, and 0 is `-`."""
 _SCALAR_FUNCTIONS_IN_FROM = ("string_to_array", "current_schema", "current_schemas", "current_database", "version")
 
 
-def rewrite_query(query: Node, sql: str, user: str, settings: Mapping[str, str]) -> str:
+def rewrite_query(query: Node, sql: str, user: str, settings: Mapping[str, str], schema: str) -> str:
     """Return DuckDB's SQL for `query`, which is the syntax tree of `sql` and is changed in place.
 
     Raise PostgresError if the query also reads a table of the lake, or nests too many functions.
@@ -39,16 +47,16 @@ def rewrite_query(query: Node, sql: str, user: str, settings: Mapping[str, str])
         _rewrite_table(table)
     nodes = list(walk_syntax_tree(query))
     for node in nodes:
-        _name_columns(node, sql)
+        name_columns(node, sql)
     for node in reversed(nodes):  # Children come before their parent, which may then copy them.
-        if is_user_keyword(node, sql) or _get_function_name(node) in USER_KEYWORDS:
-            _replace(node, _make_string(user))
-        elif _get_function_name(node) == "current_setting":
+        if is_user_keyword(node, sql) or get_function_name(node) in USER_KEYWORDS:
+            replace_node(node, make_string(user))
+        elif is_current_schema(node):
+            replace_node(node, make_string(schema))
+        elif get_function_name(node) == "current_setting":
             # Table functions refuse subqueries as arguments, so the settings have to be constants.
-            names, values = (
-                _make_call("list_value", *map(_make_string, part)) for part in (settings, settings.values())
-            )
-            _replace(node, _make_call("find_setting", names, values, *_get_arguments(node)))
+            names, values = (make_call("list_value", *map(make_string, part)) for part in (settings, settings.values()))
+            replace_node(node, make_call("find_setting", names, values, *get_arguments(node)))
         elif node.get("type") == "TABLE_FUNCTION":
             _rewrite_table_function(node)
         elif node.get("type") == "SELECT_NODE":
@@ -61,7 +69,7 @@ def rewrite_query(query: Node, sql: str, user: str, settings: Mapping[str, str])
 
 def _check_nesting(tree: object, levels: int) -> None:
     if isinstance(tree, dict):
-        levels -= _get_function_name(tree) in MACRO_NAMES
+        levels -= get_function_name(tree) in MACRO_NAMES
         tree = list(tree.values())
     if levels < 0:
         raise PostgresError("54001", f"more than {NESTED_MACROS_MAX} catalog functions are nested; simplify the query")
@@ -82,54 +90,37 @@ def _rewrite_table(table: Node) -> None:
     table.update(catalog_name="", schema_name="", table_name=name, qualified_name={"path": [name]})
 
 
-def _name_columns(node: Node, sql: str) -> None:
-    """Give a SELECT's columns the names that PostgreSQL would, since clients look them up by name."""
-    for item in node.get("select_list", ()):
-        if item["alias"] and quote_identifier(item["alias"]) not in sql:
-            item["alias"] = item["alias"].lower()
-        elif not item["alias"] and item["class"] != "STAR":
-            item["alias"] = _derive_name(item)
-
-
-def _derive_name(expression: Node) -> str:
-    while expression["class"] == "CAST":
-        expression = expression["child"]
-    if expression["class"] == "COLUMN_REF":
-        return str(expression["column_names"][-1].lower())
-    if expression["class"] == "FUNCTION" and not expression["is_operator"]:
-        return _get_function_name(expression).replace("count_star", "count")
-    return "?column?"
-
-
 def _unnest_series(select: Node) -> None:
     """Make `SELECT generate_series(...)` return rows instead of a list."""
     for item in select["select_list"]:
-        if _get_function_name(item) == "generate_series":
-            _replace(item, _make_call("unnest", item | {"alias": ""}))
+        if get_function_name(item) == "generate_series":
+            replace_node(item, make_call("unnest", item | {"alias": ""}))
 
 
 def _rewrite_table_function(node: Node) -> None:
     """Replace `FROM f(x) AS a` by `FROM (SELECT f(x) AS a) AS a` if `f` returns one value."""
-    if (name := _get_function_name(node["function"])) in _SCALAR_FUNCTIONS_IN_FROM:
+    # `current_schema()` has already become a constant.
+    name = get_function_name(node["function"]) or "current_schema"
+    if name in _SCALAR_FUNCTIONS_IN_FROM:
         subquery = parse_template("FROM (SELECT 1)")["from_table"]
         node["alias"] = node["alias"] or name
         subquery["subquery"]["node"]["select_list"] = [node["function"] | {"alias": node["alias"]}]
-        _replace(node, subquery | {"column_name_alias": node["column_name_alias"]})
+        replace_node(node, subquery | {"column_name_alias": node["column_name_alias"]})
 
 
 def _rewrite_function(node: Node) -> None:
-    name = _get_function_name(node)
-    arguments = _get_arguments(node)
-    if name in _LIKE_FUNCTIONS:  # A backslash escapes `_` in PostgreSQL, and drivers rely on that.
-        _replace(node, _make_call(_LIKE_FUNCTIONS[name], *arguments, _make_string("\\")))
+    name = get_function_name(node)
+    arguments = get_arguments(node)
+    if name in LIKE_FUNCTIONS:  # A backslash escapes `_` in PostgreSQL, and drivers rely on that.
+        replace_node(node, make_call(LIKE_FUNCTIONS[name], *arguments, make_string("\\")))
     elif name == "!~":
-        _replace(node, _make_call("regexp_differs", *arguments))
+        replace_node(node, make_call("regexp_differs", *arguments))
     elif name == "format" and arguments:
-        _replace(node, _make_call(_RENAMED_FUNCTIONS[name], arguments[0], _make_call("list_value", *arguments[1:])))
+        replace_node(node, make_call(_RENAMED_FUNCTIONS[name], arguments[0], make_call("list_value", *arguments[1:])))
     elif name == "unnest" and len(arguments) == 1 and _is_array_literal(arguments[0]):  # as in `= ANY('{a,b}')`
-        _replace(node, _make_call(name, _make_call("parse_array", *arguments)))
+        replace_node(node, make_call(name, make_call("parse_array", *arguments)))
     elif name in _RENAMED_FUNCTIONS:
-        _replace(node, _make_call(_RENAMED_FUNCTIONS[name], *arguments))
+        replace_node(node, make_call(_RENAMED_FUNCTIONS[name], *arguments))
     else:
         name = "//" if name == "/" else name  # The quotient of integers is an integer.
         node.update(catalog="", schema="", function_name=name, qualified_name={"path": [name]})
@@ -139,13 +130,13 @@ def _rewrite_cast(node: Node) -> None:
     name = node["type_expr"].get("type_name", "").lower()
     child = node["child"]
     if name in OBJECT_TYPES and name != "regproc":
-        _replace(node, _make_call(f"to_{name}", child))
-    elif name in ("text", "varchar") and _get_function_name(child) in ("to_regclass", "to_regtype", "to_regnamespace"):
-        _replace(node, _make_call(_get_function_name(child).replace("to_", "name_of_"), child))
+        replace_node(node, make_call(f"to_{name}", child))
+    elif name in ("text", "varchar") and get_function_name(child) in ("to_regclass", "to_regtype", "to_regnamespace"):
+        replace_node(node, make_call(get_function_name(child).replace("to_", "name_of_"), child))
     elif name == "list" and _is_array_literal(child):
-        node["child"] = _make_call("parse_array", child)
+        node["child"] = make_call("parse_array", child)
     elif name == "regproc":
-        _replace(node, _make_call("replace", child, _make_string("pg_catalog."), _make_string("")))
+        replace_node(node, make_call("replace", child, make_string("pg_catalog."), make_string("")))
 
 
 def _rewrite_type(node: Node) -> None:
@@ -157,7 +148,7 @@ def _rewrite_type(node: Node) -> None:
 def _rewrite_comparison(node: Node) -> None:
     column = node["left"].get("column_names", [""])[-1].lower()
     if column in _FUNCTION_COLUMNS and node["right"].get("literal") == {"kind": "INTEGER", "text": "0"}:
-        node["right"] = _make_string("-")
+        node["right"] = make_string("-")
 
 
 def _rewrite_column(node: Node) -> None:
@@ -171,35 +162,9 @@ _REWRITES: dict[str, Callable[[Node], None]] = {
     "TYPE": _rewrite_type,
     "COMPARISON": _rewrite_comparison,
     "COLUMN_REF": _rewrite_column,
-    "COLLATE": lambda node: _replace(node, node["child"]),
+    "COLLATE": lambda node: replace_node(node, node["child"]),
 }
 
 
 def _is_array_literal(node: Node) -> bool:
     return node["class"] == "CONSTANT" and str(node["literal"].get("text", "")).startswith("{")
-
-
-def _get_function_name(node: Node) -> str:
-    return str(node["function_name"].lower()) if node.get("class") == "FUNCTION" else ""
-
-
-def _get_arguments(function: Node) -> list[Node]:
-    return [argument["expression"] for argument in function["arguments"]]
-
-
-def _make_string(text: str) -> Node:
-    node: Node = parse_template("SELECT ''")["select_list"][0]
-    node["literal"]["text"] = text
-    return node
-
-
-def _make_call(name: str, *arguments: Node) -> Node:
-    node: Node = parse_template("SELECT f(1)")["select_list"][0]
-    node["arguments"] = [node["arguments"][0] | {"expression": argument} for argument in arguments]
-    return node | {"function_name": name, "qualified_name": {"path": [name]}}
-
-
-def _replace(node: Node, replacement: Node) -> None:
-    replacement = replacement | {"alias": node["alias"]}
-    node.clear()
-    node.update(replacement)

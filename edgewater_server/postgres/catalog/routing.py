@@ -5,16 +5,15 @@ Only names in the tree count, so a string, a comment or a column such as `pg_x` 
 
 from __future__ import annotations
 
-import json
 import re
 
-from lake.query.sql_parser import parse_sql_to_json
+from edgewater_server.postgres.nodes import parse_select
 from lake.query.syntax_tree import Node, walk_syntax_tree
 
 from .functions import OBJECT_TYPES, SERVER_FUNCTIONS, USER_KEYWORDS
 from .tables import VIEWS
 
-__all__ = ["find_catalog_name", "find_tables", "is_catalog_query", "is_user_keyword", "parse_select"]
+__all__ = ["find_catalog_name", "find_tables", "is_catalog_query", "is_user_keyword"]
 
 _SCHEMAS = ("pg_catalog", "information_schema")
 _MAY_BE_CATALOG_QUERY = re.compile(
@@ -24,21 +23,15 @@ _MAY_BE_CATALOG_QUERY = re.compile(
 
 def is_catalog_query(sql: str) -> bool:
     """Return True for a SELECT that reads a table of the catalog, or reads no table and asks about the server."""
-    query = parse_select(sql) if _MAY_BE_CATALOG_QUERY.search(sql) else None
+    try:
+        query = parse_select(sql) if _MAY_BE_CATALOG_QUERY.search(sql) else None
+    except RecursionError:
+        return False
     if query is None:
         return False
     if tables := find_tables(query):
         return any(map(find_catalog_name, tables))
     return any(_asks_about_server(node, sql) for node in walk_syntax_tree(query))
-
-
-def parse_select(sql: str) -> Node | None:
-    """Return the query node of `sql`, or None unless it is one SELECT. The lake's guard explains what is wrong then."""
-    try:
-        statements = json.loads(parse_sql_to_json(sql)).get("statements", ())
-    except RecursionError:
-        return None
-    return statements[0]["node"] if len(statements) == 1 else None
 
 
 def find_tables(query: Node) -> list[Node]:

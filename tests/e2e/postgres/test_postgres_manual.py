@@ -24,7 +24,7 @@ from tests.support.services.postgres_port import PostgresPort, serve_postgres
 from tests.support.wait import DEADLINE_S
 
 SECTION = (ROOT / "docs" / "remote.md").read_text("utf-8").partition("## BI tools")[2]
-DIFFERENCES = (ROOT / "docs" / "reference" / "remote.md").read_text("utf-8").partition("## Differences")[2]
+DIALECTS = (ROOT / "docs" / "reference" / "remote.md").read_text("utf-8").partition("## Dialects")[2]
 
 
 @pytest.fixture(scope="module")
@@ -34,6 +34,14 @@ def port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[PostgresPort]:
         # These are at 14:13, 18:13 and 22:13 UTC. The last one belongs to the next day in Berlin.
         rows = readings(3, device="cellar", names=["temperature"], step_us=4 * 3_600_000_000)
         here.commit({"readings": receive_on_time(rows)})
+    with serve_postgres(directory, "postgresql") as served:
+        yield served
+
+
+@pytest.fixture(scope="module")
+def duckdb_port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[PostgresPort]:
+    directory = tmp_path_factory.mktemp("stack")
+    lake.open(directory, create=True).close()
     with serve_postgres(directory) as served:
         yield served
 
@@ -50,7 +58,8 @@ def section(port: PostgresPort, tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
 def test_settings_open_the_port(tmp_path: Path) -> None:
     file = tmp_path / "edgewater.toml"
     file.write_text(next(block.text for block in blocks_of(SECTION) if block.words == ["toml"]))
-    assert load_sections(file)["console"].postgres_port == 5432
+    settings = load_sections(file)["console"]
+    assert (settings.postgres_port, settings.postgres_dialect) == (5432, "postgresql")
 
 
 def test_psql_command_prints_the_latest_reading(section: str) -> None:
@@ -77,35 +86,34 @@ def test_notes_on_connectorx_and_adbc_hold(port: PostgresPort) -> None:
     assert pl.read_database_uri("SELECT sum(seq) FROM readings", port.uri, engine="adbc").rows() == [("3",)]
 
 
-@pytest.mark.extended
-def test_each_difference_is_real_and_its_replacement_gives_postgresqls_result(port: PostgresPort) -> None:
-    def select(connection: psycopg.Connection, expression: str) -> tuple[str, str]:
-        """Return the value as text, and the column's name."""
-        try:
-            cursor = connection.execute(f"SELECT {expression}")
-        except psycopg.ProgrammingError:
-            return "an error", ""
-        return cursor.pgresult.get_value(0, 0).decode(), cursor.description[0].name
+def test_table_of_dialects_has_the_answers_of_both_and_of_postgresql(
+    port: PostgresPort, duckdb_port: PostgresPort
+) -> None:
+    def select(uri: str) -> list[str]:
+        """Return the first value of each expression as text, or the name of its column if the table gives that."""
+        answers = []
+        with psycopg.connect(uri, autocommit=True) as connection:
+            for expression, documented, _ in rows:
+                cursor = connection.execute(f"SELECT {expression}")
+                value = cursor.pgresult.get_value(0, 0) or b"NULL"
+                answers.append(cursor.description[0].name if "column named" in documented else value.decode())
+        return answers
+
+    def read_cell(text: str) -> str:
+        return text.split("`")[1] if "`" in text else text.split(maxsplit=1)[0]
 
     requires("postgresql")
-    rows = re.findall(r"^\| `(.+?)` \| (.+?) \| `(.+?)` \|$", DIFFERENCES, re.MULTILINE)
-    assert len(rows) == 8
-    with (
-        Postgres() as server,
-        psycopg.connect(server.url, autocommit=True) as theirs,
-        psycopg.connect(port.uri, autocommit=True) as ours,
-    ):
-        for expression, documented, replacement in rows:
-            part = 1 if "column named" in documented else 0
-            here, expected = select(ours, expression)[part], select(theirs, expression)[part]
-            assert here == (documented.split("`")[1] if "`" in documented else documented)
-            assert here != expected == select(ours, replacement)[part]
+    rows = re.findall(r"^\| `(.+?)` \| (.+?) \| (.+?) \|$", DIALECTS, re.MULTILINE)
+    assert len(rows) == 12
+    with Postgres() as server:
+        assert select(port.uri) == select(server.url) == [read_cell(row[1]) for row in rows]
+    assert select(duckdb_port.uri) == [read_cell(row[2]) for row in rows]
 
 
 @pytest.mark.extended
-def test_times_without_a_zone_in_any_are_utc_unless_they_are_cast(port: PostgresPort) -> None:
+def test_times_without_a_zone_in_any_are_utc_in_duckdbs_dialect(duckdb_port: PostgresPort) -> None:
     sql = "SELECT TIMESTAMPTZ '2026-03-01 09:00' = ANY([TIMESTAMP '2026-03-01 09:00']{})"
-    with psycopg.connect(port.uri, autocommit=True) as connection:
+    with psycopg.connect(duckdb_port.uri, autocommit=True) as connection:
         connection.execute("SET TIME ZONE 'Asia/Tokyo'")
         assert connection.execute(sql.format("")).fetchone() == (False,)
         assert connection.execute(sql.format("::timestamptz[]")).fetchone() == (True,)

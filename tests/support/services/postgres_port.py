@@ -39,7 +39,7 @@ class PostgresPort:
 
 
 @contextlib.contextmanager
-def serve_postgres(directory: Path) -> Iterator[PostgresPort]:
+def serve_postgres(directory: Path, dialect: str = "duckdb") -> Iterator[PostgresPort]:
     """Add a viewer and a certificate to `directory`, which is a stack's directory or a lake, and serve its lake."""
     with contextlib.ExitStack() as stack:
         here = stack.enter_context(lake.open(locate_lake(directory) or directory))
@@ -55,7 +55,7 @@ def serve_postgres(directory: Path) -> Iterator[PostgresPort]:
                 return here.snapshot()
 
         async def serve() -> None:
-            async with postgres_port.serve_postgres(listener, tls, directory, access, get_snapshot):
+            async with postgres_port.serve_postgres(listener, tls, directory, access, get_snapshot, dialect):
                 ready.set()
                 await asyncio.to_thread(stop.wait)
 

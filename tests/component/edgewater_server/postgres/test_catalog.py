@@ -167,7 +167,8 @@ def test_catalog_follows_its_snapshot_and_keeps_oids(tmp_path: Path) -> None:
 
 def test_tables_whose_names_have_the_same_checksum_get_different_oids() -> None:
     tables = [ListedTable(name, pa.schema([]), is_view=False) for name in ("plumless", "buckeroo")]
-    (rows,) = [relation.rows for relation in build_base_relations(tables, {}) if relation.name == "table rows"]
+    relations = build_base_relations(tables, {}, "main")
+    (rows,) = [relation.rows for relation in relations if relation.name == "table rows"]
     assert rows is not None
     assert len(set(rows["table oid"].to_pylist())) == 2
 

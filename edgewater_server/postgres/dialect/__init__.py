@@ -1,0 +1,14 @@
+"""Rewrite a client's query of the lake, so that DuckDB gives the answer that PostgreSQL would.
+
+`rewriter.py` walks the query's syntax tree, and applies the rules of `numbers.py`, `casts.py`, `texts.py`,
+`time_functions.py`, `series.py`, `formats.py` and `parameter_types.py`. Most rules depend on the types of their
+operands, which `context.py` gets from DuckDB.
+
+Guarantees: only the client's own SQL changes, so the views of jobs keep their meaning. The result is SQL like any
+other, which passes the lake's guard. A rule gives PostgreSQL's result or an error.
+"""
+
+from .context import Context
+from .rewriter import infer_open_parameters, rewrite_query
+
+__all__ = ["Context", "infer_open_parameters", "rewrite_query"]
