@@ -105,6 +105,10 @@ console:
   mqttSecret: ""  # For the page Import.
   storage: {size: 10Gi, className: ""}  # Users, and uploads of up to 4 GB.
   service: {type: ClusterIP, annotations: {}}
+  hostNames: []  # Names for its certificate besides those of the Service, such as that of a load balancer.
+  postgres:  # For BI tools, at port 5432 of the console's Service.
+    enabled: false
+    dialect: postgresql  # or duckdb
   ingress:
     enabled: false
     className: ""

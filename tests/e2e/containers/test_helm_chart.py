@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import copy
+import http.client
 import json
+import socket
 import ssl
 import subprocess
 import time
@@ -12,6 +14,7 @@ import urllib.request
 from pathlib import Path
 from typing import Any
 
+import psycopg
 import pytest
 
 from edgewater.cli.dispatch import command_parser
@@ -99,7 +102,11 @@ EVERYTHING = merge(
         "bridge": {"mqttSecret": "mqtt"},
         "mapping": {"identitySecret": "bridge"},
         "alarms": {"identitySecret": "console"},
-        "console": {"ingress": INGRESS | {"className": "nginx"}, "storage": {"className": "fast"}},
+        "console": {
+            "ingress": INGRESS | {"className": "nginx"},
+            "storage": {"className": "fast"},
+            "postgres": {"enabled": True},
+        },
         "controller": {"service": {"type": "LoadBalancer", "annotations": {"internal": "true"}}},
     },
 )
@@ -302,6 +309,46 @@ def test_the_mappings_pod_takes_https_requests_with_a_token_from_its_secret(
             url = f"https://127.0.0.1:{port}/pump/flow?token={TOKEN}"
             with urllib.request.urlopen(url, b"3.5", context=trust, timeout=DEADLINE_S) as response:
                 assert response.status == 204
+
+
+def test_the_consoles_pod_serves_pages_and_postgresql_under_its_services_names(
+    tmp_path: Path, secrets: dict[str, dict[str, str]]
+) -> None:
+    requires("minio")
+    with embedded_services(tmp_path) as services, Minio(tmp_path) as store:
+        store.make_bucket("plant")
+        kafka = {
+            "bootstrapServers": services.bootstrap_servers,
+            "securityProtocol": "PLAINTEXT",
+            "credentialsSecret": "",
+        }
+        console = {"postgres": {"enabled": True}, "hostNames": ["bi.example"]}
+        addresses = {"kafka": kafka, "mqtt": {"url": services.mqtt_url}, "lake": {"endpoint": store.endpoint}}
+        manifests = render(tmp_path, merge(MINIMAL, addresses | {"console": console}))
+        [service] = [item for item in manifests if item["kind"] == "Service"]
+        assert {"name": "postgres", "port": 5432, "targetPort": "postgres"} in service["spec"]["ports"]
+        secrets = secrets | {"s3": store.environment()}
+        pod = start_pod(manifests, "console", secrets, tmp_path / "console")
+        assert pod.environment["EDGEWATER_CONSOLE__POSTGRES_PORT"] == "5432"
+        pod.environment["EDGEWATER_CONSOLE__POSTGRES_PORT"] = postgres_port = str(free_port())
+        web_port = int(pod.command[pod.command.index("--port") + 1])
+        bridge = start_pod(manifests, "bridge", secrets, tmp_path / "bridge")
+        with bridge, start_pod(manifests, "worker", secrets, tmp_path / "worker") as worker, pod:
+            worker.expect("/readyz", 200)
+            pod.expect("/readyz", 200)
+            authorities = pod.run_dir / "edgewater-data" / "console" / "authorities.pem"
+            trust = ssl.create_default_context(cafile=authorities)
+            sign_in = {"user": "admin", "password": secrets["admin"]["password"].strip(), "port": postgres_port}
+            qualified = "{name}.{namespace}".format(**service["metadata"])
+            for name in ("edgewater-console", qualified, f"{qualified}.svc.cluster.local", "bi.example"):
+                with contextlib.closing(http.client.HTTPConnection(name, web_port)) as page:
+                    link = socket.create_connection(("127.0.0.1", web_port), DEADLINE_S)
+                    page.sock = trust.wrap_socket(link, server_hostname=name)
+                    page.request("GET", "/")
+                    assert page.getresponse().status == 200
+                tls = {"host": name, "hostaddr": "127.0.0.1", "sslmode": "verify-full", "sslrootcert": str(authorities)}
+                with psycopg.connect(**tls, **sign_in) as connection:
+                    assert connection.execute("SELECT (count(*) + 7) / 2 FROM public.readings").fetchone() == (3,)
 
 
 def test_the_containers_commands_become_ready_ingest_rows_and_outlive_the_bucket(

@@ -10,6 +10,7 @@ The workload of one service, with its Service and its disruption budget. It take
   env              further variables
   secrets          further Secrets, by the folder at which each is mounted; empty names are skipped
   port             the port of its Service, if it has one
+  postgresPort     a second port of its Service, for PostgreSQL's protocol
   job              the source of its job file, if it runs one
 */}}
 {{- define "edgewater.workload" -}}
@@ -103,6 +104,9 @@ spec:
             - {name: health, containerPort: 9090}
             {{- with .port }}
             - {name: api, containerPort: {{ . }}}
+            {{- end }}
+            {{- with .postgresPort }}
+            - {name: postgres, containerPort: {{ . }}}
             {{- end }}
           # A service is alive while it starts or waits for Kafka, so this only covers Python's own start.
           startupProbe:
@@ -200,6 +204,9 @@ spec:
   publishNotReadyAddresses: {{ eq $replicas 1 }}
   ports:
     - {name: api, port: {{ .port }}, targetPort: api}
+    {{- with .postgresPort }}
+    - {name: postgres, port: {{ . }}, targetPort: postgres}
+    {{- end }}
   selector:
     {{- include "edgewater.selector" . | nindent 4 }}
 {{- end }}

@@ -1,7 +1,14 @@
 {{- if .Values.console.enabled }}
 {{- $console := .Values.console }}
 {{- $ingress := $console.ingress }}
+{{- $service := printf "%s-console" (include "edgewater.name" .) }}
+{{- $qualified := printf "%s.%s" $service .Release.Namespace }}
+{{- $names := list $service $qualified (printf "%s.svc" $qualified) (printf "%s.svc.cluster.local" $qualified) }}
+{{- $postgresPort := and $console.postgres.enabled 5432 }}
 {{- $env := dict
+  "EDGEWATER_CONSOLE__HOST_NAMES" (concat $names $console.hostNames | join ",")
+  "EDGEWATER_CONSOLE__POSTGRES_PORT" $postgresPort
+  "EDGEWATER_CONSOLE__POSTGRES_DIALECT" (and $postgresPort $console.postgres.dialect)
   "EDGEWATER_CONSOLE__ADMIN_PASSWORD_FILE" "/secrets/admin/password"
   "EDGEWATER_AGENT__IDENTITY" (and $console.importIdentitySecret "/secrets/import") }}
 {{- if $ingress.enabled }}
@@ -30,10 +37,11 @@ spec:
           - path: /
             pathType: Prefix
             backend:
-              service: {name: {{ include "edgewater.name" . }}-console, port: {name: api}}
+              service: {name: {{ $service }}, port: {name: api}}
 {{- end }}
 {{- include "edgewater.workload" (dict
   "root" . "component" "console" "values" $console "kind" "StatefulSet" "usesLake" true "port" 8088
+  "postgresPort" $postgresPort
   "args" (list "console" "--dir" "/data/edgewater-data" "--host" "0.0.0.0" "--port" "8088")
   "mqttVariable" "EDGEWATER_AGENT__MQTT"
   "env" $env
