@@ -3,7 +3,7 @@
     python benchmarks/mapping_http.py
     python benchmarks/mapping_http.py --quick
 
-The payloads are line protocol with 5,000 or 100 lines, and JSON with one reading. MQTT goes through Mosquitto where
+The payloads are line protocol with 100 to 5,000 lines, and JSON with one reading. MQTT goes through Mosquitto where
 that is installed, with a window of 10,000 messages. The output shows medians of rows per second until all are
 durable, and of the CPU time per row in the mapping process, the broker and the log together.
 
@@ -57,8 +57,9 @@ class Result(NamedTuple):
 
 
 CASES = (
-    Case("5,000 lines", "influx", 5000, 20, 4),
-    Case("100 lines", "influx", 100, 1000, 32),
+    Case("5,000 lines", "influx", 5000, 20, 16),
+    Case("1,000 lines", "influx", 1000, 100, 32),
+    Case("100 lines", "influx", 100, 1000, 200),
     Case("JSON with one reading", "json", 1, 5000, 200),
 )
 

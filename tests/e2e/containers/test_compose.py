@@ -164,22 +164,6 @@ def test_job_keeps_its_table_and_the_console_lists_it(project: ComposeProject) -
     project.run("dead-letters", "list")
 
 
-def test_mapping_takes_line_protocol_over_https_once_its_profile_is_started(project: ComposeProject) -> None:
-    secret = "0123456789abcdef"  # noqa: S105 - it is for this test only
-    (project.folder / ".env").write_text(f"HTTP_TOKEN={secret}\n")
-    done = project.compose("--profile", "mapping", "up", "--detach", "--no-build", "--no-deps", "mapping")
-    assert done.returncode == 0, done.stderr
-    project.wait_until_healthy("mapping")
-    trust = ssl.create_default_context(cadata=project["mapping"].exec("cat", "/certificates/mapping/authorities.pem"))
-    with closing(http.client.HTTPConnection("localhost", 8086)) as connection:
-        connection.sock = trust.wrap_socket(project.podman.connect("127.0.0.1", 8086), server_hostname="localhost")
-        connection.request("POST", "/api/v2/write", "cpu,host=boiler-1 idle=93", {"Authorization": f"Token {secret}"})
-        assert connection.getresponse().status == 204
-    sql = "SELECT device, value::INT FROM readings WHERE name = 'cpu.idle'"
-    until(lambda: query(project, sql) == [["boiler-1", "93"]], what="the written row", poll_s=1)
-    until(lambda: "telegraf" in project["cli"].attempt("edgewater", "status").stdout, what="the mapping in the status")
-
-
 def test_files_are_imported_once_by_command_and_by_upload(project: ComposeProject) -> None:
     content = "time,level\n" + "".join(f"2024-04-01T08:{minute:02}:00Z,{minute}\n" for minute in range(50))
     (project.folder / "tank.csv").write_text(content)
@@ -271,3 +255,19 @@ def test_killed_bridge_and_worker_lose_no_row_and_a_silent_device_is_still_notic
     until(lambda: read_lake() >= accepted, SLOW_S, "every accepted row", poll_s=1)
     assert read_lake() == accepted
     project.podman.run("start", *(project[device].id for device in DEVICES))
+
+
+def test_mapping_takes_line_protocol_over_https_once_its_profile_is_started(project: ComposeProject) -> None:
+    secret = "0123456789abcdef"  # noqa: S105 - it is for this test only
+    (project.folder / ".env").write_text(f"HTTP_TOKEN={secret}\n")
+    done = project.compose("--profile", "mapping", "up", "--detach", "--no-build", "--no-deps", "mapping")
+    assert done.returncode == 0, done.stderr
+    project.wait_until_healthy("mapping")
+    trust = ssl.create_default_context(cadata=project["mapping"].exec("cat", "/certificates/mapping/authorities.pem"))
+    with closing(http.client.HTTPConnection("localhost", 8086)) as connection:
+        connection.sock = trust.wrap_socket(project.podman.connect("127.0.0.1", 8086), server_hostname="localhost")
+        connection.request("POST", "/api/v2/write", "cpu,host=web-1 idle=93", {"Authorization": f"Token {secret}"})
+        assert connection.getresponse().status == 204
+    sql = "SELECT device, value::INT FROM readings WHERE name = 'cpu.idle'"
+    until(lambda: query(project, sql) == [["web-1", "93"]], what="the written row", poll_s=1)
+    until(lambda: "telegraf" in project["cli"].attempt("edgewater", "status").stdout, what="the mapping in the status")

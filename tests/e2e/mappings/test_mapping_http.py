@@ -277,13 +277,22 @@ def test_stopping_service_answers_an_unfinished_request_with_503(embedded_log, t
     assert (answer.status, answer.headers["retry-after"]) == (503, "5")
 
 
-def test_https_serves_a_certificate_from_any_ca(serve, tmp_path):
+def test_https_serves_a_certificate_from_any_ca_and_then_its_renewal(serve, tmp_path):
     requires("openssl")
-    command = "openssl req -x509 -newkey rsa:2048 -nodes -keyout key.pem -out certificate.pem"
-    names = ["-subj", "/CN=test", "-addext", "subjectAltName=IP:127.0.0.1"]
-    subprocess.run([*command.split(), *names], cwd=tmp_path, check=True, capture_output=True, timeout=DEADLINE_S)
+
+    def renew():
+        command = "openssl req -x509 -newkey rsa:2048 -nodes -keyout key.pem -out certificate.pem"
+        names = ["-subj", "/CN=test", "-addext", "subjectAltName=IP:127.0.0.1"]
+        subprocess.run([*command.split(), *names], cwd=tmp_path, check=True, capture_output=True, timeout=DEADLINE_S)
+
+    def post():
+        trust = ssl.create_default_context(cafile=tmp_path / "certificate.pem")
+        url = f"https://127.0.0.1:{mappings.port}/hooks/a?token={TOKENS['hook']}"
+        with urllib.request.urlopen(url, b"1", context=trust, timeout=DEADLINE_S) as response:
+            return response.status
+
+    renew()
     mappings = serve(http_certificate_dir=str(tmp_path))
-    trust = ssl.create_default_context(cafile=tmp_path / "certificate.pem")
-    url = f"https://127.0.0.1:{mappings.port}/hooks/a?token={TOKENS['hook']}"
-    with urllib.request.urlopen(url, b"1", context=trust, timeout=DEADLINE_S) as response:
-        assert response.status == 204
+    assert post() == 204
+    renew()
+    assert post() == 204
