@@ -323,12 +323,15 @@ def test_the_consoles_pod_serves_pages_and_postgresql_under_its_services_names(
             "credentialsSecret": "",
         }
         console = {"postgres": {"enabled": True}, "hostNames": ["bi.example"]}
-        addresses = {"kafka": kafka, "mqtt": {"url": services.mqtt_url}, "lake": {"endpoint": store.endpoint}}
+        # Without keys, the S3 client would ask the machine's metadata service for a role.
+        bucket = {"endpoint": store.endpoint, "credentialsSecret": "s3"}
+        addresses = {"kafka": kafka, "mqtt": {"url": services.mqtt_url}, "lake": bucket}
         manifests = render(tmp_path, merge(MINIMAL, addresses | {"console": console}))
         [service] = [item for item in manifests if item["kind"] == "Service"]
         assert {"name": "postgres", "port": 5432, "targetPort": "postgres"} in service["spec"]["ports"]
         secrets = secrets | {"s3": store.environment()}
         pod = start_pod(manifests, "console", secrets, tmp_path / "console")
+        assert pod.environment["AWS_ACCESS_KEY_ID"] == secrets["s3"]["AWS_ACCESS_KEY_ID"]
         assert pod.environment["EDGEWATER_CONSOLE__POSTGRES_PORT"] == "5432"
         pod.environment["EDGEWATER_CONSOLE__POSTGRES_PORT"] = postgres_port = str(free_port())
         web_port = int(pod.command[pod.command.index("--port") + 1])
@@ -345,7 +348,7 @@ def test_the_consoles_pod_serves_pages_and_postgresql_under_its_services_names(
                     link = socket.create_connection(("127.0.0.1", web_port), DEADLINE_S)
                     page.sock = trust.wrap_socket(link, server_hostname=name)
                     page.request("GET", "/")
-                    assert page.getresponse().status == 200
+                    assert page.getresponse().status == 303  # It asks to sign in. An unknown name gets 403.
                 tls = {"host": name, "hostaddr": "127.0.0.1", "sslmode": "verify-full", "sslrootcert": str(authorities)}
                 with psycopg.connect(**tls, **sign_in) as connection:
                     assert connection.execute("SELECT (count(*) + 7) / 2 FROM public.readings").fetchone() == (3,)
