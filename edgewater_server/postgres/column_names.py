@@ -7,7 +7,7 @@ import re
 from lake.query.syntax_tree import Node
 from lake.tables.sql_quoting import quote_identifier
 
-from .nodes import get_function_name, list_operands, read_spelling
+from .nodes import get_function_name, has_star, read_spelling
 from .parameters import TYPE_ALIASES
 
 __all__ = ["name_columns"]
@@ -23,19 +23,15 @@ def name_columns(select: Node, sql: str) -> None:
     for item in select.get("select_list", ()):
         if item["alias"]:
             item["alias"] = _fold_case(item["alias"], sql)
-        elif not _has_star(item):
+        elif not has_star(item):
             name = _find_own_name(item, sql) or _name_by_form(item, sql)
             # With an alias of its own name, a misspelled column would be reported as a misplaced alias.
-            if item.get("column_names", [""])[-1] != name:
+            if item.get("column_names", [""])[-1] != name or name.startswith(("current_", "localtime")):
                 item["alias"] = name
 
 
 def _fold_case(name: str, sql: str) -> str:
     return name if quote_identifier(name) in sql else name.lower()
-
-
-def _has_star(expression: Node) -> bool:
-    return expression["class"] == "STAR" or any(map(_has_star, list_operands(expression)))
 
 
 def _find_own_name(expression: Node, sql: str) -> str | None:

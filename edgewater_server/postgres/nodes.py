@@ -21,6 +21,7 @@ __all__ = [
     "format_failure",
     "get_arguments",
     "get_function_name",
+    "has_star",
     "is_current_schema",
     "list_operands",
     "make_call",
@@ -117,6 +118,10 @@ def list_operands(tree: Node | list[Node]) -> list[Node]:
         elif isinstance(child, dict | list) and "cte_map" not in child:
             operands += list_operands(child)
     return operands
+
+
+def has_star(expression: Node) -> bool:
+    return expression["class"] == "STAR" or any(map(has_star, list_operands(expression)))
 
 
 def read_spelling(node: Node, sql: str) -> str:

@@ -9,9 +9,9 @@ from edgewater_server.postgres.nodes import build, get_arguments, get_function_n
 from lake.query.syntax_tree import Node
 
 from .context import INTEGERS, TIMESTAMPTZ, UNKNOWN, Context
-from .numbers import FLOATS, format_digits, get_scale, is_inexact, mark_inexact
+from .numbers import FLOATS, MIXED_SCALES, cast_to_scale, format_digits, get_scale, is_inexact, mark_inexact
 
-__all__ = ["CAST_RULES", "rewrite_cast"]
+__all__ = ["CAST_RULES", "rewrite_cast", "rewrite_membership"]
 
 _TEXTS = ("VARCHAR", UNKNOWN)
 _REAL_BITS = 24
@@ -70,11 +70,11 @@ def _cast_to_numeric(node: Node, context: Context) -> Node | None:
     if source in FLOATS:
         return mark_inexact(build("CAST(x AS DOUBLE)", x=format_digits(value, source)))
     if source in INTEGERS:
-        return build("CAST(x AS DECIMAL(38, 0))", x=value)
+        return cast_to_scale(value, 0)
     if get_scale(source) is not None:
         return value
     if value["class"] == "CONSTANT" and (match := _PLAIN_NUMBER.fullmatch(context.find_text(value) or "")):
-        return build(f"CAST(x AS DECIMAL(38, {len(match[1] or '')}))", x=value)
+        return cast_to_scale(value, len(match[1] or ""))
     return mark_inexact(build("CAST(x AS DOUBLE)", x=value))
 
 
@@ -102,7 +102,7 @@ def _cast_to_text(value: Node, target: Node, context: Context) -> Node:
 def _format_value(value: Node, context: Context) -> Node | None:
     """Return `value` as PostgreSQL's text, or None if DuckDB's is the same."""
     source = context.find_type(value)
-    if source == "FLOAT" or is_inexact(source):
+    if source == "FLOAT" or is_inexact(source) or value.get(MIXED_SCALES):
         what = "a real" if source == "FLOAT" else "a quotient, a mean or another numeric without a scale"
         raise PostgresError("0A000", f"{what} cannot be cast to text; give it a scale, as in round(x::numeric, 2)")
     templates = {"DOUBLE": _DOUBLE_AS_TEXT, "INTERVAL": _INTERVAL_AS_TEXT, "BLOB": r"'\x' || lower(hex(x))"}
@@ -120,6 +120,27 @@ def _cast_to_bytes(value: Node, context: Context) -> Node | None:
     if "\\" in text:
         raise PostgresError("22P02", r"write bytes in the hex format, as in '\x4142'")
     return build("encode(x)", x=text)
+
+
+def rewrite_membership(node: Node, context: Context) -> None:
+    """Give both sides of `= ANY(...)` or `IN (SELECT ...)` the type that PostgreSQL compares them in.
+
+    DuckDB would take a time without a zone as UTC, and could round a number to the scale of the other side.
+    """
+    left = context.find_type(node["child"])
+    if left not in ("DATE", "TIMESTAMP", TIMESTAMPTZ) and (left in INTEGERS or get_scale(left) is None):
+        return
+    right = context.find_type(build("(SELECT 1)") | {"subquery": node["subquery"]})
+    scales = {get_scale(left), get_scale(right)}
+    if left != right and TIMESTAMPTZ in (left, right):
+        shared = TIMESTAMPTZ
+    elif len(scales) == 2 and None not in scales and not is_inexact(left) and not is_inexact(right):
+        shared = f"DECIMAL(38, {max(filter(None, scales))})"
+    else:
+        return
+    items = build(f"(SELECT CAST(item AS {shared}) FROM (SELECT 1) AS items(item))")["subquery"]  # noqa: S608 - a type
+    items["node"]["from_table"]["subquery"] = node["subquery"]
+    node.update(child=build(f"CAST(x AS {shared})", x=node["child"]), subquery=items)
 
 
 def _rewrite_concatenation(node: Node, context: Context) -> None:

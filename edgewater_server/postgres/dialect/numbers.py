@@ -21,17 +21,21 @@ from edgewater_server.postgres.nodes import (
 )
 from lake.query.syntax_tree import Node, walk_syntax_tree
 
-from .context import INTEGERS, TIMESTAMPTZ, Context
+from .context import INTEGERS, TIMESTAMPTZ, UNKNOWN, Context
 from .time_functions import subtract_times
 
 __all__ = [
     "FLOATS",
+    "MIXED_SCALES",
     "NUMBER_RULES",
+    "align_scales",
+    "cast_to_scale",
     "format_digits",
     "get_scale",
     "is_inexact",
     "mark_inexact",
     "remove_marks",
+    "rewrite_choice",
     "rewrite_comparison",
 ]
 
@@ -39,6 +43,8 @@ FLOATS = ("FLOAT", "DOUBLE")
 _INEXACT_SCALE = 21
 INEXACT = f"DECIMAL(38, {_INEXACT_SCALE})"
 _EXACT_SCALE_MAX = 18
+MIXED_SCALES = "has_mixed_scales"
+"""Set on a choice such as `coalesce(1.25, 0)`, whose values would each keep their scale in PostgreSQL."""
 _MARK = "is_mark"
 _QUOTIENT = "is_exact_quotient"
 
@@ -54,6 +60,11 @@ def is_inexact(sql_type: str) -> bool:
     return get_scale(sql_type) == _INEXACT_SCALE
 
 
+def cast_to_scale(number: Node, scale: int) -> Node:
+    """Return a DECIMAL with 20 digits before the point, so that DuckDB can combine any two without rounding."""
+    return build(f"CAST(x AS DECIMAL({min(38, 20 + scale)}, {scale}))", x=number)
+
+
 def mark_inexact(number: Node) -> Node:
     return build(f"TRY_CAST(x AS {INEXACT})", x=number) | {_MARK: True}
 
@@ -67,6 +78,39 @@ def remove_marks(query: Node) -> None:
 def format_digits(number: Node, sql_type: str) -> Node:
     """Return a float or an inexact `numeric` as text, with the digits that PostgreSQL keeps in a cast to `numeric`."""
     return build("printf(format, CAST(x AS DOUBLE))", x=number, format="%.6g" if sql_type == "FLOAT" else "%.15g")
+
+
+def align_scales(values: list[Node], types: list[str]) -> bool:
+    """Give numbers that share a column the largest of their scales, and return whether any had another.
+
+    If their digits do not fit in 38 together, DuckDB would round them to the smaller scale.
+    """
+    scales = {get_scale(sql_type) for sql_type in types if sql_type != UNKNOWN}
+    if None in scales or len(scales) < 2:
+        return False
+    scale = max(filter(None, scales))
+    for value in values:
+        if scale == _INEXACT_SCALE:
+            replace_node(value, mark_inexact(build("CAST(x AS DOUBLE)", x=dict(value))))
+        else:
+            replace_node(value, cast_to_scale(dict(value), scale))
+    return True
+
+
+def rewrite_choice(node: Node, context: Context) -> None:
+    """Rewrite CASE, `coalesce`, `greatest` and `least`."""
+    if node["class"] == "CASE":
+        values = [node["else_expr"], *(check["then_expr"] for check in node["case_checks"])]
+    else:
+        values = list_operands(node)
+    node[MIXED_SCALES] = align_scales(values, [context.find_type(value) for value in values])
+
+
+def _rewrite_neighbor(node: Node, context: Context) -> None:
+    """DuckDB would round the default of `lag` or `lead` to the scale of the value."""
+    values = get_arguments(node)[::2]
+    if len(values) == 2:
+        align_scales(values, [context.find_type(value) for value in values])
 
 
 def rewrite_comparison(node: Node, context: Context) -> None:
@@ -116,7 +160,10 @@ def _rewrite_arithmetic(node: Node, context: Context) -> Node | None:
         return mark_inexact(quotient) | {_QUOTIENT: True}
     scale = sum(scales) if operator == "*" else max(scales)
     if scale <= _EXACT_SCALE_MAX:
-        return None
+        if operator != "*":
+            return None
+        # DuckDB keeps a product within 18 digits if its factors are, which the epoch in milliseconds exceeds.
+        return cast_to_scale(build("a * b", a=cast_to_scale(left, scales[0]), b=right), scale)
     operator = operator.replace("/", "//")
     return mark_inexact(build(f"CAST(a AS DOUBLE) {operator} CAST(b AS DOUBLE)", a=left, b=right))
 
@@ -145,7 +192,7 @@ def _rewrite_rounding(node: Node, context: Context) -> Node | None:
         return build("CAST(sign(x) AS DECIMAL(1, 0))", x=number)
     if number.get(_QUOTIENT) and name in ("floor", "ceil", "ceiling"):
         # This is how tools group by time. It needs no correction, and 15 digits would lose the microseconds.
-        return build(f"CAST({name}(x) AS DECIMAL(38, 0))", x=number)
+        return cast_to_scale(make_call(name, number), 0)
     if get_scale(sql_type) is None:
         return None
     if any(context.is_null(place) for place in places):
@@ -153,10 +200,10 @@ def _rewrite_rounding(node: Node, context: Context) -> Node | None:
     scale = _read_places(places, context)
     if name == "round" and scale is not None:
         digits = format_digits(number, sql_type) if is_inexact(sql_type) else number
-        return build(f"CAST(x AS DECIMAL(38, {scale}))", x=digits)
-    exact = build("CAST(x AS DECIMAL(38, 0))", x=number) if get_scale(sql_type) == 0 else _make_exact(number, context)
+        return cast_to_scale(digits, scale)
+    exact = cast_to_scale(number, 0) if get_scale(sql_type) == 0 else _make_exact(number, context)
     rounded = make_call(name, exact, *places)
-    return rounded if scale is None else build(f"CAST(x AS DECIMAL(38, {scale}))", x=rounded)
+    return rounded if scale is None else cast_to_scale(rounded, scale)
 
 
 def _read_places(places: list[Node], context: Context) -> int | None:
@@ -213,6 +260,8 @@ NUMBER_RULES = {
     **dict.fromkeys(("^", "power", "pow", "sqrt", "exp", "ln", "log", "log10"), _rewrite_power),
     **dict.fromkeys(("length", "char_length", "character_length", "octet_length"), _narrow_integer),
     **dict.fromkeys(("strpos", "position", "ntile", "array_length"), _narrow_integer),
+    **dict.fromkeys(("greatest", "least"), rewrite_choice),
+    **dict.fromkeys(("lag", "lead"), _rewrite_neighbor),
     "sum": _rewrite_sum,
     "mod": _rewrite_mod,
 }

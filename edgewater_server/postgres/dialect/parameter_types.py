@@ -13,7 +13,7 @@ from edgewater_server.postgres.types import TYPES
 from lake.query.syntax_tree import Node
 
 from .context import INTEGERS, TIMESTAMPTZ, UNKNOWN, Context
-from .numbers import get_scale, mark_inexact
+from .numbers import cast_to_scale, get_scale, mark_inexact
 
 __all__ = ["cast_parameter", "infer_from_place"]
 
@@ -51,7 +51,7 @@ def cast_parameter(parameter: Node, context: Context) -> Node | None:
     if isinstance(value, float):
         return mark_inexact(dict(parameter))
     scale = max(0, -int(value.as_tuple().exponent)) if isinstance(value, Decimal) else 0
-    return build(f"CAST(x AS DECIMAL(38, {scale}))", x=dict(parameter))
+    return cast_to_scale(dict(parameter), scale)
 
 
 def infer_from_place(node: Node, context: Context) -> None:

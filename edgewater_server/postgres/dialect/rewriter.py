@@ -13,6 +13,7 @@ from edgewater_server.postgres.nodes import (
     build_nesting_error,
     get_arguments,
     get_function_name,
+    has_star,
     is_current_schema,
     list_operands,
     make_string,
@@ -22,14 +23,19 @@ from edgewater_server.postgres.nodes import (
 from edgewater_server.postgres.session_settings import Dialect
 from lake.query.syntax_tree import Node, format_query, walk_syntax_tree
 
-from .casts import CAST_RULES, rewrite_cast
+from .casts import CAST_RULES, rewrite_cast, rewrite_membership
 from .context import Context, Scope, select_parameters
 from .formats import FORMAT_RULES
-from .numbers import NUMBER_RULES, mark_inexact, remove_marks, rewrite_comparison
+from .numbers import NUMBER_RULES, align_scales, mark_inexact, remove_marks, rewrite_choice, rewrite_comparison
 from .parameter_types import cast_parameter, infer_from_place
 from .series import narrow_series_table, rewrite_series, unnest_series
 from .texts import TEXT_RULES, rewrite_escapes
-from .time_functions import TIME_RULES, rewrite_date_bin, rewrite_date_trunc_in_zone, rewrite_time_membership
+from .time_functions import (
+    TIME_RULES,
+    find_clock_call,
+    rewrite_date_bin,
+    rewrite_date_trunc_in_zone,
+)
 
 __all__ = ["infer_open_parameters", "rewrite_query"]
 
@@ -117,7 +123,8 @@ class _Rewriter:
             if name in _ADDED_FUNCTIONS and (name, len(get_arguments(item))) not in _DUCKDB_SIGNATURES:
                 item["alias"] = item["alias"] or name
 
-    def _visit_query(self, query: Node, outer: Scope | None) -> None:
+    def _visit_query(self, query: Node, outer: Scope | None) -> list[tuple[Node, Scope]]:
+        """Rewrite a query, and return the SELECTs whose rows it combines, with their scopes."""
         ctes: list[Node] = []
         for cte in query["cte_map"]["map"]:
             self._visit_cte(cte, Scope(outer, list(ctes)))
@@ -125,8 +132,11 @@ class _Rewriter:
         table = query.get("from_table")
         if table is not None:
             self._visit_table(table, Scope(outer, ctes))
-        for branch in query.get("children", ()):
-            self._visit_query(branch, Scope(outer, ctes))
+        branches = []
+        for child in query.get("children", ()):
+            branches += self._visit_query(child, Scope(outer, ctes))
+        if self._is_postgresql:
+            self._align_branches(branches)
         scope = Scope(outer, ctes, table)
         for item in query.get("select_list", ()):
             self._visit_expression(item, scope)
@@ -137,6 +147,22 @@ class _Rewriter:
             # `LIMIT $1` needs no cast, which would keep the lake from reading only the rows of `wide` that it needs.
             if expression["class"] != "PARAMETER":
                 self._visit_expression(expression, scope)
+        return branches or [(query, scope)]
+
+    def _align_branches(self, branches: list[tuple[Node, Scope]]) -> None:
+        """Give the numbers in each column of a UNION one scale."""
+        lists = [select.get("select_list", []) for select, _ in branches]
+        if len({len(items) for items in lists}) != 1 or any(has_star(item) for items in lists for item in items):
+            return
+        for column in zip(*lists, strict=True):
+            types = []
+            for item, (_, scope) in zip(column, branches, strict=True):
+                self._context.scope = scope
+                types.append(self._context.find_type(item))
+            names = [item["alias"] or item.get("column_names", [""])[-1] for item in column]
+            if align_scales(list(column), types):
+                for item, name in zip(column, names, strict=True):
+                    item["alias"] = name
 
     def _visit_cte(self, cte: Node, scope: Scope) -> None:
         query = cte["value"]["query_node"]
@@ -208,12 +234,16 @@ class _Rewriter:
                 return rewrite_escapes(node, context)
             case "CONSTANT" if node["literal"]["kind"] == "NUMERIC" and context.find_type(node) == "DOUBLE":
                 return mark_inexact(dict(node))
+            case "CASE" | "OPERATOR" if node["type"] in ("CASE_EXPR", "OPERATOR_COALESCE"):
+                rewrite_choice(node, context)
             case "COMPARISON" | "BETWEEN":
                 rewrite_comparison(node, context)
             case "SUBQUERY" if node["subquery_type"] == "ANY":
-                rewrite_time_membership(node, context)
+                rewrite_membership(node, context)
             case "FUNCTION" if name == "generate_series" and not is_table:
                 return unnest_series(node, context)
             case "FUNCTION" | "COLUMN_REF" if is_current_schema(node):
                 return make_string(Dialect.POSTGRESQL.schema)
+            case "COLUMN_REF" if call := find_clock_call(node, context):
+                return call
         return replacement

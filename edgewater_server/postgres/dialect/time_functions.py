@@ -1,4 +1,4 @@
-"""Rules for `date_bin`, `date_trunc`, `extract`, AT TIME ZONE and times in lists."""
+"""Rules for `date_bin`, `date_trunc`, `extract`, AT TIME ZONE and differences of times."""
 
 from __future__ import annotations
 
@@ -12,15 +12,21 @@ from .context import TIMESTAMPTZ, Context
 __all__ = [
     "TIME_RULES",
     "cast_date",
+    "find_clock_call",
     "rewrite_date_bin",
     "rewrite_date_trunc_in_zone",
-    "rewrite_time_membership",
     "subtract_times",
 ]
 
 _BAD_STRIDE = format_failure("'the stride of date_bin() must be greater than zero, and have no months or years'")
 _STRIDE_US = f"CASE WHEN year(x) <> 0 OR month(x) <> 0 OR epoch_us(x) <= 0 THEN {_BAD_STRIDE} ELSE epoch_us(x) END"
 _UNITS_WITHIN_A_DAY = ("microsecond", "millisecond", "second", "minute", "hour")
+_CLOCK_CALLS = {
+    "current_date": "today()",
+    "current_timestamp": "now()",
+    "localtime": "current_localtime()",
+    "localtimestamp": "current_localtimestamp()",
+}
 _FIELDS_WITH_FRACTIONS = {
     "second": "CAST(date_part('microseconds', x) AS DECIMAL(12, 0)) * 0.000001",
     "millisecond": "CAST(date_part('microseconds', x) AS DECIMAL(12, 0)) * 0.001",
@@ -117,21 +123,17 @@ def _rewrite_date_part(node: Node, context: Context) -> Node | None:
     return number if context.read_spelling(node).startswith("extract") else build("CAST(x AS DOUBLE)", x=number)
 
 
+def find_clock_call(column: Node, context: Context) -> Node | None:
+    """Return the call that a keyword such as `current_date` stands for. An alias of that name would hide it."""
+    name = ".".join(column["column_names"]).lower()
+    if name in _CLOCK_CALLS and context.read_spelling(column).startswith(name):
+        return build(_CLOCK_CALLS[name])
+    return None
+
+
 def subtract_times(left: Node, right: Node) -> Node:
     """Return the time that passes between two instants. DuckDB subtracts what the session's clocks show."""
     return build("timezone('UTC', CAST(a AS TIMESTAMPTZ)) - timezone('UTC', CAST(b AS TIMESTAMPTZ))", a=left, b=right)
-
-
-def rewrite_time_membership(node: Node, context: Context) -> None:
-    """In `= ANY(...)` and `IN (SELECT ...)`, DuckDB takes a time without a zone as UTC instead of the session's."""
-    left_type = context.find_type(node["child"])
-    if left_type not in ("DATE", "TIMESTAMP", TIMESTAMPTZ):
-        return
-    right_type = context.find_type(build("(SELECT 1)") | {"subquery": node["subquery"]})
-    if left_type != right_type and TIMESTAMPTZ in (left_type, right_type):
-        zoned = build("(SELECT CAST(item AS TIMESTAMPTZ) FROM (SELECT 1) AS items(item))")["subquery"]
-        zoned["node"]["from_table"]["subquery"] = node["subquery"]
-        node.update(child=build("CAST(x AS TIMESTAMPTZ)", x=node["child"]), subquery=zoned)
 
 
 TIME_RULES = {

@@ -147,6 +147,8 @@ def test_asyncpg_is_told_postgresqls_types_for_parameters_without_casts(pair: Po
     [
         ("'a'::char(3)", "use varchar"),
         ("(seq / 3.0)::text", "give it a scale"),
+        ("coalesce(seq, 0.5)::text", "give it a scale"),
+        ("round(1e25::float8::numeric)", "1e.25"),
         ("ratio::text", "give it a scale"),
         ("ARRAY[1]::text", "array_to_string"),
         ("ts::timestamp(2)", "0, 3 or 6"),
@@ -195,6 +197,7 @@ def test_duckdbs_syntax_and_the_catalog_work_in_postgresqls_dialect(pair: Postgr
     assert (
         ask("SHOW search_path") == ask("SELECT schemaname FROM pg_tables WHERE tablename = 'meters'") == [("public",)]
     )
+    assert len(ask("SELECT current_date::text, localtimestamp::date")) == 1
     assert ask("SELECT count(*) FROM main.meters") == [(len(ROWS),)]
 
 

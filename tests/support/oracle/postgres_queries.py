@@ -63,6 +63,7 @@ _TEMPLATES = {
         "extract({field} FROM {time})", "extract({field} FROM {local})", "greatest({numeric}, {numeric})",
         "(floor(extract(epoch FROM {time}) / 300) * 300 - 1700000000)", "(extract(epoch FROM {time} - {time}) / 3600)",
         "(round({numeric}, 3) % 2)", "(value::numeric * value::numeric)", "round({int}, 1)",
+        "coalesce({numeric}, {int})", "CASE WHEN {bool} THEN {numeric} ELSE {numeric} END",
     ],
     "float": [
         "({float} + {int})", "({float} * 1.5)", "({float} / {divisor})", "({int} / nullif({float}, 0))",
