@@ -162,9 +162,7 @@ def _rerun_failed_rows(
         job.stateful_steps = [step for step in job.stateful_steps if step.tables[0] == rerun.step]
         print(f"rerunning step {job.stateful_steps[0].name} of job {job.name}")
         journal = locate_journal(Path(arguments.dir or DIRECTORY), f"{job.name}-{rerun.step}")
-        changes = rerun_steps(
-            commits, job, file.path, journal, rerun.since, is_preview=arguments.dry_run, covers_backlog=True
-        )
+        changes = rerun_steps(commits, job, file.path, journal, rerun.since, is_preview=arguments.dry_run)
         outcome.written += len(changes.cleared)
         outcome.left += [(letter_id, FROZEN_REASON) for letter_id in rerun.ids if letter_id in changes.frozen]
         outcome.left += [(format_step_letter_id(rerun.step, row["payload"]), row["reason"]) for row in changes.failing]

@@ -109,7 +109,6 @@ def rerun_steps(
     since: datetime | None,
     *,
     is_preview: bool,
-    covers_backlog: bool = False,
 ) -> LetterChanges:
     """Rerun the stateful steps of `job`, print how their results change, and return what happens to dead letters."""
     from lake.derived.status import describe_partial_change
@@ -122,7 +121,7 @@ def rerun_steps(
     backfill = Rerun(lake, job, hashlib.sha256(file.read_bytes()).hexdigest(), journal, since)
     if backfill.rows:
         print(f"resuming after {count_of(backfill.rows, 'row')}")
-    backfill.compute(_ProgressBar(total, backfill.rows), covers_backlog=covers_backlog)
+    backfill.compute(_ProgressBar(total, backfill.rows))
     if sys.stderr.isatty():
         print("\r\x1b[K", end="", file=sys.stderr)
     print("\n".join(line for change in backfill.iter_changes() for line in _format_diff(*change)) or "nothing changes")

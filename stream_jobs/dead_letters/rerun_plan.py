@@ -18,6 +18,7 @@ from lake.derived.progress import SLOTS
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits
 from lake.transaction_log.regions import BEFORE_ALL
+from stream_jobs.engine.steps.backlog import read_step_progress
 from stream_jobs.engine.steps.local_runner import describe_job
 from stream_jobs.engine.steps.protocol import StepDescription
 from stream_jobs.engine.steps.retention import group_slots
@@ -88,5 +89,6 @@ def _plan_step(
         else:
             times[letter_id] = time_us
     if times:
-        first_us = min(times.values())
+        # The live job would compute a step with a new definition from the start, and the rerun takes its place.
+        first_us = min(times.values()) if read_step_progress(source).definition == source.definition else BEFORE_ALL
         plan.reruns.append(StepRerun(step.id, None if first_us == BEFORE_ALL else us_to_datetime(first_us), [*times]))

@@ -17,6 +17,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from datetime import datetime
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -26,7 +27,7 @@ from msgspec.structs import replace
 
 from edgewater.errors import FencedError, RejectError, RetryError
 from edgewater.protocol.streams import DEAD_LETTERS
-from edgewater.protocol.time_units import datetime_to_us, us_to_datetime
+from edgewater.protocol.time_units import datetime_to_us
 from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock, SystemClock
 from lake.commits import Commits
@@ -44,6 +45,7 @@ from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.keyed_state import ROW_KEY_COLUMN, ROW_TS_COLUMN
 from stream_jobs.jobs.state_store import TOMBSTONE
 
+from .backlog import find_backlog, find_history
 from .feeding import Feeder, Timing
 from .history import UNKNOWN, History
 from .local_runner import LocalRunner
@@ -53,7 +55,6 @@ from .rerun_journal import JournalEntry, append_entry, read_entries
 from .results import Range, conform_results, list_result_keys, plan_results, read_results
 from .retention import group_slots, list_horizons
 from .state_entries import StateTable, encode_history, load_histories
-from .status import combine_progress
 from .step_engine import find_step_owner
 from .step_input import StepInput, check_step_input, create_history
 from .step_letters import StepLetters, combine_letter_edits
@@ -94,7 +95,8 @@ class Rerun:
     """A rerun of `job`.
 
     `version` identifies the job's source code, and `journal` is the path of the journal. The results of rows before
-    `since` are left unchanged. Methods raise RejectError if a step's input or state cannot be read.
+    `since` are left unchanged, except those that the live job has yet to write, because it does not read these rows
+    again. Methods raise RejectError if a step's input or state cannot be read.
     """
 
     def __init__(
@@ -112,21 +114,17 @@ class Rerun:
         self._shares: dict[str, dict[tuple[int, ...], _Share]] = {step.id: {} for step in self._job.steps}
         self._results: dict[str, list[pa.Table]] = {}
         self._failures: dict[str, list[Failure]] = {step.id: [] for step in self._job.steps}
+        self._backlog: dict[str, dict[str, int]] = {step.id: {} for step in self._job.steps}
         self.rows = 0
         for entry in read_entries(journal, self._identity):
             self._apply(entry)
 
-    def compute(self, on_progress: Callable[[int], None] = lambda _: None, *, covers_backlog: bool = False) -> None:
-        """Process the remaining rows. After each part, call `on_progress` with the total number of rows done.
-
-        The live job does not read these rows again. With `covers_backlog`, those that it has not processed yet get
-        their results even if they are before `since`.
-        """
+    def compute(self, on_progress: Callable[[int], None] = lambda _: None) -> None:
+        """Process the remaining rows. After each part, call `on_progress` with the total number of rows done."""
         snapshot = self._take_snapshot()
         for source in self._list_sources(snapshot):
             check_step_input(source.step, source.plan, read_retentions(snapshot.progress, source.plan.tables))
-            if covers_backlog:
-                self._since = min(self._since, _find_backlog_start(source))
+            self._backlog[source.step.id] = find_backlog(source, self._job_id, self._since)
             shares = self._shares[source.step.id]
             remaining = {*range(SLOTS)}.difference(*shares)
             for horizon, group in group_slots(snapshot.progress, source.step.id, remaining).items():
@@ -139,7 +137,7 @@ class Rerun:
         for source in self._list_sources(self._take_snapshot()):
             ranges = self._list_ranges(source)
             for table in source.step.tables:
-                yield table, read_results(source, table, ranges), self._get_results(table) or pa.table({})
+                yield table, read_results(source, table, ranges), self._get_results(source, table) or pa.table({})
 
     def compare_letters(self) -> LetterChanges:
         """Return what `commit()` would do to the dead letters of the steps."""
@@ -237,13 +235,8 @@ class Rerun:
         histories = {key: create_history(step, key) for key in frozen}
         for key, checkpoint in frozen.items():
             histories[key].checkpoints = [replace(checkpoint, stored=None, count=UNKNOWN)]
-
-        def find_history(key: str) -> History | None:
-            if key not in histories and (history := create_history(step, key)).slot in slots:
-                histories[key] = history
-            return histories.get(key)
-
-        verify_keys(source, clip_region(EVERYTHING, horizon), horizon, histories, find_history)
+        find = partial(find_history, source, slots, histories)
+        verify_keys(source, clip_region(EVERYTHING, horizon), horizon, histories, find)
         for history in histories.values():
             history.read_from(AFTER_ALL - 1)  # The idle function may be due for a key without rows.
             history.is_stale = True
@@ -299,23 +292,33 @@ class Rerun:
         """Return the stored results and dead letters that are replaced."""
         shares = self._shares[source.step.id]
         by_slot = {slot: share for slots, share in shares.items() for slot in slots}
-        ranges = [(key, at, at + 1) for share in shares.values() for key, at in share.idle_results if at >= self._since]
+        backlog = self._backlog[source.step.id]
+        idle_results = (result for share in shares.values() for result in share.idle_results)
+        ranges = [(key, at, at + 1) for key, at in idle_results if at >= backlog.get(key, self._since)]
         failed_keys = StepLetters(source, self._job_id).list_keys(self._since)
-        for key in failed_keys | list_result_keys(source, Span(self._since, AFTER_ALL)):
+        for key in {*failed_keys, *backlog, *list_result_keys(source, Span(self._since, AFTER_ALL))}:
             if (share := by_slot.get(create_history(source.step, key).slot)) is not None:
                 start = share.starts.get(key, share.progress.horizon)
-                ranges.append((key, max(start, self._since), AFTER_ALL))
+                ranges.append((key, max(start, backlog.get(key, self._since)), AFTER_ALL))
         return ranges
 
-    def _get_results(self, table: str) -> pa.Table | None:
+    def _get_results(self, source: StepInput, table: str) -> pa.Table | None:
         if table not in self._results:
             return None
         rows = pa.concat_tables(self._results[table], promote_options="permissive")
-        return self._lake.check(table, rows.filter(pc.field(ROW_TS_COLUMN) >= us_to_datetime(self._since)))
+        return self._lake.check(table, self._select_replaced(source, rows))
 
     def _build_letters(self, source: StepInput) -> pa.Table:
         letters = StepLetters(source, self._job_id).build(self._failures[source.step.id], self._clock.time_us())
-        return letters.filter(pc.field(ROW_TS_COLUMN) >= us_to_datetime(self._since))
+        return self._select_replaced(source, letters)
+
+    def _select_replaced(self, source: StepInput, rows: pa.Table) -> pa.Table:
+        """Return the new results or dead letters that take the place of stored ones."""
+        starts = self._since
+        if backlog := self._backlog[source.step.id]:
+            keys = source.query(f'SELECT {source.name_result_key(rows.column_names)} FROM "edgewater rows"', rows=rows)  # noqa: S608
+            starts = pa.array([backlog.get(key, self._since) for key in keys[0].to_pylist()], pa.int64())
+        return rows.filter(pc.greater_equal(rows[ROW_TS_COLUMN].cast(pa.int64()), starts))
 
     def _commit_once(self, snapshot: InternalSnapshot) -> int:
         changes: dict[str, Replacement] = {}
@@ -328,7 +331,8 @@ class Rerun:
             ranges = self._list_ranges(source)
             if find_step_owner(snapshot, self._job.name, step) != self._job_id:
                 raise RejectError(f"the lake has another definition of step {step.name}, or none; start the job first")
-            changes |= {table: plan_results(source, table, self._get_results(table), ranges) for table in step.tables}
+            for table in step.tables:
+                changes[table] = plan_results(source, table, self._get_results(source, table), ranges)
             letter_edits.append(StepLetters(source, self._job_id).plan(self._build_letters(source), ranges))
             state_rows.append(self._build_state_rows(snapshot, step))
             for slots, share in self._shares[step.id].items():
@@ -360,19 +364,3 @@ class Rerun:
             excluded_before=max(live.excluded_before, share.progress.excluded_before),
             applied_from=live.applied_from,
         )
-
-
-def _find_backlog_start(source: StepInput) -> int:
-    """Return the time of the earliest row for which the stored results may be missing or outdated."""
-    snapshot = source.snapshot
-    slots = [snapshot.progress.read_progress(source.step.id, slot) or Progress() for slot in range(SLOTS)]
-    progress = combine_progress(slots)
-    if progress.definition != source.definition:
-        return BEFORE_ALL
-    spans = [
-        *source.slicer.find_affected(lambda table: snapshot.journal.find_changes(table, progress.processed)),
-        *source.slicer.find_affected(lambda table: find_uncommitted_region(snapshot, table)),
-        *progress.provisional,
-        *(span for slot in slots for span in slot.invalid),
-    ]
-    return min((span.start for span in spans), default=AFTER_ALL)

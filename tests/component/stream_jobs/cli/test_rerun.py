@@ -44,11 +44,12 @@ class World:
         self.job = load_job(self.file)
         self.engine = start_steps(self.lake, self.job, self.clock)
 
-    def send(self, *days, device="a"):
+    def send(self, *days, device="a", is_running=True):
         self.seq += 1
         rows = [{"ts": FIRST + timedelta(n), "device": device, "epoch": 1, "seq": self.seq, "row": n} for n in days]
         self.lake.write({"readings": table_of(rows)})
-        catch_up(self.engine)
+        if is_running:
+            catch_up(self.engine)
 
     def past(self, since=None, version="1"):
         return Rerun(self.lake, self.job, version, self.folder / "notes", since, self.clock)
@@ -81,6 +82,27 @@ def test_rows_that_arrive_during_a_backfill_count_once(world, since, first) -> N
     past.commit()
     world.send(4)
     assert world.column() == [first, 20, 30, 40, 50, 10, 20]
+
+
+def test_rows_before_from_that_the_job_has_not_read_get_their_results(world) -> None:
+    world.send(0, 3, device="b", is_running=False)
+    past = world.past(FIRST + timedelta(2))
+    past.compute()
+    past.commit()
+    world.send(4, device="b")
+    assert world.column() == [1, 2, 30, 10, 20, 30]
+
+
+def test_late_row_before_from_that_the_job_has_not_read_gets_its_result(world) -> None:
+    world.change(1)
+    world.send(-2, 0, 2, device="b")
+    world.change(10)
+    world.send(-1, device="b", is_running=False)
+    past = world.past(FIRST + timedelta(2))
+    past.compute()
+    past.commit()
+    assert world.column("SELECT sum FROM sums WHERE device = 'a' ORDER BY ts") == [1, 2, 30]
+    assert world.column("SELECT sum FROM sums WHERE device = 'b' ORDER BY ts")[1:] == [20, 30, 40]
 
 
 def test_interrupted_backfill_resumes_only_for_the_same_job_version(world, monkeypatch) -> None:

@@ -1,0 +1,59 @@
+"""Find the rows that the live job of a stateful step has not processed yet, from what it has stored."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from functools import partial
+
+from lake.derived.progress import SLOTS, Progress
+from lake.derived.slicing import find_uncommitted_region
+from lake.transaction_log.regions import clip_region, merge_spans
+
+from .history import History
+from .retention import group_slots
+from .state_entries import StateTable, load_histories
+from .status import combine_progress
+from .step_input import StepInput, create_history
+from .verification import verify_keys
+
+__all__ = ["find_backlog", "find_history", "read_step_progress"]
+
+
+def read_step_progress(source: StepInput) -> Progress:
+    """Return the progress that all slots of the step have reached."""
+    store = source.snapshot.progress
+    return combine_progress([store.read_progress(source.step.id, slot) or Progress() for slot in range(SLOTS)])
+
+
+def find_backlog(source: StepInput, job_id: str, end_us: int) -> dict[str, int]:
+    """Return the keys at which the live job would continue before `end_us`, each with that time.
+
+    A step that has not run with its present definition has no backlog.
+    """
+    snapshot = source.snapshot
+    progress = read_step_progress(source)
+    if progress.definition != source.definition or end_us <= progress.horizon:
+        return {}
+    changed = merge_spans(
+        (
+            *source.slicer.find_affected(lambda table: snapshot.journal.find_changes(table, progress.processed)),
+            *source.slicer.find_affected(lambda table: find_uncommitted_region(snapshot, table)),
+            *progress.provisional,
+        )
+    )
+    starts = {}
+    for horizon, slots in group_slots(snapshot.progress, source.step.id, range(SLOTS)).items():
+        histories = load_histories(source, StateTable(job_id, source.step.id), slots, horizon)
+        if region := clip_region(changed, horizon, end_us):
+            verify_keys(source, region, horizon, histories, partial(find_history, source, slots, histories))
+        for key, history in histories.items():
+            if history.resume is not None and history.resume < end_us:
+                starts[key] = history.resume
+    return starts
+
+
+def find_history(source: StepInput, slots: Collection[int], histories: dict[str, History], key: str) -> History | None:
+    """Return the history of `key`, adding a new one to `histories`. Return None if the key is in another slot."""
+    if key not in histories and (history := create_history(source.step, key)).slot in slots:
+        histories[key] = history
+    return histories.get(key)
