@@ -48,7 +48,7 @@ class StateFields:
         if state.keys() != self._names:
             mismatch = min(state.keys() ^ self._names)
             raise RejectError(f"state has no field {quote_value(mismatch)}; it declares {', '.join(self._names)}")
-        if _are_primitive(map(type, state.values())):
+        if _are_primitive(map(type, state.values())) or _copy_flat_lists(state):
             try:
                 encoded = _encode_plain(state)
             except (OverflowError, UnicodeError):
@@ -78,6 +78,16 @@ class StateFields:
             elif not encoded.startswith(EXTENDED_PREFIX):  # Earlier releases stored a Counter as a plain dict.
                 state[name] = type(declared)(state[name])
         return state
+
+
+def _copy_flat_lists(state: dict[str, Any]) -> bool:
+    """Return whether each field is a primitive or a list of them. Copying such a list is cheaper than decoding it."""
+    for name, value in state.items():
+        if type(value) is list and _are_primitive(map(type, value)):
+            state[name] = value.copy()
+        elif type(value) not in PRIMITIVE_TYPES:
+            return False
+    return True
 
 
 def _check_size(state: dict[str, Any], size: int) -> None:
