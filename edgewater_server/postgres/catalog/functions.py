@@ -6,8 +6,6 @@ tables of `contents.py`, whose column names contain a space.
 
 from __future__ import annotations
 
-from .tables import LAKE_SCHEMA
-
 __all__ = ["MACROS", "MACRO_NAMES", "OBJECT_TYPES", "SERVER_FUNCTIONS", "USER_KEYWORDS"]
 
 USER_KEYWORDS = ("current_user", "session_user", "current_role", "user")
@@ -40,7 +38,7 @@ _VERSION = _look_up("setting", "value", "\"setting name\" = 'server_version'")
 
 _SERVER_MACROS = {
     "version()": f"'PostgreSQL ' || {_VERSION} || ' on Edgewater, read-only, with the SQL dialect of DuckDB'",
-    "current_schemas(implicit)": f"CASE WHEN implicit THEN ['pg_catalog', {LAKE_SCHEMA}] ELSE [{LAKE_SCHEMA}] END",
+    "current_schemas(implicit, lake)": "CASE WHEN implicit THEN ['pg_catalog', lake] ELSE [lake] END",
     "pg_is_in_recovery()": "false",
     "pg_advisory_unlock_all()": "''",  # asyncpg's pool calls this whenever a connection is returned.
     "pg_backend_pid()": "NULL::INTEGER",  # Superset asks before each query. A session has no process to terminate.

@@ -53,6 +53,8 @@ def rewrite_query(query: Node, sql: str, user: str, settings: Mapping[str, str],
             replace_node(node, make_string(user))
         elif is_current_schema(node):
             replace_node(node, make_string(schema))
+        elif get_function_name(node) == "current_schemas":
+            replace_node(node, make_call("current_schemas", *get_arguments(node), make_string(schema)))
         elif get_function_name(node) == "current_setting":
             # Table functions refuse subqueries as arguments, so the settings have to be constants.
             names, values = (make_call("list_value", *map(make_string, part)) for part in (settings, settings.values()))

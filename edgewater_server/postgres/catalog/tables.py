@@ -9,11 +9,11 @@ query that is sent here by mistake fails.
 
 from __future__ import annotations
 
-__all__ = ["CATALOG_OID", "LAKE_SCHEMA", "MAIN_OID", "VIEWS"]
+__all__ = ["CATALOG_OID", "MAIN_OID", "VIEWS"]
 
 CATALOG_OID = 11
 MAIN_OID = 2200
-LAKE_SCHEMA = f'(SELECT min("schema name") FROM "schema rows" WHERE "schema oid" = {MAIN_OID})'
+_LAKE_SCHEMA = f'(SELECT min("schema name") FROM "schema rows" WHERE "schema oid" = {MAIN_OID})'
 _OWNER_OID = 10
 _NO_LIST = "NULL::VARCHAR[]"
 
@@ -68,21 +68,21 @@ _FILLED_VIEWS = {
     "pg_user": "SELECT rolname AS usename, oid AS usesysid, false AS usecreatedb, false AS usesuper FROM pg_roles",
     "pg_settings": """SELECT "setting name" AS name, "setting value" AS setting, "setting value" AS reset_val,
         NULL::VARCHAR AS unit, 'string' AS vartype FROM "setting rows" """,
-    "pg_tables": f"""SELECT {LAKE_SCHEMA} AS schemaname, relname AS tablename, 'edgewater' AS tableowner,
+    "pg_tables": f"""SELECT {_LAKE_SCHEMA} AS schemaname, relname AS tablename, 'edgewater' AS tableowner,
         NULL::VARCHAR AS tablespace, {_fill("false", "hasindexes hasrules hastriggers rowsecurity")}
         FROM pg_class WHERE relkind = 'r'""",
-    "pg_views": f"""SELECT {LAKE_SCHEMA} AS schemaname, relname AS viewname, 'edgewater' AS viewowner,
+    "pg_views": f"""SELECT {_LAKE_SCHEMA} AS schemaname, relname AS viewname, 'edgewater' AS viewowner,
         NULL::VARCHAR AS definition FROM pg_class WHERE relkind = 'v'""",
     "information_schema.schemata": """SELECT 'memory' AS catalog_name, nspname AS schema_name,
         'edgewater' AS schema_owner FROM pg_namespace""",
-    "information_schema.tables": f"""SELECT 'memory' AS table_catalog, {LAKE_SCHEMA} AS table_schema,
+    "information_schema.tables": f"""SELECT 'memory' AS table_catalog, {_LAKE_SCHEMA} AS table_schema,
         relname AS table_name,
         CASE relkind WHEN 'v' THEN 'VIEW' ELSE 'BASE TABLE' END AS table_type, 'NO' AS is_insertable_into,
         'NO' AS is_typed FROM pg_class""",
-    "information_schema.views": f"""SELECT 'memory' AS table_catalog, {LAKE_SCHEMA} AS table_schema,
+    "information_schema.views": f"""SELECT 'memory' AS table_catalog, {_LAKE_SCHEMA} AS table_schema,
         viewname AS table_name, definition AS view_definition, 'NONE' AS check_option, 'NO' AS is_updatable
         FROM pg_views""",
-    "information_schema.columns": f"""SELECT 'memory' AS table_catalog, {LAKE_SCHEMA} AS table_schema,
+    "information_schema.columns": f"""SELECT 'memory' AS table_catalog, {_LAKE_SCHEMA} AS table_schema,
         "table name" AS table_name, "column name" AS column_name, "column position" AS ordinal_position,
         'YES' AS is_nullable, "type sql" AS data_type,
         CASE "type name" WHEN 'int2' THEN 16 WHEN 'int4' THEN 32 WHEN 'int8' THEN 64 WHEN 'float4' THEN 24

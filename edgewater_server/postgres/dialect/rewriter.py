@@ -242,7 +242,7 @@ class _Rewriter:
                 rewrite_membership(node, context)
             case "FUNCTION" if name == "generate_series" and not is_table:
                 return unnest_series(node, context)
-            case "FUNCTION" | "COLUMN_REF" if is_current_schema(node):
+            case "FUNCTION" | "COLUMN_REF" if is_current_schema(node) and not is_table:
                 return make_string(Dialect.POSTGRESQL.schema)
             case "COLUMN_REF" if call := find_clock_call(node, context):
                 return call

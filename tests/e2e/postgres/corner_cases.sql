@@ -99,3 +99,4 @@ SELECT * FROM (SELECT sum(seq) FROM meters) a UNION ALL SELECT 0.25 ORDER BY 1;
 SELECT id / 2 FROM meters UNION SELECT seq / 2.0 FROM meters UNION SELECT NULL ORDER BY 1 DESC;
 SELECT * FROM (SELECT round(1.5)) a UNION ALL SELECT 0.25 ORDER BY 1;
 SELECT count(*) FROM meters HAVING sum(seq) + 0.25 IN (SELECT sum(seq) FROM meters);
+SELECT greatest(sum(round(value::numeric)) * 0, 0.25), coalesce(sum(seq::numeric) FILTER (WHERE false), 0.25) FROM meters;

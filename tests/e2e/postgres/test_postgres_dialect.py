@@ -198,6 +198,9 @@ def test_duckdbs_syntax_and_the_catalog_work_in_postgresqls_dialect(pair: Postgr
         ask("SHOW search_path") == ask("SELECT schemaname FROM pg_tables WHERE tablename = 'meters'") == [("public",)]
     )
     assert len(ask("SELECT current_date::text, localtimestamp::date")) == 1
+    # The JDBC driver passes the schemas to a table function, which takes no subquery.
+    path = "SELECT (current_schemas(false))[n] FROM generate_series(1, array_upper(current_schemas(false), 1)) AS s(n)"
+    assert ask(path) == [("public",)]
     assert ask("SELECT count(*) FROM main.meters") == [(len(ROWS),)]
 
 
