@@ -72,6 +72,18 @@ class TestEditedNeighbors:
         assert frozen.column(self.PRIOR) == [None, 5, 6, prior]
         assert "a series with too few rows from 2026-03-10 12:00:00Z" in frozen.list_remarks()
 
+    def test_edited_lookup_table_that_filters_the_rows_also_changes_the_neighbor(self, world: RetentionWorld) -> None:
+        job = build_job(t=self.LAG.replace("WHERE value > 4", "JOIN limits USING (device) WHERE value > low"))
+        world.load("limits", device=["a"], low=[4])
+        for day, value in [(1, 5), (68.6, 6), (68.7, 7), (68.8, 2), (99, 8)]:
+            world.send(day * DAY, value=value)
+        world.run(job)
+        world.expire()
+        assert (world.count("readings"), world.column(self.PRIOR)) == (4, [None, 5, 6, 7])
+        world.load("limits", device=["a"], low=[1])
+        world.run(job)
+        assert world.column(self.PRIOR) == [None, 5, 6, 2]
+
     def test_added_frame_is_refused_because_its_rows_are_gone(self, frozen: RetentionWorld) -> None:
         frame = "avg(value) OVER (ORDER BY ts RANGE INTERVAL 5 DAY PRECEDING) AS mean FROM"
         with pytest.raises(StopError, match="other windows"):
