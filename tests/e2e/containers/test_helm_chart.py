@@ -279,6 +279,8 @@ def start_pod(manifests: list[Any], component: str, secrets: dict[str, dict[str,
         name: "https://127.0.0.1:1" if value.startswith("https://edgewater-") else value
         for name, value in container.environment.items()
     }
+    # Without keys, the S3 client asks a metadata service for a role, which must not be the machine's.
+    variables["AWS_METADATA_ENDPOINT"] = "http://127.0.0.1:1"
     injected = {"EDGEWATER_CONSOLE_PORT": "tcp://127.0.0.1:1", "EDGEWATER_GATEWAY_SERVICE_HOST": "127.0.0.1"}
     return ProbedService(root, "data", arguments, **variables, **injected, EDGEWATER_CONTAINER="1")
 
