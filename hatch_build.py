@@ -1,4 +1,4 @@
-"""Leave the server's internal docstrings out of the wheel, so that `pip install` stays within a device's disk budget.
+"""Leave internal docstrings out of the wheel, so that `pip install` stays within a device's disk budget.
 
 A device gets the server's packages too, and pip stores each docstring twice, in the source and in the bytecode. The
 public functions and classes keep theirs, and all lines keep their numbers. An editable installation is not changed.
@@ -15,6 +15,7 @@ from typing import Any
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 SERVER_PACKAGES = ("edgewater_server", "lake", "stream_jobs")
+SHARED_PACKAGES = ("edgewater/file_formats", "edgewater/protocol", "edgewater/system", "edgewater/tls")
 API_MODULES = (
     "lake.api",
     "lake.handle",
@@ -47,7 +48,7 @@ def strip_docstrings(source: str, *, of_functions: bool) -> str:
 
 
 class DocstringHook(BuildHookInterface):
-    """Replaces the server's modules in the wheel with stripped copies."""
+    """Replaces the internal modules in the wheel with stripped copies."""
 
     _folder = ""
 
@@ -56,7 +57,7 @@ class DocstringHook(BuildHookInterface):
         if version == "editable":
             return
         self._folder = tempfile.mkdtemp(prefix="edgewater-wheel-")
-        for package in SERVER_PACKAGES:
+        for package in (*SERVER_PACKAGES, *SHARED_PACKAGES):
             for path in Path(self.root, package).rglob("*.py"):
                 name = path.relative_to(self.root)
                 if path.name == "__init__.py" or EXAMPLES in name.parts:

@@ -33,5 +33,6 @@ def test_every_name_of_the_python_api_keeps_its_docstrings():
         for name in names:
             value = getattr(testing if name.startswith("testing.") else edgewater, name.removeprefix("testing."))
             modules.add(value.__module__)
-    stripped = {module for module in modules if module.split(".")[0] in hatch_build.SERVER_PACKAGES}
+    packages = (*hatch_build.SERVER_PACKAGES, *hatch_build.SHARED_PACKAGES)
+    stripped = {module for module in modules if module.replace(".", "/").startswith(packages)}
     assert stripped == set(hatch_build.API_MODULES)
