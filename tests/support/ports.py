@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import secrets
 import socket
 from collections import deque
@@ -15,6 +16,13 @@ _PORTS = range(10_000, 20_000)
 _MAX_CLAIMS = 100
 _MAX_ATTEMPTS = 100
 _claims: deque[socket.socket] = deque()
+
+
+@atexit.register
+def _release_claims() -> None:
+    """Python would otherwise warn about each open socket."""
+    while _claims:
+        _claims.pop().close()
 
 
 def _claim(port: int) -> bool:
