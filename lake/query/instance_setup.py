@@ -9,6 +9,7 @@ from edgewater.errors import RejectError
 from edgewater.limits import MIB
 from lake.query.connection_cache import BorrowedDatabase
 from lake.query.duckdb_library import duckdb
+from lake.query.hidden_writes import reject_hidden_writes
 from lake.query.limits import QueryLimits
 from lake.query.local_buckets import CREATE_LOCAL_BUCKETS, USE_LOCAL_BUCKETS, needs_local_buckets
 from lake.query.macros import MACROS, uses_macros
@@ -133,6 +134,7 @@ def _create_saved_views(connection: duckdb.DuckDBPyConnection, relations: Sequen
                 raise RejectError(
                     f"table {relation.name} of job {relation.job} is {describe_statements(statements)}, no SELECT"
                 )
+            reject_hidden_writes(query)
             kind = "TABLE" if relation.is_materialized else "VIEW"
             connection.execute(f"CREATE {kind} {quote_identifier(relation.name)} AS {query}")
         except (duckdb.InterruptException, duckdb.OutOfMemoryException):
