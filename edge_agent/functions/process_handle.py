@@ -295,7 +295,8 @@ class FunctionProcess:
                 # The process has read all earlier frames, so the socket's buffer is empty.
                 self.unsent += frame[socket.send_fds(self.connection, [frame], [descriptor]) :]
             except OSError as error:
-                self.last_error = f"cannot pass {description} to its process: {error}"
+                if not isinstance(error, ConnectionError):
+                    self.last_error = f"cannot pass {description} to its process: {error}"
                 self.kill()
 
     def send_unsent(self) -> None:
@@ -306,7 +307,8 @@ class FunctionProcess:
             except BlockingIOError:
                 return
             except OSError as error:
-                if self.state != "stopping":  # A stopping process exits without waiting for its last answers.
+                # A closed connection means that the process has ended, and its exit names the cause.
+                if not isinstance(error, ConnectionError):
                     self.last_error = f"cannot write to its process: {error}"
                 self.unsent.clear()
                 return

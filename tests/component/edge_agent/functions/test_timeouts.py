@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import select
+
 import pytest
 
-from edge_agent.functions.process_handle import RESTART_MAX_S
+from edge_agent.functions.process_handle import RESTART_MAX_S, FunctionProcess
 from tests.support.services.function_device import HEADER
+from tests.support.wait import DEADLINE_S
 
 FIRST_LINE = len(HEADER.splitlines()) + 1
 HANGS_ON_THIRD_CALL = {
@@ -66,3 +69,20 @@ def test_call_is_not_reported_as_stuck_before_its_timeout(device):
         device.clock.advance(seconds)
         device.poll()
     assert device.state("scale")["state"] == "running"
+
+
+def test_write_to_the_killed_process_does_not_hide_the_timeout(device, monkeypatch):
+    kill_for_timeout = FunctionProcess.kill_for_timeout
+
+    def kill_and_write(function, place):
+        kill_for_timeout(function, place)
+        closed = select.poll()
+        closed.register(function.connection, select.POLLHUP)
+        assert closed.poll(DEADLINE_S * 1000)
+        function.unsent += b"an answer that was still due"
+        function.send_unsent()
+
+    monkeypatch.setattr(FunctionProcess, "kill_for_timeout", kill_and_write)
+    device.start(HANG + HANGS_ON_THIRD_CALL["every"])
+    device.wait(lambda: device.state("scale")["state"] == "waiting")
+    assert "within its timeout of 1 s" in device.supervisor.problem
