@@ -19,6 +19,7 @@ import lake
 from edgewater.errors import RejectError
 from lake.query import connection_cache
 from lake.query.engine import QueryLimits, Relation, run_internal_query, run_query
+from lake.query.sql_parser import parse_sql_to_json
 from lake.tables.delta import read_file_list
 from tests.support.data.lake_rows import readings
 
@@ -36,7 +37,7 @@ def here(tmp_path: Path) -> Iterator[lake.Lake]:
 
 
 @pytest.fixture
-def made(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+def made(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """Record each DuckDB instance that is created and each Delta log that is read."""
     found, connect = [], duckdb.connect
 
@@ -48,6 +49,7 @@ def made(monkeypatch: pytest.MonkeyPatch) -> list[str]:
         found.append("files")
         return read_file_list(*arguments)  # type: ignore[arg-type]
 
+    parse_sql_to_json("SELECT 1")  # The parser has one instance for all queries, which is not counted.
     monkeypatch.setattr("duckdb.connect", connecting)
     monkeypatch.setattr("lake.tables.delta.read_file_list", listing)
     return found
