@@ -1,4 +1,4 @@
-"""What the planner knows about a column: which input rows the rows with a given value of it can depend on."""
+"""Track which input rows a result row can depend on, given its value in one column."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ class Trace:
 
     @property
     def total(self) -> Shift:
-        """Where the column's value lies, relative to the expression's."""
+        """The offset of the column's value from the expression's value."""
         return sum_shifts(self.shifts)
 
 

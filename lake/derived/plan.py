@@ -89,7 +89,7 @@ class Scan:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """How to compute parts of a query's result.
+    """The plan for computing parts of a query's result.
 
     Attributes:
         sql: The query with its views and CTEs expanded. It reads each source under `Source.input_name`.

@@ -28,7 +28,7 @@ __all__ = ["JobDeletion", "delete_job", "plan_job_deletion", "rename_job"]
 
 @dataclass(frozen=True, slots=True)
 class JobDeletion:
-    """What deleting a job affects.
+    """The effects of deleting a job.
 
     Attributes:
         entries: Its catalog entries, without those of tables that steps of other jobs write too (`shared`).

@@ -101,7 +101,7 @@ class StepInput:
 
     @property
     def is_by_device(self) -> bool:
-        """Whether the devices of a region are those of the keys."""
+        """True if a change to one device's rows affects only that device's keys."""
         return self.plan.device == "device" and "device" in self.step.key
 
     @cached_property
