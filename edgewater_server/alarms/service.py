@@ -3,7 +3,8 @@
 An alarm's state is what the current rules give for the readings and the current time.
 
 Guarantees: alarms, their notifications and the evaluators' state are stored in one transaction. After a crash at any
-point, the service resumes from the last one. The settings file is reloaded whenever a valid version is saved.
+point, the service resumes from the last one. A service commits once before it sends anything, which fences the
+one before it. The settings file is reloaded whenever a valid version is saved.
 
 Limits: rules are evaluated when new readings arrive, and otherwise every INTERVAL_S.
 """
@@ -12,8 +13,6 @@ from __future__ import annotations
 
 import heapq
 import logging
-import threading
-import time
 from collections.abc import Iterator, Mapping
 from datetime import datetime, timedelta
 from functools import partial
@@ -23,15 +22,8 @@ from typing import Any
 import msgspec
 import pyarrow as pa
 
-from edgewater.errors import RetryError, SettingsError
 from edgewater.system.clock import Clock, SystemClock, read_utc
-from edgewater.system.file_versions import file_version
-from edgewater.system.last_good_files import locate
 from edgewater.system.pacing import compute_period_s
-from edgewater.system.status_file import StatusFile
-from edgewater.system.stop_signals import handle_stop_signals
-from edgewater.text.plurals import count_of
-from edgewater_server.status.reader import open_stack_lake
 from lake.commits import Commits
 from lake.devices.registry import ALL_DEVICES, RegistryEntry, get_registry_version, make_metadata_lookup, read_registry
 from lake.internal_snapshot import InternalSnapshot
@@ -52,20 +44,18 @@ from .occurrence import Occurrence
 from .outbox import NotificationOutbox
 from .query_rules import QueryEvaluator
 from .result_export import ROWS_MAX, SENT_ROWS, SENT_SCHEMA, ResultExporter
-from .rule_names import RuleNameWatch
+from .rules_file import RulesFile
 from .table import ALARMS, get_change_time
 from .threshold_rules import ThresholdEvaluator
 from .timeline import Timeline
 from .tracker import AlarmTracker
 from .worker_thresholds import list_thresholds
 
-__all__ = ["AlarmService", "run_alarms"]
+__all__ = ["INTERVAL_S", "AlarmService"]
 
 _log = logging.getLogger("edgewater.alarms")
 
 INTERVAL_S = 1.0
-_BRIEF_FAILURE_S = 10.0
-"""On a busy machine, the lake's leader can take several seconds to publish this service's commit."""
 DISCONNECTED_ALARM_DELAY = timedelta(minutes=1)
 """A broker, bridge or mapping that is down for this long raises a built-in alarm."""
 RECEIVER_ALARM_DELAY = timedelta(minutes=5)
@@ -73,8 +63,6 @@ RECEIVER_ALARM_DELAY = timedelta(minutes=5)
 DEPLOYMENT_ALARM_DELAY = timedelta(minutes=1)
 """A paused rollout, or a device that cannot run its revision, raises a built-in alarm after this long."""
 _DEPLOYMENT_RULE_PREFIX = "Edgewater cannot deploy "
-_POLLS_PER_INTERVAL = 10
-"""How often the service checks for new readings in each INTERVAL_S."""
 _SAVE_INTERVAL_S = 60.0
 _RULES_IN_STATUS_MAX = 100
 _FAILING_IN_STATUS_MAX = 10
@@ -90,7 +78,7 @@ class AlarmService:
 
     def __init__(
         self,
-        file: Path,
+        file: Path | RulesFile,
         directory: Path,
         lake: Commits,
         *,
@@ -98,9 +86,9 @@ class AlarmService:
         read_status: StatusSource | None = None,
         sender: NotificationSender | None = None,
     ) -> None:
-        self._file = file
         self._directory = directory
         self._clock = clock or SystemClock()
+        self._rules_file = file if isinstance(file, RulesFile) else RulesFile(file, self._clock)
         self._read_status = read_status or partial(read_ingest_status, directory)
         self._lake = lake
         self._state_store = StateStore(lake, ALARMS_JOB)
@@ -108,25 +96,25 @@ class AlarmService:
         self._calls = CallQueue(directory, self._clock)
         self._destinations = DestinationBook(directory / DESTINATIONS_FILE)
         self._timeline = Timeline(self._clock)
-        self._file_version = file_version(locate(file))
-        self._empty_version: object = None
-        self._empty_until_s = 0.0
-        self.rules = AlarmConfig(file)
-        self._config_error = ""
         self._is_loaded = False
         self._changed_at = self._first_run_at = self._timeline.now
         self._trouble_since: dict[str, datetime] = {}
         """The steady time since which the condition of each built-in rule has held."""
+        self._committed_transaction: int | None = None
+        """State from any other transaction is committed again before anything is sent, which fences its writer."""
         self._readings_version: object = None
         self._catch_up_target: tuple[datetime, dict[int, float]] | None = None
         self._next_status_check_s = self._saved_at_s = 0.0
+
+    @property
+    def rules(self) -> AlarmConfig:
+        return self._rules_file.rules
 
     def _load_state(self) -> None:
         """Restore all state from the lake."""
         stored = self._state_store.load()
         snapshot = self._state_store.snapshot()
         first_run_at = stored["process", "began"].get("began")
-        self._is_first = first_run_at is None
         self._first_run_at = self._first_run_at if first_run_at is None else msgspec.msgpack.decode(first_run_at)
         if changed_at := stored["process", "changed"].get("changed"):
             self._changed_at = max(self._changed_at, msgspec.msgpack.decode(changed_at))
@@ -173,9 +161,9 @@ class AlarmService:
     def run_once(self) -> None:
         """Evaluate the rules, store the changes, and start sending the notifications that are due.
 
-        Raise RetryError if the lake is temporarily unavailable.
+        Raise RetryError if the lake is temporarily unavailable, and StateTakenError if this service is fenced.
         """
-        if self._reload_rules() or not self._is_loaded:
+        if self._rules_file.reload() or not self._is_loaded:
             self.close(0.0)
             self._load_state()
         now = self._read_clock()
@@ -201,7 +189,8 @@ class AlarmService:
                 snapshot, self._device_details, self._outbox, now, presence=document["devices"], silent_devices=silent
             )
         self._calls.update(self.rules, self._tracker.events, snapshot, now)
-        self._commit_changes(everything=self._is_first)
+        self._commit_changes(everything=self._committed_transaction != self._state_store.transaction)
+        self._state_store.check_not_taken()  # Retries and exported rows are sent without a commit.
         self._calls.start_attempts()
         self._sender.send_due(self._outbox, self._tracker, now)
         self._is_loaded = True
@@ -330,37 +319,13 @@ class AlarmService:
         state["process"] = {"began": encode(self._first_run_at), "changed": encode(self._changed_at)}
         self._state_store.commit(appends, state)
         self._saved_at_s = self._clock.monotonic_s()
-        self._is_first = False
+        self._committed_transaction = self._state_store.transaction
         for exporter in self._results:
             exporter.delivered.clear()
 
     def _read_stack_status(self) -> IngestStatus:
         has_silence_rules = any(rule.kind == "silence" for rule in self.rules.alarms.values())
         return self._read_status(has_silence_rules or self.rules.home_assistant is not None)
-
-    def _reload_rules(self) -> bool:
-        """Reload the settings file if it has changed. Return True if new rules were loaded."""
-        version = file_version(locate(self._file))
-        if version == self._file_version:
-            return False
-        if version != self._empty_version and _is_empty(locate(self._file)):
-            # An editor may be writing the file. Zero rules would end every alarm, so look again in a moment.
-            self._empty_version = version
-            self._empty_until_s = self._clock.monotonic_s() + INTERVAL_S
-        if version == self._empty_version and self._clock.monotonic_s() < self._empty_until_s:
-            return False
-        self._file_version = version
-        try:
-            self.rules = AlarmConfig(self._file)
-            self._config_error = ""
-        except (SettingsError, OSError) as error:
-            previous_error = self._config_error
-            self._config_error = f"the alarms file is invalid; the previous rules stay active: {error}"
-            if previous_error != self._config_error:
-                _log.error("%s", self._config_error)
-            return False
-        _log.info("%s was changed: %s", self._file, count_of(len(self.rules.alarms), "alarm"))
-        return True
 
     def has_work(self) -> bool:
         """Return True if readings have arrived since the last `run_once()`, or a message or call can now follow."""
@@ -375,7 +340,7 @@ class AlarmService:
         failing += [f"[to.{name}]: {reason}" for name, reason in self._calls.describe_problems().items()]
         problems = [
             *failing,
-            self._config_error,
+            self._rules_file.error,
             *self.rules.address_errors,
             *self._queries.problems.values(),
             *(item.problem for item in self._results),
@@ -420,60 +385,3 @@ class AlarmService:
             self._calls.collect_results(now)
             self._sender.collect_outcomes(self._outbox, now)
             self._commit_changes(everything=True)
-
-
-def _is_empty(file: Path) -> bool:
-    try:
-        return not file.stat().st_size
-    except OSError:
-        return False  # Loading the file reports the error.
-
-
-def run_alarms(file: Path, directory: Path, run_dir: Path | None) -> int:
-    """Run the service until SIGTERM or SIGINT, and return the exit code.
-
-    Raises:
-        SettingsError: the settings file is invalid.
-        StopError: there is no lake.
-    """
-    stopping = threading.Event()
-    handle_stop_signals(stopping.set)
-    AlarmConfig(file)  # Validate the file before anything is opened.
-    status = StatusFile(run_dir, "alarms")
-    fields: dict[str, Any] = {}
-    with open_stack_lake(directory, create=run_dir is not None, polls=True) as lake:
-        service = AlarmService(file, directory, lake)
-        names = RuleNameWatch(lake, lambda: service.rules)
-        names.start()
-        failed_s = None
-        while not stopping.is_set():
-            try:
-                service.run_once()
-                failed_s = None
-                fields = service.get_status_fields() | names.fields()
-                _write_ready_status(status, fields)
-                for _ in range(_POLLS_PER_INTERVAL):
-                    if stopping.wait(INTERVAL_S / _POLLS_PER_INTERVAL) or service.has_work():
-                        break
-            except RetryError as error:
-                # A brief failure is normal while another process publishes this one's commit.
-                failed_s = failed_s or time.monotonic()
-                is_persistent = time.monotonic() > failed_s + _BRIEF_FAILURE_S
-                waiting_for = f"the lake: {error}"
-                if is_persistent and waiting_for != fields.get("waiting_for"):
-                    _log.warning("alarm evaluation is delayed: %s", error)
-                    fields["waiting_for"] = waiting_for
-                if is_persistent:
-                    status.write(**fields, ready=False, state="waiting")
-                elif fields:
-                    _write_ready_status(status, fields)
-                stopping.wait(INTERVAL_S if is_persistent else INTERVAL_S / _POLLS_PER_INTERVAL)
-        names.close()
-        service.close()
-    status.write(state="stopped")
-    return 0
-
-
-def _write_ready_status(status: StatusFile, fields: Mapping[str, Any]) -> None:
-    # A failing receiver or rule does not keep the service from evaluating the others.
-    status.write(**fields, ready=True, state="waiting" if fields["waiting_for"] else "running")

@@ -33,7 +33,9 @@ from .manifest import FORMAT, MANIFEST, VERSION, Manifest, format_problems, list
 __all__ = ["NewBackup", "back_up", "delete_older_backups"]
 
 COPY_ATTEMPTS = 5
-_EXCLUDED_NAMES = frozenset({"lake", "log", "run", "uploads", "console-sessions", "up.lock", "lost+found", MANIFEST})
+_EXCLUDED_NAMES = frozenset(
+    {"lake", "log", "run", "uploads", "console-sessions", "up.lock", "alarms.lock", "lost+found", MANIFEST}
+)
 _SQLITE_SUFFIXES = frozenset({"wal", "shm", "journal"})
 
 

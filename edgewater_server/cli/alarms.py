@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import argparse
 import getpass
+import re
 import sys
 from collections import Counter
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any, cast
 
-from edgewater.errors import SettingsError, StopError
+from edgewater.errors import SettingsError, StopError, quote_value
 from edgewater.text.durations import parse_duration_seconds
 from edgewater.text.plurals import count_of
-from edgewater_server.status.cluster_source import find_cluster, follow_cluster
+from edgewater_server.status.cluster_source import find_cluster, find_cluster_log, follow_cluster
 from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
 from edgewater_server.status.reader import open_stack_lake
 from lake.lazy_imports.without_numpy import hide_numpy
@@ -24,6 +25,7 @@ __all__ = ["add_alarms_commands"]
 
 _CONFIG = Path("edgewater.toml")
 _BACKTEST_ROWS_MAX = 100
+_SERVICE_NAME = re.compile(r"[A-Za-z0-9_-]{1,100}")
 
 
 def add_alarms_commands(parser: argparse.ArgumentParser) -> None:
@@ -56,6 +58,9 @@ def add_alarms_commands(parser: argparse.ArgumentParser) -> None:
         " --config plant.toml --dir edgewater-data",
     )
     run.add_argument("--run-dir", type=Path, help="directory for the status file")
+    run.add_argument(
+        "--name", default="alarms", help="its name in the status; give each standby its own (default: %(default)s)"
+    )
     list_parser = _add_subcommand(
         commands,
         "list",
@@ -182,11 +187,14 @@ def _send_test_notification(arguments: argparse.Namespace) -> int:
 def _run(arguments: argparse.Namespace) -> int:
     hide_numpy()
     start_closing_idle_databases()
-    from edgewater_server.alarms.service import run_alarms
+    from edgewater_server.alarms.process import run_alarms
 
+    if not _SERVICE_NAME.fullmatch(arguments.name):
+        raise SettingsError(f"invalid name {quote_value(arguments.name)}: use up to 100 letters, digits, - and _")
     cluster = find_cluster(arguments.dir, arguments.config)
+    log = find_cluster_log(arguments.dir, arguments.config)
     with share_status(cluster), follow_cluster(arguments.dir, cluster, reads_registry=False):
-        return run_alarms(arguments.config, arguments.dir, arguments.run_dir)
+        return run_alarms(arguments.config, arguments.dir, arguments.run_dir, arguments.name, log)
 
 
 def _list_alarms(arguments: argparse.Namespace) -> int:

@@ -3,17 +3,28 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 
-from .raw_values import StackObservation, StatusFields, as_int, as_mappings, as_string, as_strings
+from .raw_values import StackObservation, StatusFields, as_int, as_mappings, as_number, as_string, as_strings
 from .report_types import OpenAlarm, ReceiverFailure
 
-__all__ = ["count_alarm_rules", "count_open_alarms", "list_failing_receivers", "list_open_alarms"]
+__all__ = ["count_alarm_rules", "count_open_alarms", "find_alarm_service", "list_failing_receivers", "list_open_alarms"]
 
 _RECEIVER_FAILURE = re.compile(r"\[to\.(?P<name>.*?)\]: (?P<reason>.*)", re.DOTALL)
 
 
+def find_alarm_service(files: Mapping[str, StatusFields], alive: Mapping[str, bool]) -> str:
+    """Return the name of the alarm service that knows the alarms: the living owner, if there is one."""
+
+    def rank(name: str) -> tuple[bool, bool, float]:
+        file = files[name]
+        return alive.get(name, False), "alarms_open" in file, as_number(file.get("at")) or 0.0
+
+    return max((name for name, file in files.items() if "alarms_watched" in file), key=rank, default="alarms")
+
+
 def _get_alarm_status(observation: StackObservation) -> StatusFields:
-    return observation.files.get("alarms", {})
+    return observation.files.get(find_alarm_service(observation.files, observation.alive), {})
 
 
 def count_alarm_rules(observation: StackObservation) -> int:

@@ -11,7 +11,7 @@ from stream_jobs.kafka_connection import KafkaConnection, load_log_connection
 from stream_jobs.log_address import add_credential_options
 from stream_jobs.shared_status.sharing import find_status_log
 
-__all__ = ["add_cluster_options", "find_cluster", "follow_cluster", "resolve_cluster"]
+__all__ = ["add_cluster_options", "find_cluster", "find_cluster_log", "follow_cluster", "resolve_cluster"]
 
 
 def add_cluster_options(parser: argparse.ArgumentParser) -> None:
@@ -35,8 +35,13 @@ def resolve_cluster(arguments: argparse.Namespace) -> KafkaConnection | None:
 
 def find_cluster(directory: Path, file: Path | None) -> KafkaConnection | None:
     """Return the log that the settings name, unless the status is not shared or `directory` is that of `up`."""
-    connection = find_status_log(file)
-    return connection if connection and read_status(directory / "run", "up") is None else None
+    return find_status_log(file) and find_cluster_log(directory, file)
+
+
+def find_cluster_log(directory: Path, file: Path | None) -> KafkaConnection | None:
+    """Return the log that the settings name, unless `directory` is that of `up`."""
+    connection = load_log_connection(file)
+    return connection if connection.bootstrap_servers and read_status(directory / "run", "up") is None else None
 
 
 def follow_cluster(

@@ -55,6 +55,8 @@ def is_replaced(ended: StatusFields, live: Collection[StatusFields]) -> bool:
         return not _count_unserved_shards(live)
     if "mappings" in ended:
         return _get_mappings(ended) <= {name for status in live for name in _get_mappings(status)}
+    if "alarms_watched" in ended:
+        return any("alarms_open" in status for status in live)
     if "slots" in ended:
         return True  # An engine is started by its worker, which is listed itself.
     key = "job" if "job" in ended else "name"

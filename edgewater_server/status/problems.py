@@ -75,7 +75,7 @@ def _find_service_problems(document: StatusReport) -> Iterator[StackProblem]:
     for process in document["processes"]:
         name = process["name"]
         detail = process["detail"]
-        if process["state"] not in ("running", "waiting"):
+        if process["state"] not in ("running", "waiting", "standby"):
             continue
         if detail:
             yield from _explain_blocked_service(document, name, detail)

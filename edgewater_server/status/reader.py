@@ -17,6 +17,7 @@ from edgewater.system.process_state import is_alive, memory_bytes
 from edgewater.system.status_file import STATUS_BYTES_MAX
 from lake.location import locate_lake
 
+from .alarm_summary import find_alarm_service
 from .raw_values import StackObservation, StatusFields
 from .report_types import LakeStats
 
@@ -108,6 +109,8 @@ def read_service_status(directory: Path, name: str) -> tuple[StatusFields, bool]
         alive = observation.alive
     else:
         files, alive = read_status_files(directory)
+    if name == "alarms":
+        name = find_alarm_service(files, alive)
     return files.get(name, {}), alive.get(name, False)
 
 

@@ -27,7 +27,7 @@ _RED = "31"
 _YELLOW = "33"
 _BOLD = "1"
 _PLAIN = ""
-_HEALTHY_STATES = ("running", "starting", "")
+_HEALTHY_STATES = ("running", "standby", "starting", "")
 
 
 def _format_count(value: float | None) -> str:

@@ -29,7 +29,8 @@ def describe_process(name: str, observation: StackObservation, service: StatusFi
         file = None  # The file is from the previous process.
     alive = observation.alive.get(name, False) if file is not None else bool(started_pid)
     age_s = None if file is None else observation.at_s - (as_number(file.get("at")) or 0.0)
-    is_slow = name in _QUERYING_SERVICES or observation.get_remote_service(name) is not None
+    runs_queries = name in _QUERYING_SERVICES or "alarms_watched" in (file or {})
+    is_slow = runs_queries or observation.get_remote_service(name) is not None
     stale_s = SLOW_STALE_S if is_slow else STALE_S
     return {
         "name": name,

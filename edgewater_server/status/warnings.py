@@ -232,7 +232,8 @@ def _has_every_service_checked(now: StackObservation, document: StatusReport) ->
     """Return False while a service restarts: its warnings, and the tables that it declares, are unknown then."""
     services = {as_string(service.get("name")) for service in as_mappings(now.files.get("up", {}).get("services"))}
     return all(
-        process["state"] in ("running", "waiting") and now.files[process["name"]].get("warnings", []) is not None
+        process["state"] in ("running", "waiting", "standby")
+        and now.files[process["name"]].get("warnings", []) is not None
         for process in document["processes"]
         if process["name"] in services
     )

@@ -19,7 +19,7 @@ from lake.internal_snapshot import InternalSnapshot
 from lake.tables.schema import JOB_MEMORY, MERGE_RULE_KEY
 from lake.tables.staging import PositionUpdate, Removal
 
-__all__ = ["ALARMS_JOB", "TOMBSTONE", "StateEntries", "StateStore"]
+__all__ = ["ALARMS_JOB", "TOMBSTONE", "StateEntries", "StateStore", "StateTakenError"]
 
 SCHEMA = pa.schema(
     [
@@ -41,6 +41,10 @@ StateEntries = dict[str, bytes]
 
 A name is a kind followed by JSON: `key ["pump","t"]` for a key's state, or `seq ["pump",123]` for the last seq read.
 """
+
+
+class StateTakenError(RetryError):
+    """Another process has committed the job's state since this one loaded it."""
 
 
 class StateStore:
@@ -79,6 +83,12 @@ class StateStore:
                 raise RetryError(f"transaction {self.transaction} is not visible yet")
         return snapshot
 
+    def check_not_taken(self) -> None:
+        """Raise StateTakenError if the next commit is already known to fail."""
+        position = self._lake.list_positions().get((self._position_name, 0))
+        if position is not None and position.transaction > self.transaction:
+            raise StateTakenError(f"another process runs job {self._job}, too")
+
     def commit(
         self,
         appends: Mapping[str, pa.Table],
@@ -111,7 +121,7 @@ class StateStore:
                 self.transaction = self._lake.commit(self._lake.prepare(appends, [link], removals=planned_removals))
             except FencedError as error:
                 if getattr(error, "reason", "") not in ("files", "schema"):
-                    raise RetryError(f"another process runs job {self._job}, too: {error}") from None
+                    raise StateTakenError(f"another process runs job {self._job}, too: {error}") from None
                 self._lake.publish()
             else:
                 self._version += 1

@@ -13,7 +13,7 @@ connection's `record_bytes_max`. The caller must limit the appends in flight, be
 
 from __future__ import annotations
 
-from .acls import BRIDGE_GROUP
+from .acls import ALARMS_GROUP, BRIDGE_GROUP
 from .client import LogClient, LogRecord, add_time_to_crc32, ensure_topics, record_crc32
 from .kafka_python import LogChangedError, MessageTooLargeError
 from .membership import GroupMembership, MemberSettings
@@ -21,6 +21,7 @@ from .producer import AppendCallback, LogProducer, Producer
 from .topic_reader import OFFSET_METADATA_BYTES_MAX, SourceOffset, TopicReader, TopicRecord
 
 __all__ = [
+    "ALARMS_GROUP",
     "BRIDGE_GROUP",
     "OFFSET_METADATA_BYTES_MAX",
     "AppendCallback",

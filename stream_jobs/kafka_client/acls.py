@@ -33,7 +33,15 @@ from .kafka_python import (
 from .status_topic import STATUS_OPERATIONS
 from .topic_checks import READER_OPERATIONS, WRITER_OPERATIONS
 
-__all__ = ["ADMIN_OPERATIONS", "BRIDGE_GROUP", "SUPER_USERS", "KafkaAclRule", "create_acls", "list_acl_rules"]
+__all__ = [
+    "ADMIN_OPERATIONS",
+    "ALARMS_GROUP",
+    "BRIDGE_GROUP",
+    "SUPER_USERS",
+    "KafkaAclRule",
+    "create_acls",
+    "list_acl_rules",
+]
 
 ADMIN_OPERATIONS = ("Create", "Alter")
 """These are not needed if the topics exist."""
@@ -41,6 +49,8 @@ SUPER_USERS = ("service:log", "service:operator")
 """The principals of the Kafka nodes and of operators."""
 BRIDGE_GROUP = "edgewater-bridges"
 """The consumer group in which bridges divide the shards among themselves."""
+ALARMS_GROUP = "edgewater.alarms"
+"""The group in which alarm services choose their owner. `edgewater-alarms` would be that of a job called `alarms`."""
 
 
 class KafkaAclRule(NamedTuple):
@@ -74,6 +84,8 @@ def list_acl_rules() -> list[KafkaAclRule]:
         )
     rules.append(KafkaAclRule("service:bridge", "Read", "GROUP", BRIDGE_GROUP))
     rules.append(KafkaAclRule("service:mapping", "Read", "GROUP", "edgewater-mapping-", prefix=True))
+    rules += _topic_rules("service:alarms", {LOG_SHARDS: ("Describe", "Read")})
+    rules.append(KafkaAclRule("service:alarms", "Read", "GROUP", ALARMS_GROUP))
     rules += _topic_rules("service:worker", READER_OPERATIONS)
     # A worker deletes the records that every job and group has consumed and that the bridges' checkpoints cover.
     rules += _topic_rules("service:worker", {LOG_BATCHES: ("Delete",), LOG_CHECKPOINTS: ("Describe", "Read")})

@@ -72,6 +72,7 @@ WRITERS = {
 """The functions, classes and modules that write each kind of status, or of object in a status."""
 
 READERS = {
+    "alarm_summary:find_alarm_service": {"file": "alarms | any"},
     "alarm_summary:count_alarm_rules": {"_get_alarm_status": "alarms"},
     "alarm_summary:count_open_alarms": {"_get_alarm_status": "alarms"},
     "alarm_summary:list_open_alarms": {"_get_alarm_status": "alarms", "alarm": "open alarm"},
@@ -79,7 +80,7 @@ READERS = {
     "coverage:find_missing_services": {"status": "worker"},
     "coverage:count_missing_shards": {"file": "bridge", "status": "mapping"},
     "coverage:_count_unserved_shards": {"status": "bridge"},
-    "coverage:is_replaced": {"ended": "bridge | mapping | engine | worker"},
+    "coverage:is_replaced": {"ended": "alarms | bridge | mapping | engine | worker", "status": "alarms"},
     "coverage:_get_mappings": {"status": "mapping", "mapping": "mapping & Kafka mapping & HTTP mapping"},
     "device_stats:read_presence_list": {"observation": "any"},
     "device_stats:_count_entries": {"entry": "device"},
@@ -107,7 +108,7 @@ READERS = {
     "retention:read_retention": {"service": "worker"},
     "service_alerts:parse_alerts": {"document": "alerts", "entry": "alerts"},
     "service_alerts:ServiceAlertWatch.get_new_alerts": {"document": "alerts"},
-    "service_health:describe_process": {"file": "any", "service": "up"},
+    "service_health:describe_process": {"file": "any | alarms", "service": "up"},
     "service_health:_derive_state": {"file": "agent & bridge & mapping & worker"},
     "service_health:_describe_blocker": {"file": "agent | bridge | worker"},
     "service_health:describe_agent_problem": {"file": "agent", "function": "function", "failing": "function"},

@@ -32,6 +32,7 @@ from edgewater_server.alarms.timeline import Timeline
 from lake.commits import Commits, open_commits
 from lake.devices.registry import update_registry
 from lake.tables.schema import READINGS
+from stream_jobs.jobs.state_store import StateTakenError
 from tests.support.processes import edgewater
 from tests.support.wait import DEADLINE_S
 
@@ -175,6 +176,16 @@ class TestThresholdRules:
         stack.start_service().run_once()
         (_, second) = stack.texts()
         assert second.startswith("Over: Boiler 3: temperature above 80 °C, ")
+
+    def test_new_service_fences_the_former_one_before_it_sends_a_waiting_message(self, stack: AlarmSetup) -> None:
+        stack.lake.write({"readings": readings(95, 95, 95, 95, 95)})
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(stack.process._sender, "send_due", lambda *_: None)  # Paused before it sends.
+            stack.process.run_once()
+        stack.start_service().run_once()
+        with pytest.raises(StateTakenError):
+            stack.process.run_once()
+        assert len(stack.texts()) == 1
 
     def test_late_rows_retract_the_alarm_for_those_who_were_notified(self, stack: AlarmSetup) -> None:
         stack.lake.write({"readings": readings(95, 95, 95, 95, every_s=20)})

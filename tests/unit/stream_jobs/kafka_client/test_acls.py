@@ -18,12 +18,13 @@ def granted(service: str) -> set[tuple[str, str]]:
     return {(right.operation, right.name) for right in rules if right.name != LOG_STATUS}
 
 
-def test_services_that_carry_no_rows_may_use_only_the_status_topic() -> None:
+def test_services_that_carry_no_rows_may_use_only_the_status_topic_and_their_group() -> None:
     rules = [right for right in list_acl_rules() if right.name == LOG_STATUS]
     assert {right.operation for right in rules} == {"Describe", "Create", "Read", "Write"}
     readers = {right.service.removeprefix("service:") for right in rules if right.operation == "Read"}
     assert readers == {"alarms", "bridge", "console", "mapping"}
-    assert not any(granted(f"service:{role}") for role in ("alarms", "console", "controller", "gateway", "mqtt"))
+    assert not any(granted(f"service:{role}") for role in ("console", "controller", "gateway", "mqtt"))
+    assert granted("service:alarms") == {("Describe", LOG_SHARDS), ("Read", LOG_SHARDS), ("Read", "edgewater.alarms")}
 
 
 def test_worker_may_read_and_trim_but_not_write() -> None:

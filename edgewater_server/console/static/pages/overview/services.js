@@ -75,7 +75,7 @@ export function Throughput({ overview: { devices, log, lake } }) {
 /** @param {Api.Service} service */
 function stateCell({ state, detail, restarts }) {
   const restarted = restarts ? `, restarted ${restarts === 1 ? "once" : `${formatFixed(restarts)} times`}` : "";
-  const isWell = state === "running" && !detail;
+  const isWell = (state === "running" || state === "standby") && !detail;
   return html`<span class=${isWell ? "" : "bad"}>${state}${detail && [", ", safeText(detail)]}${restarted}</span>`;
 }
 

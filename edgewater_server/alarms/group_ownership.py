@@ -1,0 +1,89 @@
+"""Choose the owner among the alarm services of a cluster, with a consumer group.
+
+A member's name begins with the time at which it applied, and the first name is the owner. So a service that starts or
+returns takes nothing away from one that works, and services need no distinct names to be told apart.
+
+Guarantees: the last assignment stays in force while the log is unreachable. A service that gets none within
+JOIN_TIMEOUT_S, or is refused, is an owner until it gets one.
+"""
+
+from __future__ import annotations
+
+import secrets
+import time
+from collections.abc import Mapping
+
+from edgewater.protocol.topics import LOG_SHARDS
+from stream_jobs.kafka_client import ALARMS_GROUP, GroupMembership, MemberSettings
+from stream_jobs.kafka_connection import KafkaConnection
+
+from .ownership import Role
+
+__all__ = ["GroupOwnership"]
+
+SESSION_TIMEOUT_S = 6.0
+"""The shortest that Kafka allows by default."""
+JOIN_TIMEOUT_S = 15.0
+"""Joining may have to wait until the session of a killed member has timed out."""
+_REFUSED_RETRY_S = 60.0
+
+_ALONE = b"alone"
+_OWNER = b"owner"
+_STANDBY = b"standby"
+
+
+def _assign_roles(members: Mapping[str, bytes]) -> dict[str, bytes]:
+    return dict.fromkeys(members, _STANDBY) | {min(members): _OWNER if len(members) > 1 else _ALONE}
+
+
+class GroupOwnership:
+    """An `Ownership` through the log at `connection`."""
+
+    def __init__(self, connection: KafkaConnection) -> None:
+        self._connection = connection
+        self._member: GroupMembership | None = None
+        self._joined_s = 0.0
+        self._assignment = b""
+        self.problem = ""
+
+    @property
+    def has_standby(self) -> bool:
+        return self._assignment == _OWNER
+
+    def claim(self) -> Role:
+        member = self._member
+        if member is None or (member.failure is not None and time.monotonic() > self._joined_s + _REFUSED_RETRY_S):
+            member = self._member = self._join()
+        if member.failure is not None:
+            self._assignment = b""
+            self.problem = str(member.failure)
+        elif (latest := member.latest) is not None:
+            self._assignment = latest[1]
+            self.problem = ""
+        elif not self.problem and time.monotonic() > self._joined_s + JOIN_TIMEOUT_S:
+            self.problem = f"the log at {self._connection.bootstrap_servers} has not let it join group {ALARMS_GROUP}"
+        if self._assignment == _STANDBY:
+            return Role.STANDBY
+        return Role.OWNER if self._assignment or self.problem else Role.UNDECIDED
+
+    def _join(self) -> GroupMembership:
+        settings = MemberSettings(
+            connection=self._connection,
+            client_id="edgewater-alarms",
+            group=ALARMS_GROUP,
+            topic=LOG_SHARDS,
+            name=f"{time.time_ns():020d}-{secrets.token_hex(4)}",
+            user_data=b"",
+            session_timeout_s=SESSION_TIMEOUT_S,
+        )
+        member = GroupMembership(settings, _assign_roles, changed=lambda: None)
+        member.start()
+        self._joined_s = time.monotonic()
+        return member
+
+    def release(self) -> None:
+        if self._member is not None:
+            self._member.close()
+        self._member = None
+        self._assignment = b""
+        self.problem = ""

@@ -1,0 +1,176 @@
+"""The main loop of `edgewater alarms run`: stand by, run the rules while this is the owner, and write the status.
+
+Guarantees: an owner that stops stores its state before a standby takes over. One that is fenced, or that has lost the
+lake while there is a standby, pauses and then applies again behind the others.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from pathlib import Path
+from typing import Any
+
+from edgewater.errors import RetryError
+from edgewater.system.clock import SystemClock
+from edgewater.system.notices import Notice
+from edgewater.system.status_file import StatusFile
+from edgewater.system.stop_signals import handle_stop_signals
+from edgewater_server.status.reader import open_stack_lake
+from lake.commits import Commits
+from stream_jobs.jobs.state_store import StateTakenError
+from stream_jobs.kafka_connection import KafkaConnection
+
+from .ownership import FileOwnership, Ownership, Role
+from .rule_names import RuleNameWatch
+from .rules_file import RulesFile
+from .service import INTERVAL_S, AlarmService
+
+__all__ = ["run_alarms"]
+
+_log = logging.getLogger("edgewater.alarms")
+
+_BRIEF_FAILURE_S = 10.0
+"""On a busy machine, the lake's leader can take several seconds to publish this service's commit."""
+_POLLS_PER_INTERVAL = 10
+"""How often the service checks for new readings in each INTERVAL_S."""
+_STANDBY_POLL_S = 0.5
+_STEP_BACK_S = 5.0
+"""The pause after giving up the ownership, which keeps two owners from fencing each other all the time."""
+
+
+def run_alarms(file: Path, directory: Path, run_dir: Path | None, name: str, log: KafkaConnection | None) -> int:
+    """Run the service until SIGTERM or SIGINT, and return the exit code. `log` is None unless there is a cluster.
+
+    Raises:
+        SettingsError: the settings file is invalid.
+        StopError: there is no lake.
+    """
+    stopping = threading.Event()
+    handle_stop_signals(stopping.set)
+    rules_file = RulesFile(file, SystemClock())
+    status = StatusFile(run_dir, name)
+    ownership: Ownership = FileOwnership(directory)
+    if log is not None:
+        from .group_ownership import GroupOwnership
+
+        ownership = GroupOwnership(log)
+    with open_stack_lake(directory, create=run_dir is not None, polls=True) as lake:
+        try:
+            _AlarmProcess(rules_file, directory, lake, ownership, status, stopping).run()
+        finally:
+            ownership.release()
+    status.write(state="stopped")
+    return 0
+
+
+class _AlarmProcess:
+    def __init__(
+        self,
+        rules_file: RulesFile,
+        directory: Path,
+        lake: Commits,
+        ownership: Ownership,
+        status: StatusFile,
+        stopping: threading.Event,
+    ) -> None:
+        self._rules_file = rules_file
+        self._directory = directory
+        self._lake = lake
+        self._ownership = ownership
+        self._status = status
+        self._stopping = stopping
+        self._names = RuleNameWatch(lake, lambda: rules_file.rules)
+        self._fields: dict[str, Any] = {}
+        self._failed_s: float | None = None
+
+    def run(self) -> None:
+        self._names.start()
+        while self._wait_for_ownership():
+            if reason := self._run_as_owner():
+                _log.warning("this service stands back: %s", reason)
+                self._write_standby_status("standby")
+                self._ownership.release()
+                self._stopping.wait(_STEP_BACK_S)
+        self._names.close()
+
+    def _wait_for_ownership(self) -> bool:
+        """Return True as the owner, or False if the process is stopping."""
+        has_stood_by = False
+        while not self._stopping.is_set():
+            role = self._ownership.claim()
+            if role is Role.OWNER:
+                if has_stood_by:
+                    _log.info("this service takes over the alarms")
+                return True
+            if role is Role.STANDBY and not has_stood_by:
+                _log.info("another service runs the alarms; this one stands by")
+                has_stood_by = True
+            self._rules_file.reload()
+            self._write_standby_status("standby" if has_stood_by else "starting")
+            self._stopping.wait(_STANDBY_POLL_S)
+        return False
+
+    def _run_as_owner(self) -> str:
+        """Run the rules while this is the owner. Return the reason if it must give up the ownership itself."""
+        # Nothing of an earlier term is used again, because another owner may have changed everything since.
+        service = AlarmService(self._rules_file, self._directory, self._lake)
+        self._fields = {}
+        self._failed_s = None
+        while not self._stopping.is_set() and self._ownership.claim() is Role.OWNER:
+            try:
+                self._run_pass(service)
+            except StateTakenError:
+                return "another alarm service has written to the lake"
+            except RetryError as error:
+                if self._report_lake_failure(error) and self._ownership.has_standby:
+                    return f"a standby may still reach the lake: {error}"
+        try:
+            service.close()
+        except RetryError as error:
+            if self._stopping.is_set() and not isinstance(error, StateTakenError):
+                raise
+            _log.info("the next owner continues from the last stored state: %s", error)
+        return ""
+
+    def _run_pass(self, service: AlarmService) -> None:
+        service.run_once()
+        self._failed_s = None
+        self._fields = service.get_status_fields() | self._names.fields()
+        if self._ownership.problem:
+            text = f"a second alarm service would not stand by, and might repeat messages: {self._ownership.problem}"
+            notice = Notice(level="warning", kind="standby", name="alarms", text=text)
+            self._fields["notices"] = [notice, *self._fields["notices"]]
+        self._write_ready_status()
+        for _ in range(_POLLS_PER_INTERVAL):
+            if self._stopping.wait(INTERVAL_S / _POLLS_PER_INTERVAL) or service.has_work():
+                break
+
+    def _report_lake_failure(self, error: RetryError) -> bool:
+        """Write the status and wait before the next attempt. Return True if the failure is persistent."""
+        # A brief failure is normal while another process publishes this one's commit.
+        self._failed_s = self._failed_s or time.monotonic()
+        is_persistent = time.monotonic() > self._failed_s + _BRIEF_FAILURE_S
+        waiting_for = f"the lake: {error}"
+        if is_persistent and waiting_for != self._fields.get("waiting_for"):
+            _log.warning("alarm evaluation is delayed: %s", error)
+            self._fields["waiting_for"] = waiting_for
+        if is_persistent:
+            self._status.write(**self._fields, ready=False, state="waiting")
+        elif self._fields:
+            self._write_ready_status()
+        self._stopping.wait(INTERVAL_S if is_persistent else INTERVAL_S / _POLLS_PER_INTERVAL)
+        return is_persistent
+
+    def _write_ready_status(self) -> None:
+        # A failing receiver or rule does not keep the service from evaluating the others.
+        self._status.write(**self._fields, ready=True, state="waiting" if self._fields["waiting_for"] else "running")
+
+    def _write_standby_status(self, state: str) -> None:
+        self._status.write(
+            state=state,
+            ready=state == "standby",
+            alarms_watched=len(self._rules_file.rules.alarms),
+            waiting_for=self._rules_file.error[:2000],
+        )

@@ -1,0 +1,106 @@
+"""Of several alarm services, one sends and the others stand by."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from stream_jobs.kafka_client import ensure_topics
+from tests.support.forked import run
+from tests.support.ports import free_port
+from tests.support.processes import edgewater
+from tests.support.services.alarm_services import AlarmServices, alarm_services
+from tests.support.services.log_server import LogServer
+from tests.support.wait import until
+
+
+@pytest.fixture(params=["file lock", "embedded log", pytest.param("Kafka", marks=pytest.mark.extended)])
+def alarms(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[AlarmServices]:
+    if request.param == "file lock":
+        address = ""
+    elif request.param == "Kafka":
+        address = request.getfixturevalue("kafka").bootstrap_servers
+        ensure_topics(address, 1)
+    else:
+        address = request.getfixturevalue("log").bootstrap
+    with alarm_services(tmp_path, address) as services:
+        yield services
+
+
+@pytest.fixture
+def log(tmp_path: Path) -> Iterator[LogServer]:
+    with LogServer(tmp_path / "log") as server:
+        ensure_topics(server.bootstrap, 1)
+        yield server
+
+
+def read_report(alarms: AlarmServices, directory: Path) -> dict[str, Any]:
+    output = run(edgewater("status", "--json", "--dir", directory), env=os.environ | alarms.environment).stdout
+    return dict(json.loads(output))
+
+
+def test_standby_takes_over_after_a_kill_and_each_message_comes_once(alarms: AlarmServices, tmp_path: Path) -> None:
+    first = alarms.start("alarms-b", "running")
+    second = alarms.start("alarms-a", "standby")
+    alarms.raise_alarm("pump-1")
+    alarms.wait_until_stored()
+
+    def summarize_status() -> object:
+        report = read_report(alarms, tmp_path)
+        return report["alarms_open"], {process["name"]: process["state"] for process in report["processes"]}
+
+    until(lambda: summarize_status() == (1, {"alarms-a": "standby", "alarms-b": "running"}), what="both in the status")
+    first.kill()
+    alarms.raise_alarm("pump-2")
+    until(lambda: read_report(alarms, tmp_path)["alarms_open"] == 2, what="the new owner's alarms in the status")
+    assert second.terminate() == 0
+    assert alarms.list_notified() == ["pump-1", "pump-2"]
+
+
+def test_standby_keeps_its_last_valid_rules_for_the_takeover(tmp_path: Path) -> None:
+    with alarm_services(tmp_path) as alarms:
+        first = alarms.start("alarms-1", "running")
+        second = alarms.start("alarms-2", "standby")
+        alarms.rules_file.write_text("[[alarms")
+        until(lambda: "the alarms file is invalid" in second.ready()["waiting_for"])
+        assert first.terminate() == 0
+        alarms.raise_alarm("pump-1")
+
+
+@pytest.mark.extended
+def test_owner_that_was_paused_stands_by_when_it_returns(log: LogServer, tmp_path: Path) -> None:
+    with alarm_services(tmp_path, log.bootstrap) as alarms:
+        first = alarms.start("alarms-1", "running")
+        second = alarms.start("alarms-2", "standby")
+        first.signal(signal.SIGSTOP)
+        alarms.raise_alarm("pump-1")
+        alarms.wait_until_stored()
+        first.signal(signal.SIGCONT)
+        until(lambda: "this one stands by" in first.tail(), what="the former owner to join again")
+        alarms.raise_alarm("pump-2")
+        alarms.wait_for_state(second, "running")
+        assert alarms.list_notified() == ["pump-1", "pump-2"]
+
+
+@pytest.mark.extended
+def test_owner_goes_on_without_the_log(log: LogServer, tmp_path: Path) -> None:
+    with alarm_services(tmp_path, log.bootstrap) as alarms:
+        alarms.start("alarms-1", "running")
+        second = alarms.start("alarms-2", "standby")
+        log.kill()
+        alarms.raise_alarm("pump-1")
+        assert second.ready()["state"] == "standby"
+
+
+@pytest.mark.extended
+def test_service_that_cannot_join_runs_anyway_and_warns(tmp_path: Path) -> None:
+    with alarm_services(tmp_path, f"127.0.0.1:{free_port()}") as alarms:
+        service = alarms.start("alarms", "running")
+        alarms.raise_alarm("pump-1")
+        assert "has not let it join group edgewater.alarms" in service.ready()["notices"][0]["text"]
