@@ -2,6 +2,12 @@
 
 Reports are not acknowledged or resent. The next report replaces a lost one.
 
+A batch is a sign of life too. While batches go out, a healthy report that has been sent twice is repeated only once a
+minute. With a send interval every report is sent, because the reports keep the connection alive.
+
+Guarantees: a connected agent sends a batch or a report at least every REPORT_INTERVAL_S + _BATCH_JITTER_S, or once in
+its send interval. Bridges of every release rely on that to tell whether it is silent.
+
 Limits: a changed problem is reported at once. With a send interval, that happens at most EARLY_REPORTS_MAX times in an
 interval, so that a problem that comes and goes cannot use up a data plan.
 """
@@ -22,6 +28,11 @@ from .problems import ProblemTracker
 __all__ = ["REPORT_INTERVAL_S", "HealthReporter"]
 
 REPORT_INTERVAL_S = 10.0
+_UNCHANGED_INTERVAL_S = 60.0
+_BATCH_JITTER_S = 1.0
+"""The next batch may be this late before a report takes its place."""
+_UNCHANGED_REPORTS = 2
+"""One may be lost, and a bridge needs two to believe that a clock is wrong."""
 _INTERVAL_MIN_S = 1.0
 """The minimum time between two reports, however often the problem changes."""
 EARLY_REPORTS_MAX = 4
@@ -49,11 +60,15 @@ class HealthReporter:
         self._early_report_times_s: list[float] = []
         self._version = _find_agent_version()
         self._reconnects = 0
+        self._may_skip = not send_interval_s
+        self._last_summary: object = None
+        self._unchanged_reports = 0
+        self._reported_at_s = self._batch_sent_s = -math.inf
         self.is_enabled = True
         self.will_wake_again = False
         """Whether the agent is started again within the interval, so that it must be missed if it stays away."""
         self.next_report_s = float("inf")
-        """When the next report is due. The first one is sent on connecting."""
+        """When the next report is due, unless it can be skipped. The first one is sent on connecting."""
         self.other_problem = ""
         """The current problem with the certificate or the functions. The main thread sets it."""
         self.stuck_call = ""
@@ -63,10 +78,19 @@ class HealthReporter:
         """Make a report due, because earlier ones may be lost."""
         self._reconnects = reconnects
         self.next_report_s = now_s
+        self.on_new_bridge()
+
+    def on_new_bridge(self) -> None:
+        """Do not skip the next reports, because this bridge may not have the last one."""
+        self._unchanged_reports = 0
+
+    def on_batch_sent(self) -> None:
+        self._batch_sent_s = self._clock.monotonic_s()
 
     def send_final_report(self, failover: BrokerFailover, now_s: float) -> None:
         """Report a clean shutdown, so that the device is not considered offline. Its backlog is safe in the spool."""
         self.next_report_s = now_s
+        self._may_skip = False
         self.send_if_due(failover, now_s, ended=not self.will_wake_again)
 
     def send_if_due(self, failover: BrokerFailover, now_s: float, *, ended: bool = False) -> None:
@@ -76,12 +100,22 @@ class HealthReporter:
         state = (problem, bool(stuck_call))  # The text of a stuck call changes every second.
         if not failover.usable:
             return
-        if now_s < self.next_report_s:
+        is_quiet = now_s >= max(self._reported_at_s, self._batch_sent_s) + self._interval_s + _BATCH_JITTER_S
+        is_replacing_batch = is_quiet and self._reported_at_s < self._batch_sent_s
+        if now_s < self.next_report_s and not is_replacing_batch:
             if state == self._reported_state or not self._may_report_early(now_s):
                 return
             self._early_report_times_s.append(now_s)
+        is_healthy = state == self._reported_state == ("", False)
         self._reported_state = state
         self.next_report_s = now_s + self._interval_s
+        if (summary := self._summarize(now_s)) != self._last_summary or not is_healthy:
+            self._last_summary = summary
+            self._unchanged_reports = 0
+        if not is_quiet and self._can_skip(now_s):
+            return
+        self._unchanged_reports += 1
+        self._reported_at_s = now_s
         if not self.is_enabled:
             return
         report = health_reports.make_report(
@@ -98,7 +132,21 @@ class HealthReporter:
         )
         failover.publish(self._topic, health_reports.encode_report(report))
 
+    def _summarize(self, now_s: float) -> object:
+        """Return the news in a report. The size of the one batch that is on its way is none, but a clock step is."""
+        spool = self._spool
+        clock_offset_minutes = round((self._clock.time_us() / 1e6 - now_s) / 60)
+        return spool.batches, spool.bytes if spool.batches > 1 else 0, spool.counts.dropped_rows, clock_offset_minutes
+
+    def _can_skip(self, now_s: float) -> bool:
+        return (
+            self._may_skip
+            and self._unchanged_reports >= _UNCHANGED_REPORTS
+            and self._reported_at_s < self._batch_sent_s
+            and now_s < self._reported_at_s + _UNCHANGED_INTERVAL_S
+        )
+
     def _may_report_early(self, now_s: float) -> bool:
         self._early_report_times_s = [at_s for at_s in self._early_report_times_s if at_s > now_s - self._interval_s]
-        reported_at_s = self.next_report_s - self._interval_s
-        return now_s >= reported_at_s + _INTERVAL_MIN_S and len(self._early_report_times_s) < self._early_reports_max
+        is_spaced = now_s >= self._reported_at_s + _INTERVAL_MIN_S
+        return is_spaced and len(self._early_report_times_s) < self._early_reports_max

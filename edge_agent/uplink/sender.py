@@ -373,6 +373,7 @@ class Sender:
         self._problems.clear("answers")
         self.failover.on_bridge_message()
         if message.nonce == acknowledgements.INVITATION:
+            self.health_reporter.on_new_bridge()
             self._send_hello(self.send_window.on_invitation(now_s))
             return
         crash_point("agent.watermark.before")
@@ -461,5 +462,6 @@ class Sender:
             status.messages_resent += 1
             return
         self._sent_up_to[spooled.epoch] = spooled.seq_last
+        self.health_reporter.on_batch_sent()
         status.batches_sent += 1
         status.rows_sent += spooled.rows

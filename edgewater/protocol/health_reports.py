@@ -1,7 +1,8 @@
 """The health report that a device sends to the bridge, with its spool backlog and its current problem.
 
 A device reports on connect, at its interval (10 s or `send_interval_s`), when its problem changes, and when its agent
-shuts down cleanly. No row depends on a report, so reports may be lost, duplicated or delayed.
+shuts down cleanly. Without a send interval, batches may take the place of unchanged reports for a minute. No row
+depends on a report, so reports may be lost, duplicated or delayed.
 
 Limits: a report has at most MESSAGE_BYTES_MAX, and each of its texts at most PROBLEM_CHARACTERS_MAX characters.
 """
@@ -39,9 +40,9 @@ class HealthReport(msgspec.Struct, array_like=True, frozen=True):
     `ended` means that the agent has shut down; older agents never set it. `stuck_call` begins with the name of a
     function that does not return. It is only a warning, and older servers ignore it.
 
-    `interval_s` is the longest time until the next report, or 0 if that is unknown. A device that sleeps between runs
-    reports its wake period, and does not set `ended`. `agent_version` is empty if it is unknown. `reconnects` counts
-    the connections after the first one since the agent started. Older agents send none of these three.
+    `interval_s` is the longest time until the next report or batch, or 0 if that is unknown. A device that sleeps
+    between runs reports its wake period, and does not set `ended`. `agent_version` is empty if it is unknown.
+    `reconnects` counts the connections after the first one since the agent started. Older agents send none of these.
     """
 
     version: int

@@ -10,7 +10,6 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
 
 import pytest
 
@@ -32,99 +31,24 @@ from edge_agent.uplink.mqtt_connection import (
     SendQueueReady,
     SubscriptionResult,
 )
-from edge_agent.uplink.reconnect import FAILBACK_S, ReconnectPolicy
+from edge_agent.uplink.reconnect import FAILBACK_S
 from edge_agent.uplink.send_queue import SendQueue
-from edge_agent.uplink.send_window import SendWindow, SendWindowSettings
-from edge_agent.uplink.sender import INBOX_MAX, Sender
+from edge_agent.uplink.sender import INBOX_MAX
 from edge_agent.uplink.spool_writer import SubmittedBatch
 from edgewater.errors import SettingsError, StopError
 from edgewater.limits import EPOCH_IDLE_S
 from edgewater.protocol import acknowledgements
 from edgewater.protocol.columns import bytes_column
-from edgewater.protocol.health_reports import HealthReport, decode_report
-from edgewater.protocol.load_balancing import parse_endpoints
 from edgewater.protocol.names import epoch_created_s
-from edgewater.protocol.wire import Kind, encode_columns, parse_message_header
+from edgewater.protocol.wire import encode_columns, parse_message_header
 from edgewater.settings.loading import load_settings
-from edgewater.system.clock import ManualClock
-from tests.support.data.spooled import batch, open_spool
+from tests.support.data.spooled import batch
 from tests.support.fakes.fake_connection import FakeConnection
 from tests.support.fakes.identities import TestedAuthority
+from tests.support.fakes.sender_bench import Bench
 from tests.support.wait import DEADLINE_S, until
 
 DAY_S = 86_400.0
-
-
-class Bench:
-    """A sender with a spool on disk and a fake connection."""
-
-    def __init__(
-        self,
-        directory: Path,
-        settings: SpoolSettings,
-        urls: str = "mqtt://user:secret@a",
-        commit_interval_s: float = 0.0,
-        closes: bool = True,
-        send_interval_s: float = 0.0,
-    ) -> None:
-        self.clock = ManualClock()
-        self.answers: list[tuple[object, str]] = []
-        self.published: list[tuple[str, bytes]] = []
-        self.reports: list[HealthReport] = []
-        self.subscriptions: list[tuple[str, str]] = []
-        self.connections: list[FakeConnection] = []
-        self.takes: int | None = None
-        self.spool = open_spool(directory, settings=settings, clock=self.clock)
-        self.sender = Sender(
-            self.spool,
-            SendWindow(SendWindowSettings(), random.Random(1), lambda: b"noncenon"),
-            ReconnectPolicy(parse_endpoints(urls), "random", random.Random(1), send_interval_s=send_interval_s),
-            connect=self.connect,
-            clock=self.clock,
-            answer=lambda token, refused: self.answers.append((token, refused)),
-            subscribed=lambda topic_filter, refused: self.subscriptions.append((topic_filter, refused)),
-            commit_interval_s=commit_interval_s,
-            closes=closes,
-            send_interval_s=send_interval_s,
-        )
-
-    def connect(self, url: str, deliver: Any) -> FakeConnection:
-        """Return a fake connection that records what is published."""
-        self.connections.append(FakeConnection(url, self.carry))
-        self.connections[-1].takes = self.takes
-        return self.connections[-1]
-
-    def carry(self, topic: str, payload: bytes) -> None:
-        """Record a published message. Health reports are kept separately."""
-        if "/report/" in topic:
-            self.reports.append(decode_report(payload))
-        else:
-            self.published.append((topic, payload))
-
-    def connected(self) -> FakeConnection:
-        """Open a connection, and let a bridge respond to its hello."""
-        self.sender.run_once([])
-        connection = self.connections[-1]
-        self.sender.run_once([Connected(connection)])
-        answer = acknowledgements.encode(acknowledgements.make_acknowledgement(b"noncenon", (), 0))
-        self.sender.run_once([MessageReceived(connection, answer)])
-        return connection
-
-    def told(self, connection: FakeConnection, *marks: tuple[int, int]) -> None:
-        """Deliver a bridge's acknowledgements, and advance the clock until they are trimmed."""
-        answer = acknowledgements.make_acknowledgement(b"noncenon", marks, 0)
-        self.sender.run_once([MessageReceived(connection, acknowledgements.encode(answer))])
-        self.clock.advance(1)
-        self.sender.run_once([])
-
-    def closes(self) -> list[int]:
-        """Return the epochs for which a close record was published."""
-        headers = [parse_message_header(payload) for topic, payload in self.published if "/batch/" in topic]
-        return [header.epoch for header in headers if header.kind is Kind.CLOSE]
-
-    def batches(self) -> int:
-        """Return the number of messages that were published as batches."""
-        return sum("/batch/" in topic for topic, _ in self.published)
 
 
 @pytest.fixture
