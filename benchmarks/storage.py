@@ -1,6 +1,6 @@
 """Measure the bytes on disk for each reading, by table, with `readings_1m` as a table and as a view.
 
-    python benchmarks/storage.py [--days 16] [--columns]
+    python benchmarks/storage.py [--days 16] [--interval-s 60] [--columns]
 
 It writes the reference lake as workers do, in one file a day, and lets maintenance merge them. It then switches
 `readings_1m` to a view and back. The sizes are those of the live data files; replaced ones are deleted after an hour.
@@ -48,10 +48,12 @@ def main() -> int:
     """Print one line for each state of the lake."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--days", type=int, default=16)
+    parser.add_argument("--interval-s", type=int, default=60, help="a shorter one gives the same readings in less time")
     parser.add_argument("--columns", action="store_true", help="also print the merged tables' bytes by column")
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder:
-        ReferenceLake(arguments.days, days_per_file=1, is_sorted=False).write(Path(folder))
+        shape = ReferenceLake(arguments.days, days_per_file=1, is_sorted=False, interval_ms=1000 * arguments.interval_s)
+        shape.write(Path(folder))
         with open_commits(folder) as commits:
             _print_tables("as written", commits.snapshot())
             lake.Lake(commits).maintain()

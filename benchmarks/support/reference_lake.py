@@ -57,6 +57,7 @@ class ReferenceLake:
         has_minutes: Whether `readings_1m` is written too.
         is_sorted: Whether files are sorted by device and time, as after compaction, or by time, as workers write them.
         end_day: The day after the last reading, counted from 1970.
+        interval_ms: The time between a device's messages. A "day" is always 1,440 of them.
     """
 
     days: int = 365
@@ -64,6 +65,7 @@ class ReferenceLake:
     has_minutes: bool = True
     is_sorted: bool = True
     end_day: int = field(default_factory=_today)
+    interval_ms: int = _MINUTE_MS
 
     def write(self, directory: Path) -> None:
         """Write the rows to the lake in `directory`, which is created if necessary."""
@@ -83,7 +85,8 @@ class ReferenceLake:
             minute, device = np.divmod(message, len(DEVICES))
         minute += first_day * _MINUTES_PER_DAY
         random = np.random.default_rng(first_day)
-        sent_ms = (self.end_day - self.days) * _DAY_MS + minute * _MINUTE_MS + device * _DEVICE_SPACING_MS
+        sent_ms = self.end_day * _DAY_MS + (minute - self.days * _MINUTES_PER_DAY) * self.interval_ms
+        sent_ms += device * _DEVICE_SPACING_MS * self.interval_ms // _MINUTE_MS
         sent_ms += random.integers(0, 200, len(message))
         received_ms = sent_ms + random.integers(2, 500, len(message))
         row = np.tile(np.arange(len(NAMES), dtype=np.int32), len(message))

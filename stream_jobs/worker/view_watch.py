@@ -2,6 +2,7 @@
 
 The default worker does this, because a job that has only views needs neither a process nor an engine. For the same
 reason it pins the columns of `wide` for the views that work, and it warns of readings that compete for a column.
+It also says when `readings_1m` would be better as a view.
 
 Limits: a view is bound to the columns of its inputs but not run, so an error that only some values cause is not found.
 """
@@ -20,9 +21,11 @@ from lake.commits import Commits
 from lake.derived.catalog import CatalogEntry, sort_by_dependency
 from lake.derived.catalog_listing import list_entries
 from lake.derived.view_pins import record_view_pins
+from lake.doctor.minute_advice import advise_on_minutes
 from lake.internal_snapshot import InternalSnapshot
 from lake.names.references import list_queryable_tables
 from lake.query.wide_view import WIDE
+from lake.tables.minute_view import MINUTES
 from lake.tables.sql_quoting import quote_identifier
 
 from .column_conflicts import list_column_conflicts
@@ -34,6 +37,7 @@ _log = logging.getLogger("edgewater.worker")
 INTERVAL_S = 5.0
 _STORE_CONFLICTS_INTERVAL_S = 300.0
 """Listing the names of readings costs requests in an object store."""
+_ADVICE_INTERVAL_S = 600.0
 _CLOSE_S = 1.0
 _TEXT_CHARACTERS_MAX = 500
 
@@ -48,6 +52,9 @@ class ViewWatch:
         self._conflicts: list[Notice] = []
         self._conflicts_checked: object = None
         self._conflicts_due_s = 0.0
+        self._advice: list[Notice] = []
+        self._advice_due_s = 0.0
+        self._were_minutes_view = False
         self._error = ""
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, name="views", daemon=True)
@@ -60,9 +67,9 @@ class ViewWatch:
         self._thread.join(_CLOSE_S)
 
     def list_notices(self, unmatched_names: Iterable[Mapping[str, Any]] = ()) -> list[Notice]:
-        """Return the warnings. A broken view has none if a warning about a name in its job already gives the cause."""
+        """Return the notices. A broken view has none if a warning about a name in its job already gives the cause."""
         causes = [(name["job"], quote_identifier(name["name"])) for name in unmatched_names]
-        return self._conflicts + [
+        return [*self._conflicts, *self._advice] + [
             notice
             for notice in self._notices
             if not any(job == notice["job"] and cause in notice["text"] for job, cause in causes)
@@ -71,15 +78,16 @@ class ViewWatch:
     def check(self) -> None:
         """Check once. If the lake cannot be read, the last result stays."""
         try:
-            self._check()
+            snapshot = self._lake.snapshot(held=False)
+            self._check(snapshot)
+            self._update_advice(snapshot)
             self._check_conflicts()
         except (EdgewaterError, OSError) as error:
             if str(error) != self._error:
                 _log.warning("cannot check the views of jobs: %s", error)
             self._error = str(error)
 
-    def _check(self) -> None:
-        snapshot = self._lake.snapshot(held=False)
+    def _check(self, snapshot: InternalSnapshot) -> None:
         views = {entry.name: entry for entry in list_entries(snapshot) if entry.kind == "view"}
         inputs = {name for view in views.values() for name in view.reads}
         if WIDE in inputs:
@@ -97,6 +105,14 @@ class ViewWatch:
             self._notices = _find_broken_views(snapshot, views)[:NOTICES_MAX] if views else []
             record_view_pins(self._lake, snapshot)
             self._checked = state
+
+    def _update_advice(self, snapshot: InternalSnapshot) -> None:
+        if time.monotonic() < self._advice_due_s and snapshot.minutes_are_view == self._were_minutes_view:
+            return
+        text = advise_on_minutes(snapshot, time.time_ns() // 1000)
+        self._advice = [{"level": "note", "kind": "disk", "name": MINUTES, "text": text}] if text else []
+        self._advice_due_s = time.monotonic() + _ADVICE_INTERVAL_S
+        self._were_minutes_view = snapshot.minutes_are_view
 
     def _check_conflicts(self) -> None:
         if time.monotonic() < self._conflicts_due_s:

@@ -28,6 +28,7 @@ from lake.user_transactions.minute_switch import MinuteSwitch
 from stream_jobs.engine.erasure import erase_device
 from stream_jobs.engine.registration import register_job
 from stream_jobs.engine.sql_engine import SqlEngine
+from stream_jobs.worker.view_watch import ViewWatch
 from tests.support.data.lake_rows import START_US, readings
 from tests.support.data.minutes import (
     assert_minutes_match_readings,
@@ -298,6 +299,18 @@ class TestAdvice:
         else:
             here.commit({"readings": readings(1, seq=2), "readings_1m": partials_from(at_times(START_US - DAY_US))})
         assert not advise_on_minutes(here.snapshot(), START_US)
+
+    def test_worker_notes_the_advice_until_it_is_followed(self, tmp_path: Path) -> None:
+        with open_commits(tmp_path / "lake", create=True) as commits:
+            ingest(lake.Lake(commits), at_times(round(datetime.now(UTC).timestamp() * 1e6)))
+            watch = ViewWatch(commits)
+            watch.check()
+            (notice,) = watch.list_notices()
+            assert notice["level"] == "note"
+            assert notice["text"].endswith("`edgewater lake minutes view`")
+            switch(lake.Lake(commits), "view")
+            watch.check()
+            assert watch.list_notices() == []
 
     def test_both_doctors_recommend_the_command_and_it_switches(
         self, tmp_path: Path, capsys: pytest.CaptureFixture[str]
