@@ -2,6 +2,7 @@
 
     python benchmarks/alarms.py [--rules 1000] [--devices 10000] [--readings 1000000] [--seconds 80]
     python benchmarks/alarms.py --only latency
+    python benchmarks/alarms.py --only standby [--kafka]
     python benchmarks/alarms.py --quick
 
 `rules` evaluates many rules over a lake with many devices. Each rule covers a tenth of the devices, and a device's
@@ -10,6 +11,9 @@ rules are resolved at its first reading. `registry` changes and lists a large de
 `latency` runs `edgewater up` with default settings, at 10 readings/s and with `--rate` more. It first measures the CPU
 time of the whole stack while all values are normal. Then about five alarms start or end each second. The latency of
 each runs from the log's append time of the reading that caused it (`received_at`) until the webhook has the request.
+
+`standby` runs two services, with a file lock and with a consumer group. After five of ten alarms the owner is killed.
+The time runs from the kill until the webhook has the next alarm. `--kafka` puts the group on Apache Kafka.
 
 The exit status is 1 if a notification is missing or duplicated.
 """
@@ -48,6 +52,10 @@ from lake.commits import open_commits
 from lake.devices.registry import read_registry, update_registry
 from lake.tables.aggregate import partials_from
 from lake.tables.schema import READINGS
+from stream_jobs.kafka_client import ensure_topics
+from tests.support.services.alarm_services import alarm_services
+from tests.support.services.log_server import LogServer
+from tests.support.services.servers import Kafka
 
 BATCH = 100_000
 RULE = """
@@ -272,6 +280,40 @@ def _identify_crossing(message: dict[str, str]) -> tuple[str, str, datetime]:
     return message["reading"], message["event"], datetime.fromisoformat(at)
 
 
+def measure_takeover(label: str, directory: Path, bootstrap_servers: str) -> bool:
+    """Print a row, and return True if each alarm came once."""
+    devices = [f"pump-{number}" for number in range(10)]
+    directory.mkdir()
+    with alarm_services(directory, bootstrap_servers) as alarms:
+        owner = alarms.start("alarms-1", "running")
+        alarms.start("alarms-2", "standby")
+        for device in devices[:5]:
+            alarms.raise_alarm(device)
+        alarms.wait_until_stored()
+        killed_s = time.monotonic()
+        owner.kill()
+        alarms.raise_alarm(devices[5])
+        takeover_s = time.monotonic() - killed_s
+        for device in devices[6:]:
+            alarms.raise_alarm(device)
+        alarms.wait_until_stored()
+    print(row(label, len(alarms.list_notified()), takeover_s, os.getloadavg()[0]), flush=True)
+    return alarms.list_notified() == devices
+
+
+def measure_standby(uses_kafka: bool) -> bool:
+    print(row("the owner is chosen by", "messages for 10 alarms", "seconds after a kill", "load"))
+    print(row(*["---"] * 4))
+    with tempfile.TemporaryDirectory(prefix="edgewater-bench-") as name:
+        folder = Path(name)
+        is_correct = measure_takeover("a file lock", folder / "lock", "")
+        with Kafka(folder / "kafka", folder / "run") if uses_kafka else LogServer(folder / "log") as log:
+            address = log.bootstrap_servers if isinstance(log, Kafka) else log.bootstrap
+            ensure_topics(address, 1)
+            label = "a group on Kafka" if uses_kafka else "a group on the embedded log"
+            return measure_takeover(label, folder / "group", address) and is_correct
+
+
 def main() -> int:
     """Run the selected parts, and return the exit status."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
@@ -280,7 +322,8 @@ def main() -> int:
     parser.add_argument("--readings", type=int, default=1_000_000)
     parser.add_argument("--seconds", type=float, default=80, help="how long alarms start and end, at each load")
     parser.add_argument("--rate", type=int, nargs="+", default=[0, 100_000], help="the additional readings a second")
-    parser.add_argument("--only", choices=("rules", "registry", "latency"))
+    parser.add_argument("--only", choices=("rules", "registry", "latency", "standby"))
+    parser.add_argument("--kafka", action="store_true", help="use Apache Kafka for `standby`")
     parser.add_argument("--quick", action="store_true", help="a few seconds, to see that it works")
     arguments = parser.parse_args()
     if arguments.quick:
@@ -302,6 +345,9 @@ def main() -> int:
         print(row(*["---"] * 8))
         for rate in arguments.rate:
             is_correct &= measure_latency(arguments.seconds, rate)
+        print()
+    if arguments.only in (None, "standby"):
+        is_correct &= measure_standby(arguments.kafka)
         print()
     print("each alarm came once" if is_correct else "WRONG: an alarm is missing, or came twice")
     return 0 if is_correct else 1

@@ -25,7 +25,7 @@ __all__ = ["add_alarms_commands"]
 
 _CONFIG = Path("edgewater.toml")
 _BACKTEST_ROWS_MAX = 100
-_SERVICE_NAME = re.compile(r"[A-Za-z0-9_-]{1,100}")
+_SERVICE_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
 
 
 def add_alarms_commands(parser: argparse.ArgumentParser) -> None:
@@ -190,7 +190,9 @@ def _run(arguments: argparse.Namespace) -> int:
     from edgewater_server.alarms.process import run_alarms
 
     if not _SERVICE_NAME.fullmatch(arguments.name):
-        raise SettingsError(f"invalid name {quote_value(arguments.name)}: use up to 100 letters, digits, - and _")
+        raise SettingsError(
+            f"invalid name {quote_value(arguments.name)}: use up to 100 letters, digits, dots and dashes"
+        )
     cluster = find_cluster(arguments.dir, arguments.config)
     log = find_cluster_log(arguments.dir, arguments.config)
     with share_status(cluster), follow_cluster(arguments.dir, cluster, reads_registry=False):
