@@ -1,6 +1,7 @@
 """Measure what deployments cost: a release to many devices, a changed source file, and an agent that has opted in.
 
     python benchmarks/deployments.py [--devices 1000] [--idle-s 120] [--only fleet|agent]
+    python benchmarks/deployments.py --only large [--large-devices 100000]
     python benchmarks/deployments.py --quick
 
 The real controller and commands run behind Mosquitto, with TLS and the generated topic rules. The release has 1 MB of
@@ -11,6 +12,9 @@ changed source file. The time runs from the start of the command until the contr
 
 agent: three real agents run the same function at the same time, and are compared while nothing changes. One has not
 opted in, one has but runs a hand-copied file, and one has downloaded the release and then the changed source file.
+
+large: a staged rollout of a source file to a tenth of `--large-devices`, and then to all, without a network and on a
+simulated clock (support/large_fleet.py). It takes a quarter of an hour, and so runs only when it is named.
 
 The exit status is 1 unless every device ends with the last revision and every file has its digest.
 """
@@ -24,6 +28,7 @@ import sys
 import tempfile
 import time
 import zipfile
+from concurrent.futures import ProcessPoolExecutor
 from contextlib import closing
 from pathlib import Path
 
@@ -31,6 +36,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.support.chain import raise_file_limit
 from benchmarks.support.deployment_devices import SimulatedDevice, run_devices
+from benchmarks.support.large_fleet import simulate_rollout
 from benchmarks.support.measure import Meter, descendants, group_usage, row, usage
 from benchmarks.support.simulated_devices import device_name
 from edgewater.protocol.deployments import RUNNING, desired_topic
@@ -171,24 +177,41 @@ def measure_agents(fleet: Fleet, idle_s: float) -> None:
     print()
 
 
+def measure_large_fleets(count: int) -> None:
+    kinds = ("messages", "rollout", "status")
+    print(row("devices", "seconds", "messages", f"CPU s: {', '.join(kinds)}", "longest wait, s", "added peak MB"))
+    print(row(*["---"] * 6))
+    for size in (count // 10, count):
+        with tempfile.TemporaryDirectory() as name, ProcessPoolExecutor(1) as pool:
+            cost = pool.submit(simulate_rollout, Path(name), size).result()
+        cpu = ", ".join(f"{cost.cpu_s[kind]:.0f}" for kind in kinds)
+        print(row(size, round(cost.seconds), cost.messages, cpu, cost.delay_s, round(cost.memory_mb)), flush=True)
+    print()
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--devices", type=int, default=1000)
     parser.add_argument("--idle-s", type=float, default=120.0)
-    parser.add_argument("--only", choices=("fleet", "agent"))
+    parser.add_argument("--only", choices=("fleet", "agent", "large"))
+    parser.add_argument("--large-devices", type=int, default=100_000)
     parser.add_argument("--quick", action="store_true", help="10 devices and 1 idle second, to see that it works")
     arguments = parser.parse_args()
     if arguments.quick:
         arguments.devices = 10
+        arguments.large_devices = 50
         arguments.idle_s = 1.0
     raise_file_limit()
-    with tempfile.TemporaryDirectory() as name, fleet_on_mosquitto(Path(name)) as fleet:
-        restore_default_timeout(fleet)
-        write_release(fleet)
-        if arguments.only != "agent":
-            measure_fleet(fleet, arguments.devices)
-        if arguments.only != "fleet":
-            measure_agents(fleet, arguments.idle_s)
+    if arguments.only != "large":
+        with tempfile.TemporaryDirectory() as name, fleet_on_mosquitto(Path(name)) as fleet:
+            restore_default_timeout(fleet)
+            write_release(fleet)
+            if arguments.only != "agent":
+                measure_fleet(fleet, arguments.devices)
+            if arguments.only != "fleet":
+                measure_agents(fleet, arguments.idle_s)
+    if arguments.only == "large" or arguments.quick:
+        measure_large_fleets(arguments.large_devices)
     print("every device runs the last revision")
     return 0
 

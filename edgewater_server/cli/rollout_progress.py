@@ -13,6 +13,7 @@ from collections.abc import Mapping, Sequence
 
 from edgewater.errors import RetryError
 from edgewater.protocol.deployments import AGENT_DEPLOYMENT
+from edgewater.system.pacing import compute_period_s
 from edgewater.text.escaping import escape_text
 from edgewater.text.plurals import count_of
 from edgewater.text.tables import truncate_to_width
@@ -30,10 +31,18 @@ from edgewater_server.controller.client import ControllerClient
 
 from .controller_options import print_line, print_rows
 
-__all__ = ["describe_devices", "explain_unreached", "follow_rollout", "print_dry_run", "report_change"]
+__all__ = [
+    "compute_poll_delay_s",
+    "describe_devices",
+    "explain_unreached",
+    "follow_rollout",
+    "print_dry_run",
+    "report_change",
+]
 
 _POLL_MIN_S = 0.2
 _POLL_MAX_S = 2.0
+_PAUSE_MAX_S = 20.0
 _UNREACHABLE_MAX_S = 120.0
 _NAMES_SHOWN = 3
 _PROBLEMS_SHOWN = 10
@@ -116,7 +125,9 @@ def follow_rollout(client: ControllerClient, name: str, result: ChangeResult) ->
     delay_s = _POLL_MIN_S
     try:
         while True:
+            started_s = time.monotonic()
             status = _fetch_status(client, name, result.revision, printer)
+            took_s = time.monotonic() - started_s
             # An older controller describes its newest revision, whichever is asked for.
             if status.rollout.revision != result.revision and result.changed:
                 printer.print(
@@ -125,11 +136,16 @@ def follow_rollout(client: ControllerClient, name: str, result: ChangeResult) ->
                 return 1
             if (exit_status := printer.update(status)) is not None:
                 return exit_status
-            time.sleep(delay_s)
+            time.sleep(compute_poll_delay_s(delay_s, took_s))
             delay_s = min(1.1 * delay_s, _POLL_MAX_S)
     except KeyboardInterrupt:
         printer.print(f"detached; the rollout goes on, and `edgewater deployments status {name}` shows it")
         raise
+
+
+def compute_poll_delay_s(usual_s: float, took_s: float) -> float:
+    """Return the pause after a request. Describing a large fleet takes seconds, in which no device gets an answer."""
+    return max(usual_s, compute_period_s(took_s, _PAUSE_MAX_S) - took_s)
 
 
 def _fetch_status(client: ControllerClient, name: str, revision: int, printer: _ProgressPrinter) -> DeploymentStatus:

@@ -8,7 +8,6 @@ Limits: a deployment has at most ACTIVE_MAX active rollouts.
 
 from __future__ import annotations
 
-import copy
 from typing import Any
 
 import msgspec
@@ -195,7 +194,7 @@ def _undo_last_change(deployment: Deployment, number: int) -> tuple[list[Revisio
 
 
 def _mark_undone(revision: Revision, reason: str, now: float) -> Revision:
-    rollout = copy.deepcopy(revision.rollout)
+    rollout = revision.rollout.copy()
     if rollout.is_active:
         rollout.roll_back(reason, now)
     else:
@@ -210,7 +209,7 @@ def pause(fleet: Fleet, name: str, user: str, seen: int | None, *, is_console: b
     for revision in deployment.active or [deployment.last_asked]:
         # The console could otherwise take over any pause, and then end it.
         if not (is_console and revision.rollout.state == "paused"):
-            rollout = copy.deepcopy(revision.rollout)
+            rollout = revision.rollout.copy()
             rollout.pause(f"paused by {user}")
             changed.append(replace(revision, rollout=rollout, is_paused_by_console=is_console))
     fleet.commit(name, changed)
@@ -223,7 +222,7 @@ def resume(fleet: Fleet, name: str, seen: int | None, *, is_console: bool) -> No
     for revision in deployment.active or [deployment.last_asked]:
         if is_console and revision.rollout.state == "paused" and not revision.is_paused_by_console:
             raise RejectError(f"the console can only end its own pauses; run: edgewater deployments resume {name}")
-        rollout = copy.deepcopy(revision.rollout)
+        rollout = revision.rollout.copy()
         rollout.resume(fleet.list_progress(revision))
         changed.append(replace(revision, rollout=rollout, is_paused_by_console=False))
     fleet.commit(name, changed)
@@ -249,7 +248,7 @@ def _make_room(fleet: Fleet, name: str, options: Change) -> None:
     for revision in active:
         progress = list(fleet.list_progress(revision).values())
         if len(progress) == 1 and not revision.rollout.stages and revision.rollout.state == "running":
-            rollout = copy.deepcopy(revision.rollout)
+            rollout = revision.rollout.copy()
             rollout.skip_stages(fleet.get_now())
             fleet.commit_rollout(revision, rollout)
             return
@@ -284,7 +283,7 @@ def _revise(
         if (repeated := _find_repeated(fleet, deployment, revision, replaced)) is not None:
             return ChangeResult(revision=repeated.number, changed=False, devices=devices)
         for old in replaced:
-            rollout = copy.deepcopy(old.rollout)
+            rollout = old.rollout.copy()
             rollout.supersede(revision.number, fleet.get_now())
             changed.insert(0, replace(old, rollout=rollout))
     if not dry_run:

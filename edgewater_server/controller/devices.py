@@ -4,7 +4,7 @@ A device is online until it reports that it is stopping, or has been silent for 
 to report. Silence does not count during the device's `send_interval_s`, while the controller itself is away from the
 brokers, or in the first SETTLE_S after it has connected.
 
-Limits: there are at most DEVICES_MAX devices. A changed state is stored within seconds, and mere signs of life every
+Limits: there are at most `devices_max` devices. A changed state is stored within seconds, and mere signs of life every
 few minutes. Losing either does no harm, because the device reports again.
 """
 
@@ -18,9 +18,8 @@ import msgspec
 from edgewater.errors import LimitError
 from edgewater.protocol.deployments import AGENT_DEPLOYMENT, FAILED, DeploymentReport, Report
 
-__all__ = ["CONFIRM_S", "DEVICES_MAX", "SETTLE_S", "Device", "DeviceTable", "StoredDevice"]
+__all__ = ["CONFIRM_S", "SETTLE_S", "Device", "DeviceTable", "StoredDevice"]
 
-DEVICES_MAX = 20_000
 _FAILURES_KEPT = 8
 SETTLE_S = 60.0
 CONFIRM_S = 10.0
@@ -75,6 +74,7 @@ class DeviceTable:
     """All devices by name, and which of them differ from the store."""
 
     offline_after_s: float
+    devices_max: int
     by_name: dict[str, Device] = field(default_factory=dict)
     changed: set[str] = field(default_factory=set)
     """The devices whose state has changed, or that were forgotten."""
@@ -91,9 +91,11 @@ class DeviceTable:
         device = self.by_name.get(name)
         is_news = device is None or not device.online or _summarize(device.report) != _summarize(report)
         if device is None:
-            if len(self.by_name) >= DEVICES_MAX:
-                advice = "retire unused ones with `edgewater devices remove`"
-                raise LimitError("the number of devices with deployments", len(self.by_name) + 1, DEVICES_MAX, advice)
+            if len(self.by_name) >= self.devices_max:
+                advice = "raise [controller] devices_max, or retire unused devices with `edgewater devices remove`"
+                raise LimitError(
+                    "the number of devices with deployments", len(self.by_name) + 1, self.devices_max, advice
+                )
             device = self.by_name[name] = Device(name, report, now_at, online=True)
         device.report = report
         device.broker = broker

@@ -6,7 +6,6 @@ controller continues from there.
 
 from __future__ import annotations
 
-import copy
 import logging
 import random
 from collections import defaultdict
@@ -23,6 +22,7 @@ from .plans import DevicePlan, is_changed_by_rollout, plan_device
 from .registry import Registry
 from .revisions import Deployment, Revision
 from .rollout import DeviceProgress, Rollout
+from .settings import DEVICES_MAX
 from .signing import Signer
 from .specs import Spec
 from .store import Store
@@ -38,7 +38,9 @@ log = logging.getLogger("edgewater.controller")
 class Fleet:
     """Everything that the controller knows. No device has a plan until the registry has been read."""
 
-    def __init__(self, store: Store, signer: Signer, clock: Clock, offline_after_s: float) -> None:
+    def __init__(
+        self, store: Store, signer: Signer, clock: Clock, offline_after_s: float, devices_max: int = DEVICES_MAX
+    ) -> None:
         self.store = store
         self.signer = signer
         self.clock = clock
@@ -47,7 +49,7 @@ class Fleet:
             by_name[revision.deployment].append(revision)
         self._restored_at = store.load_restored_at()
         self.deployments = {name: self._create_deployment(name, revisions) for name, revisions in by_name.items()}
-        self.devices = DeviceTable(offline_after_s)
+        self.devices = DeviceTable(offline_after_s, devices_max)
         for stored in store.load_devices():
             self.devices.by_name[stored.name] = Device(*astuple(stored))
         self.registry: Registry | None = None
@@ -177,7 +179,7 @@ class Fleet:
         """Count the verdicts of each active rollout, and act on them. Raise RetryError if that cannot be stored."""
         for name in list(self.deployments):
             for revision in self.deployments[name].active:
-                rollout = copy.deepcopy(revision.rollout)
+                rollout = revision.rollout.copy()
                 if rollout.advance(self.list_progress(revision), self.get_now(), generator):
                     self.commit_rollout(revision, rollout)
 

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
+from edgewater.system.pacing import compute_period_s
 from edgewater.text.plurals import count_of
 from stream_jobs.service_alerts import ServiceAlertLog
 
@@ -38,6 +40,16 @@ class DeploymentHealth:
         self._conditions: list[_Condition] = []
         self._alerts = ServiceAlertLog()
         self._failed: dict[str, list[DeviceDeployment]] = {}
+        self._update_at_s = -math.inf
+        self.is_outdated = True
+
+    def update_if_due(self, fleet: Fleet) -> None:
+        """Update the fields if they are outdated, but spend at most a tenth of the time on that."""
+        now_s = fleet.clock.monotonic_s()
+        if self.is_outdated and fleet.registry is not None and now_s >= self._update_at_s:
+            self.is_outdated = False
+            self.update(fleet)
+            self._update_at_s = now_s + compute_period_s(fleet.clock.monotonic_s() - now_s)
 
     def update(self, fleet: Fleet) -> None:
         """Look at all deployments. This takes time in proportion to the number of devices."""

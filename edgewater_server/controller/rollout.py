@@ -13,6 +13,7 @@ from collections.abc import Mapping
 from typing import Literal, NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from edgewater.errors import RejectError
 from edgewater.protocol.deployments import (
@@ -101,6 +102,14 @@ class Rollout(msgspec.Struct, omit_defaults=True):
     @property
     def is_active(self) -> bool:
         return self.state in ("running", "paused")
+
+    def copy(self) -> Rollout:
+        """Return a copy that can be advanced. With many devices, `copy.deepcopy()` would take seconds."""
+        stages = [
+            replace(stage, members={name: replace(member) for name, member in stage.members.items()})
+            for stage in self.stages
+        ]
+        return replace(self, stages=stages, stuck=list(self.stuck))
 
     def includes(self, device: str) -> bool:
         """Return True if `device` must get this revision, and False if it must get the last completed one."""

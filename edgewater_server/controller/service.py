@@ -65,7 +65,7 @@ def run_controller(settings: ControllerSettings, ready: Callable[[str], None]) -
         open_listener(settings.host, settings.port) as listener,
         contextlib.closing(Store(Path(settings.dir).expanduser())) as store,
     ):
-        fleet = Fleet(store, signer, SystemClock(), settings.offline_after_s)
+        fleet = Fleet(store, signer, SystemClock(), settings.offline_after_s, settings.devices_max)
         asyncio.run(_Service(settings, identity, fleet, listener).run(ready))
     return 0
 
@@ -85,7 +85,6 @@ class _Service:
         app = ControllerApp(fleet, self._watcher, functools.partial(fetch_device_log, settings.gateway, identity))
         self._server = WebServer(app, server_context(identity), _SHUTDOWN_TIMEOUT_S)
         self._health = DeploymentHealth()
-        self._has_news = True
         self._status = StatusFile(settings.run_dir or None, "controller")
         self._status_at_s = 0.0
         self._started_s = time.monotonic()
@@ -139,7 +138,8 @@ class _Service:
         if self._fleet.reload_identity():
             self._server.close_connections()
         is_current = not self._watcher.problem
-        self._has_news |= self._reconciler.tick(is_connected=self._pool.connected, is_registry_current=is_current)
+        if self._reconciler.tick(is_connected=self._pool.connected, is_registry_current=is_current):
+            self._health.is_outdated = True
         if time.monotonic() >= self._status_at_s or not self._is_ready:
             self._status_at_s = time.monotonic() + _STATUS_INTERVAL_S
             self._write_status()
@@ -147,9 +147,7 @@ class _Service:
     def _write_status(self) -> None:
         fleet = self._fleet
         self._is_ready = self._pool.connected and fleet.registry is not None
-        if self._has_news and fleet.registry is not None:
-            self._has_news = False
-            self._health.update(fleet)
+        self._health.update_if_due(fleet)
         if time.monotonic() > self._started_s + _START_S and self._obstacle != (obstacle := self._describe_obstacle()):
             self._obstacle = obstacle
             if obstacle and not obstacle.startswith("MQTT"):  # A connection logs its own problems.

@@ -7,9 +7,10 @@ from dataclasses import dataclass
 from edgewater.protocol.mqtt_url import MQTT_URL_DEFAULT
 from edgewater.settings.loading import setting
 
-__all__ = ["PORT", "ControllerSettings"]
+__all__ = ["DEVICES_MAX", "PORT", "ControllerSettings"]
 
 PORT = 8444
+DEVICES_MAX = 20_000
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -31,5 +32,11 @@ class ControllerSettings:
         help="time without a report after which a device counts as offline, beyond its send_interval_s",
         minimum=2,
         maximum=86_400,
+    )
+    devices_max: int = setting(
+        DEVICES_MAX,
+        help="maximum number of devices that accept deployments; further ones are ignored",
+        minimum=1,
+        maximum=1_000_000,
     )
     run_dir: str = setting("", help="folder for the status file; empty: none is written")

@@ -16,8 +16,8 @@ __all__ = ["describe_agent_problem", "describe_process", "find_process_problems"
 STALE_S = 5.0
 SLOW_STALE_S = 15.0
 """The limit for a status that comes through the log, which is a few seconds old at best, and for _QUERYING_SERVICES."""
-_QUERYING_SERVICES = ("alarms", "console")
-"""These run users' queries, which may delay their status for seconds."""
+_QUERYING_SERVICES = ("alarms", "console", "controller")
+"""These run users' queries or describe whole fleets, which may delay their status for seconds."""
 DISK_FULL_BYTES = 2 * STATUS_BYTES_MAX
 
 

@@ -63,6 +63,14 @@ class Authority:
         """The authority's certificate."""
         return self._certificate.public_bytes(serialization.Encoding.PEM)
 
+    def sign_client(self, common_name: str) -> str:
+        """Return a certificate for a key that is thrown away, without writing any file."""
+        key = ec.generate_private_key(ec.SECP256R1())
+        now = dt.datetime.now(dt.UTC)
+        builder = self._builder(common_name, key.public_key(), now - _DAY, now + _DAY)
+        certificate = builder.issuer_name(self._certificate.subject).sign(self._key, hashes.SHA256())
+        return certificate.public_bytes(serialization.Encoding.PEM).decode()
+
     def identity(
         self,
         directory: Path,

@@ -9,6 +9,7 @@ import { now } from "./time.js";
 /** @import { ApiError } from "./api.js" */
 
 const RETRY_S = 10;
+const SLOW_PAUSE_MAX_S = 20;
 
 const ticks = new Store(0);
 setInterval(() => ticks.set(ticks.value + 1), 1000);
@@ -90,7 +91,9 @@ export function useRequest(load, dependencies, { refreshS, staleTitle = NOT_UPDA
   async function follow(signal) {
     let hasAnswer = false;
     for (let isQuiet = false; latestLoad.current && !signal.aborted; isQuiet = true) {
+      const startedMs = performance.now();
       const outcome = await settle(whileLoading(latestLoad.current(), { isQuiet }));
+      const tookS = (performance.now() - startedMs) / 1000;
       if (signal.aborted) {
         return;
       }
@@ -104,7 +107,7 @@ export function useRequest(load, dependencies, { refreshS, staleTitle = NOT_UPDA
       if (hasAnswer && !refreshS) {
         return;
       }
-      await pause(choosePause(refreshS, outcome.error));
+      await pause(choosePause(refreshS, outcome.error, tookS));
     }
   }
 
@@ -123,10 +126,11 @@ export function useRequest(load, dependencies, { refreshS, staleTitle = NOT_UPDA
 /**
  * @param {number | undefined} refreshS
  * @param {ApiError | undefined} error
+ * @param {number} tookS A slow answer, such as the state of 100,000 devices, must not keep its server busy.
  */
-function choosePause(refreshS, error) {
+function choosePause(refreshS, error, tookS) {
   const usualS = refreshS ?? RETRY_S;
-  return error ? Math.min(usualS, RETRY_S) : usualS;
+  return error ? Math.min(usualS, RETRY_S) : Math.max(usualS, Math.min(4 * tookS, SLOW_PAUSE_MAX_S));
 }
 
 /**

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from edgewater.protocol.deployments import Chunk, ChunkRefusal, ChunkRequest
 from edgewater.protocol.releases import describe_blob
-from edgewater_server.controller import downloads
+from edgewater_server.controller import changes, downloads
+from edgewater_server.controller.api_types import ConfigRequest
 from tests.support.fakes.controlled_fleet import ControlledFleet
 
 V1, V2 = describe_blob(b"v1").digest, describe_blob(b"v2").digest
@@ -37,6 +38,7 @@ def test_lost_file_is_refused_with_the_reason(fleet):
 def test_further_devices_wait_until_a_download_ends_or_is_abandoned(fleet, monkeypatch):
     names = ["pump-1", "pump-2"]
     monkeypatch.setattr(downloads, "DOWNLOADS_MAX", len(names))
+    monkeypatch.setattr(downloads, "SMALL_FILE_BYTES", 0)
     for name in names:
         fleet.add(name)
     fleet.deploy("v1", to="all", now=True)
@@ -51,7 +53,9 @@ def test_further_devices_wait_until_a_download_ends_or_is_abandoned(fleet, monke
     assert isinstance(request(fleet, "north-2", V1), Chunk)
 
 
-def test_devices_ask_again_later_the_more_of_them_wait(fleet):
+def test_devices_ask_again_later_the_more_of_them_wait(fleet, monkeypatch):
+    monkeypatch.setattr(downloads, "SMALL_FILE_BYTES", 0)
+    monkeypatch.setattr(downloads, "WAITING_MAX", 1000)
     names = [f"pump-{number}" for number in range(downloads.DOWNLOADS_MAX + 300)]
     for name in names:
         fleet.add(name)
@@ -59,3 +63,25 @@ def test_devices_ask_again_later_the_more_of_them_wait(fleet):
     refusals = [request(fleet, name, V1) for name in names][downloads.DOWNLOADS_MAX :]
     assert max(refusal.retry_after_s for refusal in refusals[:50]) <= 3
     assert min(refusal.retry_after_s for refusal in refusals[-50:]) > 3
+
+
+def test_small_file_needs_no_slot(fleet, monkeypatch):
+    monkeypatch.setattr(downloads, "DOWNLOADS_MAX", 0)
+    fleet.deploy("v1", to="all", now=True)
+    assert request(fleet, "north-1", V1) == Chunk(V1, 0, b"v1")
+
+
+def test_new_release_is_announced_only_as_fast_as_it_is_downloaded_but_other_changes_at_once(fleet, monkeypatch):
+    fleet.deploy("v1", name="meter", to="south-1", now=True)
+    monkeypatch.setattr(downloads, "WAITING_MAX", 1)
+    north = fleet.devices["north-1"]
+    north.online = False  # It is told first, and does not finish.
+    fleet.deploy("v2", to="all", now=True)
+    assert fleet.get_sources() == {}
+    changes.configure(fleet.state, "meter", "anna", ConfigRequest(values={"limit": 5}, to="all", now=True))
+    fleet.run()
+    assert fleet.devices["south-1"].desired["meter"].config == {"limit": 5}
+    assert "north-2" not in fleet.get_sources()
+    north.online = True
+    fleet.run(15)
+    assert fleet.get_status().states == {"running": 3}

@@ -172,13 +172,14 @@ def test_device_that_reports_its_stop_is_offline_at_once_until_it_reports_again(
     assert fleet.get_status().states == {"running": 1, "trial": 2}
 
 
-def test_new_device_is_refused_while_the_table_is_full(fleet, monkeypatch, caplog):
-    monkeypatch.setattr("edgewater_server.controller.devices.DEVICES_MAX", 4)
+def test_new_device_is_refused_while_the_table_is_full(fleet, caplog):
+    fleet.state.devices.devices_max = 4
     fleet.add("fourth")
     fleet.add("fifth")
     fleet.deploy("v1", to="all", now=True)
     assert (fleet.get_status().states, "fifth" in fleet.get_sources()) == ({"running": 4}, False)
     assert "ignored the report of fifth" in caplog.text
+    assert "raise [controller] devices_max" in caplog.text
     assert "edgewater devices remove" in caplog.text
 
 

@@ -465,3 +465,17 @@ def test_metered_device_is_neither_asked_nor_offline_during_its_interval(fleet):
     device.online = False
     fleet.run(120)
     assert not fleet.state.devices.by_name[name].online
+
+
+def test_slow_pass_over_the_fleet_is_followed_by_a_pause(fleet, monkeypatch):
+    passes_s = []
+
+    def take_a_second(_generator):
+        passes_s.append(fleet.clock.monotonic_s())
+        fleet.clock.advance(1)
+
+    monkeypatch.setattr(fleet.state, "advance_rollouts", take_a_second)
+    for _ in range(25):
+        fleet.clock.advance(1)
+        fleet.reconciler.tick(is_connected=True, is_registry_current=True)
+    assert [round(at_s - passes_s[0]) for at_s in passes_s] == [0, 10, 20]
