@@ -180,7 +180,7 @@ services:
     command: >-
       worker run --job /config/heat.py --maintenance false --config /config/edgewater.toml --run-dir edgewater-data/run
 
-  alarms:
+  alarms: &alarms
     <<: *service
     command: alarms run --config /config/edgewater.toml --run-dir edgewater-data/run
     networks: [services, outside]
@@ -189,6 +189,16 @@ services:
     volumes:
       - ./config:/config:ro,z
       - alarms:/data
+      - alarms-certificate:/certificates/alarms:ro
+
+  # A standby for the alarms. It starts only if it is named, or with COMPOSE_PROFILES=standby.
+  alarms-2:
+    <<: *alarms
+    profiles: [standby]
+    command: alarms run --name alarms-2 --config /config/edgewater.toml --run-dir edgewater-data/run
+    volumes:
+      - ./config:/config:ro,z
+      - alarms-2:/data
       - alarms-certificate:/certificates/alarms:ro
 
   # It needs [[mappings]] in the settings, and starts only with COMPOSE_PROFILES=mapping.
@@ -296,6 +306,7 @@ networks:
 volumes:
   # The state of one service each.
   alarms:
+  alarms-2:
   boiler-1:
   boiler-2:
   boiler-3:

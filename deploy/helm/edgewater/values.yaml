@@ -91,6 +91,7 @@ mapping:
 
 alarms:
   enabled: false  # It needs [[alarms]] in the settings.
+  replicas: 1  # Further ones are standbys. Upgrade from 0.2 before you add one.
   identitySecret: ""  # For receivers that call functions. It is mounted at /secrets/identity.
   storage: {size: 1Gi, className: ""}
   resources:  # Measured: 49 MB and its libraries.
@@ -132,6 +133,6 @@ controller:
   mqttSecret: ""
   storage: {size: 5Gi, className: ""}  # Revisions, releases and secrets. Back it up.
   service: {type: ClusterIP, annotations: {}}
-  resources:  # Measured: 62 MB, and a short-lived process that reads the registry.
+  resources:  # Measured: 62 MB with 1,000 devices, and a short-lived process that reads the registry.
     requests: {cpu: 100m, memory: 128Mi}
     limits: {memory: 512Mi}

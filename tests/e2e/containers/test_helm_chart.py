@@ -139,6 +139,15 @@ def test_the_chart_passes_strict_lint(tmp_path: Path) -> None:
         run(tmp_path, "helm", "lint", "--strict", CHART, "--values", "-", stdin=json.dumps(values))
 
 
+def test_replicas_of_alarms_are_named_after_their_pods(tmp_path: Path) -> None:
+    manifests = render(tmp_path, MINIMAL | {"settings": SETTINGS, "alarms": {"enabled": True, "replicas": 2}})
+    alarms = {item["kind"]: item["spec"] for item in manifests if item["metadata"]["name"].endswith("-alarms")}
+    assert alarms.keys() == {"StatefulSet", "PodDisruptionBudget"}
+    assert alarms["StatefulSet"]["replicas"] == 2
+    arguments = alarms["StatefulSet"]["template"]["spec"]["containers"][0]["args"]
+    assert arguments[:4] == ["alarms", "run", "--name", "$(POD_NAME)"]
+
+
 def test_settings_may_take_a_password_from_the_environment(tmp_path: Path) -> None:
     settings = '[mail]\npassword = "env:MAIL_PASSWORD"\n[to.a]\npassword = "file:a.txt"\n'
     manifests = render(tmp_path, MINIMAL | {"settings": settings})
