@@ -4,7 +4,8 @@
     python benchmarks/queries.py --quick
 
 Both keep their connection open. Each query runs on Edgewater and then on DuckDB, and ratios are taken between these
-adjacent runs. Edgewater looks up the newest snapshot every time. "After a commit" is the first query on a new snapshot.
+adjacent runs. Edgewater looks up the newest snapshot every time. "After a commit" is the first query on a new snapshot,
+with a text that has not been checked yet. Its ratio is to the same query when it is repeated at once.
 `--dir` keeps the lake for the next run.
 
 The exit status is 1 if the results differ. The run needs 0.5 GB of disk.
@@ -33,7 +34,7 @@ from lake.lazy_imports.deferred_pandas import defer_pandas_import
 
 DEVICES = 1000
 DAYS_BEFORE = 70
-COMMITS = 3
+COMMITS = 7
 _WIDE = """(SELECT device, ts, max(value) FILTER (name = 'humidity') AS humidity,
     max(value) FILTER (name = 'temperature') AS temperature FROM readings GROUP BY device, ts)"""
 
@@ -66,11 +67,14 @@ def timed(ask: Callable[[], pa.Table]) -> tuple[float, float, pa.Table]:
     return (time.process_time() - cpu_s) * 1000, (time.perf_counter() - began_s) * 1000, answer
 
 
-def after_a_commit(here: lake.Lake, sql: str) -> float:
-    """CPU milliseconds of the first question over a new snapshot."""
+def after_a_commit(here: lake.Lake, sql: str) -> tuple[float, float]:
+    """Return the CPU milliseconds of the first query on a new snapshot, and their ratio to those of a repeated one."""
     ts = pa.array([START_S * 1_000_000], pa.timestamp("us", tz="UTC"))
     here.commit({"readings": pa.table({"ts": ts, "device": ["new"], "name": ["temperature"], "value": [20.0]})})
-    return timed(lambda: here.query(sql).arrow())[0]
+    new_sql = f"{sql} -- {time.monotonic_ns()}"
+    first_ms = timed(lambda: here.query(new_sql).arrow())[0]
+    repeated_ms = timed(lambda: here.query(new_sql).arrow())[0]
+    return first_ms, first_ms / repeated_ms
 
 
 def measured(here: lake.Lake, fleet: Fleet, runs: int) -> bool:
@@ -98,12 +102,13 @@ def measured(here: lake.Lake, fleet: Fleet, runs: int) -> bool:
     print(
         row(
             f"{fleet.readings:,} readings", "CPU ms", "DuckDB's", "ratio", "ms", "DuckDB's", "ratio",
-            "CPU ms after a commit",
+            "CPU ms after a commit", "ratio to a repeated query",
         )
     )  # fmt: skip
-    print(row(*["---"] * 8))
+    print(row(*["---"] * 9))
     for name, sql in questions(fleet).items():
-        print(row(name, *figures[name], median(after_a_commit(here, sql) for _ in range(COMMITS))))
+        commits = [after_a_commit(here, sql) for _ in range(COMMITS)]
+        print(row(name, *figures[name], *map(median, zip(*commits, strict=True))))
     return right
 
 

@@ -1,6 +1,6 @@
 """Cache DuckDB instances for reuse, because setting one up takes longer than most queries.
 
-An instance has views of the lake's tables as of one snapshot, which is the state of all tables at one moment.
+An instance has views of the lake's tables as of the snapshot of its last query.
 
 One query at a time borrows an instance, together with its temporary folder. The first query uses the instance's root
 connection, and each later one gets a connection of its own. The instance is cached afterwards only if the query was
@@ -23,7 +23,7 @@ import re
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from threading import Lock, Thread
 from time import monotonic, sleep
@@ -65,11 +65,13 @@ class BorrowedDatabase:
     """A DuckDB instance that one query is using.
 
     `is_new` means that its views still have to be created. The query sets `is_reusable` when it has finished cleanly.
+    `views` stays with the instance, and has what each view was created from, by name.
     """
 
     connection: Any
     spill: Path
     is_new: bool
+    views: dict[str, object]
     is_reusable: bool = False
 
 
@@ -80,6 +82,7 @@ class _CachedDatabase:
     spill: Path
     expires_at_s: float
     used_at_s: float = 0.0
+    views: dict[str, object] = field(default_factory=dict)
 
 
 @dataclass(slots=True)
@@ -134,7 +137,8 @@ def borrow_database(
                 entry = _CachedDatabase(key, connect(), spill, monotonic() + AGE_MAX_S)
         # A new instance lends its root connection. A cached one lends a fresh connection, so that per-connection
         # settings of earlier queries, such as the seed of random(), do not apply.
-        borrowed = BorrowedDatabase(entry.connection if is_new else entry.connection.cursor(), entry.spill, is_new)
+        connection = entry.connection if is_new else entry.connection.cursor()
+        borrowed = BorrowedDatabase(connection, entry.spill, is_new, entry.views)
         try:
             yield borrowed
         except BaseException:

@@ -1,10 +1,13 @@
 """Run one read-only SELECT on a snapshot's tables.
 
 Each query has an in-memory DuckDB instance to itself, in which every table is a view over exactly the snapshot's files.
-The instance may come from an earlier query on the same files (see `connection_cache.py`). It is locked down before the
-first query (see `instance_setup.py`): no other file can be opened, nothing can be loaded or attached, Python variables
-are not visible as tables, and settings cannot change. So any SQL can only read these tables. `run_internal_query()` is
-for SQL that Edgewater wrote, and `stream_file_query()` for the local files of the user who runs `edgewater import`.
+The instance may come from an earlier query (see `connection_cache.py`). It is locked down before the first query (see
+`instance_setup.py`): no other file can be opened, nothing can be loaded or attached, Python variables are not visible
+as tables, and settings cannot change. So any SQL can only read these tables.
+
+SQL that can reach files only through those views (see `table_access.py`) gets an instance that may open all files of
+the lake's tables. After a commit, that instance needs only new views. `run_internal_query()` is for SQL that Edgewater
+wrote, and `stream_file_query()` for the local files of the user who runs `edgewater import`.
 
 Ctrl-C, the time limit and `QueryLimits.cancel` stop a query immediately.
 
@@ -31,17 +34,20 @@ from lake.query.instance_setup import (
     create_temporary_views,
     create_views,
     create_views_and_lock_down,
+    describe_view,
     list_table_roots,
+    needs_macros,
     register_arrow_sources,
     set_timezone,
+    update_views,
 )
 from lake.query.limits import MEMORY_BYTES_MIN, QueryLimits
 from lake.query.local_buckets import needs_local_buckets
-from lake.query.macros import uses_macros
-from lake.query.relations import Relation, build_view_definitions
+from lake.query.relations import Relation, build_view_definitions, list_view_names
 from lake.query.result import Result
 from lake.query.spill import spill_folder
 from lake.query.statement import BATCH_ROWS, FileStatement, QueryParameters, Statement
+from lake.query.table_access import reads_only_views
 from lake.tables.sql_quoting import quote_identifier
 
 __all__ = [
@@ -77,6 +83,20 @@ class _CheckedKey:
     def accepts(self, other: object) -> bool:
         """Return True if the instance `other` can run this key's queries. One that reads no file needs no `roots`."""
         return isinstance(other, _CheckedKey) and self in (other, replace(other, roots=()))
+
+
+@dataclass(frozen=True, slots=True)
+class _ViewsKey:
+    """Identifies an instance for SQL that reads only views, and which may open the files in the folders `roots`.
+
+    All its `views` are brought up to date for each query, so none is left over from another snapshot. Queries that
+    read other `tables` get another instance, so that they do not replace each other's views in turn.
+    """
+
+    roots: tuple[str, ...]
+    views: tuple[str, ...]
+    tables: tuple[str, ...]
+    settings: object
 
 
 class BatchStream(Protocol):
@@ -140,10 +160,12 @@ def stream_query(
                     register_arrow_sources(instance.connection, relations)
                     if is_checked:
                         create_temporary_views(instance, relations, limits)
+                    elif isinstance(key, _ViewsKey):
+                        update_views(instance, relations, limits, sql)
                     elif instance.is_new:
-                        create_views_and_lock_down(
-                            instance.connection, relations, str(instance.spill), limits, windows=uses_macros([sql])
-                        )
+                        spill = str(instance.spill)
+                        windows = needs_macros(sql, relations)
+                        create_views_and_lock_down(instance.connection, relations, spill, limits, windows=windows)
                     set_timezone(instance, sql, limits.timezone)
                     reader = query.start(batch_rows, schema_only=schema_only)
                 result = ResultStream(query, reader)
@@ -172,26 +194,18 @@ def stream_file_query(sql: str, limits: QueryLimits, batch_rows: int) -> Iterato
 
 
 def _build_cache_key(relations: Sequence[Relation], limits: QueryLimits, sql: str) -> object:
-    """Return a key that is equal for queries that can share a DuckDB instance.
-
-    In-memory rows and files in an object store may differ, because they are registered for each query.
-    """
-    normalized = [
-        replace(
-            relation,
-            files=relation.files if relation.filesystem is None else relation.files and [""],
-            filesystem=None,
-            rows=None if relation.rows is None else relation.rows.slice(0, 0),
-        )
-        for relation in relations
-    ]
-    return (
-        normalized,
+    """Return a key that is equal for queries that can share a DuckDB instance."""
+    settings = (
         limits.memory_bytes,
         limits.threads,
-        uses_macros([sql]),
+        needs_macros(sql, relations),
         needs_local_buckets(sql, limits.timezone),
     )
+    if reads_only_views(sql, relations):
+        names = tuple(name for relation in relations for name in list_view_names(relation))
+        read = tuple(relation.name for relation in relations if relation.files is not None)
+        return _ViewsKey(list_table_roots(relations), names, read, settings)
+    return [describe_view(relation) for relation in relations], settings
 
 
 def run_query(

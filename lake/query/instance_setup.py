@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
+from dataclasses import replace
 
 from edgewater.errors import RejectError
 from edgewater.limits import MIB
 from lake.query.connection_cache import BorrowedDatabase
 from lake.query.duckdb_library import duckdb
+from lake.query.hidden_writes import reject_hidden_writes
 from lake.query.limits import QueryLimits
 from lake.query.local_buckets import CREATE_LOCAL_BUCKETS, USE_LOCAL_BUCKETS, needs_local_buckets
 from lake.query.macros import MACROS, uses_macros
@@ -22,9 +24,12 @@ __all__ = [
     "create_temporary_views",
     "create_views",
     "create_views_and_lock_down",
+    "describe_view",
     "list_table_roots",
+    "needs_macros",
     "register_arrow_sources",
     "set_timezone",
+    "update_views",
 ]
 
 SPILL_MAX = "16GB"
@@ -50,14 +55,48 @@ def create_temporary_views(instance: BorrowedDatabase, relations: Sequence[Relat
     """Create views that only this query's connection sees. A new instance is locked down first."""
     connection = instance.connection
     if instance.is_new:
-        roots = list_table_roots(relations)
-        allowed = dict.fromkeys([*roots, *map(escape_glob, roots)])
-        connection.execute(f"SET allowed_directories = [{', '.join(map(quote_literal, allowed))}]")
+        _allow_table_roots(connection, relations)
         # The instance outlives the files that it reads.
         connection.execute("SET enable_external_file_cache = false")
         create_views_and_lock_down(connection, [], str(instance.spill), limits, windows=True)
     readable = [item for item in relations if item.files is not None or item.rows is not None or item.select]
     create_views(connection, readable, "TEMPORARY VIEW")
+
+
+def update_views(instance: BorrowedDatabase, relations: Sequence[Relation], limits: QueryLimits, sql: str) -> None:
+    """Replace the views that differ from those of the instance's last query. A new instance is locked down first.
+
+    The instance may open any file of the lake's tables, so `sql` must have passed `reads_only_views()`.
+    """
+    connection = instance.connection
+    if instance.is_new:
+        _allow_table_roots(connection, relations)
+        create_views_and_lock_down(connection, [], str(instance.spill), limits, windows=needs_macros(sql, relations))
+    views = {relation.name: describe_view(relation) for relation in relations}
+    changed = [relation for relation in relations if instance.views.get(relation.name) != views[relation.name]]
+    create_views(connection, [relation for relation in changed if not relation.job], "OR REPLACE VIEW")
+    _create_saved_views(connection, [relation for relation in changed if relation.job])
+    instance.views.update(views)
+
+
+def describe_view(relation: Relation) -> Relation:
+    """Return `relation` without its in-memory rows and its files in an object store, which each query registers."""
+    files = relation.files
+    if files and relation.filesystem is not None:
+        files = [""]
+    rows = None if relation.rows is None else relation.rows.schema.empty_table()
+    return replace(relation, files=files, filesystem=None, rows=rows, names=None)
+
+
+def needs_macros(sql: str, relations: Sequence[Relation]) -> bool:
+    """Return True if `sql` or a job's view calls one of Edgewater's macros."""
+    return uses_macros([sql, *(relation.select or "" for relation in relations if relation.job)])
+
+
+def _allow_table_roots(connection: duckdb.DuckDBPyConnection, relations: Sequence[Relation]) -> None:
+    roots = list_table_roots(relations)
+    allowed = dict.fromkeys([*roots, *map(escape_glob, roots)])
+    connection.execute(f"SET allowed_directories = [{', '.join(map(quote_literal, allowed))}]")
 
 
 def register_arrow_sources(connection: duckdb.DuckDBPyConnection, relations: Sequence[Relation]) -> None:
@@ -104,7 +143,7 @@ def create_views_and_lock_down(
 ) -> None:
     """Create views over the relations' files, and then forbid access to everything else.
 
-    `windows` says whether the query itself uses Edgewater's macros. They are also created if a job's view uses them.
+    `windows` says whether to create Edgewater's macros.
     """
     configure_instance(connection, spill, limits)
     files = [file for relation in relations if relation.filesystem is None for file in relation.files or []]
@@ -113,8 +152,7 @@ def create_views_and_lock_down(
     connection.execute(f"SET allowed_paths = [{', '.join(map(quote_literal, allowed))}]")
     builtin = [relation for relation in relations if not relation.job]
     create_views(connection, builtin, "VIEW")
-    texts = [relation.select or "" for relation in relations if relation.job]
-    if windows or uses_macros(texts):
+    if windows:
         for macro in MACROS:
             connection.execute(macro)
     connection.execute("SET enable_external_access = false")
@@ -133,8 +171,9 @@ def _create_saved_views(connection: duckdb.DuckDBPyConnection, relations: Sequen
                 raise RejectError(
                     f"table {relation.name} of job {relation.job} is {describe_statements(statements)}, no SELECT"
                 )
+            reject_hidden_writes(query)
             kind = "TABLE" if relation.is_materialized else "VIEW"
-            connection.execute(f"CREATE {kind} {quote_identifier(relation.name)} AS {query}")
+            connection.execute(f"CREATE OR REPLACE {kind} {quote_identifier(relation.name)} AS {query}")
         except (duckdb.InterruptException, duckdb.OutOfMemoryException):
             raise  # These are the limits of the query.
         except duckdb.Error as error:

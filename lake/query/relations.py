@@ -23,6 +23,7 @@ __all__ = [
     "build_view_definitions",
     "dataset_name",
     "escape_glob",
+    "list_view_names",
     "rows_name",
 ]
 
@@ -77,6 +78,17 @@ class Relation:
     is_materialized: bool = False
 
 
+def list_view_names(relation: Relation) -> list[str]:
+    """Return the keys of `build_view_definitions()`, without the cost of its SQL."""
+    if relation.select is None and is_mergeable(relation.columns):
+        return [_name_partials(relation), relation.name]
+    return [relation.name]
+
+
+def _name_partials(relation: Relation) -> str:
+    return f"{relation.name}_partials"
+
+
 def build_view_definitions(relation: Relation) -> dict[str, str]:
     """Return the SELECT of each view by name: the table itself and, if it is mergeable, its partial rows."""
     if relation.select is not None:
@@ -84,7 +96,7 @@ def build_view_definitions(relation: Relation) -> dict[str, str]:
     rows = _build_rows_sql(relation)
     if not is_mergeable(relation.columns):
         return {relation.name: rows}
-    partials = f"{relation.name}_partials"
+    partials = _name_partials(relation)
     # Skip the merge for an unreadable view: binding it takes DuckDB as long as all other views together.
     is_read = relation.files is not None or relation.rows is not None
     return {

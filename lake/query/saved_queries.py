@@ -36,6 +36,7 @@ __all__ = [
     "find_referenced_tables",
     "find_required_queries",
     "lint_query",
+    "list_table_names",
     "load_saved_queries",
     "parse_query",
 ]
@@ -133,21 +134,21 @@ def lint_query(table: str, query: str) -> list[str]:
 
 def find_referenced_tables(table: str, query: str) -> list[str]:
     """Return the tables that `query` names, in order. Raise RejectError if it is not one SELECT."""
-    return [*dict.fromkeys(_list_table_names(parse_query(table, query), frozenset()))]
+    return [*dict.fromkeys(list_table_names(parse_query(table, query)))]
 
 
-def _list_table_names(item: Any, ctes: frozenset[str]) -> Iterator[str]:
+def list_table_names(item: Any, ctes: frozenset[str] = frozenset()) -> Iterator[str]:
     """Yield the table names in a part of a tree. A CTE hides only an unqualified name after its definition."""
     if isinstance(item, list):
         for element in item:
-            yield from _list_table_names(element, ctes)
+            yield from list_table_names(element, ctes)
     if not isinstance(item, dict):
         return
     for entry in (item.get("cte_map") or {}).get("map", ()):
         name = entry["key"].lower()
         definition = entry["value"]
         is_recursive = definition["query_node"]["type"] == "RECURSIVE_CTE_NODE"
-        yield from _list_table_names(definition, ctes | {name} if is_recursive else ctes)
+        yield from list_table_names(definition, ctes | {name} if is_recursive else ctes)
         ctes |= {name}
     path = []
     if item.get("type") == "BASE_TABLE":
@@ -156,7 +157,7 @@ def _list_table_names(item: Any, ctes: frozenset[str]) -> Iterator[str]:
         path = (find_macro_argument(item, "rows") or {}).get("expression", {}).get("column_names", [])
     if len(path) > 1 or (path and path[0].lower() not in ctes):
         yield path[-1].lower()
-    yield from _list_table_names([value for key, value in item.items() if key != "cte_map"], ctes)
+    yield from list_table_names([value for key, value in item.items() if key != "cte_map"], ctes)
 
 
 @lru_cache(_CACHED_TREES_MAX)

@@ -12,6 +12,7 @@ from edgewater.errors import RejectError, quote_value
 from lake.query.deadline import QueryDeadline
 from lake.query.duckdb_library import duckdb
 from lake.query.exact_types import build_exact_projection
+from lake.query.hidden_writes import reject_hidden_writes
 from lake.query.limits import QueryLimits
 from lake.query.relations import Relation, build_view_definitions
 from lake.tables.large_values import READ_ROWS
@@ -55,6 +56,7 @@ class Statement:
             kind = describe_statements(statements)
             advice = _CHANGE_ADVICE if any(statement.type.name in _CHANGES for statement in statements) else ""
             raise RejectError(f"a query is one SELECT statement, this is {kind}: {quote_value(self._sql)}{advice}")
+        reject_hidden_writes(self._sql)
         sql = _remove_semicolons(self._sql) if schema_only else self._sql
         relation: Any = self._connection.sql(sql, params=self._parameters)
         if projection := build_exact_projection(relation.columns, [str(sql_type) for sql_type in relation.types]):

@@ -19,6 +19,7 @@ import lake
 from edgewater.errors import RejectError
 from lake.query import connection_cache
 from lake.query.engine import QueryLimits, Relation, run_internal_query, run_query
+from lake.query.sql_parser import parse_sql_to_json
 from lake.tables.delta import read_file_list
 from tests.support.data.lake_rows import readings
 
@@ -36,7 +37,7 @@ def here(tmp_path: Path) -> Iterator[lake.Lake]:
 
 
 @pytest.fixture
-def made(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+def made(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """Record each DuckDB instance that is created and each Delta log that is read."""
     found, connect = [], duckdb.connect
 
@@ -48,6 +49,7 @@ def made(monkeypatch: pytest.MonkeyPatch) -> list[str]:
         found.append("files")
         return read_file_list(*arguments)  # type: ignore[arg-type]
 
+    parse_sql_to_json("SELECT 1")  # The parser has one instance for all queries, which is not counted.
     monkeypatch.setattr("duckdb.connect", connecting)
     monkeypatch.setattr("lake.tables.delta.read_file_list", listing)
     return found
@@ -57,7 +59,9 @@ def _count(source: lake.Lake | lake.Snapshot) -> object:
     return source.query(_COUNT).arrow().column(0)[0].as_py()
 
 
-def test_queries_on_the_same_files_and_limits_share_an_instance(here: lake.Lake, made: list[str]) -> None:
+def test_queries_on_the_same_tables_and_limits_share_an_instance_across_commits(
+    here: lake.Lake, made: list[str]
+) -> None:
     assert [_count(here) for _ in range(3)] == [10] * 3
     assert here.query("SELECT max(value) FROM readings WHERE device = ?", ["pi4"]).arrow().num_rows == 1
     assert made == ["duckdb"]
@@ -66,7 +70,76 @@ def test_queries_on_the_same_files_and_limits_share_an_instance(here: lake.Lake,
     assert made == ["duckdb"] * 3
     here.commit({"readings": readings(5, seq=2)})
     assert [_count(here) for _ in range(3)] == [15] * 3
-    assert made == ["duckdb"] * 4
+    assert made == ["duckdb"] * 3
+
+
+def test_query_with_a_table_function_gets_a_new_instance_after_a_commit(here: lake.Lake, made: list[str]) -> None:
+    sql = "SELECT 1 FROM readings, range(1)"
+    assert [len(here.query(sql)) for _ in range(2)] == [10, 10]
+    here.commit({"readings": readings(5, seq=2)})
+    assert len(here.query(sql)) == 15
+    assert made == ["duckdb"] * 2
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "FROM readings, '{file}'",
+        'FROM readings, "{file}"',
+        'FROM readings, "{stem}".parquet',
+        "FROM readings, '{folder}/*.parquet'",
+        "FROM readings, read_parquet('{file}')",
+        "FROM readings WHERE EXISTS (FROM read_blob('{file}'))",
+        "FROM readings, query_table('{file}')",
+        "FROM readings, (SUMMARIZE '{file}')",
+        "FROM readings, (UNPIVOT '{file}' ON value)",
+        "FROM readings UNION ALL BY NAME FROM '{file}'",
+        'WITH "{file}" AS (FROM "{file}") FROM readings, "{file}"',
+        'WITH RECURSIVE "{file}" AS (FROM "{file}" UNION FROM "{file}") FROM readings, "{file}"',
+    ],
+)
+def test_replaced_file_cannot_be_read_after_its_instance_has_read_it(here: lake.Lake, sql: str) -> None:
+    file = _replace_file(here)
+    with pytest.raises(RejectError, match="reads the lake's tables and nothing else"):
+        here.query(sql.format(file=file, stem=file.with_suffix(""), folder=file.parent))
+
+
+def test_plan_of_a_replaced_file_cannot_be_read(here: lake.Lake) -> None:
+    file = _replace_file(here)
+    sql = "SELECT JSON_serialize_plan(?) AS plan FROM readings"
+    assert "disabled by configuration" in here.query(sql, [f"FROM '{file}'"]).dicts()[0]["plan"]
+
+
+def test_view_of_a_job_cannot_read_a_replaced_file(here: lake.Lake) -> None:
+    file = _replace_file(here)
+    view = Relation("old", (), None, select=f"FROM '{file}'", job="job")
+    with pytest.raises(RejectError, match="disabled by configuration"):
+        run_query([here.snapshot().relation("readings"), view], "FROM old", keep=True)
+
+
+def _replace_file(here: lake.Lake) -> Path:
+    """Delete the first rows between two queries, and return the file that still has them."""
+    (file,) = here.snapshot().files("readings")
+    here.commit({"readings": readings(5, seq=2)})
+    assert _count(here) == 15
+    with here.transaction() as change:
+        change.delete("readings", where="seq = 1")
+    assert _count(here) == 5
+    assert Path(file).exists()
+    return Path(file)
+
+
+def test_views_follow_each_snapshot_on_one_instance(here: lake.Lake, made: list[str]) -> None:
+    snapshots = [here.snapshot()]
+    here.commit({"readings": readings(5, seq=2)})
+    snapshots.append(here.snapshot())
+    for index, rows, select in ((0, 10, "FROM readings"), (1, 15, "FROM readings"), (1, 3, "FROM readings LIMIT 3")):
+        relations = [snapshots[index].relation("readings"), Relation("part", (), None, select=select, job="job")]
+        assert len(run_query(relations, "FROM part", keep=True)) == rows
+    assert len(run_query([snapshots[0].relation("readings"), relations[1]], "FROM readings", keep=True)) == 10
+    assert made.count("duckdb") == 1
+    with pytest.raises(RejectError, match="no table part"):
+        run_query(relations[:1], "FROM part", keep=True)
 
 
 def test_commit_of_another_process_is_seen_immediately(here: lake.Lake) -> None:

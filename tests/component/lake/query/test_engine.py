@@ -12,6 +12,7 @@ from pathlib import Path
 import duckdb
 import polars as pl
 import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
 
 import lake
@@ -186,6 +187,31 @@ def test_select_cannot_access_anything_outside_the_snapshot(snapshot: lake.Snaps
     with pytest.raises(RejectError):
         snapshot.query(sql.format(out=out, orphan=str(orphan).replace("'", "''")))
     assert os.listdir(tmp_path) == []
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "{copy}",
+        "FROM json_execute_serialized_sql(json_serialize_sql($a${copy}$a$))",
+        "PRAGMA json_execute_serialized_sql(json_serialize_sql($a${copy}$a$))",
+        "FROM query($b$FROM system.json_execute_serialized_sql(json_serialize_sql($a${copy}$a$))$b$)",
+        "FROM query('FROM json_exec' || $b$ute_serialized_sql(json_serialize_sql($a${copy}$a$))$b$)",
+    ],
+)
+@pytest.mark.parametrize("is_view", [False, True])
+def test_select_cannot_overwrite_a_file_that_it_may_read(tmp_path: Path, sql: str, is_view: bool) -> None:
+    file = tmp_path / "rows.parquet"
+    pq.write_table(pa.table({"n": [1]}), file)
+    before = file.read_bytes()
+    relations = [Relation("t", (Column("n", "long"),), [str(file)])]
+    sql = sql.format(copy=f"WITH w AS (COPY (SELECT 2) TO '{file}' (USE_TMP_FILE false)) FROM w")
+    if is_view:
+        relations.append(Relation("v", (), None, select=sql, job="job"))
+        sql = "FROM v"
+    with pytest.raises(RejectError):
+        run_query(relations, sql, keep=True)
+    assert file.read_bytes() == before
 
 
 def test_python_variables_are_not_visible_as_tables(snapshot: lake.Snapshot) -> None:

@@ -69,7 +69,7 @@ def test_expired_instances_for_other_files_are_closed_by_any_query(
     versions: list[Relation], clock: ManualClock
 ) -> None:
     for relation in versions:
-        run_query([relation], _SUM, keep=True)
+        run_query([relation], f"{_SUM}, range(1)", keep=True)  # A table function needs an instance for its files.
     assert len(connection_cache._cached_databases) == len(versions)
     clock.advance(connection_cache.AGE_MAX_S)
     run_query(versions[:1], _SUM)
