@@ -2,7 +2,7 @@
 
     python benchmarks/quiet.py [--rates 0 10 1000] [--seconds 300] [--after 1100]
     python benchmarks/quiet.py --json [--rates 10 200] [--seconds 300] [--after 30]
-    python benchmarks/quiet.py --stacks [idle full] [--seconds 60] [--after 30]
+    python benchmarks/quiet.py --stacks [idle full] [--release ce631682] [--seconds 60] [--after 30]
     python benchmarks/quiet.py --quick
 
 One function produces the given number of readings per second. At 0 it is still called but returns nothing. As root, all
@@ -17,7 +17,8 @@ random times.
 has a mapping that receives 10 messages a second, three jobs (a step, a step with `key=` and a stored query), an alarm
 rule, and a console whose overview is open and which has drawn a chart. Memory is the PSS that the stack would have
 alone on the machine (see support/footprint.py). Use `--python` to measure an installation without the development
-packages: pyarrow loads numpy if it finds it.
+packages: pyarrow loads numpy if it finds it. Afterwards, further messages show how late the results of `full` are.
+`--release` runs the stack of an earlier commit at the same time, and prints the ratios.
 
 The exit status is 1 if the lake has fewer rows than were produced.
 """
@@ -31,13 +32,16 @@ import json
 import math
 import os
 import random
+import re
 import signal
+import statistics
 import subprocess
 import sys
 import tempfile
 import threading
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
@@ -53,8 +57,10 @@ from benchmarks.support.measure import descendants, group_usage, row
 from edgewater.system.status_file import read_status
 from edgewater_server.status.reader import read_status_files
 from tests.support.data.lake_rows import landed_rows
+from tests.support.services.released_wheels import unpacked_release
 from tests.support.wait import until
 
+ROOT = Path(__file__).resolve().parents[1]
 IMAGE_BYTES = 1 << 30
 FUNCTION = """
 from edgewater import every
@@ -64,6 +70,8 @@ def boiler():
     return {{f"sensor_{{number}}": 20.5 + number for number in range({rate})}} or None
 """
 MESSAGES_PER_S = 10
+PROBE_INTERVAL_S = 1.618
+"""This is no multiple of the services' intervals, so the probes meet them in every phase."""
 DEVICES = 200
 MAPPING = """
 [[mappings]]
@@ -90,10 +98,10 @@ JOBS = {
 
 
 @contextlib.contextmanager
-def run_up(python: str, folder: Path, *arguments: str) -> Iterator[int]:
+def run_up(python: str, folder: Path, *arguments: str, source: Path = ROOT) -> Iterator[int]:
     """Run `edgewater up` on `folder`/data, and provide its pid."""
     command = [python, "-m", "edgewater.cli.main", "up", *arguments, "--dir", str(folder / "data"), "--mqtt-port", "0"]
-    environment = {**os.environ, "PYTHONPATH": str(Path(__file__).resolve().parents[1])}
+    environment = {**os.environ, "PYTHONPATH": str(source)}
     with subprocess.Popen(command, cwd=folder, stdout=subprocess.DEVNULL, env=environment) as stack:
         try:
             yield stack.pid
@@ -204,30 +212,72 @@ def use_stack(directory: Path) -> Iterator[None]:
         yield
     stopping.set()
     sender.join()
-    until(lambda: landed_rows(directory / "lake") == sent, 60, "all messages in the lake")
+    with lake.open(directory / "lake") as opened:
+        sql = "SELECT 1 FROM readings WHERE device LIKE 'room-%'"
+        until(lambda: len(opened.query(sql)) == sent, 60, "all messages in the lake")
     client.disconnect()
 
 
-def print_processes(directory: Path, pid: int, seconds: float) -> None:
-    """Watch the processes of a stack for `seconds`, and print a row for each and their total."""
+def measure_delays(directory: Path, probes: int) -> dict[str, float]:
+    """Return the mean seconds from publishing a value until each table has it, and until its alarm is sent."""
+    client = Client(CallbackAPIVersion.VERSION2)
+    client.connect("127.0.0.1", read_status_files(directory)[0]["mqtt"]["port"])
+    client.loop_start()
+    sent_s: dict[str, float] = {}
+    delays: dict[str, dict[str, float]] = {name: {} for name in ("readings", "copied", "keyed", "alarm")}
+    alarms = directory.parent / "alarms.jsonl"
+
+    def send() -> None:
+        for number in range(probes):
+            time.sleep(PROBE_INTERVAL_S)
+            device = f"probe-{number:03}"
+            sent_s[device] = time.monotonic()
+            # Workers write a value at once if it raises an alarm, so only every other one does.
+            client.publish(f"sensors/{device}", json.dumps({"temperature": 90 if number % 2 else 20}), qos=1)
+
+    def has_all_arrived(opened: lake.Lake) -> bool:
+        now_s = time.monotonic()
+        snapshot = opened.snapshot()
+        text = alarms.read_text() if alarms.exists() else ""
+        for name, by_device in delays.items():
+            if name == "alarm":
+                devices = re.findall(r"probe-\d+", text)
+            else:
+                sql = f"SELECT device FROM {name} WHERE device LIKE 'probe-%' AND value = 20"  # noqa: S608 - constants
+                devices = snapshot.query(sql).arrow()["device"].to_pylist()
+            for device in devices:
+                by_device.setdefault(device, now_s - sent_s[device])
+        time.sleep(0.1)
+        return all(len(by_device) == probes // 2 for by_device in delays.values())
+
+    sender = threading.Thread(target=send, daemon=True)
+    sender.start()
+    with lake.open(directory / "lake") as opened:
+        until(partial(has_all_arrived, opened), probes * PROBE_INTERVAL_S + 120, "the results of all probes")
+    client.disconnect()
+    return {name: statistics.mean(by_device.values()) for name, by_device in delays.items()}
+
+
+def measure_processes(directory: Path, pid: int, seconds: float) -> dict[str, tuple[float, ...]]:
+    """Watch a stack for `seconds`, and return the figures of each process and of `all`."""
     names = {status["pid"]: name for name, status in read_status_files(directory)[0].items()} | {pid: "up"}
     pids = [pid, *descendants(pid)]
-    before = {one: (read_cpu_s(one), count_wakeups(one)) for one in pids}
+    before = {process: (read_cpu_s(process), count_wakeups(process)) for process in pids}
     began_s = time.monotonic()
     time.sleep(seconds)
-    used = {one: (read_cpu_s(one) - cpu_s, count_wakeups(one) - wakeups) for one, (cpu_s, wakeups) in before.items()}
+    after = {process: (read_cpu_s(process), count_wakeups(process)) for process in pids}
     took_s = time.monotonic() - began_s
-    rows = []
-    for one, (anonymous_mb, files_mb) in measure_memory_mb(pids).items():
-        cpu_s, wakeups = used[one]
-        rows.append((anonymous_mb + files_mb, anonymous_mb, cpu_s / took_s * 100, wakeups.total() / took_s))
-        print(row(names.get(one, one), *rows[-1]))
-    print(row(f"all {len(pids)}", *map(sum, zip(*rows, strict=True))), flush=True)
+    rows: dict[str, tuple[float, ...]] = {}
+    for process, (anonymous_mb, files_mb) in measure_memory_mb(pids).items():
+        cpu_percent = (after[process][0] - before[process][0]) / took_s * 100
+        wakeups_per_s = (after[process][1] - before[process][1]).total() / took_s
+        rows[names.get(process, str(process))] = anonymous_mb + files_mb, anonymous_mb, cpu_percent, wakeups_per_s
+    return rows | {"all": tuple(map(sum, zip(*rows.values(), strict=True)))}
 
 
-def measure_stack(python: str, kind: str, seconds: float, after_s: float) -> None:
-    """Print the table of the `idle` or the `full` stack."""
-    print(f"\n{row(kind, 'PSS MB', 'of which anonymous', 'CPU, % of a core', 'wake-ups/s')}\n{row(*['---'] * 5)}")
+@contextlib.contextmanager
+def run_stack(python: str, kind: str, source: Path) -> Iterator[tuple[Path, int]]:
+    """Run the `idle` or the `full` stack with the packages in `source`, and provide its data directory and pid."""
     with tempfile.TemporaryDirectory(prefix="edgewater-bench-") as name:
         folder = Path(name)
         directory = Path(name, "data")
@@ -237,11 +287,35 @@ def measure_stack(python: str, kind: str, seconds: float, after_s: float) -> Non
             for job, line in JOBS.items():
                 (folder / f"{job}.py").write_text(f"from edgewater import Job\njob = Job({job!r})\n{line}\n")
             arguments = ["--config", "site.toml", *(f"{job}.py" for job in JOBS)]
-        with run_up(python, folder, *arguments) as pid:
+        with run_up(python, folder, *arguments, source=source) as pid:
             until(lambda: (read_status(directory / "run", "up") or {}).get("state") == "running", 180, "the start")
-            with use_stack(directory) if kind == "full" else contextlib.nullcontext():
-                time.sleep(after_s)
-                print_processes(directory, pid, seconds)
+            yield directory, pid
+
+
+def compare_stacks(python: str, kind: str, release: str | None, seconds: float, after_s: float) -> None:
+    """Print the table of the `idle` or the `full` stack, and that of the `release` which runs at the same time."""
+    sources = {"this code": ROOT} | ({release: unpacked_release(release)} if release else {})
+    with contextlib.ExitStack() as running, ThreadPoolExecutor() as threads:
+        stacks = [running.enter_context(run_stack(python, kind, source)) for source in sources.values()]
+        directories = [directory for directory, _ in stacks] if kind == "full" else []
+        # Both loads start together, because a stack's cost grows with the rows that it has.
+        [*threads.map(lambda directory: running.enter_context(use_stack(directory)), directories)]
+        time.sleep(after_s)
+        tables = [*threads.map(lambda stack: measure_processes(*stack, seconds), stacks)]
+        probes = 2 * math.ceil(seconds / 4)
+        delays = [*threads.map(lambda directory: measure_delays(directory, probes), directories)]
+    for name, table in zip(sources, tables, strict=True):
+        print("\n" + row(f"{kind}, {name}", "PSS MB", "of which anonymous", "CPU, % of a core", "wake-ups/s"))
+        print(row(*["---"] * 5))
+        for process, figures in table.items():
+            print(row(process, *figures))
+    if release:
+        ratios = [ours / theirs for ours, theirs in zip(tables[0]["all"], tables[1]["all"], strict=True)]
+        print(row(f"this code against {release}", *ratios))
+    if delays:
+        print(f"\n{row('mean delay in s', *delays[0])}\n{row(*['---'] * 5)}")
+        for name, by_result in zip(sources, delays, strict=True):
+            print(row(name, *by_result.values()))
 
 
 def main() -> int:
@@ -250,6 +324,7 @@ def main() -> int:
     parser.add_argument("--rates", type=int, nargs="+")
     parser.add_argument("--json", action="store_true", help="send the readings as JSON messages through a mapping")
     parser.add_argument("--stacks", nargs="*", choices=("idle", "full"), help="measure these stacks by process")
+    parser.add_argument("--release", help="the commit with which the stacks are compared")
     parser.add_argument("--seconds", type=float, help="how long it is measured")
     parser.add_argument("--after", type=float, help="seconds before it is measured")
     parser.add_argument("--python", default=sys.executable, help="the interpreter that runs the stack")
@@ -268,7 +343,7 @@ def main() -> int:
     times = arguments.seconds or seconds, after_s if arguments.after is None else arguments.after
     if arguments.stacks is not None:
         for kind in arguments.stacks or ("idle", "full"):
-            measure_stack(arguments.python, kind, *times)
+            compare_stacks(arguments.python, kind, arguments.release, *times)
         return 0
     print(row("readings/s", "GB a day", "kB/s", "files an hour", "CPU, % of a core", "PSS MB"))
     print(row(*["---"] * 6))
