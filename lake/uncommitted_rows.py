@@ -38,6 +38,7 @@ __all__ = [
     "UncommittedRowStore",
     "collect_uncommitted_rows",
     "encode_arrow_stream",
+    "find_appended_rows",
 ]
 
 UNCOMMITTED_BYTES_MAX = MIB
@@ -45,6 +46,9 @@ _FORMAT = "edgewater-held-rows"
 _FILE_NAME = re.compile(r"([0-9a-f]{32})-(\d{1,18})\.rows")
 _READ_ATTEMPTS = 5
 _GRACE_PERIOD_US = 60_000_000
+# With so few rows, waking a thread for each column costs more than its compression.
+_WRITE_OPTIONS = pa.ipc.IpcWriteOptions(compression="zstd", use_threads=False)
+_READ_OPTIONS = pa.ipc.IpcReadOptions(use_threads=False)
 
 
 class _FileHeader(msgspec.Struct, frozen=True):
@@ -165,7 +169,7 @@ class UncommittedRowStore:
 def encode_arrow_stream(rows: pa.Table) -> bytes:
     """Encode `rows` as a compressed Arrow IPC stream."""
     sink = pa.BufferOutputStream()
-    with pa.ipc.new_stream(sink, rows.schema, options=pa.ipc.IpcWriteOptions(compression="zstd")) as writer:
+    with pa.ipc.new_stream(sink, rows.schema, options=_WRITE_OPTIONS) as writer:
         writer.write_table(rows.unify_dictionaries().combine_chunks())
     content: bytes = sink.getvalue().to_pybytes()
     return content
@@ -186,7 +190,8 @@ def _decode_batch(name: str, content: bytes) -> UncommittedBatch | None:
     tables = {}
     offset = 0
     for table, size in head.sizes.items():
-        tables[table] = pa.ipc.open_stream(pa.py_buffer(payload[offset : offset + size])).read_all()
+        stream = pa.py_buffer(payload[offset : offset + size])
+        tables[table] = pa.ipc.open_stream(stream, options=_READ_OPTIONS).read_all()
         offset += size
     return UncommittedBatch(name, head.at_us, head.links, tables)
 
@@ -199,3 +204,10 @@ def collect_uncommitted_rows(
     parts = [conform_rows(batch.tables[table], columns, table).cast(schema) for batch in held if table in batch.tables]
     rows = pa.concat_tables(parts) if parts else None
     return rows if rows is not None and rows.num_rows else None
+
+
+def find_appended_rows(earlier: pa.Table | None, rows: pa.Table) -> pa.Table | None:
+    """Return the uncommitted `rows` that follow the `earlier` ones, or None if they do not start with exactly those."""
+    if earlier is None:
+        return rows
+    return rows.slice(earlier.num_rows) if rows.slice(0, earlier.num_rows).equals(earlier) else None

@@ -3,12 +3,12 @@
 New rows are recognized by the last seq read of each (device, epoch), which only grows. Rows that compaction moves to
 other files therefore do not count as new. Uncommitted rows (`lake.uncommitted_rows`) are included.
 
-Limits: the reader keeps one number for each (device, epoch).
+Limits: the reader keeps one number for each (device, epoch), and the uncommitted rows of its last read.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 import msgspec
 import pyarrow as pa
@@ -19,6 +19,7 @@ from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import Relation, stream_query
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.records import Column
+from lake.uncommitted_rows import find_appended_rows
 from stream_jobs.jobs.row_dicts import iter_row_dicts
 from stream_jobs.jobs.state_store import StateEntries
 
@@ -43,11 +44,19 @@ class IncrementalReader:
         self._changed_sessions: set[_Session] = set()
         self._read_files: set[str] = set()
         self._uncommitted_names: tuple[str, ...] = ()
+        self._uncommitted_rows: pa.Table | None = None
 
     @property
     def last_seqs(self) -> Mapping[_Session, int]:
         """The last seq that has been read of each device and epoch."""
         return self._last_seqs
+
+    def has_changed(self, snapshot: InternalSnapshot) -> bool:
+        """Return True if the table may have new rows."""
+        if self.table not in snapshot.tables:
+            return False
+        has_new_files = not self._read_files.issuperset(snapshot.files(self.table))
+        return has_new_files or snapshot.uncommitted_file_names != self._uncommitted_names
 
     def select_new(self, snapshot: InternalSnapshot, columns: str, suffix: str) -> Iterator[pa.RecordBatch]:
         """Select `columns` from the new rows, whose alias is `r`. `suffix` is SQL that follows the WHERE condition.
@@ -57,11 +66,33 @@ class IncrementalReader:
         if self.table not in snapshot.tables:
             return
         files = snapshot.files(self.table)
-        new_files = [file for file in files if file not in self._read_files]
-        if new_files or snapshot.uncommitted_file_names != self._uncommitted_names:
+        if self.has_changed(snapshot):
+            new_files = [file for file in files if file not in self._read_files]
             yield from self._select(snapshot, new_files, columns, f"(m.seq IS NULL OR r.seq > m.seq) {suffix}")
         self._read_files = {*files}
-        self._uncommitted_names = snapshot.uncommitted_file_names
+        self._note_uncommitted(snapshot)
+
+    def find_appended(self, snapshot: InternalSnapshot) -> pa.Table | None:
+        """Return the uncommitted rows that were added since the last read, or None if there may be other new rows.
+
+        The caller may pass them to `skip_appended()` instead of calling `select_new()`.
+        """
+        if self.table not in snapshot.tables or snapshot.uncommitted_file_names == self._uncommitted_names:
+            return None
+        rows = snapshot.uncommitted_rows(self.table)
+        if rows is None or not self._read_files.issuperset(snapshot.files(self.table)):
+            return None
+        return find_appended_rows(self._uncommitted_rows, rows)
+
+    def skip_appended(self, snapshot: InternalSnapshot, positions: Iterable[tuple[_Session, int]]) -> None:
+        """Finish a read of the rows from `find_appended()`, and advance to the (session, seq) in `positions`."""
+        self._advance(positions)
+        self._note_uncommitted(snapshot)
+
+    def _note_uncommitted(self, snapshot: InternalSnapshot) -> None:
+        if snapshot.uncommitted_file_names != self._uncommitted_names:
+            self._uncommitted_names = snapshot.uncommitted_file_names
+            self._uncommitted_rows = snapshot.uncommitted_rows(self.table)
 
     def select_read(self, snapshot: InternalSnapshot, suffix: str) -> Iterator[pa.RecordBatch]:
         """Select all columns of the rows that are already marked as read. `suffix` is as for `select_new()`."""
@@ -90,11 +121,14 @@ class IncrementalReader:
     def mark_read(self, batch: pa.RecordBatch) -> None:
         """Advance the position to the highest `seq` that `batch` has for each `device` and `epoch`."""
         last = pa.Table.from_batches([batch]).group_by(["device", "epoch"]).aggregate([("seq", "max")])
-        sessions = [*zip(last["device"].to_pylist(), last["epoch"].to_pylist(), strict=True)]
-        for session, seq in zip(sessions, last["seq_max"].to_pylist(), strict=True):
+        sessions = zip(last["device"].to_pylist(), last["epoch"].to_pylist(), strict=True)
+        self._advance(zip(sessions, last["seq_max"].to_pylist(), strict=True))
+
+    def _advance(self, positions: Iterable[tuple[_Session, int]]) -> None:
+        for session, seq in positions:
             if seq > self._last_seqs.get(session, -1):
                 self._last_seqs[session] = seq
-        self._changed_sessions.update(sessions)
+            self._changed_sessions.add(session)
 
     def pop_changes(self) -> StateEntries:
         """Return the encoded positions that have changed since the last call."""

@@ -2,7 +2,8 @@
 
 Readings: one query returns the minimum, maximum and earliest time of the new values in each series (one reading of one
 device). Most series cannot change any alarm and are skipped. The values of the others are passed to
-`threshold_series.py`. After a late value, the series is evaluated again from before that value.
+`threshold_series.py`. After a late value, the series is evaluated again from before that value. A few new rows
+that clearly change no alarm need no query.
 
 Rules: a rule that is new or changed for a series is replayed over its latest values, to find out whether it holds now.
 
@@ -10,21 +11,24 @@ Time: a series whose state can change without a value has a deadline.
 
 Guarantees: the caller stores the evaluator's state in the same transaction as the alarms.
 
-Limits: Python code runs once per series with new rows, and once per value only for series beyond a threshold.
+Limits: Python code runs once per series with new rows, and once per value only for series beyond a threshold, or
+for up to _QUIET_ROWS_MAX uncommitted rows.
 """
 
 from __future__ import annotations
 
+import math
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 import pyarrow.compute as pc
 
 from edgewater.protocol.decoding_types import prepare_type
-from edgewater.protocol.time_units import us_to_datetime
+from edgewater.protocol.streams import IMPORTED
+from edgewater.protocol.time_units import datetime_to_us, us_to_datetime
 from lake.internal_snapshot import InternalSnapshot
 from lake.tables.sql_quoting import quote_literal
 from stream_jobs.jobs.state_store import StateEntries
@@ -41,6 +45,9 @@ __all__ = ["SeriesEvaluation", "ThresholdEvaluator"]
 
 _SUMMARY_COLUMNS = f"""r.device, r.name, epoch_us(min({EVENT_TIME_SQL})) AS first, min(r.value) AS low,
     max(r.value) AS high, r.epoch, max(r.seq) AS seq, max(r.received_at) AS received"""
+_QUIET_COLUMNS = ("device", "name", "value", "received_at", "epoch", "seq", "function")
+_QUIET_ROWS_MAX = 500
+"""For more rows, a query costs less than checking each."""
 _PARTITION_LAG_MAX = timedelta(days=1)
 """How much later one partition of the message log may reach the lake than another."""
 _FIRST_RUN_LOOKBACK = timedelta(hours=1)
@@ -132,6 +139,7 @@ class ThresholdEvaluator:
             for name, by_filter in self._rules_by_reading.items()
         }
         self._rules_by_series: dict[SeriesKey, SeriesRules] = {}
+        self._needs_query = True  # Rows that the former rules ignored may count now.
         self._edit = self._edits.compare(rules, device_details, registered)
         if self._is_first and (holding := {rule.name: rule for rule in rules if rule.holds}):
             self._edit = Edit(holding, holding, None, {})  # Their values may be older than the first rows to be read.
@@ -215,23 +223,20 @@ class ThresholdEvaluator:
         timeline = self._timeline
         if self._start > timeline.now:  # The clock was set back.
             self._start = timeline.now - _FIRST_RUN_LOOKBACK
-        if not self._range_by_reading:
+        if not self._range_by_reading or self._skip_quiet_rows(snapshot):
             return first_times
+        self._needs_query &= not self._rows.has_changed(snapshot)
         tail = f"""AND r.name IN ({", ".join(map(quote_literal, self._range_by_reading))})
             AND r.device IS NOT NULL AND {self._values.condition}
             AND r.received_at >= {quote_literal(self._start.isoformat())}::TIMESTAMPTZ GROUP BY ALL"""
         for batch in self._rows.select_new(snapshot, _SUMMARY_COLUMNS, tail):
             self._rows.mark_read(batch)
-            newest = min(pc.max(batch["received"]).as_py(), timeline.now)
-            self._start = max(self._start, newest - _PARTITION_LAG_MAX)
+            self._advance_start(pc.max(batch["received"]).as_py())
             columns = (column.to_pylist() for column in batch.columns[:5])
             for index, (device, name, first_us, low, high) in enumerate(zip(*columns, strict=True)):
                 key = device, name
-                rules = self._range_by_reading[name]
-                if low < rules.low or high > rules.high:
-                    rules = self._get_rules(key)
                 series = self._series.get(key)
-                is_beyond = low < rules.low or high > rules.high
+                is_beyond = self._is_beyond(key, low, high)
                 if not is_beyond and series is None:
                     continue
                 first = us_to_datetime(first_us)
@@ -241,6 +246,43 @@ class ThresholdEvaluator:
                 if is_beyond or (series and (series.is_active or series.is_late(first))):
                     first_times[key] = min(first, first_times.get(key, first))
         return first_times
+
+    def _advance_start(self, received: datetime) -> None:
+        self._start = max(self._start, min(received, self._timeline.now) - _PARTITION_LAG_MAX)
+
+    def _is_beyond(self, key: SeriesKey, low: float, high: float) -> bool:
+        rules = self._range_by_reading[key[1]]
+        if low < rules.low or high > rules.high:
+            rules = self._get_rules(key)
+        return low < rules.low or high > rules.high
+
+    def _skip_quiet_rows(self, snapshot: InternalSnapshot) -> bool:
+        """Mark the new rows as read and return True, if they are few, uncommitted and cannot change an alarm."""
+        appended = None if self._needs_query else self._rows.find_appended(snapshot)
+        if appended is None or appended.num_rows > _QUIET_ROWS_MAX:
+            return False
+        # A device's time may be beyond the years that Python has.
+        values = appended.select(_QUIET_COLUMNS).append_column("ts_us", appended["ts"].cast("int64"))
+        rows = [row for row in values.to_pylist() if row["name"] in self._range_by_reading]
+        if not all(map(self._is_quiet, rows)):
+            return False
+        self._rows.skip_appended(snapshot, [((row["device"], row["epoch"]), row["seq"]) for row in rows])
+        if rows:
+            self._advance_start(max(row["received_at"] for row in rows))
+        return True
+
+    def _is_quiet(self, row: dict[str, Any]) -> bool:
+        """Return True if the query would count `row`, and find that it affects no series. Any doubt gives False."""
+        is_imported = row.pop("function") == IMPORTED
+        if is_imported or None in row.values() or math.isnan(row["value"]) or row["received_at"] < self._start:
+            return False
+        key = row["device"], row["name"]
+        if self._is_beyond(key, row["value"], row["value"]):
+            return False
+        if (series := self._series.get(key)) is None:
+            return True
+        earliest_us = min(row["ts_us"], datetime_to_us(row["received_at"]))
+        return not (series.is_active or self._timeline.has_steps or series.is_late(us_to_datetime(max(earliest_us, 0))))
 
     def _apply_edit(
         self, snapshot: InternalSnapshot, edit: Edit, first_times: dict[SeriesKey, datetime]

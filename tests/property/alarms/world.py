@@ -23,12 +23,14 @@ from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits, Result, run_query
 from lake.query.name_resolution import prepare_query
 from lake.tables.schema import READINGS
+from lake.tables.staging import PositionUpdate
 from tests.support.fakes.ingest_status import build_ingest_status
 
 from .network import Network
 from .operations import LATEST_ABOVE, OWN_CLOCKS, PERIOD_S, RISE, START, WITNESS, Rule, Send
 
 _MEMORY = Path("/dev/shm")  # noqa: S108 - for a folder with a name of its own
+_HELD_ROWS_MAX = 8
 _SETTINGS = f"""\
 [alarm]
 timezone = "UTC"
@@ -56,6 +58,8 @@ class World:
         self._clock = ManualClock(int(START.timestamp()) * 1_000_000)
         self._true_time = START
         self._rows: list[dict[str, Any]] = []
+        self._held: list[dict[str, Any]] = []
+        self._held_origin = 0
         self._seq = 0
         self._registry: dict[str, dict[str, str]] = {}
         self._seen_s: dict[str, float] = {}
@@ -99,7 +103,7 @@ class World:
     def run(self, killed: str) -> str:
         """Make one pass, and return where the service was killed. A pass that does not get there is not killed."""
         if self._rows:
-            self.lake.write({"readings": pa.Table.from_pylist(self._rows, READINGS)})
+            self._write_rows()
         if self._registry:
             update_registry(self.lake, self._registry, self._true_time)
         self._rows, self._registry = [], {}
@@ -117,6 +121,21 @@ class World:
             self.stop(is_killed=True)
             return killed
         return ""
+
+    def _write_rows(self) -> None:
+        """Leave most rows uncommitted for a while, as a worker with little traffic does."""
+        origin = self.lake.read_position("readings", 0).transaction
+        if origin != self._held_origin:
+            self._held = []  # They have been committed.
+        self._held_origin = origin
+        self._held += self._rows
+        appends = {"readings": pa.Table.from_pylist(self._held, READINGS)}
+        link = PositionUpdate(
+            job="readings", partition=0, origin_transaction=origin, offset=self._seq, topic_id="", last_record_crc=None,
+            state=b"",
+        )  # fmt: skip
+        if len(self._held) > _HELD_ROWS_MAX or not self.lake.expose_uncommitted(appends, [link]):
+            self.lake.write(appends, [link])
 
     def _reboot(self) -> None:
         """Give the monotonic clock a new origin, which a stored monotonic time would not survive."""

@@ -7,13 +7,15 @@ import json
 import random
 import time
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from unittest.mock import patch
 from zoneinfo import ZoneInfo
 
 import pyarrow as pa
 import pytest
 
 from edgewater.cli.main import main
-from edgewater_server.alarms import service
+from edgewater_server.alarms import incremental_reader, service
 from edgewater_server.alarms.config import AlarmConfig
 from edgewater_server.alarms.schedules import WeeklySchedule
 from edgewater_server.status.device_stats import read_presence_list
@@ -31,7 +33,7 @@ from tests.component.edgewater_server.alarms.test_service import (
     make_no_data_evaluator,
     readings,
 )
-from tests.support.data.keyed_steps import table_of
+from tests.support.data.keyed_steps import StepWorld, table_of
 
 RULE = '[[alarms]]\nname = "rule"\nto = "me"\n'
 LIMIT = RULE + 'reading = "temperature"\n'
@@ -103,6 +105,33 @@ def test_each_condition_produces_the_expected_alarm_states(tmp_path, condition, 
     stack.lake.write({"readings": readings(*values)})
     stack.process.run_once()
     assert alarms(stack) == [(state,) for state in states]
+
+
+def test_uncommitted_rows_need_a_query_only_if_they_may_change_an_alarm(tmp_path) -> None:
+    stack = AlarmSetup(tmp_path, LIMIT + "above = 80\n")
+    worker = StepWorld(Path(stack.lake.location))
+    now = datetime.now(UTC)
+
+    def send(device: str, age_s: float, value: float) -> bool:
+        """Evaluate a new value, and return True if that took a query."""
+        (row,) = worker.make_rows(0, device=device, name="temperature", value=value, received_at=now)
+        worker.hold([row | {"ts": now - timedelta(seconds=age_s)}])
+        with patch.object(incremental_reader, "stream_query", wraps=incremental_reader.stream_query) as query:
+            stack.process.run_once()
+        assert stack.process._thresholds.last_seqs[device, 1] == row["seq"]  # A step of the clock relies on this.
+        return query.called
+
+    worker.send(0)
+    assert send("a", 100, 20.0)
+    assert not send("a", 90, 20.0)
+    assert send("a", 80, 90.0)
+    assert not send("b", 80, 20.0)
+    assert alarms(stack) == [("raised",)]
+    assert send("a", 60, 20.0)
+    assert not send("a", 50, 20.0)
+    assert alarms(stack, "until") == [(now - timedelta(seconds=60),)]
+    assert send("a", 70, 20.0)
+    assert alarms(stack, "until") == [(now - timedelta(seconds=70),)]
 
 
 def test_held_value_raises_only_while_the_lake_is_current_and_a_late_row_retracts(tmp_path, monkeypatch) -> None:
