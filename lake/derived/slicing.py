@@ -29,11 +29,12 @@ from lake.transaction_log.regions import (
     clip_region,
     merge_spans,
 )
+from lake.uncommitted_rows import find_appended_rows
 
 if TYPE_CHECKING:
     from lake.internal_snapshot import InternalSnapshot
 
-__all__ = ["Slicer", "find_uncommitted_region"]
+__all__ = ["Slicer", "find_appended_region", "find_uncommitted_region"]
 
 _NO_LIMITS = QueryLimits()
 _PART_BYTES = 16_000_000
@@ -46,6 +47,15 @@ def find_uncommitted_region(snapshot: InternalSnapshot, table: str) -> Region:
     """Return the region of a table's uncommitted rows."""
     rows = snapshot.uncommitted_rows(table) if table in snapshot.tables else None
     return () if rows is None else find_changed_region(rows, snapshot.columns(table))
+
+
+def find_appended_region(snapshot: InternalSnapshot, table: str, earlier: pa.Table | None) -> Region | None:
+    """Return the region of the uncommitted rows that follow the `earlier` ones, or None if those have changed."""
+    rows = snapshot.uncommitted_rows(table) if table in snapshot.tables else None
+    if rows is None:
+        return () if earlier is None else None
+    appended = find_appended_rows(earlier, rows)
+    return None if appended is None else find_changed_region(appended, snapshot.columns(table))
 
 
 class Slicer:

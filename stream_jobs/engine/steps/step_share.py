@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 
+import pyarrow as pa
 from msgspec.structs import replace
 
 from edgewater.limits import KIB, MIB
@@ -24,7 +25,7 @@ from lake.derived.horizons import find_keep_from, find_lost_horizon
 from lake.derived.progress import REFRESH, SLOTS, Progress, Retention
 from lake.derived.readers import is_input_backfilling
 from lake.derived.replacement import Replacement, commit_replacements
-from lake.derived.slicing import find_uncommitted_region
+from lake.derived.slicing import find_appended_region, find_uncommitted_region
 from lake.internal_snapshot import InternalSnapshot
 from lake.tables.schema import JOB_MEMORY
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, EVERYTHING, Region, Span, clip_region, merge_spans
@@ -84,6 +85,8 @@ class StepShare:
         self._unsaved = {key for key, history in self.histories.items() if not history.checkpoints}
         self._seen_files: tuple[str, ...] | None = None
         """The files with uncommitted rows in the last pass. None before the first one."""
+        self._seen_rows: dict[str, pa.Table | None] | None = None
+        """Those rows, by table."""
         self._prepared_horizon = BEFORE_ALL
         self._saved_s = self._credited_s = clock.monotonic_s()
         self._credit_bytes = float(_BURST_BYTES)
@@ -194,7 +197,9 @@ class StepShare:
         is_new = progress.definition != source.definition
         if not (is_new or any(committed.values())) and self._seen_files == snapshot.uncommitted_file_names:
             return ()
+        appended = None if is_new or any(committed.values()) else self._find_appended(source)
         self._seen_files = snapshot.uncommitted_file_names
+        self._seen_rows = {table: snapshot.uncommitted_rows(table) for table in tables if table in snapshot.tables}
         uncommitted = {table: find_uncommitted_region(snapshot, table) for table in tables}
         provisional = source.slicer.find_affected(uncommitted.__getitem__)
         self._progress = replace(
@@ -211,7 +216,21 @@ class StepShare:
         )
         if is_new:
             return EVERYTHING
+        if appended is not None:
+            return appended
         return merge_spans((*progress.provisional, *provisional, *source.slicer.find_affected(committed.__getitem__)))
+
+    def _find_appended(self, source: StepInput) -> Region | None:
+        """Return what the uncommitted rows since the last pass affect, or None if the earlier ones need a new check."""
+        if self._seen_rows is None:
+            return None
+        regions = {}
+        for table in source.plan.tables:
+            region = find_appended_region(source.snapshot, table, self._seen_rows.get(table))
+            if region is None:
+                return None
+            regions[table] = region
+        return source.slicer.find_affected(regions.__getitem__)
 
     def _report_ignored(self, spans: Iterable[Span]) -> None:
         ignored = merge_spans((*self._progress.ignored, *spans), REPORTED_SPANS_MAX)

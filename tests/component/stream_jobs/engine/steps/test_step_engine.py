@@ -6,6 +6,7 @@ import pickle
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pyarrow as pa
 import pytest
@@ -21,7 +22,7 @@ from stream_jobs.engine.steps.local_runner import LocalRunner
 from stream_jobs.engine.steps.protocol import StepDescription
 from stream_jobs.engine.steps.rerun import Rerun
 from stream_jobs.engine.steps.step_engine import StepEngine
-from stream_jobs.engine.steps.step_input import check_step_input, plan_step_input
+from stream_jobs.engine.steps.step_input import StepInput, check_step_input, plan_step_input
 from tests.support.data.keyed_steps import FIRST, TOTALS, StepWorld, Totals, catch_up, expire, read_status
 from tests.support.wait import DEADLINE_S
 
@@ -80,6 +81,27 @@ def test_results_of_a_row_that_a_power_loss_takes_back_are_removed(
     world.lose_held_rows()
     catch_up(world.start(job))
     assert world.column(TOTALS) == [1, 2]
+
+
+def test_uncommitted_rows_are_checked_again_only_if_they_have_changed(world: StepWorld) -> None:
+    world.send(0)
+    catch_up(engine := world.start(Totals().job))
+    with patch.object(StepInput, "summarize", autospec=True, side_effect=StepInput.summarize) as summarize:
+        for minute in (1, 2, 3):
+            world.hold(world.make_rows(minute))
+            catch_up(engine)
+        assert world.column(TOTALS) == [1, 2, 3, 4]
+        assert summarize.call_count == 0
+    world.hold(world.make_rows(1.5, value=10.0))
+    catch_up(engine)
+    assert world.column(TOTALS) == [1, 2, 12, 13, 14]
+    world.lose_held_rows()
+    world.hold(world.make_rows(4, 5, 6, 7, 8, value=100.0))
+    catch_up(engine)
+    assert world.column(TOTALS) == [1, 101, 201, 301, 401, 501]
+    world.lose_held_rows()
+    catch_up(engine)
+    assert world.column(TOTALS) == [1]
 
 
 def test_deleting_all_rows_of_a_key_removes_its_results_and_its_state(world: StepWorld) -> None:
