@@ -13,6 +13,7 @@ from pathlib import Path
 __all__ = ["is_alive", "memory_bytes"]
 
 _PROC = Path("/proc")
+_PROC_FILE_BYTES_MAX = 4096
 _TOLERANCE_S = 5.0
 """How much later a process may appear to have started than a timestamp it wrote, because the clock may have been set.
 """
@@ -47,14 +48,23 @@ def _read_stat(pid: int) -> tuple[str, float] | None:
     """Return the state of a process and its start time in Unix seconds, or None if they are unavailable."""
     with contextlib.suppress(OSError, ValueError, IndexError):
         # The process name in parentheses may contain any character, so split after the last parenthesis.
-        fields = (_PROC / str(pid) / "stat").read_text("utf-8", "replace").rpartition(")")[2].split()
+        fields = _read_proc_file(pid, "stat").rpartition(b")")[2].split()
         booted_at_s = time.clock_gettime(time.CLOCK_REALTIME) - time.clock_gettime(time.CLOCK_BOOTTIME)
-        return fields[0], booted_at_s + int(fields[19]) / os.sysconf("SC_CLK_TCK")
+        return fields[0].decode(), booted_at_s + int(fields[19]) / os.sysconf("SC_CLK_TCK")
     return None
+
+
+def _read_proc_file(pid: int, name: str) -> bytes:
+    # Several services do this for every process once a second, and `Path.read_text()` takes four times as long.
+    descriptor = os.open(f"{_PROC}/{pid}/{name}", os.O_RDONLY)
+    try:
+        return os.read(descriptor, _PROC_FILE_BYTES_MAX)
+    finally:
+        os.close(descriptor)
 
 
 def memory_bytes(pid: int) -> int | None:
     """Return the resident memory of a process, or None if it is unavailable."""
     with contextlib.suppress(OSError, ValueError, IndexError):
-        return int((_PROC / str(pid) / "statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+        return int(_read_proc_file(pid, "statm").split()[1]) * os.sysconf("SC_PAGE_SIZE")
     return None

@@ -1,6 +1,6 @@
 """Publish a process's status to other local processes as a small JSON file that is replaced atomically.
 
-A process writes `<run_dir>/<name>.json` when it is ready, and then about twice a second. Readers such as `edgewater
+A process writes `<run_dir>/<name>.json` when it is ready, and then every 0.5 to 2 s. Readers such as `edgewater
 status` see either a complete file or none.
 
 If the run directory is on a disk, it holds only symbolic links and the files are in /dev/shm. Otherwise these frequent

@@ -81,7 +81,7 @@ class ConnectionPool:
             _LOG.warning("%s", message)
 
     def close_timed_out(self, now_s: float) -> None:
-        """Close the connections that have timed out. Call this about twice a second."""
+        """Close the connections that have timed out. Call this about once a second."""
         settings = self.settings
         stall_s = settings.client_stall_ms / 1000
         idle_s = settings.connections_idle_ms / 1000

@@ -40,7 +40,7 @@ from .tls_transport import TlsServerProtocol
 __all__ = ["check_settings", "get_advertised_host", "run"]
 
 _LOG = logging.getLogger(__name__)
-STATUS_INTERVAL_S = 0.5
+STATUS_INTERVAL_S = 1.0
 SHUTDOWN_TIMEOUT_S = 5.0
 SLOW_ROUND_S = 5.0
 REQUEST_FRAME_BYTES = 1024

@@ -27,7 +27,7 @@ from .settings import MqttSettings
 __all__ = ["run"]
 
 _log = logging.getLogger(__name__)
-_STATUS_INTERVAL_S = 0.5
+_STATUS_INTERVAL_S = 1.0
 
 
 def _validate_settings(settings: MqttSettings) -> None:

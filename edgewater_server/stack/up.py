@@ -57,7 +57,9 @@ __all__ = ["UpCommand", "UpOptions", "name_job_workers"]
 
 DRAIN_TIMEOUT_S = 2.0
 _STATUS_INTERVAL_S = 1.0
-_POLL_INTERVAL_S = 0.2
+_ALERTS_INTERVAL_S = 2.0
+"""Finding alerts reads the status of every service, which is most of the work of `up`."""
+_POLL_INTERVAL_S = 0.5
 _INTERRUPTED = 130
 _FAILURE_CHARACTERS_MAX = 500
 _REQUIRED_PACKAGES = ("amqtt", "kafka", "faust", "pyarrow", "deltalake", "duckdb")
@@ -107,6 +109,7 @@ class UpCommand:
         self._failure = ""
         self._address_error = ""
         self._status_at_s = 0.0
+        self._alerts_at_s = 0.0
         self._live_alerts = LiveAlerts(options.directory)
         self._agent = ""
         self._console_port = 0
@@ -385,12 +388,14 @@ class UpCommand:
                 self._log_event(f"warning: the broker's certificate cannot be updated (will retry): {error}")
 
     def _on_check(self) -> None:
-        """Write the status file of `up` and print new alerts, at most once per _STATUS_INTERVAL_S."""
+        """Write the status file of `up` and print new alerts, when each is due."""
         now_s = time.monotonic()
         if now_s >= self._status_at_s:
             self._status_at_s = now_s + _STATUS_INTERVAL_S
             self._write_status()
             self._forward_logs()
+        if now_s >= self._alerts_at_s:
+            self._alerts_at_s = now_s + _ALERTS_INTERVAL_S
             for line in self._live_alerts.poll(now_s, troubles=self._state == "running"):
                 self._log_event(line)
 

@@ -7,6 +7,9 @@ from .report_types import BridgeStats, BrokerStats, FunctionStats, HttpStats, Pa
 
 __all__ = ["get_bridge_stats", "get_broker_stats", "get_function_stats", "get_worker_stats"]
 
+_REST_S_MAX = 2.5
+"""A bridge to which nothing happens keeps its status for almost this long."""
+
 
 def _compute_rate(name: str, counter: str, now: StackObservation, before: StackObservation | None) -> float | None:
     """Return a counter's increase per second between two status files of the same process, or None."""
@@ -17,6 +20,8 @@ def _compute_rate(name: str, counter: str, now: StackObservation, before: StackO
     if new.get("started_at") != old.get("started_at"):  # In a container, the next process has the same pid.
         return None
     seconds = (as_number(new.get("at")) or 0.0) - (as_number(old.get("at")) or 0.0)
+    if seconds == 0 and now.at_s - (as_number(new.get("at")) or 0.0) < _REST_S_MAX:
+        return 0.0
     if seconds <= 0:
         return None
     return round(max(0.0, (as_int(new.get(counter)) - as_int(old.get(counter))) / seconds), 1)

@@ -58,9 +58,8 @@ MESSAGES_PER_ITERATION = 128
 PAUSE_AFTER_S = 20.0
 _STATUS_INTERVAL_S = 0.5
 _DEVICES_INTERVAL_S = 2.0
+"""A bridge to which nothing happens also writes its status, and checks the log, only this often."""
 _TICK_INTERVAL_S = 0.1
-_REST_S = _STATUS_INTERVAL_S - _TICK_INTERVAL_S
-"""How much longer the loop sleeps when a tick would have nothing to do. Any I/O ends the sleep."""
 
 
 class BridgeService:
@@ -106,7 +105,7 @@ class BridgeService:
         self._device_files = PresenceFiles(
             settings.run_dir, settings.name, self._devices, self._clock.time_us(), lambda: self._assignment.shards
         )
-        self._stopping = self._ready = self._has_io_since_tick = False
+        self._stopping = self._ready = self._has_io_since_tick = self._has_io_since_status = False
         self._flush_at_s = self._status_at_s = self._tick_at_s = self._devices_at_s = 0.0
         self._last_accepting_at_s = self._clock.monotonic_s()
 
@@ -155,6 +154,7 @@ class BridgeService:
         if now_s >= self._status_at_s or ready != self._ready:
             self._status_at_s = now_s + _STATUS_INTERVAL_S
             self._ready = ready
+            self._has_io_since_status = self._has_io_since_tick
             self._write_status("running")
         if now_s >= self._devices_at_s:
             self._devices_at_s = now_s + _DEVICES_INTERVAL_S
@@ -206,13 +206,15 @@ class BridgeService:
         """Wait for I/O or for the next timer, then read from and write to the brokers."""
         due_s = min(self._tick_at_s, self._flush_at_s if self._acknowledgements.pending_count else self._tick_at_s)
         if self._is_at_rest():
-            due_s += _REST_S
+            # A tick would have nothing to do, so sleep until a file is due. Any I/O ends the sleep.
+            due_s = self._status_at_s if self._has_io_since_status else self._devices_at_s
         poll = select.poll()
         poll.register(self._window.fileno(), select.POLLIN)
         self._mqtt.register(poll, reading=accepting)
         unread = accepting and self._mqtt.unread
         ready = dict(poll.poll(0 if unread else max(0.0, due_s - now_s) * 1000))
         self._has_io_since_tick |= bool(unread or ready)
+        self._has_io_since_status |= self._has_io_since_tick
         if unread or ready.keys() - {self._window.fileno()}:
             self._mqtt.exchange(ready, MESSAGES_PER_ITERATION, lambda: accepting and self._window.has_capacity)
 

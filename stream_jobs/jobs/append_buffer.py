@@ -28,6 +28,7 @@ columns, if the table exists.
 """
 _Types = dict[str, Any]
 """Maps column names to Arrow types. A dictionary column has the type of its values."""
+_CHUNKS_MAX = 8
 
 
 class AppendBuffer:
@@ -54,6 +55,12 @@ class AppendBuffer:
         if self._last_schemas.get(table) != rows.schema:
             self._last_schemas[table] = rows.schema
             self._types.setdefault(table, {}).update(_get_value_types(rows.schema))
+
+    def join_chunks(self) -> None:
+        """Copy the chunks of each table into one, if there are many. Each chunk adds to the cost of every use."""
+        for table, parts in self.tables.items():
+            if len(parts) > _CHUNKS_MAX:
+                self.tables[table] = [concat_chunks(parts).unify_dictionaries().combine_chunks()]
 
     def _conform(self, table: str, rows: Rows) -> tuple[Rows, list[Rows] | None]:
         """Return `rows` in types that agree with the earlier chunks, and those chunks if they had to be widened.

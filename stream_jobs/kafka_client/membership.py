@@ -52,7 +52,7 @@ _log = logging.getLogger(__name__)
 
 CLOSE_TIMEOUT_S = 3.0
 _POLL_MS = 100
-_IDLE_WAIT_S = 0.5
+_IDLE_WAIT_S = 1.0
 _SPIN_CPU_S = 0.03
 _SPIN_BACKOFF_S = 1.0
 """The delay after a poll that used more CPU than _SPIN_CPU_S. kafka-python 3.0.12 spins while the log is frozen."""

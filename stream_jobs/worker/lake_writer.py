@@ -374,6 +374,7 @@ class LakeWriter:
         tombstones = decode_tombstones(erasures.state if erasures else b"")
         if self._job.is_default:
             transaction.merge_minutes()
+        transaction.appends.join_chunks()
         result = process_micro_batch(
             self._job, dedups, records, self.phases, transaction.appends, tombstones, jobs_ahead=self._jobs_ahead
         )

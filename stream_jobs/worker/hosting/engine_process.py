@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("edgewater.worker")
 
-INTERVAL_S = 0.5
+INTERVAL_S = 1.0
 _PR_SET_PDEATHSIG = 1
 
 

@@ -41,7 +41,7 @@ _log = logging.getLogger("edgewater.worker")
 CHECK_INTERVAL_S = 2.0
 IDLE_S = 10.0
 """How long an engine stays without work, so that reloading a job does not restart it."""
-_POLL_INTERVAL_S = 0.25
+_POLL_INTERVAL_S = 0.5
 _STABLE_AFTER_S = 30.0
 _STOP_TIMEOUT_S = 4.0
 _ENGINE_MODULE = "stream_jobs.worker.hosting.engine_process"

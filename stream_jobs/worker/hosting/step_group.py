@@ -28,7 +28,7 @@ __all__ = ["StepGroup"]
 _log = logging.getLogger("edgewater.worker")
 
 _RETRY_S = 5.0
-_POLL_INTERVAL_S = 0.2
+_POLL_INTERVAL_S = 0.5
 _CLOSE_TIMEOUT_S = 2.0
 
 

@@ -125,6 +125,15 @@ def test_healthy_stack_is_ok_and_has_rates_lag_and_devices() -> None:
     assert found["lake"]["transaction"] == 8
 
 
+@pytest.mark.parametrize(("age_s", "rate"), [(1.9, 0.0), (4.0, None)])
+def test_rate_is_zero_while_a_bridge_rests_and_unknown_once_its_status_is_late(
+    age_s: float, rate: float | None
+) -> None:
+    files = _files()
+    files["bridge"] = {**files["bridge"], "at": NOW_S - age_s}
+    assert build_status_report(_observed(files), _observed(files, NOW_S - 1))["bridges"][0]["rows_per_s"] == rate
+
+
 def test_rate_is_unknown_across_a_restart() -> None:
     files = _files()
     before = {**files, "worker": {**files["worker"], "pid": 99, "at": NOW_S - 1, "rows_landed": 5}}

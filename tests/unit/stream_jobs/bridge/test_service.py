@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Iterator
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -640,6 +641,27 @@ def test_window_counts_appends_until_their_results_are_taken() -> None:
     assert [(answered.offset, answered.append_time_ms) for answered in window.take_results()] == [(5, 6)]
     assert (window.bytes, window.records, window.has_capacity) == (66, 2, True)
     window.close()
+
+
+def test_resting_bridge_sleeps_long_only_once_its_status_shows_the_last_event(
+    world: BridgeWorld, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bridge = _bridge(world)
+    events = [[], [], [(bridge._window.fileno(), 1)], [], [], [], []]
+    sleeps_s = []
+
+    def poll(timeout_ms: float) -> list[tuple[int, int]]:
+        ready = events.pop(0)
+        sleeps_s.append(0.01 if ready else round(timeout_ms / 1000, 1))
+        world.clock.advance(sleeps_s[-1] + 0.001)
+        return ready
+
+    monkeypatch.setattr("select.poll", lambda: Mock(poll=poll))
+    monkeypatch.setattr(bridge._mqtt, "register", Mock(), raising=False)
+    monkeypatch.setattr(bridge._mqtt, "state", "connected")
+    while events:
+        bridge._run_once()
+    assert sleeps_s == [0.1, 2.0, 0.01, 0.1, 0.4, 1.5, 2.0]
 
 
 def test_appends_wait_for_unread_messages_only_while_the_window_has_room(

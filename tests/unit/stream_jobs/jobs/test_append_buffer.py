@@ -97,3 +97,15 @@ def test_wider_rows_are_rejected_for_all_tables_if_earlier_values_cannot_be_wide
     assert {table: [part["n"].to_pylist() for part in parts] for table, parts in appends.tables.items()} == {
         "u": [[BIG]], "v": [[1]],
     }  # fmt: skip
+
+
+def test_joining_many_chunks_keeps_the_rows_and_their_order() -> None:
+    buffer = AppendBuffer()
+    rows = [{"name": f"n{number % 3}", "value": number} for number in range(20)]
+    for row in rows:
+        chunk = pa.Table.from_pylist([row])
+        buffer.add({"t": chunk.set_column(0, "name", chunk["name"].dictionary_encode())})
+    buffer.join_chunks()
+    (joined,) = buffer.tables["t"]
+    assert joined["name"].num_chunks == 1
+    assert joined.to_pylist() == rows
