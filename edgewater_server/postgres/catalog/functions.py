@@ -38,7 +38,7 @@ _VERSION = _look_up("setting", "value", "\"setting name\" = 'server_version'")
 
 _SERVER_MACROS = {
     "version()": f"'PostgreSQL ' || {_VERSION} || ' on Edgewater, read-only, with the SQL dialect of DuckDB'",
-    "current_schemas(implicit)": "CASE WHEN implicit THEN ['pg_catalog', 'main'] ELSE ['main'] END",
+    "current_schemas(implicit, lake)": "CASE WHEN implicit THEN ['pg_catalog', lake] ELSE [lake] END",
     "pg_is_in_recovery()": "false",
     "pg_advisory_unlock_all()": "''",  # asyncpg's pool calls this whenever a connection is returned.
     "pg_backend_pid()": "NULL::INTEGER",  # Superset asks before each query. A session has no process to terminate.
