@@ -25,11 +25,12 @@ from lake.query.relations import SQL_TYPES
 from lake.tables.row_regions import region_condition
 from lake.tables.schema import columns_from_schema
 from lake.tables.sql_quoting import quote_identifier
-from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, Region
+from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, Region, Span
 from stream_jobs.jobs.keyed_state import ROW_KEY_COLUMN
 
 from .history import HASH_MODULUS, History
 from .protocol import StepDescription
+from .rows_ahead import RowsAhead
 
 __all__ = ["HASH", "KEY", "TIME", "StepInput", "check_step_input", "create_history", "make_relation", "plan_step_input"]
 
@@ -37,6 +38,7 @@ KEY = "edgewater key"
 TIME = "edgewater time"
 HASH = "edgewater hash"
 _TIE_COLUMNS = ("device", "epoch", "seq", "row")
+_ROWS_AHEAD_MAX = 5000
 _parse_json = json.JSONDecoder().raw_decode
 
 
@@ -77,7 +79,8 @@ def make_relation(name: str, rows: pa.Table) -> Relation:
 class StepInput:
     """The input of `step` in one snapshot. Methods raise RejectError if a query fails.
 
-    `schemas` is a cache that saves a query if the step's next input gets it too.
+    `schemas` is a cache that saves a query if the step's next input gets it too. Set `has_few_new_rows` if the rows
+    that follow a change are likely to be few, which saves another.
     """
 
     def __init__(
@@ -93,6 +96,8 @@ class StepInput:
         self.limits = limits
         self.plan = plan_step_input(snapshot, step)
         self.slicer = Slicer(snapshot, step.id, self.plan, Progress(), limits)
+        self.has_few_new_rows = False
+        self._ahead: RowsAhead | None = None
 
     @property
     def definition(self) -> str:
@@ -142,8 +147,22 @@ class StepInput:
     def find_first_times(self, region: Region) -> dict[str, int]:
         """Return the time of the first row in `region`, by key."""
         _ = self.schema  # This rejects a key that is not a column.
+        self._ahead = self._read_ahead(region[0]) if self.has_few_new_rows and len(region) == 1 else None
+        if self._ahead is not None:
+            return self._ahead.find_first_times()
         rows = self.query(f'SELECT "{KEY}", min("{TIME}") FROM ({self._select_with(region)}) GROUP BY 1')  # noqa: S608
         return dict(zip(rows[0].to_pylist(), rows[1].to_pylist(), strict=True))
+
+    def _read_ahead(self, span: Span) -> RowsAhead | None:
+        """Read the rows from the start of `span` on. Return None if they are too many, or `read()` will need others."""
+        if span.devices is not None and not self.is_by_device:
+            return None
+        rows_max = self.slicer.limit_part_rows(_ROWS_AHEAD_MAX)
+        select = self.select((Span(span.start, AFTER_ALL, span.devices),))
+        rows = self.query(f'FROM ({select} LIMIT {rows_max + 1}) ORDER BY "{KEY}", "{TIME}", {self._order_ties()}')
+        if rows.num_rows > rows_max:
+            return None
+        return RowsAhead(span, rows, rows[KEY].to_pylist(), rows[TIME].to_pylist())
 
     def summarize(self, changed: Region, scanned: Region, ranges: Sequence[tuple[str, int, int, bool]]) -> pa.Table:
         """Summarize the rows in `scanned` for each of the `ranges`: (key, low, last, whether ties are wanted).
@@ -164,6 +183,9 @@ class StepInput:
 
     def read(self, region: Region, starts: Mapping[str, int], rows_max: int | None) -> pa.Table:
         """Return the earliest rows in `region` of the keys in `starts`, from those times on, sorted by key and time."""
+        selected = None if self._ahead is None else self._ahead.select(region, starts)
+        if selected is not None and (rows_max is None or selected.num_rows <= rows_max):
+            return selected
         bounds = pa.table({"key": pa.array([*starts], pa.string()), "start": pa.array([*starts.values()], pa.int64())})
         rows = f"""FROM ({self.select(region)}) input SEMI JOIN "edgewater starts" starts
             ON input."{KEY}" = starts.key AND input."{TIME}" >= starts.start"""

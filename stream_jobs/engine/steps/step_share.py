@@ -217,6 +217,7 @@ class StepShare:
         if is_new:
             return EVERYTHING
         if appended is not None:
+            source.has_few_new_rows = True
             return appended
         return merge_spans((*progress.provisional, *provisional, *source.slicer.find_affected(committed.__getitem__)))
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pickle
+import random
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
@@ -23,7 +24,20 @@ from stream_jobs.engine.steps.protocol import StepDescription
 from stream_jobs.engine.steps.rerun import Rerun
 from stream_jobs.engine.steps.step_engine import StepEngine
 from stream_jobs.engine.steps.step_input import StepInput, check_step_input, plan_step_input
-from tests.support.data.keyed_steps import FIRST, TOTALS, StepWorld, Totals, catch_up, expire, read_status
+from tests.support.data.keyed_steps import (
+    FIRST,
+    TOTALS,
+    StepWorld,
+    Totals,
+    catch_up,
+    expected,
+    expire,
+    made_job,
+    parts,
+    read_status,
+    result,
+    rows_of,
+)
 from tests.support.wait import DEADLINE_S
 
 DAY = 1440
@@ -83,25 +97,41 @@ def test_results_of_a_row_that_a_power_loss_takes_back_are_removed(
     assert world.column(TOTALS) == [1, 2]
 
 
-def test_uncommitted_rows_are_checked_again_only_if_they_have_changed(world: StepWorld) -> None:
+def test_uncommitted_rows_take_one_query_and_are_checked_again_only_if_they_have_changed(world: StepWorld) -> None:
     world.send(0)
     catch_up(engine := world.start(Totals().job))
-    with patch.object(StepInput, "summarize", autospec=True, side_effect=StepInput.summarize) as summarize:
+    with patch.object(StepInput, "query", autospec=True, side_effect=StepInput.query) as query:
         for minute in (1, 2, 3):
-            world.hold(world.make_rows(minute))
+            others = [row for n in (1, 2, 3) for row in world.make_rows(minute + n / 600, device=f"other-{n}")]
+            world.hold(world.make_rows(minute) + others)
             catch_up(engine)
-        assert world.column(TOTALS) == [1, 2, 3, 4]
-        assert summarize.call_count == 0
+        assert world.column(TOTALS) == [1, 2, 3, 4, *[1, 2, 3] * 3]
+        assert query.call_count == 3
     world.hold(world.make_rows(1.5, value=10.0))
     catch_up(engine)
-    assert world.column(TOTALS) == [1, 2, 12, 13, 14]
+    assert world.column(TOTALS) == [1, 2, 12, 13, 14, *[1, 2, 3] * 3]
     world.lose_held_rows()
-    world.hold(world.make_rows(4, 5, 6, 7, 8, value=100.0))
+    world.hold(world.make_rows(*range(4, 24), value=100.0))
     catch_up(engine)
-    assert world.column(TOTALS) == [1, 101, 201, 301, 401, 501]
+    assert world.column(TOTALS) == [*range(1, 2002, 100)]
     world.lose_held_rows()
     catch_up(engine)
     assert world.column(TOTALS) == [1]
+
+
+@pytest.mark.parametrize("rows_ahead_max", [2, 5000])
+def test_uncommitted_rows_in_any_order_give_the_results_of_a_loop(
+    world: StepWorld, monkeypatch: pytest.MonkeyPatch, seed: int, rows_ahead_max: int
+) -> None:
+    monkeypatch.setattr("stream_jobs.engine.steps.step_input._ROWS_AHEAD_MAX", rows_ahead_max)
+    chance = random.Random(seed)
+    rows = rows_of(chance, 16)
+    world.commit(rows[:1])
+    catch_up(engine := world.start(job := made_job()))
+    for part in parts(chance, rows[1:]):
+        world.hold(part.to_pylist())
+        catch_up(engine)
+    assert sorted(map(result, world.lake.snapshot().query("FROM changes").dicts())) == expected(job, rows)
 
 
 def test_deleting_all_rows_of_a_key_removes_its_results_and_its_state(world: StepWorld) -> None:

@@ -1,0 +1,49 @@
+"""The latest rows of a step's input, read once in a pass and used twice.
+
+With little traffic, a query costs the same whatever it reads. So one query serves both to find the keys that have new
+rows, and to feed them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import pyarrow as pa
+
+from lake.transaction_log.regions import AFTER_ALL, Region, Span
+
+__all__ = ["RowsAhead"]
+
+
+class RowsAhead:
+    """All `rows` of the devices of `span` from its start on, sorted by key and time, with their `keys` and `times`."""
+
+    def __init__(self, span: Span, rows: pa.Table, keys: list[str], times: list[int]) -> None:
+        self._span = span
+        self._rows = rows
+        self._positions = [*zip(keys, times, strict=True)]
+
+    def find_first_times(self) -> dict[str, int]:
+        """Return the time of the first row in the span, by key."""
+        return {key: time for key, time in reversed(self._positions) if time < self._span.end}
+
+    def select(self, region: Region, starts: Mapping[str, int]) -> pa.Table | None:
+        """Return the rows in `region` of the keys in `starts` from those times on, or None if some may be missing.
+
+        Between its first and last time, `region` must contain all those rows.
+        """
+        if not region or not all(map(self._covers, region)):
+            return None
+        start = min(span.start for span in region)
+        end = max(span.end for span in region)
+        indexes = [
+            index
+            for index, (key, time) in enumerate(self._positions)
+            if max(start, starts.get(key, AFTER_ALL)) <= time < end
+        ]
+        return self._rows.take(pa.array(indexes, pa.int64()))
+
+    def _covers(self, span: Span) -> bool:
+        if span.start < self._span.start:
+            return False
+        return self._span.devices is None or (span.devices is not None and {*span.devices} <= {*self._span.devices})
