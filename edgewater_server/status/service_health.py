@@ -13,7 +13,8 @@ from .report_types import ProcessStatus
 
 __all__ = ["describe_agent_problem", "describe_process", "find_process_problems", "is_disk_full"]
 
-STALE_S = 5.0
+STALE_S = 6.5
+"""A service to which nothing happens writes its status every 2 s."""
 SLOW_STALE_S = 15.0
 """The limit for a status that comes through the log, which is a few seconds old at best, and for _QUERYING_SERVICES."""
 _QUERYING_SERVICES = ("alarms", "console", "controller")

@@ -8,7 +8,7 @@ from .report_types import BridgeStats, BrokerStats, FunctionStats, HttpStats, Pa
 __all__ = ["get_bridge_stats", "get_broker_stats", "get_function_stats", "get_worker_stats"]
 
 _REST_S_MAX = 2.5
-"""A bridge to which nothing happens keeps its status for almost this long."""
+"""A bridge or worker to which nothing happens may keep its status for almost this long."""
 
 
 def _compute_rate(name: str, counter: str, now: StackObservation, before: StackObservation | None) -> float | None:

@@ -62,7 +62,7 @@ _SMALL_FETCH_BYTES = 16 * limits.KIB
 _LINGER_FRACTION = 0.2
 """The delay after a small fetch, as a fraction of the commit interval."""
 _HEARTBEATS_PER_SESSION = 5
-_METADATA_MAX_AGE_MS = 3000
+_METADATA_MAX_AGE_MS = 5000
 """How soon a worker learns of added partitions."""
 
 _log = logging.getLogger("edgewater.worker")

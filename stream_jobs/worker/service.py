@@ -42,6 +42,7 @@ __all__ = ["WorkerService"]
 _log = logging.getLogger("edgewater.worker")
 
 _TICK_S = 0.5
+_IDLE_TICK_S = 1.0
 _IDLE_CHECK_INTERVAL_S = 5.0
 """How often an idle worker checks whether the log has restarted or another worker has written its partitions."""
 
@@ -348,8 +349,12 @@ class WorkerService:
             self._thread.beat()
 
     async def _tick_forever(self) -> None:
+        batches = None
         while True:
-            await asyncio.sleep(_TICK_S)
+            has_work = self._buffer.bytes or self.writer.has_uncommitted or self._pending_handovers
+            is_idle = self._assigned_once and not has_work and batches == self.writer.counts.batches
+            batches = self.writer.counts.batches
+            await asyncio.sleep(_IDLE_TICK_S if is_idle else _TICK_S)
             await self._check_rewound()
             await self._resume_after_handovers()
             if self.writer.is_commit_due():
