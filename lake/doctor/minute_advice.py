@@ -6,14 +6,13 @@ The switch itself also compares the rows (see `user_transactions/minute_switch.p
 from __future__ import annotations
 
 import pyarrow as pa
-import pyarrow.compute as pc
 
+import lake.lazy_imports.pyarrow_compute as pc
 from edgewater.protocol.streams import READINGS
 from edgewater.text.plurals import count_of
 from edgewater.text.units import format_size
 from lake.internal_snapshot import InternalSnapshot
 from lake.tables.minute_view import MINUTES, convert_file_list
-from lake.user_transactions.minute_switch import find_kept_from, find_obstacle
 
 __all__ = ["READINGS_PER_ROW_MAX", "SAVED_BYTES_MIN", "advise_on_minutes", "count_bytes"]
 
@@ -40,6 +39,9 @@ def advise_on_minutes(snapshot: InternalSnapshot, now_us: int) -> str:
     readings = stored.rows(READINGS)
     if saved < SAVED_BYTES_MIN or not minutes <= readings <= minutes * READINGS_PER_ROW_MAX:
         return ""
+    # Every worker asks for advice, and this import would add 17 MB to an idle one.
+    from lake.user_transactions.minute_switch import find_obstacle
+
     if find_obstacle(snapshot, now_us) or _may_have_lone_minutes(snapshot, now_us):
         return ""
     return (
@@ -56,6 +58,8 @@ def count_bytes(snapshot: InternalSnapshot, table: str) -> int:
 
 def _may_have_lone_minutes(snapshot: InternalSnapshot, now_us: int) -> bool:
     """Return True unless the readings are known to reach as far back as the minutes that retention keeps."""
+    from lake.user_transactions.minute_switch import find_kept_from
+
     minutes = _find_first_minute(snapshot.file_list(MINUTES))
     readings = _find_first_minute(convert_file_list(snapshot.file_list(READINGS)))
     if minutes is None or readings is None:
