@@ -204,7 +204,7 @@ class GroupMembership:
                 consumer.pause(*consumer.assignment())
                 if not continue_join(consumer) and self.state == "joined":
                     # Heartbeats run in the background, and they are the only way to learn of a rebalance.
-                    self._stopping.wait(min(_IDLE_WAIT_S, settings.session_timeout_s / 10))
+                    self._stopping.wait(min(_IDLE_WAIT_S, settings.session_timeout_s / 6))
                 if time.monotonic() >= check_at_s:
                     check_at_s = time.monotonic() + settings.session_timeout_s
                     self._check_not_replaced(consumer)

@@ -57,7 +57,7 @@ _REQUEST_TIMEOUT_S = 90.0
 _POLL_INTERVAL_MAX_S = 24 * 3600.0
 """An unavailable lake may block consumption for this long before the worker gives up its partitions."""
 _NEVER_S = 1e9
-_FETCH_TIMEOUT_S = 1.0
+_FETCH_TIMEOUT_S = 2.0
 _SMALL_FETCH_BYTES = 16 * limits.KIB
 _LINGER_FRACTION = 0.2
 """The delay after a small fetch, as a fraction of the commit interval."""
