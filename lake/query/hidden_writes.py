@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import json
 import re
 
 from edgewater.errors import RejectError
-from lake.query.duckdb_library import duckdb
-from lake.query.sql_parser import parse_sql_to_json
+from lake.query.sql_parser import parse_sql
 from lake.query.syntax_tree import Node, walk_syntax_tree
 
 __all__ = ["reject_hidden_writes"]
@@ -21,10 +19,7 @@ def reject_hidden_writes(select: str) -> None:
     """Raise RejectError if `select` has a COPY in its WITH clause, or runs SQL that cannot be checked for one."""
     if not _MAY_WRITE.search(select):
         return
-    try:
-        tree = json.loads(parse_sql_to_json(select))
-    except (duckdb.Error, RecursionError) as error:
-        raise RejectError(f"{_READS_ONLY}, and this one cannot be checked: {error}") from None
+    tree = parse_sql(select)
     if tree["error"]:
         raise RejectError(f"{_READS_ONLY}, and this one cannot be checked: {tree['error_message']}")
     for node in walk_syntax_tree(tree):

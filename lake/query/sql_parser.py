@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from typing import TYPE_CHECKING, Any
 
 from edgewater.errors import RejectError
@@ -11,12 +12,28 @@ from lake.query.duckdb_library import duckdb
 if TYPE_CHECKING:
     import pyarrow as pa
 
-__all__ = ["evaluate_interval", "format_sql_from_json", "list_reserved_words", "name_sql_types", "parse_sql_to_json"]
+__all__ = [
+    "evaluate_interval",
+    "format_sql_from_json",
+    "list_reserved_words",
+    "name_sql_types",
+    "parse_sql",
+    "parse_sql_to_json",
+]
 
 
 def parse_sql_to_json(sql: str) -> str:
     """Return DuckDB's syntax tree of the SELECTs in `sql` as JSON. For other statements, its member `error` is true."""
     return str(_ask_parser("SELECT json_serialize_sql(?)", [sql])[0])
+
+
+def parse_sql(sql: str) -> dict[str, Any]:
+    """Return the decoded tree of `parse_sql_to_json()`. Every failure is in its members `error` and `error_message`."""
+    try:
+        tree: dict[str, Any] = json.loads(parse_sql_to_json(sql))
+    except (duckdb.Error, RecursionError) as error:
+        return {"error": True, "error_message": str(error)}
+    return tree
 
 
 def list_reserved_words() -> list[str]:

@@ -7,15 +7,13 @@ Guarantees: a kind of query or of FROM item that is not listed here fails the ch
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Sequence
 from functools import lru_cache
 
-from lake.query.duckdb_library import duckdb
 from lake.query.relations import Relation, list_view_names
 from lake.query.saved_queries import list_table_names
-from lake.query.sql_parser import parse_sql_to_json
+from lake.query.sql_parser import parse_sql
 from lake.query.syntax_tree import Node, walk_syntax_tree
 
 __all__ = ["reads_only_views"]
@@ -45,13 +43,13 @@ def reads_only_views(sql: str, relations: Sequence[Relation]) -> bool:
 @lru_cache(_CACHED_QUERIES_MAX)
 def _find_tables(sql: str) -> frozenset[str] | None:
     """Return the tables that a SELECT names, or None if it is invalid or may read anything else."""
+    tree = parse_sql(sql)
+    if tree["error"] or not all(map(_is_plain, walk_syntax_tree(tree))):
+        return None
     try:
-        tree = json.loads(parse_sql_to_json(sql))
-        if tree["error"] or not all(map(_is_plain, walk_syntax_tree(tree))):
-            return None
         return frozenset(list_table_names(tree))
-    except (duckdb.Error, RecursionError):
-        return None  # Running the query reports what is wrong with it.
+    except RecursionError:
+        return None
 
 
 def _is_plain(node: Node) -> bool:
