@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Mapping
 from typing import Any
 
 import msgspec
@@ -37,7 +38,7 @@ def describe_rejected_result(table: str, result: Row, error: Exception) -> Failu
     return Failure(encode_payload(values), reason, device=find_origin(values).get("device"))
 
 
-def find_origin(row: Row) -> dict[str, Any]:
+def find_origin(row: Mapping[str, Any]) -> dict[str, Any]:
     """Return the row's device, epoch and seq, as far as it has them. A view may have anything under these names."""
     origin: dict[str, Any] = {name: row[name] for name in ("epoch", "seq") if type(row.get(name)) is int}
     # `devices erase` ignores the case of the column's name, and takes numbers for names.
@@ -47,7 +48,7 @@ def find_origin(row: Row) -> dict[str, Any]:
     return origin
 
 
-def encode_payload(row: Row) -> bytes:
+def encode_payload(row: Mapping[str, Any]) -> bytes:
     """Return the row as a JSON object. A value that JSON cannot hold becomes text."""
     return msgspec.json.encode({_make_encodable(str(name)): _encode_value(value) for name, value in row.items()})
 
