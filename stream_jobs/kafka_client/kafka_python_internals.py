@@ -8,6 +8,7 @@ tests/repository/test_private_names.py fails if one of them moves.
 from __future__ import annotations
 
 import itertools
+import threading
 from collections.abc import Callable, Iterator
 from functools import lru_cache
 from typing import Any
@@ -21,6 +22,8 @@ __all__ = [
     "deliver_last_response",
     "force_close",
     "install_fast_decoder",
+    "refresh_metadata",
+    "request_rejoin",
     "set_linger",
 ]
 
@@ -129,6 +132,14 @@ def set_linger(producer: Any, linger_s: float) -> None:
         producer._sender.wakeup()
 
 
+def refresh_metadata(producer: Any, timeout_s: float) -> None:
+    """Wait up to `timeout_s` for new metadata. The producer asks for it by itself only if a whole topic is unknown."""
+    refreshed = threading.Event()
+    producer._metadata.request_update().add_both(lambda _: refreshed.set())
+    producer._sender.wakeup()
+    refreshed.wait(timeout_s)
+
+
 def force_close(producer: Any) -> None:
     """Fail the producer's queued records and stop its thread.
 
@@ -213,6 +224,11 @@ def install_fast_decoder(consumer: Any) -> None:
                     yield record
 
     fetcher.PartitionRecords = Records
+
+
+def request_rejoin(consumer: Any) -> None:
+    """Make the next poll join the group again. kafka-python lacks the Java client's `enforceRebalance()`."""
+    consumer._coordinator.request_rejoin()
 
 
 def continue_join(consumer: Any) -> bool:

@@ -9,14 +9,16 @@ because kafka-python does not.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any, Protocol
 
 from edgewater import limits
+from edgewater.errors import RetryError
 from stream_jobs.kafka_connection import FRAME_BYTES, KafkaConnection
 
 from .connecting import BOOTSTRAP_TIMEOUT_MS, RECONNECT_BACKOFF_MAX_MS, as_connection, create_client
 from .kafka_python import KafkaProducer, kafka_errors, translate_error, translating_errors
-from .kafka_python_internals import AppendCallback, append_to_open_batch, force_close, set_linger
+from .kafka_python_internals import AppendCallback, append_to_open_batch, force_close, refresh_metadata, set_linger
 
 __all__ = ["AppendCallback", "LogProducer", "Producer"]
 
@@ -94,8 +96,7 @@ class LogProducer:
         if append_to_open_batch(self._producer, (topic, partition), key, value, done, translate_error):
             return
         try:
-            # The log sets the timestamp (LogAppendTime). Sending 0 reveals a response that lacks that timestamp.
-            future = self._producer.send(topic, value=value, key=key, partition=partition, timestamp_ms=0)
+            future = self._send(topic, partition, key, value)
         except (kafka_errors.KafkaError, OSError) as error:
             raise translate_error(error, f"appending to {topic}/{partition}") from error
 
@@ -111,8 +112,21 @@ class LogProducer:
     def append_now(self, topic: str, partition: int, key: bytes | None, value: bytes) -> int:
         """Append one record, wait until it is durable, and return its offset."""
         with translating_errors(f"appending to {topic}/{partition}"):
-            future = self._producer.send(topic, value=value, key=key, partition=partition, timestamp_ms=0)
+            future = self._send(topic, partition, key, value)
             return int(future.get(self._delivery_timeout_s).offset)
+
+    def _send(self, topic: str, partition: int, key: bytes | None, value: bytes | bytearray) -> Any:
+        """Pass a record to kafka-python, and return its future. Raise RetryError if the partition is unknown."""
+        # The log sets the timestamp (LogAppendTime). Sending 0 reveals a response that lacks that timestamp.
+        send = partial(self._producer.send, topic, value=value, key=key, partition=partition, timestamp_ms=0)
+        try:
+            return send()
+        except ValueError:
+            # The partition was added after the producer had read the topic's metadata.
+            refresh_metadata(self._producer, BOOTSTRAP_TIMEOUT_MS / 1000)
+        if partition not in self._producer.partitions_for(topic):
+            raise RetryError(f"the log does not list partition {partition} of {topic} yet; trying again")
+        return send()
 
     def set_backlogged(self, backlogged: bool) -> None:
         """Say whether the caller has more records ready. While it has, batches stay open for up to _BACKLOG_LINGER_S.

@@ -70,7 +70,7 @@ INHERITED_NAMES = {
 KAFKA_PYTHON_ADAPTER = "stream_jobs/kafka_client/kafka_python_internals.py"
 KAFKA_PYTHON_NAMES = {
     "kafka:KafkaConsumer": {"_coordinator", "_fetcher"},
-    "kafka:KafkaProducer": {"_accumulator", "_sender"},
+    "kafka:KafkaProducer": {"_accumulator", "_metadata", "_sender"},
     "kafka.consumer.fetcher:Fetcher.PartitionRecords": {"_unpack_records", "next_fetch_offset"},
     "kafka.coordinator.base:BaseCoordinator": {"rejoining", "request_rejoin"},
     "kafka.net.transport:KafkaSSLTransport": {"_sock_recv"},

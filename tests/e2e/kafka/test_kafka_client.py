@@ -82,6 +82,17 @@ def test_partitions_are_added_to_both_topics_even_after_an_interrupted_attempt(c
     assert [client.partition_count(topic) for topic in (LOG_BATCHES, LOG_CHECKPOINTS)] == [4, 4]
 
 
+def test_running_producer_appends_to_a_partition_that_was_added_later(embedded_log: EmbeddedLog) -> None:
+    servers = embedded_log.bootstrap_servers
+    ensure_topics(servers, 1)
+    with closing(LogProducer(servers)) as producer, closing(LogClient(servers)) as client:
+        assert producer.append_now(LOG_BATCHES, 0, None, b"before") == 0
+        with pytest.raises(RetryError, match="does not list partition 1"):
+            producer.append_now(LOG_BATCHES, 1, None, b"too early")
+        client.add_partitions(2)
+        assert producer.append_now(LOG_BATCHES, 1, None, b"after") == 0
+
+
 @pytest.mark.extended
 def test_ensure_tables_writes_the_first_shard_table_only_once(client: LogClient, producer: LogProducer) -> None:
     first = client.ensure_tables(PARTITIONS, producer)
