@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import bisect
 import hashlib
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from functools import lru_cache
 
 from edgewater import limits
@@ -54,10 +54,14 @@ class HashRing:
         self._points = [point for point, _ in points]
         self._owners = [name for _, name in points]
 
-    def owner(self, key: str) -> str:
-        """Return the member that owns `key`."""
-        index = bisect.bisect_right(self._points, _hash_to_point(key))
-        return self._owners[index % len(self._owners)]
+    def owner(self, key: str, among: Container[str] | None = None) -> str:
+        """Return the member that owns `key`. With `among`, all other members are skipped."""
+        first = bisect.bisect_right(self._points, _hash_to_point(key))
+        for index in range(first, first + len(self._owners)):
+            name = self._owners[index % len(self._owners)]
+            if among is None or name in among:
+                return name
+        raise RejectError(f"none of the allowed members is on the ring, so {quote_value(key)} has no owner")
 
 
 def shard_table(members: Mapping[str, float]) -> tuple[str, ...]:

@@ -1,5 +1,8 @@
 """The bridge's side of the message log: connect, restore partitions, and append messages, markers and checkpoints.
 
+A bridge follows only the partitions that it appends to, so its states of the others grow old. It catches up on one when
+it gains a shard there or has to move one there. If that is far, it restores the latest checkpoint instead of reading.
+
 Limits: appends count towards the in-flight window until their results are collected. Every call to the log has a
 timeout. An unreachable log is retried with a backoff of 0.1 to 1 s, and nothing is read from MQTT in the meantime.
 """
@@ -8,12 +11,13 @@ from __future__ import annotations
 
 import logging
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 
 from edgewater import limits
 from edgewater.errors import RetryError, StopError
 from edgewater.protocol.dedup import PartitionDedup
+from edgewater.protocol.shard_tables import ShardTable
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS
 from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock
@@ -38,6 +42,12 @@ __all__ = ["BridgeLogWriter"]
 _log = logging.getLogger(__name__)
 
 _RETRY_S = (0.1, 1.0)
+MANY_SENDERS = 32
+"""With this many devices in flight, appends wait as for a backlog.
+
+Otherwise several bridges that keep up would make many more requests than one that does not. It counts devices instead
+of records, because waiting would slow down a single device that has filled its send window.
+"""
 
 
 class BridgeLogWriter:
@@ -70,6 +80,8 @@ class BridgeLogWriter:
         fixed_shards = frozenset() if settings.shards == GROUPED else parse_shards(settings.shards)
         self.serves: Callable[[int], bool] = lambda shard: shard in fixed_shards
         """Returns whether this bridge serves a shard. That decides which markers and checkpoints it writes."""
+        self._shards_to_catch_up: set[int] = set()
+        self._caught_up_table_number = 0
         self._retry_at_s = 0.0
         self._backoff = Backoff(*_RETRY_S)
         self.state = "connecting"
@@ -92,6 +104,11 @@ class BridgeLogWriter:
     def unreported_settings(self) -> list[str]:
         """The topic settings that the log does not report, and that the user has accepted."""
         return self._connections.unreported_settings
+
+    @property
+    def table(self) -> ShardTable:
+        """The current shard table. Valid once `ready` has been true."""
+        return self._moves.table
 
     @property
     def table_number(self) -> int:
@@ -147,10 +164,16 @@ class BridgeLogWriter:
         else:
             crash_point("bridge.append.started")
 
-    def set_backlogged(self, backlogged: bool) -> None:
-        """Say whether more messages are waiting to be read. If so, and the window has room, appends wait for them."""
+    def set_backlogged(self, has_unread: bool) -> None:
+        """While the window has room, let appends wait if more messages are unread or many devices are sending."""
         if self._connections.producer is not None:
-            self._connections.producer.set_backlogged(backlogged and not self._window.half_full)
+            expects_more = has_unread or self._has_many_senders()
+            self._connections.producer.set_backlogged(expects_more and not self._window.half_full)
+
+    def _has_many_senders(self) -> bool:
+        if self._window.records < MANY_SENDERS:
+            return False
+        return sum(reader.state.sessions_in_flight for reader in self._partitions if reader.state) >= MANY_SENDERS
 
     # Connecting and restoring partitions
 
@@ -164,15 +187,28 @@ class BridgeLogWriter:
             self._connect_and_restore()
         self._append_pending_markers()
 
+    def catch_up(self, shards: Iterable[int]) -> None:
+        """Update the partitions of newly served shards: now, or else before the bridge is `ready` again."""
+        self._shards_to_catch_up.update(shards)
+        if self._shards_to_catch_up and self.ready:
+            self._connect_and_restore()
+
     def _connect_and_restore(self) -> None:
         reader: PartitionReader | None = None
         try:
             client, producer = self._connect()
+            if self._caught_up_table_number != self._moves.number:
+                self._caught_up_table_number = self._moves.number
+                self._shards_to_catch_up.update(filter(self.serves, self._moves.pending))
+            outdated = self._moves.list_partitions(self._shards_to_catch_up)
+            used = self._moves.list_partitions(filter(self.serves, range(limits.SHARDS)))
             for reader in self._partitions:
-                self._check_for_truncation(reader)
+                if reader.number in outdated or (reader.number in used and reader.needs_truncation_check):
+                    self._update_state(reader, to_end=reader.number in outdated)
                 if reader.state is None:
                     self._restore_partition(reader, client, producer)
                 reader.apply_results()
+            self._shards_to_catch_up.clear()
             if not self._tables_verified:
                 self._mover.repair_tables(self._dedups, client, producer)
                 self._tables_verified = True
@@ -207,13 +243,19 @@ class BridgeLogWriter:
             self._suspect_truncation()
         return client, producer
 
-    def _check_for_truncation(self, reader: PartitionReader) -> None:
-        """Verify that the partition still has its records, if it may have been truncated."""
-        if reader.needs_truncation_check:
-            try:
-                reader.check_for_truncation()
-            except LogChangedError as error:
-                self._on_log_changed(reader, error)
+    def _update_state(self, reader: PartitionReader, *, to_end: bool) -> None:
+        """Verify that the log still has the state's records, and with `to_end` read the later ones.
+
+        A state that is far behind is discarded instead, so that the caller restores it.
+        """
+        if reader.state is not None and reader.is_behind(self._settings.checkpoint_records):
+            self._discard_state(reader)
+        try:
+            reader.check_for_truncation()
+            if to_end and reader.state is not None:
+                reader.read_back(END)
+        except LogChangedError as error:
+            self._on_log_changed(reader, error)
         reader.needs_truncation_check = False
 
     def _append_pending_markers(self) -> None:

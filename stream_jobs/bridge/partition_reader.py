@@ -13,6 +13,7 @@ from collections import deque
 
 from edgewater.errors import RetryError
 from edgewater.protocol.dedup import Outcome
+from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.protocol.wire import Kind
 from edgewater.system.crash_points import crash_point
 from stream_jobs.checkpoints.records import END
@@ -71,6 +72,14 @@ class PartitionReader:
         self.pending_results.clear()
         self.state = None
         self._moves.invalidate()
+
+    def is_behind(self, records_max: int) -> bool:
+        """Return True if the state lacks more than `records_max` records, or some that are deleted already."""
+        assert self.state is not None
+        if self._log.client is None:
+            raise RetryError("the log is not connected")
+        start, end = self._log.client.offsets(LOG_BATCHES, self.number)
+        return self.state.dedup.next_offset < max(start, end - records_max)
 
     def check_for_truncation(self) -> None:
         """Verify that the log still has the records of the deduplication state and of the pending results."""

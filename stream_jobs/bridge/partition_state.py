@@ -106,6 +106,10 @@ class BridgePartitionState:
         self._closing: set[SessionKey] = set()
         self._read_until = dedup.next_offset
 
+    @property
+    def sessions_in_flight(self) -> int:
+        return len(self._ahead)
+
     def acknowledged_seq(self, device: str, epoch: int) -> int:
         """Return the seq up to which the device may delete batches from its spool."""
         if self._expired and self.dedup.is_expired(device, epoch):

@@ -169,7 +169,7 @@ class BridgeService:
     def _apply_assignment(self) -> None:
         """Apply changes to the shard assignment. Raise StopError if another bridge uses the same name."""
         if self._bridge_log.ready:
-            self._assignment.start()
+            self._assignment.follow_table(self._bridge_log.table, is_moving=self._bridge_log.moving_shard_count > 0)
         gained, lost = self._assignment.poll_changes()
         if gained or lost:
             _log.info(
@@ -178,6 +178,7 @@ class BridgeService:
                 len(gained),
                 len(lost),
             )
+            self._bridge_log.catch_up(gained)
             self._mqtt.subscribe(self._assignment.shards)
             self._hellos.remove_shards(lost)
             self._hello_requests.remove_shards(lost)

@@ -89,7 +89,7 @@ class BridgeSettings:
     linger_s: float = setting(
         0.01,
         help="how long the producer waits to batch appends (Kafka's linger.ms); unless it is 0, up to 0.1 s while more "
-        "messages are waiting to be read",
+        "messages are waiting to be read or many devices are sending at once",
         minimum=0,
         maximum=0.2,
     )

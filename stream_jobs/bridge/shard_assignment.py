@@ -1,8 +1,7 @@
-"""Assign shards to bridges by consistent hashing over the members of their consumer group.
+"""Track the shards that a bridge serves, as a member of the bridges' consumer group.
 
-Kafka chooses the group's leader. The leader places all bridges on the hash ring by weight and assigns the shards. The
-ring depends only on names and weights, so every leader computes the same result. When one of n equal bridges joins or
-leaves, about 1/n of the shards move.
+Kafka chooses the group's leader, which computes the assignments (see `assignors.py`). They follow the shard table, so a
+bridge asks for a rebalance once it has moved its shards to the partitions of a new table.
 
 Guarantees: a shard may briefly be served by two bridges or by none. Deduplication makes the first case harmless. In the
 second, devices keep their unacknowledged batches.
@@ -10,52 +9,31 @@ second, devices keep their unacknowledged batches.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Any
 
-from edgewater import limits
-from edgewater.errors import SettingsError, quote_value
-from edgewater.protocol.sharding import shard_table
-from edgewater.protocol.topics import LOG_SHARDS
-from stream_jobs.kafka_client import BRIDGE_GROUP, GroupMembership, MemberSettings
-from stream_jobs.shard_sets import GROUPED, decode_assignment, encode_assignment, format_shard_ranges, parse_shards
+import msgspec
 
+from edgewater.errors import SettingsError, quote_value
+from edgewater.protocol.shard_tables import ShardTable
+from edgewater.protocol.topics import LOG_SHARDS
+from edgewater.system.notices import Notice
+from stream_jobs.kafka_client import BRIDGE_GROUP, Assignor, GroupMembership, MemberSettings
+from stream_jobs.shard_sets import GROUPED, decode_assignment, format_shard_ranges, parse_shards
+
+from .assignors import Announcement, AssignmentDetails, assign_shards, assign_whole_partitions, decode_details
 from .settings import BridgeSettings
 
-__all__ = [
-    "ShardAssignment",
-    "assign_shards",
-]
+__all__ = ["ShardAssignment"]
 
 _NAME_CHARACTERS_MAX = 249
-_WEIGHT_MIN = 0.01
-"""Smaller positive weights are raised to this, so that the member gets at least one point on the ring."""
+_WHOLE_PARTITIONS = "edgewater-partitions"
+"""The assignor's name in the group protocol. A bridge that offers it catches up on the partitions that it gains."""
 
 
-def assign_shards(member_metadata: Mapping[str, bytes]) -> dict[str, bytes]:
-    """Return each member's encoded assignment, given the weights they announced. If all are 0, they count as equal."""
-    weights = {name: _parse_weight(data) for name, data in member_metadata.items()}
-    if not any(weights.values()):
-        weights = dict.fromkeys(weights, 1.0)
-    owners = shard_table(weights)
-    return {
-        name: encode_assignment(frozenset(shard for shard, owner in enumerate(owners) if owner == name))
-        for name in weights
-    }
-
-
-def _parse_weight(data: bytes) -> float:
-    """Parse a member's weight. An invalid value, which may come from another version, counts as 1."""
-    try:
-        weight = float(data)
-    except ValueError:
-        return 1.0
-    if not 0 <= weight <= limits.RING_WEIGHT_MAX:
-        return 1.0
-    return max(weight, _WEIGHT_MIN) if weight else 0.0
-
-
-def _create_group_member(settings: BridgeSettings, changed: Callable[[], None]) -> GroupMembership:
+def _create_group_member(
+    settings: BridgeSettings, announce: Callable[[], bytes], changed: Callable[[], None]
+) -> GroupMembership:
     """Create the bridge's group member without starting it. Raise SettingsError if Kafka would reject its name."""
     name = settings.name
     allowed = set("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-")
@@ -76,6 +54,7 @@ def _create_group_member(settings: BridgeSettings, changed: Callable[[], None]) 
         ),
         assign_shards,
         changed,
+        preferred=Assignor(_WHOLE_PARTITIONS, announce, assign_whole_partitions),
     )
 
 
@@ -84,22 +63,40 @@ class ShardAssignment:
 
     def __init__(self, settings: BridgeSettings, changed: Callable[[], None]) -> None:
         self.shards: frozenset[int] = frozenset()
-        self._member = _create_group_member(settings, changed) if settings.shards == GROUPED else None
+        self._weight = settings.weight
+        self._table: ShardTable | None = None
+        self._member = _create_group_member(settings, self._announce, changed) if settings.shards == GROUPED else None
         self._fixed = frozenset() if self._member is not None else parse_shards(settings.shards)
         self._assigned = self._started = False
-        self._generation = -1
+        self._latest: tuple[int, bytes] | None = None
+        self._details: AssignmentDetails | None = None
 
     @property
     def is_assigned(self) -> bool:
         """Whether an assignment has been received. It may contain no shards."""
         return self._assigned
 
-    def start(self) -> None:
-        """Join the group. Call this once the log is reachable; further calls do nothing."""
+    def follow_table(self, table: ShardTable, *, is_moving: bool) -> None:
+        """Join the group, or ask for a rebalance if the assignment is based on an older table and the moves are done.
+
+        Call this regularly while the log is reachable.
+        """
+        self._table = table
+        if self._member is None:
+            return
         if not self._started:
             self._started = True
-            if self._member is not None:
-                self._member.start()
+            self._member.start()
+        if self._details is not None and self._details.table_number < table.number and not is_moving:
+            self._member.outdated = self._latest
+
+    def _announce(self) -> bytes:
+        """Return the metadata for the next join. This runs in the member's thread."""
+        table = self._table
+        assert self._member is not None
+        assert table is not None
+        generation, assignment = self._member.latest or (-1, b"")
+        return msgspec.json.encode(Announcement(self._weight, generation, assignment, table.number, table.partitions))
 
     def poll_changes(self) -> tuple[frozenset[int], frozenset[int]]:
         """Return the shards (gained, lost) since the last call. Raise StopError if another bridge has this name."""
@@ -108,9 +105,11 @@ class ShardAssignment:
             if self._member.failure is not None:
                 raise self._member.failure
             latest = self._member.latest
-            if latest is None:
+            if latest is None or latest == self._latest:
                 return frozenset(), frozenset()
-            self._generation, assignment = latest
+            self._latest = latest
+            _, assignment = latest
+            self._details = decode_details(assignment)
             shards = decode_assignment(assignment)
         gained, lost = shards - self.shards, self.shards - shards
         self.shards = shards
@@ -120,8 +119,23 @@ class ShardAssignment:
     def status_fields(self) -> dict[str, Any]:
         fields: dict[str, Any] = {"shards": len(self.shards), "shard_ranges": format_shard_ranges(self.shards)}
         if self._member is not None:
-            fields |= {"group": self._member.state, "generation": self._generation}
+            generation, _ = self._latest or (-1, b"")
+            fields |= {"group": self._member.state, "generation": generation, "notices": self._list_notices()}
         return fields
+
+    def _list_notices(self) -> list[Notice]:
+        """Return a note if the bridges share partitions, with what would end that."""
+        details = self._details
+        if self._latest is None or (details is not None and not details.is_shared):
+            return []
+        if details is None:
+            advice = "upgrade the bridges of an earlier release"
+        elif details.recommended_partitions:
+            advice = f"run `edgewater shards add-partitions {details.recommended_partitions}`"
+        else:
+            advice = "run fewer bridges, or give them more similar weights"
+        text = f"the bridges share partitions, so each spends CPU on reading what the others write; {advice}"
+        return [{"level": "note", "kind": "partitions", "name": "shared", "text": text}]
 
     def close(self) -> None:
         """Leave the group."""

@@ -216,6 +216,14 @@ class ShardMoveTracker:
         self._owners.clear()
         self._pending = {shard for shard, path in self._paths.items() if path}
 
+    def list_partitions(self, shards: Iterable[int]) -> set[int]:
+        """Return every partition that any table assigns one of the shards to. Owners and markers depend on them all."""
+        partitions = set()
+        for shard in shards:
+            partitions.add(self.table.partitions[shard])
+            partitions.update(handover.old for handover in self._paths[shard])
+        return partitions
+
     def get_owner(self, shard: int, dedups: DedupStates) -> int | None:
         """Return the result of `find_owner()`, cached until `invalidate()` is called."""
         if shard not in self._owners:

@@ -16,7 +16,7 @@ from __future__ import annotations
 from .acls import ALARMS_GROUP, BRIDGE_GROUP
 from .client import LogClient, LogRecord, add_time_to_crc32, ensure_topics, record_crc32
 from .kafka_python import LogChangedError, MessageTooLargeError
-from .membership import GroupMembership, MemberSettings
+from .membership import Assignor, GroupMembership, MemberSettings
 from .producer import AppendCallback, LogProducer, Producer
 from .topic_reader import OFFSET_METADATA_BYTES_MAX, SourceOffset, TopicReader, TopicRecord
 
@@ -25,6 +25,7 @@ __all__ = [
     "BRIDGE_GROUP",
     "OFFSET_METADATA_BYTES_MAX",
     "AppendCallback",
+    "Assignor",
     "GroupMembership",
     "LogChangedError",
     "LogClient",

@@ -44,9 +44,9 @@ from .kafka_python import (
     kafka_errors,
     translating_errors,
 )
-from .kafka_python_internals import continue_join
+from .kafka_python_internals import continue_join, request_rejoin
 
-__all__ = ["CLOSE_TIMEOUT_S", "AssignFunction", "GroupMembership", "MemberSettings"]
+__all__ = ["CLOSE_TIMEOUT_S", "AssignFunction", "Assignor", "GroupMembership", "MemberSettings"]
 
 _log = logging.getLogger(__name__)
 
@@ -76,30 +76,43 @@ class MemberSettings:
     session_timeout_s: float
 
 
-class _Assignor(AbstractPartitionAssignor):  # type: ignore[misc,unused-ignore]
+@dataclass(frozen=True)
+class Assignor:
+    """A way to compute assignments. The group uses one that all members offer under the same `name`.
+
+    `get_user_data` is called at each join, and the leader's `assign` receives the results of all members.
+    """
+
+    name: str
+    get_user_data: Callable[[], bytes]
+    assign: AssignFunction
+
+
+class _AssignorAdapter(AbstractPartitionAssignor):  # type: ignore[misc,unused-ignore]
     """Plugs the custom assignment function into kafka-python."""
 
-    name = "edgewater"
-
-    def __init__(
-        self, settings: MemberSettings, assign: AssignFunction, assigned: Callable[[int, bytes], None]
-    ) -> None:
-        self._settings = settings
-        self._assign = assign
+    def __init__(self, assignor: Assignor, topic: str, assigned: Callable[[int, bytes], None]) -> None:
+        self._assignor = assignor
+        self._topic = topic
         self._on_assigned = assigned
+
+    @property
+    def name(self) -> str:
+        return self._assignor.name
 
     def metadata(self, topics: Any) -> Any:
         """Return the subscription and metadata that this member sends when it joins."""
-        return ConsumerProtocolSubscription(0, sorted(topics), self._settings.user_data)
+        return ConsumerProtocolSubscription(0, sorted(topics), self._assignor.get_user_data())
 
     def assign(self, _cluster: Any, members: Any) -> dict[str, Any]:
         """Compute all assignments on the leader. The topic's only partition goes to the first member by name."""
         by_name = {member.group_instance_id or member.member_id: member for member in members}
-        assignments = self._assign({name: bytes(member.metadata.user_data or b"") for name, member in by_name.items()})
+        metadata = {name: bytes(member.metadata.user_data or b"") for name, member in by_name.items()}
+        assignments = self._assignor.assign(metadata)
         first = min(by_name)
         return {
             member.member_id: ConsumerProtocolAssignment(
-                0, [(self._settings.topic, [0])] if name == first else [], assignments[name]
+                0, [(self._topic, [0])] if name == first else [], assignments[name]
             )
             for name, member in by_name.items()
         }
@@ -111,12 +124,20 @@ class _Assignor(AbstractPartitionAssignor):  # type: ignore[misc,unused-ignore]
 
 class GroupMembership:
     """Stays in the group from `start()` to `close()`. `changed` is called from another thread on each new assignment or
-    failure.
+    failure. The group uses the `preferred` assignor instead of `assign` while all its members offer it.
     """
 
-    def __init__(self, settings: MemberSettings, assign: AssignFunction, changed: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        settings: MemberSettings,
+        assign: AssignFunction,
+        changed: Callable[[], None],
+        *,
+        preferred: Assignor | None = None,
+    ) -> None:
         self._settings = settings
-        self._assign = assign
+        basic = Assignor("edgewater", lambda: settings.user_data, assign)
+        self._assignors = [basic] if preferred is None else [preferred, basic]
         self._changed = changed
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, name="membership", daemon=True)
@@ -124,6 +145,9 @@ class GroupMembership:
         self.state = "joining"
         """One of `joining`, `joined`, `lost` (the last assignment still applies), `fenced` or `left`."""
         self.failure: StopError | None = None
+        self.outdated: tuple[int, bytes] | None = None
+        """Set this to a value of `latest` to ask for a rebalance, which the member does until it gets another."""
+        self._rejoin_at_s = 0.0
 
     @property
     def latest(self) -> tuple[int, bytes] | None:
@@ -180,7 +204,9 @@ class GroupMembership:
             client_id=settings.client_id,
             group_id=settings.group,
             group_instance_id=settings.name,
-            partition_assignment_strategy=[_Assignor(settings, self._assign, self._on_assigned)],
+            partition_assignment_strategy=[
+                _AssignorAdapter(assignor, settings.topic, self._on_assigned) for assignor in self._assignors
+            ],
             session_timeout_ms=session_ms,
             heartbeat_interval_ms=session_ms // _HEARTBEATS_PER_SESSION,
             max_poll_interval_ms=max(10 * session_ms, 60_000),
@@ -194,6 +220,7 @@ class GroupMembership:
             consumer.subscribe([settings.topic])
             check_at_s = time.monotonic() + settings.session_timeout_s
             while not self._stopping.is_set():
+                self._rejoin_if_outdated(consumer)
                 cpu_before_s = time.thread_time()
                 with joining_group(settings.group):
                     consumer.poll(timeout_ms=_POLL_MS)
@@ -210,6 +237,12 @@ class GroupMembership:
                     self._check_not_replaced(consumer)
             # Leaving by name would also remove a successor that has taken over the name.
             self._check_not_replaced(consumer)
+
+    def _rejoin_if_outdated(self, consumer: Any) -> None:
+        """Rejoin once per session timeout. That starts a rebalance if this is the leader, or its metadata is new."""
+        if self.outdated is not None and self.outdated == self._latest and time.monotonic() >= self._rejoin_at_s:
+            self._rejoin_at_s = time.monotonic() + self._settings.session_timeout_s
+            request_rejoin(consumer)
 
     def _check_not_replaced(self, consumer: Any) -> None:
         """Commit an offset, and raise StopError if this member is fenced. A heartbeat does not reveal that."""

@@ -2,7 +2,7 @@
 
 The invariants are in tests/support/faults/chaos_checker.py.
 
-    processes         killed and restarted, paused, killed at a crash point, or run as two bridges or workers
+    processes         killed and restarted, paused, killed at a crash point, or restarted two at a time
     broker and log    killed or paused; the broker loses its in-memory state when killed
     network links     cut, slowed or left half-open, both to the broker and to the log
     device clocks     moved forwards or backwards by up to a year
@@ -293,7 +293,7 @@ class Chaos:
         return max(offset_s, EARLIEST_US / 1e6 + 86_400 - time.time())
 
     def _two(self, target: str) -> _Told:
-        """Restart both bridges or both workers at the same time."""
+        """Restart two bridges or both workers at the same time."""
         kind = target.removesuffix("s")
         for name in (kind, f"{kind}-2"):
             self._process(name).kill()
@@ -365,7 +365,7 @@ FROM (SELECT ts - lag(ts) OVER (PARTITION BY device ORDER BY epoch, seq, "row") 
 OPTIONS = {
     "agent": ("--stall-s", "0.5", "--drain-timeout-s", "240", "--stream-priorities", f"{PICTURES}=2"),
     "bridge": ("--session-timeout-s", "2", "--checkpoint-interval-s", "1", "--checkpoint-records", "100",
-               "--delivery-timeout-s", "3", "--log-timeout-s", "2", "--partitions", "3"),
+               "--delivery-timeout-s", "3", "--log-timeout-s", "2", "--partitions", "6"),
     "worker": ("--session-timeout-s", "2", "--commit-interval-s", "0.2", "--held-s", "2", "--log-timeout-s", "2",
                "--upkeep-share", "0.3"),
 }  # fmt: skip
@@ -375,7 +375,10 @@ OPTIONS = {
 def chaos_chain(
     services: Services, directory: Path, devices: list[str], function: Path = FUNCTION
 ) -> Iterator[tuple[Chain, dict[str, LinkProxy]]]:
-    """Start a chain with breakable links to the broker and the log, a spare bridge and worker, and movable clocks."""
+    """Start a chain with breakable links to the broker and the log, three bridges, a spare worker and movable clocks.
+
+    Any number of these bridges gets whole partitions, so each rebalance hands some over.
+    """
     mqtt, log = services.mqtt, services.log
     environment: dict[str, dict[str, str]] = {"agent": {"PYTHONPATH": f"{CLOCK_FOLDER}:{ROOT}", "KNOWN_ROWS": "5"}}
     for device in devices:
@@ -389,10 +392,12 @@ def chaos_chain(
         addresses = f"mqtt://{LINK_HOST}:{mqtt.port}", f"{LINK_HOST}:{log.port}"
         chain = Chain(
             services, directory, devices, addresses=addresses, options=OPTIONS, environment=environment,
-            others=("bridge-2", "worker-2"), function=function,
+            others=("bridge-2", "bridge-3", "worker-2"), function=function,
         )  # fmt: skip
         try:
             chain.start()
+            for name in ("bridge-2", "bridge-3"):
+                chain.others[name].start()
             yield chain, {"mqtt": to_mqtt, "log": to_log}
         finally:
             chain.stop()

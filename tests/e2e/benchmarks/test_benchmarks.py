@@ -21,6 +21,7 @@ BENCHMARKS = [
     ("import_overlap.py", [], "each reading is stored once"),
     ("devices.py", [], "each row of each device once, with its value"),
     ("small_devices.py", [], "each is there once"),
+    ("many_bridges.py", [], "each reading is in the lake once"),
     ("job_memory.py", [], "each key has remembered its rows"),
     ("stateful_steps.py", [], "each key and each result is there"),
     ("derived_tables.py", [], "each table equals its query"),

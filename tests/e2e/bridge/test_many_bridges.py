@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import random
 import signal
@@ -13,12 +14,15 @@ from kafka import errors as kafka_errors
 from kafka.admin import KafkaAdminClient
 
 from edgewater import limits
+from edgewater.protocol.sharding import shard_table
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS
 from stream_jobs.jobs.default_job import DEFAULT_JOB
 from stream_jobs.kafka_client import LogClient
 from stream_jobs.shard_sets import parse_shards
 from stream_jobs.worker.log_trimming import get_consumer_group
-from tests.support.processes import Product
+from tests.support.forked import run
+from tests.support.processes import Product, edgewater
+from tests.support.services.released import released_program, run_by, runs_release
 from tests.support.services.servers import Services
 from tests.support.services.shards_chain import ShardsChain
 from tests.support.wait import DEADLINE_S, until
@@ -107,6 +111,73 @@ def test_bridge_joining_or_leaving_moves_only_its_share_of_shards(services: Serv
         rows = chain.check()
     shown = ", ".join(f"{name} {seconds:.2f} s" for name, seconds in times.items())
     print(f"figure: {services.kind}: moved {fractions}; every device goes on after: {shown}; {rows} rows once")
+
+
+def has_whole_partitions(chain: ShardsChain, bridges: list[Product]) -> bool:
+    """Return True if each partition's shards are served by one of the bridges, and each bridge has some."""
+    table = chain.partitions()
+    used = [{table[shard] for shard in served(bridge)} for bridge in bridges]
+    return all(used) and sorted(partition for own in used for partition in own) == sorted(set(table))
+
+
+def list_notes(chain: ShardsChain) -> list[str]:
+    output = run(edgewater("status", "--dir", chain.directory, "--json"), timeout=DEADLINE_S).stdout
+    return [note["text"] for note in json.loads(output)["notes"] if note["kind"] == "partitions"]
+
+
+def sum_counter(bridges: list[Product], key: str) -> int:
+    return sum((bridge.status() or {})[key] for bridge in bridges)
+
+
+@pytest.mark.parametrize("services", ["embedded", pytest.param("real", marks=pytest.mark.extended)], indirect=True)
+def test_bridges_get_whole_partitions_after_adding_as_many_as_status_advises(
+    services: Services, tmp_path: Path
+) -> None:
+    with ShardsChain(services, tmp_path, devices=20, options=(*OPTIONS, "--partitions", "1")) as chain:
+        bridges = [chain.bridge, chain.beside(chain.bridge_named("bridge-2", *OPTIONS))]
+        settled(bridges)
+        (note,) = until(lambda: list_notes(chain), what="the advice")
+        assert note.endswith("run `edgewater shards add-partitions 8`")
+        chain.shards("add-partitions", "8")
+        until(lambda: has_whole_partitions(chain, bridges), what="whole partitions")
+        until(lambda: not list_notes(chain), what="the advice to go")
+        all_progress(chain)
+        before = sum_counter(bridges, "read_back")
+        chain.burst(30)
+        stored = sum(device.accepted for device in chain.devices)
+        until(lambda: sum_counter(bridges, "durable_batches") >= stored, what="the counters")
+        # A bridge also reads back its first append after a reconnect. Sharing would read each of the 600 batches.
+        assert sum_counter(bridges, "read_back") - before < 300
+        chain.quiet()
+        chain.check()
+
+
+@pytest.mark.parametrize("services", ["embedded", pytest.param("real", marks=pytest.mark.extended)], indirect=True)
+def test_group_divides_whole_partitions_only_while_it_has_no_released_bridge(
+    services: Services, tmp_path: Path
+) -> None:
+    release = released_program("ce631682")
+    with ShardsChain(services, tmp_path, devices=20, options=(*OPTIONS, "--partitions", "4")) as chain:
+        # The long session lets the upgraded process take its old place in the group.
+        other = chain.beside(run_by(chain.bridge_named("other", "--session-timeout-s", "15"), release))
+        bridges = [chain.bridge, other]
+        ring = shard_table({"bridge": 1.0, "other": 1.0})
+        on_ring = frozenset(shard for shard, name in enumerate(ring) if name == "other")
+        assert settled(bridges)[1] == on_ring
+        assert runs_release(other, release)
+        (note,) = until(lambda: list_notes(chain), what="the advice")
+        assert note.endswith("upgrade the bridges of an earlier release")
+        all_progress(chain)
+        other.kill()
+        run_by(other, None).start()
+        until(lambda: has_whole_partitions(chain, bridges), what="whole partitions after the upgrade")
+        all_progress(chain)
+        other.kill()
+        run_by(other, release).start()
+        until(lambda: served(other) == on_ring, what="the ring after the downgrade")
+        settled(bridges)
+        chain.quiet()
+        chain.check()
 
 
 @pytest.mark.parametrize("services", ["embedded"], indirect=True)

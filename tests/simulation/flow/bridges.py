@@ -5,13 +5,15 @@ After `kill`, a bridge's requests stay in flight, but their responses are droppe
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from edgewater.errors import StopError
 from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import split_device_topic
+from stream_jobs.bridge.assignors import assign_shards, assign_whole_partitions
 from stream_jobs.bridge.settings import BridgeSettings
-from stream_jobs.bridge.shard_assignment import ShardAssignment, assign_shards
+from stream_jobs.bridge.shard_assignment import ShardAssignment
 from stream_jobs.shard_sets import GROUPED
 from tests.support.fakes.offline_bridge import OfflineBridge
 
@@ -29,8 +31,12 @@ class _Member:
     failure = None
     state = "stable"
 
-    def __init__(self, group: Group, name: str) -> None:
-        self._group, self.name = group, name
+    def __init__(self, group: Group, settings: BridgeSettings, announce: Callable[[], bytes]) -> None:
+        self._group = group
+        self.name = settings.name
+        self.weight = settings.weight
+        self.announce = announce
+        self.outdated: tuple[int, bytes] | None = None
         self.latest: tuple[int, bytes] | None = None
         self.coming: tuple[int, bytes] | None = None
 
@@ -49,6 +55,8 @@ class Group:
     def __init__(self) -> None:
         self.members: dict[str, _Member] = {}
         self.generation = 0
+        self.has_old_member = False
+        """Whether a member lacks the assignor of whole partitions, as during an upgrade."""
         self._alive: dict[str, _Member] = {}
 
     def join(self, member: _Member) -> None:
@@ -59,9 +67,14 @@ class Group:
     def divide(self) -> None:
         """Everybody will be told of the new division."""
         self.generation += 1
-        if self.members:
-            for name, share in assign_shards(dict.fromkeys(self.members, b"1")).items():
-                self.members[name].coming = self.generation, share
+        if not self.members:
+            return
+        if self.has_old_member:
+            shares = assign_shards({name: b"%g" % member.weight for name, member in self.members.items()})
+        else:
+            shares = assign_whole_partitions({name: member.announce() for name, member in self.members.items()})
+        for name, share in shares.items():
+            self.members[name].coming = self.generation, share
 
     def left(self, name: str) -> None:
         """The session of a member is over."""
@@ -79,12 +92,14 @@ class Group:
         member = self.members.get(name)
         if member is not None and member.coming is not None:
             member.latest, member.coming = member.coming, None
+        elif member is not None and member.outdated is not None and member.outdated == member.latest:
+            self.divide()
 
 
 class Bridge(OfflineBridge):
     """A bridge process that the simulation can pause or kill in the middle of an iteration."""
 
-    def __init__(self, world: World, index: int) -> None:
+    def __init__(self, world: World, index: int, weight: float) -> None:
         self.world, self.index, self.name = world, index, f"b{index}"
         self.points: list[list[Any]] = []
         self.doomed = False
@@ -98,6 +113,7 @@ class Bridge(OfflineBridge):
             checkpoint_records=3,
             checkpoint_interval_s=0.3,
             name=self.name,
+            weight=weight,
             flush_interval_s=0.001,
         )
         super().__init__(
@@ -119,7 +135,7 @@ class Bridge(OfflineBridge):
     def _join_group(self, settings: BridgeSettings, wake: Any) -> ShardAssignment:
         assignment = ShardAssignment(settings, wake)
         if assignment._member is not None:
-            assignment._member = _Member(self.world.group, self.name)  # type: ignore[assignment]
+            assignment._member = _Member(self.world.group, settings, assignment._announce)  # type: ignore[assignment]
         return assignment
 
     @property

@@ -14,7 +14,7 @@ import traceback
 import types
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Self
 from unittest.mock import patch
 
@@ -49,6 +49,8 @@ __all__ = [
 Event = tuple[str, int]
 EVENTS = 280
 SHARDS = 8
+BRIDGE_WEIGHTS = ((1.0, 1.0), (1.0, 1.0), (1.0, 0.0), (1.0, 1.0, 0.0), (1.0, 1.0, 1.0))
+"""Two bridges get a partition each while the table is even. Three have to share, and weight 0 is a standby."""
 SLOW_LINK = ("slow_link",)
 """The focus for runs that consist only of the slow link. Every tenth other run ends with it."""
 
@@ -145,6 +147,8 @@ def kind_of(seed: int, focus: Sequence[str] = ()) -> tuple[Kind, dict[str, float
         retention="expire" in weights,
         slow_link=seed % 10 == 9,
     )
+    if kind.grouped:
+        kind = replace(kind, weights=lot.choice(BRIDGE_WEIGHTS))
     return kind, weights
 
 

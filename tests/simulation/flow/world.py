@@ -1,4 +1,4 @@
-"""The state of the simulation: devices, broker, two bridges, Kafka log, two workers, storage and readers.
+"""The state of the simulation: devices, broker, two or three bridges, Kafka log, two workers, storage and readers.
 
 An event is a name and a number that seeds its choices, so removing one event does not change the others. All other
 randomness comes from the run's seed. The same events always give the same trace.
@@ -48,6 +48,8 @@ class Kind:
     spool_bytes: int = 200_000
     directory: bool = True
     grouped: bool = False
+    weights: tuple[float, ...] = (1.0, 1.0)
+    """The weight of each bridge."""
     retention: bool = False
     """Whether the user limits the log's bytes, landed or not."""
     slow_link: bool = False
@@ -89,7 +91,7 @@ class World:
         self.store = Store(kind.directory, self.checks.recorded, self.checks.committed)
         self.devices = [Device(self, index, Disk(), f"d{index}") for index in range(DEVICES)]
         self.clones = 0
-        self.bridges = [Bridge(self, index) for index in range(2)]
+        self.bridges = [Bridge(self, index, weight) for index, weight in enumerate(kind.weights)]
         self.workers = [Worker(self, index) for index in range(2)]
         self.reader = opened(
             SimulatedStorage(Channel([], lambda operation: self.store.perform("r", operation), "r", kind.directory)),

@@ -186,7 +186,8 @@ def test_only_one_of_each_marker_counts_when_two_bridges_move_a_shard() -> None:
     for index in (0, 1):
         scenario.world.clock.advance(0.2)
         scenario.world.turn(index)
-    assert [len(p.waiting) for p in scenario.world.producers if p is not None] == [1, 1]
+    producers = filter(None, scenario.world.producers)
+    assert [[request.topic for request in producer.waiting].count(LOG_BATCHES) for producer in producers] == [1, 1]
     scenario.go(0, 1)
     assert scenario.markers(scenario.old) == [Kind.OUT, Kind.OUT]
     assert scenario.dedup(scenario.new).owns(NAME)

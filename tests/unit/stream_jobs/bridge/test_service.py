@@ -19,6 +19,7 @@ from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, batch_topic, hello_topic
 from edgewater.protocol.wire import Kind, encode_marker, parse_message_header
 from stream_jobs.bridge.in_flight import AppendResult, InFlightWindow
+from stream_jobs.bridge.log_writer import MANY_SENDERS
 from stream_jobs.bridge.partition_state import AppendTicket
 from stream_jobs.bridge.service import BridgeService
 from stream_jobs.checkpoints.records import CHECKPOINTS_KEPT, decode_checkpoint, encode_checkpoint
@@ -653,6 +654,21 @@ def test_appends_wait_for_unread_messages_only_while_the_window_has_room(
         bridge._window.records = in_flight
         bridge._run_once()
         assert producer.backlogged is expected
+
+
+@pytest.mark.parametrize(("devices", "batches", "expected"), [(MANY_SENDERS, 1, True), (2, MANY_SENDERS, False)])
+def test_appends_wait_while_many_devices_are_in_flight(devices: int, batches: int, expected: bool) -> None:
+    world = BridgeWorld(1, bridges=1, devices=devices, partitions=2)
+    world.turn(0)
+    world.turn(0)
+    bridge, producer = _bridge(world), world.producers[0]
+    assert producer is not None
+    for device in world.devices:
+        for seq in range(1, batches + 1):
+            bridge.receive(batch_topic(device.name), device.message(seq))
+    bridge._bridge_log.set_backlogged(False)
+    assert producer.backlogged is expected
+    world.close()
 
 
 def test_message_over_the_record_size_limit_is_not_appended(world: BridgeWorld) -> None:

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from unittest.mock import ANY
 
 import pytest
 
 from edgewater import limits
 from edgewater.errors import SettingsError, StopError
+from edgewater.protocol.shard_tables import first_table, spread_to_new_partitions
+from stream_jobs.bridge.assignors import assign_shards, assign_whole_partitions
 from stream_jobs.bridge.hello_requests import REQUESTS_PER_TICK, HelloRequests
 from stream_jobs.bridge.settings import BridgeSettings
-from stream_jobs.bridge.shard_assignment import ShardAssignment, assign_shards
+from stream_jobs.bridge.shard_assignment import ShardAssignment
 from stream_jobs.shard_sets import decode_assignment, encode_assignment, format_shard_ranges, parse_shards
 
 ALL = frozenset(range(limits.SHARDS))
@@ -74,7 +77,7 @@ def test_invalid_member_name_is_rejected_before_connecting(name: str) -> None:
 
 def test_fixed_shards_are_assigned_without_a_group() -> None:
     serving = ShardAssignment(BridgeSettings(shards="0-2"), lambda: None)
-    serving.start()
+    serving.follow_table(first_table(4), is_moving=False)
     assert serving.poll_changes() == ({0, 1, 2}, frozenset())
     assert serving.poll_changes() == (frozenset(), frozenset())
     assert serving.is_assigned
@@ -88,6 +91,10 @@ class _Member:
     latest: tuple[int, bytes] | None = None
     failure: StopError | None = None
     state = "joining"
+    outdated: tuple[int, bytes] | None = None
+
+    def start(self) -> None:
+        pass
 
 
 def grouped() -> tuple[ShardAssignment, _Member]:
@@ -105,10 +112,25 @@ def test_polling_reports_gained_and_lost_shards_of_the_latest_assignment() -> No
     assert serving.poll_changes() == ({1, 2}, frozenset())
     member.latest, member.state = (2, encode_assignment(frozenset({2, 3}))), "lost"
     assert serving.poll_changes() == ({3}, {1})
-    assert serving.status_fields() == {"shards": 2, "shard_ranges": "2-3", "group": "lost", "generation": 2}
+    fields = {"shards": 2, "shard_ranges": "2-3", "group": "lost", "generation": 2, "notices": ANY}
+    assert serving.status_fields() == fields
     member.latest = (3, encode_assignment(frozenset()))
     assert serving.poll_changes() == (frozenset(), {2, 3})
     assert serving.is_assigned, "a bridge may serve none"
+
+
+def test_bridge_asks_for_a_rebalance_once_its_shards_are_in_the_partitions_of_a_newer_table() -> None:
+    serving, member = grouped()
+    old = first_table(2)
+    new = spread_to_new_partitions(old, 4, 2)
+    serving.follow_table(old, is_moving=False)
+    member.latest = (1, assign_whole_partitions({"bridge": serving._announce()})["bridge"])
+    serving.poll_changes()
+    serving.follow_table(old, is_moving=False)
+    serving.follow_table(new, is_moving=True)
+    assert member.outdated is None
+    serving.follow_table(new, is_moving=False)
+    assert member.outdated == member.latest
 
 
 def test_bridge_stops_when_another_takes_its_name() -> None:
