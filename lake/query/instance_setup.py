@@ -74,7 +74,9 @@ def update_views(instance: BorrowedDatabase, relations: Sequence[Relation], limi
         create_views_and_lock_down(connection, [], str(instance.spill), limits, windows=needs_macros(sql, relations))
     views = {relation.name: describe_view(relation) for relation in relations}
     changed = [relation for relation in relations if instance.views.get(relation.name) != views[relation.name]]
-    create_views(connection, [relation for relation in changed if not relation.job], "OR REPLACE VIEW")
+    # The query binds the views that it reads, so binding them here would be done twice.
+    builtin = [relation for relation in changed if not relation.job]
+    create_views(connection, builtin, "OR REPLACE VIEW", "WITH (defer_binding)")
     _create_saved_views(connection, [relation for relation in changed if relation.job])
     instance.views.update(views)
 
@@ -180,9 +182,11 @@ def _create_saved_views(connection: duckdb.DuckDBPyConnection, relations: Sequen
             raise RejectError(f"table {relation.name} of job {relation.job} cannot be read: {error}") from None
 
 
-def create_views(connection: duckdb.DuckDBPyConnection, relations: Sequence[Relation], kind: str) -> None:
+def create_views(
+    connection: duckdb.DuckDBPyConnection, relations: Sequence[Relation], kind: str, options: str = ""
+) -> None:
     for relation in relations:
         for name, select in build_view_definitions(relation).items():
-            connection.execute(f"CREATE {kind} {quote_identifier(name)} AS {select}")
+            connection.execute(f"CREATE {kind} {quote_identifier(name)} {options} AS {select}")
         for macro in relation.macros:
             connection.execute(macro)
