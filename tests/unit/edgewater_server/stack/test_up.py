@@ -298,7 +298,7 @@ def test_problems_are_printed_only_while_the_stack_is_running(tmp_path: Path, mo
     monkeypatch.setattr(up, "_write_status", lambda: None)
     monkeypatch.setattr("edgewater_server.stack.live_alerts.LiveAlerts.poll", poll)
     for state in ("starting", "running", "stopping"):
-        up._state, up._status_at_s = state, 0.0
+        up._state, up._alerts_at_s = state, 0.0
         up._on_check()
     assert told == [False, True, False]
 
