@@ -21,6 +21,7 @@ from edgewater.limits import MIB
 from lake.query.engine import QueryLimits, Relation, run_query
 from lake.query.errors import QueryCancelledError, QueryTimeoutError
 from lake.query.instance_setup import create_views_and_lock_down
+from lake.query.sql_parser import parse_sql_to_json
 from lake.tables.aggregate import partials_from
 from lake.tables.schema import BUILTIN_TABLES
 from lake.transaction_log.records import Column
@@ -194,7 +195,7 @@ def test_select_cannot_access_anything_outside_the_snapshot(snapshot: lake.Snaps
     [
         "{copy}",
         "FROM json_execute_serialized_sql(json_serialize_sql($a${copy}$a$))",
-        "PRAGMA json_execute_serialized_sql(json_serialize_sql($a${copy}$a$))",
+        "PRAGMA json_execute_serialized_sql($a${tree}$a$)",
         "FROM query($b$FROM system.json_execute_serialized_sql(json_serialize_sql($a${copy}$a$))$b$)",
         "FROM query('FROM json_exec' || $b$ute_serialized_sql(json_serialize_sql($a${copy}$a$))$b$)",
     ],
@@ -205,7 +206,8 @@ def test_select_cannot_overwrite_a_file_that_it_may_read(tmp_path: Path, sql: st
     pq.write_table(pa.table({"n": [1]}), file)
     before = file.read_bytes()
     relations = [Relation("t", (Column("n", "long"),), [str(file)])]
-    sql = sql.format(copy=f"WITH w AS (COPY (SELECT 2) TO '{file}' (USE_TMP_FILE false)) FROM w")
+    copy = f"WITH w AS (COPY (SELECT 2) TO '{file}' (USE_TMP_FILE false)) FROM w"
+    sql = sql.format(copy=copy, tree=parse_sql_to_json(copy))
     if is_view:
         relations.append(Relation("v", (), None, select=sql, job="job"))
         sql = "FROM v"
