@@ -14,7 +14,7 @@ agent: three real agents run the same function at the same time, and are compare
 opted in, one has but runs a hand-copied file, and one has downloaded the release and then the changed source file.
 
 large: a staged rollout of a source file to a tenth of `--large-devices`, and then to all, without a network and on a
-simulated clock (support/large_fleet.py). It takes a quarter of an hour, and so runs only when it is named.
+simulated clock (support/large_fleet.py). It takes about half an hour, and so runs only when it is named.
 
 The exit status is 1 unless every device ends with the last revision and every file has its digest.
 """

@@ -257,6 +257,7 @@ def simulate_rollout(folder: Path, count: int) -> RolloutCost:
         started_s = world.now_s
         world.cpu_s.clear()
         world.messages = 0
+        world.delay_s = 0.0
         request = DeployRequest(release=release, to="site=north")
         world.run_in_controller("rollout", changes.deploy, world.fleet, NAME, "operator", request)
         world.follow_rollout()

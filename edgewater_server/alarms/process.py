@@ -84,6 +84,7 @@ class _AlarmProcess:
         self._names = RuleNameWatch(lake, lambda: rules_file.rules)
         self._fields: dict[str, Any] = {}
         self._failed_s: float | None = None
+        self._ownership_problem = ""
 
     def run(self) -> None:
         self._names.start()
@@ -138,6 +139,9 @@ class _AlarmProcess:
         service.run_once()
         self._failed_s = None
         self._fields = service.get_status_fields() | self._names.fields()
+        if self._ownership.problem != self._ownership_problem and self._ownership.problem:
+            _log.warning("this service runs without having been chosen: %s", self._ownership.problem)
+        self._ownership_problem = self._ownership.problem
         if self._ownership.problem:
             text = f"a second alarm service would not stand by, and might repeat messages: {self._ownership.problem}"
             notice = Notice(level="warning", kind="standby", name="alarms", text=text)

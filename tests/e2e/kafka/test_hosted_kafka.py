@@ -19,6 +19,8 @@ from kafka.admin import KafkaAdminClient, UserScramCredentialUpsertion
 from edgewater import limits
 from edgewater.errors import EdgewaterError
 from edgewater.protocol.topics import LOG_BATCHES, LOG_TABLES
+from edgewater_server.alarms.group_ownership import GroupOwnership
+from edgewater_server.alarms.ownership import Role
 from stream_jobs.checkpoints.parts import PartJoiner, split_checkpoint
 from stream_jobs.kafka_client import LogClient, LogProducer, MessageTooLargeError
 from stream_jobs.kafka_client.acls import KafkaAclRule, _to_kafka_acl
@@ -128,6 +130,16 @@ def test_client_and_producer_connect(kafka: SecuredKafka, listener: str, changes
     with closing(LogClient(connection)) as client, closing(LogProducer(connection)) as producer:
         assert client.ensure_topics(4) == []
         assert client.ensure_tables(2, producer)[0].number == 1
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(("user", "problem"), [("anna", "^$"), ("loner", "not authorized to Read .* edgewater.alarms")])
+def test_alarm_service_joins_its_group_or_else_runs_anyway(kafka: SecuredKafka, user: str, problem: str) -> None:
+    ownership = GroupOwnership(login(kafka, sasl_username=user))
+    try:
+        until(lambda: ownership.claim() is Role.OWNER and re.search(problem, ownership.problem))
+    finally:
+        ownership.release()
 
 
 @pytest.mark.extended
