@@ -53,7 +53,8 @@ def test_standby_takes_over_after_a_kill_and_each_message_comes_once(alarms: Ala
 
     def summarize_status() -> object:
         report = read_report(alarms, tmp_path)
-        return report["alarms_open"], {process["name"]: process["state"] for process in report["processes"]}
+        services = [process for process in report["processes"] if process["name"] != "kafka"]
+        return report["alarms_open"], {service["name"]: service["state"] for service in services}
 
     until(lambda: summarize_status() == (1, {"alarms-a": "standby", "alarms-b": "running"}), what="both in the status")
     first.kill()
