@@ -24,6 +24,7 @@ import contextlib
 import signal
 import sys
 import tempfile
+import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -46,7 +47,7 @@ from benchmarks.small_devices import (
 from benchmarks.support.measure import Meter, median, row
 from edgewater.limits import SHARDS
 from edgewater.protocol.acknowledgements import SpooledEpoch, encode, make_hello
-from edgewater.protocol.topics import hello_topic
+from edgewater.protocol.topics import hello_topic, report_topic
 from edgewater.protocol.wire import parse_message_header
 from tests.support.processes import Product, edgewater
 from tests.support.services.released import released_program, run_by
@@ -55,6 +56,7 @@ from tests.support.wait import until
 
 WINDOW = 1000
 BACKLOG = 10_000
+PROBE_S = 5
 SESSION_TIMEOUT_S = 15
 """Long enough for a bridge to stay in its group while a backlog builds up."""
 
@@ -83,6 +85,20 @@ class Cluster:
         """Return True if all bridges are ready, and have divided the shards in the same generation."""
         generations = set(self.get_fields("generation"))
         return all(self.get_fields("ready")) and sum(self.get_fields("shards")) == SHARDS and len(generations) == 1
+
+    def is_subscribed(self, devices: int) -> bool:
+        """Publish an empty health report for each device, and return True if the bridges receive them all.
+
+        A bridge is ready before the broker has handled its subscriptions, and nobody here resends a lost batch.
+        """
+        expected = sum(self.get_fields("received")) + devices
+        publish(self.mqtt_port, [(text(report_topic(f"device-{n}")), b"") for n in range(devices)], WINDOW)
+        deadline_s = time.monotonic() + PROBE_S
+        while time.monotonic() < deadline_s:
+            if sum(self.get_fields("received")) >= expected:
+                return True
+            time.sleep(0.1)
+        return False
 
     def store(self, messages: Sequence[Message], *, paused: Sequence[Product] = ()) -> None:
         """Publish the messages while the bridges in `paused` do not run, and wait until the log has them all."""
@@ -140,6 +156,7 @@ def start_cluster(weights: Sequence[int], arguments: argparse.Namespace) -> Iter
                 run_by(bridge, released_program(arguments.release))
             cluster.bridges.append(running.enter_context(bridge))
         until(cluster.is_settled, TIMEOUT_S, "the bridges to divide the shards")
+        until(lambda: cluster.is_subscribed(arguments.devices), TIMEOUT_S, "the subscriptions")
         yield cluster
 
 
@@ -162,6 +179,7 @@ def measure_takeover(messages: Sequence[Message], arguments: argparse.Namespace)
         active.kill()
         cluster.bridges.remove(active)
         until(cluster.is_settled, TIMEOUT_S, "the standby to take over")
+        until(lambda: cluster.is_subscribed(arguments.devices), TIMEOUT_S, "the subscriptions")
         # Agents send a hello after a takeover, which makes a bridge read the log to its end if it does not know them.
         publish(cluster.mqtt_port, build_hellos(messages[-arguments.devices :]), WINDOW)
         until(lambda: cluster.get_fields("hellos")[0] >= arguments.devices, TIMEOUT_S, "the hellos")
