@@ -13,11 +13,12 @@ from .report_types import ProcessStatus
 
 __all__ = ["describe_agent_problem", "describe_process", "find_process_problems", "is_disk_full"]
 
-STALE_S = 5.0
+STALE_S = 6.5
+"""A service to which nothing happens writes its status every 2 s."""
 SLOW_STALE_S = 15.0
 """The limit for a status that comes through the log, which is a few seconds old at best, and for _QUERYING_SERVICES."""
-_QUERYING_SERVICES = ("alarms", "console")
-"""These run users' queries, which may delay their status for seconds."""
+_QUERYING_SERVICES = ("alarms", "console", "controller")
+"""These run users' queries or describe whole fleets, which may delay their status for seconds."""
 DISK_FULL_BYTES = 2 * STATUS_BYTES_MAX
 
 
@@ -29,7 +30,8 @@ def describe_process(name: str, observation: StackObservation, service: StatusFi
         file = None  # The file is from the previous process.
     alive = observation.alive.get(name, False) if file is not None else bool(started_pid)
     age_s = None if file is None else observation.at_s - (as_number(file.get("at")) or 0.0)
-    is_slow = name in _QUERYING_SERVICES or observation.get_remote_service(name) is not None
+    runs_queries = name in _QUERYING_SERVICES or "alarms_watched" in (file or {})
+    is_slow = runs_queries or observation.get_remote_service(name) is not None
     stale_s = SLOW_STALE_S if is_slow else STALE_S
     return {
         "name": name,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Iterator
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -19,6 +20,7 @@ from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, batch_topic, hello_topic
 from edgewater.protocol.wire import Kind, encode_marker, parse_message_header
 from stream_jobs.bridge.in_flight import AppendResult, InFlightWindow
+from stream_jobs.bridge.log_writer import MANY_SENDERS
 from stream_jobs.bridge.partition_state import AppendTicket
 from stream_jobs.bridge.service import BridgeService
 from stream_jobs.checkpoints.records import CHECKPOINTS_KEPT, decode_checkpoint, encode_checkpoint
@@ -642,6 +644,27 @@ def test_window_counts_appends_until_their_results_are_taken() -> None:
     window.close()
 
 
+def test_resting_bridge_sleeps_long_only_once_its_status_shows_the_last_event(
+    world: BridgeWorld, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bridge = _bridge(world)
+    events = [[], [], [(bridge._window.fileno(), 1)], [], [], [], []]
+    sleeps_s = []
+
+    def poll(timeout_ms: float) -> list[tuple[int, int]]:
+        ready = events.pop(0)
+        sleeps_s.append(0.01 if ready else round(timeout_ms / 1000, 1))
+        world.clock.advance(sleeps_s[-1] + 0.001)
+        return ready
+
+    monkeypatch.setattr("select.poll", lambda: Mock(poll=poll))
+    monkeypatch.setattr(bridge._mqtt, "register", Mock(), raising=False)
+    monkeypatch.setattr(bridge._mqtt, "state", "connected")
+    while events:
+        bridge._run_once()
+    assert sleeps_s == [0.1, 2.0, 0.01, 0.1, 0.4, 1.5, 2.0]
+
+
 def test_appends_wait_for_unread_messages_only_while_the_window_has_room(
     world: BridgeWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -653,6 +676,21 @@ def test_appends_wait_for_unread_messages_only_while_the_window_has_room(
         bridge._window.records = in_flight
         bridge._run_once()
         assert producer.backlogged is expected
+
+
+@pytest.mark.parametrize(("devices", "batches", "expected"), [(MANY_SENDERS, 1, True), (2, MANY_SENDERS, False)])
+def test_appends_wait_while_many_devices_are_in_flight(devices: int, batches: int, expected: bool) -> None:
+    world = BridgeWorld(1, bridges=1, devices=devices, partitions=2)
+    world.turn(0)
+    world.turn(0)
+    bridge, producer = _bridge(world), world.producers[0]
+    assert producer is not None
+    for device in world.devices:
+        for seq in range(1, batches + 1):
+            bridge.receive(batch_topic(device.name), device.message(seq))
+    bridge._bridge_log.set_backlogged(False)
+    assert producer.backlogged is expected
+    world.close()
 
 
 def test_message_over_the_record_size_limit_is_not_appended(world: BridgeWorld) -> None:
