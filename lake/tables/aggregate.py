@@ -64,8 +64,8 @@ def partials_from(readings: pa.Table) -> pa.Table:
                 "minute": _floor_to_minute(rows["ts"]),
                 "device": rows["device"],
                 "name": rows["name"],
-                "value": pc.if_else(nan, pa.scalar(None, pa.float64()), value),
-                "nan": nan.cast(pa.int64()),
+                "value": pc.if_else(nan, pa.scalar(None, pa.float64()), value) if pc.any(nan).as_py() else value,
+                "nan": nan,
                 "rank": pc.inverse_permutation(order.cast(pa.int64())),
             }
         )
@@ -96,11 +96,12 @@ def partials_from(readings: pa.Table) -> pa.Table:
 def _floor_to_minute(ts: pa.ChunkedArray) -> pa.ChunkedArray:
     """Round timestamps down to the minute. Integer arithmetic is ten times faster than `floor_temporal`."""
     microseconds = ts.cast(pa.int64())
-    # Integer division truncates towards zero. Times before 1970 must round down instead, without overflowing 64 bits.
-    least = pc.max_element_wise(microseconds, _INT64_MIN + MINUTE_US - 1, skip_nulls=False)
-    lowered = pc.subtract(least, MINUTE_US - 1)
-    shifted = pc.if_else(pc.less(microseconds, 0), lowered, microseconds)
-    return pc.multiply(pc.divide(shifted, MINUTE_US), MINUTE_US).cast(ts.type)
+    is_negative = pc.less(microseconds, 0)
+    if pc.any(is_negative).as_py():
+        # Integer division truncates towards zero. Times before 1970 must round down, without overflowing 64 bits.
+        least = pc.max_element_wise(microseconds, _INT64_MIN + MINUTE_US - 1, skip_nulls=False)
+        microseconds = pc.if_else(is_negative, pc.subtract(least, MINUTE_US - 1), microseconds)
+    return pc.multiply(pc.divide(microseconds, MINUTE_US), MINUTE_US).cast(ts.type)
 
 
 def _take_boundary_columns(rows: pa.Table, indices: pa.Array, end: str) -> dict[str, pa.ChunkedArray]:

@@ -251,15 +251,20 @@ class _GroupProcessor:
 
 
 def _sample_timestamps(rows: Any) -> tuple[Any, Any]:
-    if "function" in rows.column_names:
-        # Rows that were imported from a file are as old as the file. Their age is not latency.
-        rows = rows.filter(pc.invert(pc.is_in(rows["function"].cast(pa.string()), _FILE_IMPORT_FUNCTIONS)))
+    # Rows that were imported from a file are as old as the file. Their age is not latency.
+    # The distinct names are checked first, because a filter copies every column.
+    if "function" in rows.column_names and pc.any(_is_file_import(pc.unique(rows["function"]))).as_py():
+        rows = rows.filter(pc.invert(_is_file_import(rows["function"])))
     if rows["unset_clock"].null_count < rows.num_rows:
         # The age of a row from an unset clock is unknown.
         rows = rows.filter(pc.is_null(rows["unset_clock"]))
     stride = max(1, rows.num_rows // _SAMPLE_ROWS)
     sampled = rows.select(["ts", "received_at"]).take(pa.array(range(0, rows.num_rows, stride), pa.int64()))
     return sampled["ts"], sampled["received_at"]
+
+
+def _is_file_import(functions: Any) -> Any:
+    return pc.is_in(functions.cast(pa.string()), _FILE_IMPORT_FUNCTIONS)
 
 
 _ConversionResult = tuple[Any, Sequence[DecodedBatch], Sequence[ConsumedRecord], list[RejectedRecord]]
