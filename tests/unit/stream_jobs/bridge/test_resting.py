@@ -29,22 +29,26 @@ def sleep(world: BridgeWorld, monkeypatch: pytest.MonkeyPatch) -> Sleep:
     monkeypatch.setattr(bridge._mqtt, "register", mock.Mock(), raising=False)
 
     def run_once(*, is_woken: bool = False) -> float:
-        poll.poll.return_value = [(bridge._window.fileno(), 1)] if is_woken else []
+        def wait(timeout_ms: float) -> list[tuple[int, int]]:
+            if is_woken:
+                return [(bridge._window.fileno(), 1)]
+            world.clock.advance(timeout_ms / 1000 + 1e-6)
+            return []
+
+        poll.poll.side_effect = wait
         bridge._run_once()
-        asked_s = poll.poll.call_args.args[0] / 1000
-        world.clock.advance(0.0 if is_woken else asked_s + 1e-6)
-        return round(asked_s, 3)
+        return round(poll.poll.call_args.args[0] / 1000, 3)
 
     assert run_once() == 0.1
     return run_once
 
 
 def test_idle_bridge_wakes_only_to_write_its_status(sleep: Sleep) -> None:
-    assert [sleep() for _ in range(3)] == [0.5] * 3
+    assert [sleep() for _ in range(3)] == [2.0] * 3
 
 
-def test_bridge_that_is_woken_right_after_a_tick_does_not_delay_the_next(sleep: Sleep) -> None:
-    assert [sleep(is_woken=True), sleep(), sleep()] == [0.5, 0.1, 0.5]
+def test_woken_bridge_ticks_and_writes_its_status_before_it_rests_again(sleep: Sleep) -> None:
+    assert [sleep(is_woken=True), sleep(), sleep(), sleep()] == [2.0, 0.1, 0.4, 1.5]
 
 
 def test_bridge_keeps_ticking_while_a_broker_is_disconnected(world: BridgeWorld, sleep: Sleep) -> None:
@@ -57,4 +61,4 @@ def test_bridge_keeps_ticking_until_a_hello_is_answered(world: BridgeWorld, slee
     world.bridges[0].receive(hello_topic(device.name), device.connect())
     assert sleep() <= 0.1
     assert world.to_devices
-    assert sleep() == 0.5
+    assert sleep() > 0.1
