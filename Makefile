@@ -12,7 +12,7 @@ SEED ?=
 SERVICES ?= embedded
 SEEDS ?= 2000
 PARTS ?=
-BENCHMARKS := device functions mqtt_broker mapping table_files lake_speed queries lake_store log_beside_kafka devices end_to_end guarantee
+BENCHMARKS := small_devices end_to_end many_bridges queries derived_tables stateful_steps postgres_port table_files device
 
 # Do not depend on a terminal, a home directory or the user's pip settings.
 export PIP_DISABLE_PIP_VERSION_CHECK := 1

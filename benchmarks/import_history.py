@@ -10,6 +10,8 @@ protocol, in a loop that does nothing else. The exit status is 1 if a reading is
 from __future__ import annotations
 
 import argparse
+import os
+import subprocess
 import sys
 import tempfile
 import time
@@ -20,11 +22,12 @@ from line_protocol_parser import parse_line
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from benchmarks.import_overlap import TIMEOUT_S, count_readings, measure_command
 from benchmarks.support.measure import row
+from tests.support.processes import edgewater
 from tests.support.services.running_stack import Running
 from tests.support.wait import until
 
+TIMEOUT_S = 600
 MAPPINGS = """
 [[mappings]]
 name = "influx"
@@ -67,6 +70,21 @@ def measure_parser(path: Path) -> float:
         for line in lines:
             parse_line(line)
     return time.process_time() - started_s
+
+
+def measure_command(*words: str | Path) -> tuple[float, float]:
+    """Run a command, and return its CPU seconds and its peak memory in MB."""
+    with subprocess.Popen(edgewater(*words, "--timeout-s", str(TIMEOUT_S)), stdout=subprocess.DEVNULL) as process:
+        _, status, usage = os.wait4(process.pid, 0)
+    if status:
+        raise SystemExit(f"edgewater {words[0]} failed")
+    return usage.ru_utime + usage.ru_stime, usage.ru_maxrss / 1e3
+
+
+def count_readings(stack: Running) -> int:
+    """Query in another process, because a child's peak memory starts at that of its parent."""
+    command = edgewater("query", "SELECT count(*) FROM readings", "--format", "csv", "--dir", stack.directory)
+    return int(subprocess.check_output(command).split()[-1])
 
 
 def measure_imports(stack: Running, folder: Path, readings: int) -> bool:

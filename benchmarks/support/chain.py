@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import resource
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -31,82 +31,70 @@ COMMIT_INTERVAL_S = 0.5
 
 
 def raise_file_limit() -> int:
-    """As many open files as the system allows, for this process and those it starts; how many that is."""
+    """Allow this process and its children as many open files as the system does, and return that number."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     return hard
 
 
 def available(kind: str) -> str:
-    """ "" when the kind can run here, else what is missing."""
+    """Return what is missing to run this kind of services here, or an empty string."""
     if kind == "embedded":
         return ""
     missing = [] if mosquitto_binary() else ["mosquitto (apt-get install mosquitto)"]
     return "; ".join([*missing, *missing_prerequisites()])
 
 
-class _Log(EmbeddedLog):
-    launch: Callable[[list[str]], list[str]] = list
-
-    def command(self, port: int) -> list[str]:
-        return self.launch(super().command(port))
-
-
 @dataclass
 class Chain:
-    """Running. `products` are the bridge and the worker, and whatever else is put there to be counted."""
+    """The running services. `products` are the bridge, the worker and any other process that is measured."""
 
     kind: str
     folder: Path
     mqtt: EmbeddedMqtt | Mosquitto
     log: EmbeddedLog | Kafka
     products: dict[str, Product] = field(default_factory=dict)
-    launch: Callable[[list[str]], list[str]] = list
-    """Makes of the command line of one of our processes the one that is started."""
-    worker_options: tuple[str, ...] = ()
 
     @property
     def run_dir(self) -> Path:
-        """Of the status files."""
         return self.folder / "run"
 
     @property
     def lake(self) -> Path:
-        """Where rows land."""
         return self.folder / "lake"
 
     def pids(self) -> dict[str, int]:
-        """Part -> the id of its first process."""
+        """Return the id of each service's first process."""
         servers: dict[str, Server] = {"broker": self.mqtt, "log": self.log}
         found = {name: server.pid for name, server in servers.items()}
         return {**found, **{name: product.pid for name, product in self.products.items()}}
 
     def status(self, part: str) -> dict[str, Any]:
-        """The latest status of a product."""
+        """Return the latest status of a service."""
         return self.products[part].status() or {}
 
     def sql(self, query: str) -> list[tuple[Any, ...]]:
-        """The rows of a query of the latest snapshot."""
+        """Return the rows of a query on the latest snapshot."""
         table = lake.open(self.lake).snapshot().query(query).arrow()
         return list(zip(*(column.to_pylist() for column in table.columns), strict=True))
 
     def landed(self) -> int:
-        """Readings that a query sees; 0 before there are any."""
+        """Return the number of readings that a query sees."""
         try:
             return int(self.sql("SELECT count(*) FROM readings")[0][0])
         except EdgewaterError:
             return 0
 
     def wait_landed(self, rows: int, timeout_s: float) -> int:
-        """Wait until so many readings are there (or the time is over); how many are."""
+        """Wait until the lake has `rows` readings or the time is over, and return how many it has."""
         deadline = time.monotonic() + timeout_s
         while (found := self.landed()) < rows and time.monotonic() < deadline:
             time.sleep(0.2)
         return found
 
     def start(self, part: str, *arguments: str | Path, **environment: str) -> Product:
-        """Start `edgewater ...` as a part; it is ready when its status file is there."""
-        command = self.launch(edgewater(*arguments, "--run-dir", self.run_dir))
+        """Start an `edgewater` command, and wait for its status file."""
+        command = edgewater(*arguments, "--run-dir", self.run_dir)
         made = self.products[part] = Product(
             self.run_dir, part, command, environment=environment, end_timeout_s=150
         )  # fmt: skip
@@ -115,21 +103,20 @@ class Chain:
         return made
 
     def start_bridge(self) -> None:
-        """The bridge, until it takes messages."""
+        """Start the bridge, and wait until it takes messages."""
         address = ("--mqtt", self.mqtt.url, "--bootstrap-servers", self.log.bootstrap_servers)
         self.start("bridge", "bridge", "run", "--name", "bridge", *address)
         until(lambda: self.status("bridge").get("ready"), 60, "the bridge ready")
 
     def start_worker(self) -> None:
-        """The worker, until it is there; it lands into `lake`."""
+        """Start the worker, which writes to `lake`."""
         self.start(
             "worker", "worker", "run", "--name", "worker", "--bootstrap-servers", self.log.bootstrap_servers,
             "--lake", self.lake, "--commit-interval-s", str(COMMIT_INTERVAL_S), "--session-timeout-s", "3",
-            *self.worker_options,
         )  # fmt: skip
 
     def stop(self) -> None:
-        """Bridge, worker and others, the last started first."""
+        """Stop the services in the reverse order of their start."""
         for product in reversed(self.products.values()):
             if product.alive:
                 product.terminate()
@@ -142,11 +129,8 @@ def chain(
     *,
     connections_max: int = 1000,
     services_only: bool = False,
-    launch: Callable[[list[str]], list[str]] = list,
-    worker_options: tuple[str, ...] = (),
 ) -> Iterator[Chain]:
-    """All four parts; `services_only`: broker and log, and the rest is up to the caller. `launch`: see `Chain`; the
-    embedded log is started by it too."""
+    """Start all four services, or with `services_only` just the broker and the log."""
     run_dir = folder / "run"
     with ExitStack() as ending:
         mqtt: EmbeddedMqtt | Mosquitto
@@ -154,15 +138,11 @@ def chain(
         if kind == "embedded":
             mqtt = EmbeddedMqtt(run_dir, "--connections-max", str(connections_max))
             mqtt.process.end_timeout_s = 60.0  # it ends connection by connection
-            log = _Log(folder / "log", run_dir)
-            log.launch = launch
+            log = EmbeddedLog(folder / "log", run_dir)
         else:
             mqtt = Mosquitto(folder / "mosquitto", connections_max=connections_max)
             log = Kafka(folder / "kafka", run_dir)
-        found = Chain(
-            kind, folder, ending.enter_context(mqtt), ending.enter_context(log), launch=launch,
-            worker_options=worker_options,
-        )  # fmt: skip
+        found = Chain(kind, folder, ending.enter_context(mqtt), ending.enter_context(log))
         ending.callback(found.stop)
         if not services_only:
             found.start_bridge()
