@@ -137,6 +137,8 @@ controller:
   mqttSecret: ""
   storage: {size: 5Gi, className: ""}  # Revisions, releases and secrets. Back it up.
   service: {type: ClusterIP, annotations: {}}
-  resources:  # Measured: 62 MB with 1,000 devices, and a short-lived process that reads the registry.
+  # Measured: 62 MB with 1,000 devices, and a short-lived process that reads the registry.
+  # A rollout adds 7 kB for each device, so raise the limit if you raise `devices_max`.
+  resources:
     requests: {cpu: 100m, memory: 128Mi}
     limits: {memory: 512Mi}
