@@ -102,12 +102,12 @@ class DestinationBook:
     def set_receivers(self, receivers: Mapping[str, Receiver]) -> None:
         """Make the addresses of `receivers` the current destinations."""
         is_new = not self._entries
-        known = {(key.receiver, _get_address(entry.settings)): key for key, entry in self._entries.items()}
+        keys_by_address = {(key.receiver, _get_address(entry.settings)): key for key, entry in self._entries.items()}
         self._current = {name: [] for name in receivers}
         self._by_address = {}
         for name, receiver in receivers.items():
             for label, settings in split_receiver(receiver):
-                key = known.get((name, _get_address(settings))) or self._choose_key(name, label)
+                key = keys_by_address.get((name, _get_address(settings))) or self._choose_key(name, label)
                 self._entries.setdefault(key, _Entry(key.label, settings, is_new)).settings = settings
                 self._current[name].append(key)
                 self._by_address.setdefault(_get_address(settings), key)
@@ -119,7 +119,7 @@ class DestinationBook:
 
     def forget_removed(self, used: Collection[Destination]) -> None:
         """Forget the removed destinations that `used` does not refer to."""
-        needed = {known for key in used for known in self._list_known(key)}
+        needed = {known_key for key in used for known_key in self._list_known(key)}
         self._entries = {key: entry for key, entry in self._entries.items() if key in needed or self.is_current(key)}
         self._store()
 

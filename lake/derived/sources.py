@@ -89,8 +89,10 @@ def describe_source(snapshot: InternalSnapshot, name: str, reader: str | None = 
     if table in snapshot.tables or table in BUILTIN_TABLES:
         owner = find_owners(snapshot.catalog).get(table)
         progress = snapshot.progress.read_progress(table) if owner is not None and owner.kind == "stored" else None
-        shown = None if progress is None else progress.columns
-        source = describe_table(name, snapshot.columns(table), is_derived=owner is not None, shown=shown)
+        current_columns = None if progress is None else progress.columns
+        source = describe_table(
+            name, snapshot.columns(table), is_derived=owner is not None, current_columns=current_columns
+        )
         if snapshot.get_source(table) != table:
             return replace(source, tables=(table, READINGS), version="view", step_us=MINUTE_US)
         if source.is_stream and _replaces_dropped_stream(snapshot, table):
@@ -138,11 +140,11 @@ def _replaces_dropped_stream(snapshot: InternalSnapshot, table: str) -> bool:
 
 
 def describe_table(
-    name: str, columns: Sequence[Column], *, is_derived: bool = False, shown: Sequence[str] | None = None
+    name: str, columns: Sequence[Column], *, is_derived: bool = False, current_columns: Sequence[str] | None = None
 ) -> Source:
-    """Return a table as a source. `shown` names its current columns, if it also has some of earlier definitions."""
+    """Return a table as a source. Pass `current_columns` if it also has columns of earlier definitions."""
     types = {column.name: column.type for column in columns}
-    names = tuple(column for column in shown or types if column in types)
+    names = tuple(column for column in current_columns or types if column in types)
     table = name.removesuffix(PARTIALS_SUFFIX)
     time, device = (axis if axis in names else None for axis in (find_time_axis(columns), find_device_column(columns)))
     is_stream = not is_derived and time == "ts" and {UNSET_CLOCK, "received_at"} <= {*names}

@@ -128,8 +128,8 @@ def _list_effects(snapshot: InternalSnapshot, deletion: JobDeletion, is_dropping
         effects.append((entry.name, "is a view, and is removed" if entry.kind == "view" else effect))
     if deletion.dead_letters:
         letters = f"the job's {count_of(deletion.dead_letters, 'dead letter')}"
-        kept = f"keeps {letters}; see `edgewater dead-letters discard --job {deletion.job_id}`"
-        effects.append(("dead_letters", f"loses {letters}" if is_dropping else kept))
+        if_kept = f"keeps {letters}; see `edgewater dead-letters discard --job {deletion.job_id}`"
+        effects.append(("dead_letters", f"loses {letters}" if is_dropping else if_kept))
     return sorted(effects)
 
 

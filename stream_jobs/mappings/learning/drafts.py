@@ -206,7 +206,7 @@ def _list_ignored_fields(keys: Keys, record_set: RecordSet, layout: Layout) -> l
     if reads_one_field:
         return [*record_set.nested]
     own_fields = {field for record in record_set.records for field in record.own}
-    return [field for field in layout.used if field in own_fields] + record_set.nested
+    return [field for field in layout.used_fields if field in own_fields] + record_set.nested
 
 
 def _draft_boolean_values(samples: Sequence[Sample]) -> dict[str, int]:

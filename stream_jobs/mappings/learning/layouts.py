@@ -74,7 +74,7 @@ class Layout:
     """The fields that never change in the samples, but might tell things apart."""
 
     @property
-    def used(self) -> list[str]:
+    def used_fields(self) -> list[str]:
         return [field for field in (self.device, *self.device_parts, *self.names) if field]
 
 
@@ -116,16 +116,16 @@ def guess_layout(record_set: RecordSet) -> Layout:
         layout.names = _choose_name_fields(columns)
     _choose_device_fields(layout, columns)
     _add_separating_fields(layout, columns, records, has_values=has_values)
-    labels = [field for field, leaf in columns.naming.items() if field not in layout.used and is_label(*leaf)]
+    labels = [field for field, leaf in columns.naming.items() if field not in layout.used_fields and is_label(*leaf)]
     labels = [field for field in labels if not is_annotation(columns.naming[field][0])]
     own_labels = [field for field in labels if field in columns.own and not _is_counter(field, columns)]
-    if in_list and own_labels and not {*layout.used} & {*columns.own} and not is_keyed:
+    if in_list and own_labels and not {*layout.used_fields} & {*columns.own} and not is_keyed:
         # The samples may have one element where later messages have several.
         _use_field(layout, own_labels[0], columns, has_values=has_values)
     layout.unused_labels = [
-        field for field in labels if field not in layout.used and len({*columns.fields[field][1]}) == 1
+        field for field in labels if field not in layout.used_fields and len({*columns.fields[field][1]}) == 1
     ]
-    remaining = [field for field in measured if field not in layout.used]
+    remaining = [field for field in measured if field not in layout.used_fields]
     if has_values and len(remaining) == 1:
         (field,) = remaining
         if field in columns.fields and is_value_field(measured[field]):
@@ -206,13 +206,13 @@ def _add_separating_fields(layout: Layout, columns: _Columns, records: Sequence[
     time = layout.time.get("time", "")
     time_fields = re.findall(r"\{field:(.*?)\}", time) or [time]
     for field in candidates:
-        if field in layout.used or field in time_fields or len({*columns.fields[field][1]}) == 1:
+        if field in layout.used_fields or field in time_fields or len({*columns.fields[field][1]}) == 1:
             continue
         by_series = defaultdict(set)
         by_moment = defaultdict(set)
         for record in records:
             values = {name: value for name, (_, value) in (record.outer | record.own).items()}
-            thing = (record.topic, record.key, *(values[used] for used in layout.used))
+            thing = (record.topic, record.key, *(values[name] for name in layout.used_fields))
             moment = (record.message, *(values.get(name) for name in time_fields))
             for name in (name for name, leaf in record.own.items() if is_measured(*leaf)):
                 by_series[thing, name].add(values[field])
