@@ -76,7 +76,10 @@ def test_backup_of_a_running_stack_restores_each_row_exactly_once(
         restored.start()
         before = landed_rows(again / "lake")
         until(lambda: restored.rows() > before, what="new rows")
-        until(lambda: not compared(again).missing, what="what the copied buffer had")
+        # The live spool is no use here, because it nearly always has newer rows than the lake.
+        copied_spools = sorted((second / "agent").glob("*/spool.sqlite"))
+        assert compare_with_ledgers(copied_spools, again / "lake").accepted
+        until(lambda: not compare_with_ledgers(copied_spools, again / "lake").missing, what="the copied spool's rows")
         assert "ALARM" not in restored.output
     finally:
         restored.interrupt()
