@@ -8,7 +8,7 @@ Limits: the horizon is at most an eighth of the retention age ahead of the cutof
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 
 from msgspec.structs import replace
 
@@ -18,6 +18,7 @@ from lake.derived import remedies
 from lake.derived.plan import Neighbors, Plan, Scan, sum_shifts
 from lake.derived.progress import RETENTION, Progress, ProgressStore, Retention
 from lake.derived.zone_columns import HAD_NO_ZONE
+from lake.transaction_log.invalidations import Journal
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL
 
 __all__ = [
@@ -124,10 +125,17 @@ def has_other_windows(plan: Plan, progress: Progress) -> bool:
     return progress.shape != plan.shape and progress.windows != plan.windows and not plan.missing
 
 
-def has_outdated_carry(plan: Plan, progress: Progress) -> bool:
-    """Return True if the carried rows were chosen for another filter, partition or number of neighbors."""
-    needs_carry = progress.horizon > BEFORE_ALL and any(scan.neighbors for scan in plan.scans)
-    return needs_carry and progress.carry not in ("", plan.carry)
+def has_outdated_carry(plan: Plan, progress: Progress, journal: Journal, expiring: Collection[str]) -> bool:
+    """Return True if the carried rows were chosen for another filter, partition, number of neighbors or lookup."""
+    searches = [step.rows for scan in plan.scans for step in scan.neighbors]
+    if progress.horizon == BEFORE_ALL or not searches:
+        return False
+    return progress.carry not in ("", plan.carry) or any(
+        table not in expiring and journal.find_changes(table, progress.processed)
+        for source in plan.sources.values()
+        if source.time is None and any(source.input_name in rows for rows in searches)
+        for table in source.tables
+    )
 
 
 def _has_lost_rows(progress: Progress | None, retention: Retention) -> bool:

@@ -4,8 +4,8 @@ A query sees the stored rows outside the invalid region, and the table's definit
 as current as the rows under them, also while no engine runs, and nothing is written while nobody reads.
 
 Limits: full refreshes, windows of more than a day, and tables that are paused or failing show their stored rows.
-So do results that a refresh has just frozen, for the moment until that refresh is published. After an edit that
-changes the carried rows, a table shows its stored rows until its next refresh.
+So do results that a refresh has just frozen, for the moment until that refresh is published. After an edit of the
+query or of a lookup table that changes the carried rows, a table shows its stored rows until its next refresh.
 """
 
 from __future__ import annotations
@@ -104,7 +104,11 @@ class Merger:
         is_current = progress.definition == plan.fingerprint
         if problem := find_refusal(plan, progress, retentions) or (progress.error if is_current else ""):
             raise RejectError(problem)
-        if plan.missing or not plan.is_merged_on_read or has_outdated_carry(plan, progress):
+        if (
+            plan.missing
+            or not plan.is_merged_on_read
+            or has_outdated_carry(plan, progress, snapshot.journal, retentions)
+        ):
             return self._show_stored(entry, progress)
         slicer = Slicer(snapshot, entry.name, plan, progress)
         changed = self.find_changed(entry.name, slicer, progress) if is_current and exists else EVERYTHING

@@ -131,5 +131,6 @@ def read_stored_status(snapshot: InternalSnapshot, entry: CatalogEntry) -> Table
     is_behind = bool(progress.definition != plan.fingerprint or progress.invalid or progress.failed) or any(
         snapshot.journal.find_changes(table, progress.processed) for table in plan.tables
     )
-    queries_see = "the last refresh" if problem or has_outdated_carry(plan, progress) else describe_freshness(plan)
+    is_outdated = has_outdated_carry(plan, progress, snapshot.journal, retentions)
+    queries_see = "the last refresh" if problem or is_outdated else describe_freshness(plan)
     return TableStatus(describe_refresh(plan), queries_see, progress, is_behind, tuple(plan.missing), problem)

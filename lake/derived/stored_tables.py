@@ -169,11 +169,11 @@ class _Refresh:
         return True
 
     def compute_with_plan(self, plan: Plan, retentions: Mapping[str, Retention], cuts: list[int]) -> None:
+        if has_outdated_carry(plan, self.progress, self._snapshot.journal, retentions):
+            self._choose_carry_again(plan, retentions)
         if self.progress.definition != plan.fingerprint:
             self._start_definition(plan, retentions)
             cuts.clear()
-        elif self._has_edited_neighbor_lookup(plan, retentions):
-            self._choose_carry_again(plan, retentions)
         provisional = self._collect_changes(plan)
         if (lost := find_lost_horizon(plan, retentions)) > self.progress.horizon:
             self._skip_expired(plan, retentions, lost)
@@ -227,8 +227,6 @@ class _Refresh:
     def _start_definition(self, plan: Plan, retentions: Mapping[str, Retention]) -> None:
         if plan.full_refresh_reason != self.progress.check_failure:  # The distrusted query has been edited.
             self.progress = replace(self.progress, check_failure="", distrusted="")
-        if has_outdated_carry(plan, self.progress):
-            self._choose_carry_again(plan, retentions)
         self.progress = replace(
             self.progress,
             definition=plan.fingerprint,
@@ -239,17 +237,6 @@ class _Refresh:
             invalid=clip_region(EVERYTHING, self.progress.horizon),
             failed=(),
             keep_from=find_keep_from(plan, self.progress.horizon, retentions),
-        )
-
-    def _has_edited_neighbor_lookup(self, plan: Plan, retentions: Mapping[str, Retention]) -> bool:
-        """Return True if a lookup table has changed that helps to decide which rows are carried over the horizon."""
-        progress = self.progress
-        searches = [step.rows for scan in plan.scans for step in scan.neighbors]
-        return progress.horizon > BEFORE_ALL and any(
-            table not in retentions and self._snapshot.journal.find_changes(table, progress.processed)
-            for source in plan.sources.values()
-            if source.time is None and any(source.input_name in rows for rows in searches)
-            for table in source.tables
         )
 
     def _choose_carry_again(self, plan: Plan, retentions: Mapping[str, Retention]) -> None:

@@ -312,7 +312,7 @@ class Model:
                 continue
             progress = store.read_progress(name)
             earlier = before.progress.read_progress(name) or Progress()
-            if progress is not None and earlier.carry not in ("", progress.carry):
+            if progress is not None and _has_other_neighbors(table.definition, earlier, progress, before):
                 self._search_neighbors_again(table, inputs, before)
             if progress is None or progress.horizon <= max(table.horizon, BEFORE_ALL):
                 continue
@@ -495,6 +495,17 @@ def _identify(row: Row) -> tuple[object, ...]:
 
 def _reads_neighbors(definition: op.Definition) -> bool:
     return bool(re.search(r"lag\(|ROWS|ASOF", definition.sql))
+
+
+def _has_other_neighbors(
+    definition: op.Definition, earlier: Progress, progress: Progress, before: InternalSnapshot
+) -> bool:
+    """Return True if a refresh has applied an edit of the query's partitions, or of the lookup table behind them."""
+    if earlier.carry not in ("", progress.carry):
+        return True
+    is_by_site = definition.kind == "stored" and "PARTITION BY site" in definition.sql
+    has_advanced = progress.processed > earlier.processed
+    return is_by_site and has_advanced and bool(before.journal.find_changes("sites", earlier.processed))
 
 
 def _list_windows(definition: op.Definition) -> list[str]:

@@ -72,17 +72,37 @@ class TestEditedNeighbors:
         assert frozen.column(self.PRIOR) == [None, 5, 6, prior]
         assert "a series with too few rows from 2026-03-10 12:00:00Z" in frozen.list_remarks()
 
-    def test_edited_lookup_table_that_filters_the_rows_also_changes_the_neighbor(self, world: RetentionWorld) -> None:
-        job = build_job(t=self.LAG.replace("WHERE value > 4", "JOIN limits USING (device) WHERE value > low"))
+    LAG_OVER_LIMIT = LAG.replace("WHERE value > 4", "JOIN limits USING (device) WHERE value > low")
+
+    @pytest.fixture
+    def lowered(self, world: RetentionWorld) -> RetentionWorld:
+        """Provide a frozen table whose lookup table has just been edited, so that it accepts the value 2."""
         world.load("limits", device=["a"], low=[4])
         for day, value in [(1, 5), (68.6, 6), (68.7, 7), (68.8, 2), (99, 8)]:
             world.send(day * DAY, value=value)
-        world.run(job)
+        world.run(build_job(t=self.LAG_OVER_LIMIT))
         world.expire()
         assert (world.count("readings"), world.column(self.PRIOR)) == (4, [None, 5, 6, 7])
         world.load("limits", device=["a"], low=[1])
-        world.run(job)
-        assert world.column(self.PRIOR) == [None, 5, 6, 2]
+        return world
+
+    @pytest.mark.parametrize("added", ["", "value AS own, "], ids=["same query", "with an added column"])
+    def test_edited_lookup_table_that_filters_the_rows_also_changes_the_neighbor(
+        self, lowered: RetentionWorld, added: str
+    ) -> None:
+        lowered.run(build_job(t=self.LAG_OVER_LIMIT.replace("SELECT ", f"SELECT {added}", 1)))
+        assert lowered.column(self.PRIOR) == [None, 5, 6, 2]
+
+    def test_queries_see_the_last_refresh_until_the_neighbors_follow_a_lookup_table(
+        self, lowered: RetentionWorld
+    ) -> None:
+        def describe() -> list[str]:
+            return [table.status.queries_see for table in describe_tables(lowered.lake.snapshot())]
+
+        lowered.send(100 * DAY - 1, value=9)
+        assert (describe(), lowered.column(self.PRIOR)) == (["the last refresh"], [None, 5, 6, 7])
+        lowered.run(build_job(t=self.LAG_OVER_LIMIT))
+        assert (describe(), lowered.column(self.PRIOR)) == (["current rows"], [None, 5, 6, 2, 8])
 
     def test_added_frame_is_refused_because_its_rows_are_gone(self, frozen: RetentionWorld) -> None:
         frame = "avg(value) OVER (ORDER BY ts RANGE INTERVAL 5 DAY PRECEDING) AS mean FROM"
