@@ -30,7 +30,7 @@ from tests.support.pages import blocks_of
 from tests.support.ports import free_port
 from tests.support.processes import ROOT
 from tests.support.required import requires
-from tests.support.services.browser import Browser
+from tests.support.services.browser import Browser, wait_for_download
 from tests.support.wait import DEADLINE_S, until
 
 LAPTOP, PHONE, WALL = (1440, 900), (390, 844), (1920, 1080)
@@ -392,7 +392,7 @@ def test_first_dashboard_is_built_and_shared_below_a_sub_path_and_a_restart_keep
             click(browser, "#save")
             click(browser, "#share")
             click(browser, "#sharing [download]")
-            (exported,) = until(lambda: list(tmp_path.glob("downloads/*.json")), what="the export")
+            exported = wait_for_download(tmp_path / "downloads", "*.json")
             assert json.loads(exported.read_text())["name"] == "Night shift"
             link = browser.value("document.querySelectorAll('#sharing input')[1].value")
             browser.open(link, width=WALL[0], height=WALL[1])

@@ -16,8 +16,7 @@ import lake
 from edgewater_server.console import large_values
 from tests.support.data.pictures import build_png, make_photo
 from tests.support.fakes.fake_stack import FakeStack
-from tests.support.services.browser import Browser
-from tests.support.wait import until
+from tests.support.services.browser import Browser, wait_for_download
 
 DESK = {"width": 1440, "height": 900}
 PHONE = {"width": 390, "height": 844}
@@ -129,8 +128,7 @@ def test_other_bytes_are_downloaded_unchanged_and_never_shown(
     open_query(browser, stack, "SELECT raw FROM events ORDER BY ts")
     browser.ask("Page.setDownloadBehavior", behavior="allow", downloadPath=str(tmp_path / "downloads"))
     click(browser, f"{cell(1, 1)} button")
-    saved = tmp_path / "downloads" / "raw.bin"
-    until(lambda: saved.exists() and saved.read_bytes() == DOCUMENT, what="the download")
+    assert wait_for_download(tmp_path / "downloads", "raw.bin").read_bytes() == DOCUMENT
     assert browser.value("document.querySelector('#answer tbody :is(svg, canvas)')") is None
 
 

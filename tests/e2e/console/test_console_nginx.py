@@ -22,7 +22,7 @@ from edgewater_server.console.users import set_password
 from tests.support.ports import free_port
 from tests.support.processes import edgewater
 from tests.support.required import nginx_binary, requires
-from tests.support.services.browser import Browser
+from tests.support.services.browser import Browser, wait_for_download
 from tests.support.services.running_stack import Running
 from tests.support.wait import DEADLINE_S, until
 
@@ -221,6 +221,5 @@ def _download(browser: Browser, url: str, folder: Path) -> None:
     button = "[...document.querySelectorAll('#answer button')].find((item) => item.textContent.includes('CSV'))"
     browser.until(f"{button} !== undefined")
     browser.value(f"{button}.click()")
-    until((folder / "result.csv").exists, what="the download")
-    assert len((folder / "result.csv").read_text().splitlines()) == 2001
+    assert len(wait_for_download(folder, "result.csv").read_text().splitlines()) == 2001
     assert browser.errors == []

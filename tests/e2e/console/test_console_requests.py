@@ -18,7 +18,8 @@ from edgewater_server.console.auth import Authenticator
 from lake.commits import open_commits
 from tests.support.data.landed_lake import landed_lake
 from tests.support.fakes.fake_stack import FakeStack
-from tests.support.wait import DEADLINE_S, until
+from tests.support.services.browser import wait_for_download
+from tests.support.wait import DEADLINE_S
 
 PAGES = ["", "devices", "device", "alarms", "charts", "ask", "deployments", "jobs", "calls", "import"]
 ALARM = {"alarm": 1, "changed_at": datetime(2026, 1, 1, tzinfo=UTC), "state": "raised", "device": "cellar"}
@@ -184,8 +185,7 @@ def test_sql_page_inserts_names_folds_internal_tables_and_downloads_the_shown_re
     browser.value(f"$('textarea').value = 'SELECT'; {click.format('offset')}")
     assert browser.value("$('textarea').value") == 'SELECT "offset"'
     browser.value(click.format("Excel"))
-    until((tmp_path / "result.xlsx").exists, what="the download")
-    rows = CalamineWorkbook.from_path(tmp_path / "result.xlsx").get_sheet_by_index(0).to_python()
+    rows = CalamineWorkbook.from_path(wait_for_download(tmp_path, "result.xlsx")).get_sheet_by_index(0).to_python()
     assert rows[0] == ["ts", "device", "name", "value"]
     gate.failing = ("/api/xlsx",)
     browser.until("$('#answer button:disabled') === null")

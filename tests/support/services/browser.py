@@ -22,9 +22,9 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
-from tests.support.wait import DEADLINE_S
+from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["HOW_TO_INSTALL", "Browser", "chromium"]
+__all__ = ["HOW_TO_INSTALL", "Browser", "chromium", "wait_for_download"]
 
 HOW_TO_INSTALL = "Chromium is missing (apt-get install --no-install-recommends chromium)"
 _OPTIONS = (
@@ -38,6 +38,12 @@ _HELPERS = Path(__file__).with_name("browser_helpers.js")
 def chromium() -> str | None:
     """Return the path of Chromium, or None if it is not installed."""
     return shutil.which("chromium") or shutil.which("chromium-browser")
+
+
+def wait_for_download(folder: Path, pattern: str) -> Path:
+    """Return the one matching file once it is complete. Chromium creates it empty, and then replaces it."""
+    (path,) = until(lambda: [path for path in folder.glob(pattern) if path.stat().st_size], what="the download")
+    return path
 
 
 class Browser:
