@@ -139,13 +139,13 @@ def test_agent_stays_connected_through_renewal_and_ca_rotation_and_a_revoked_dev
                 until(lambda: flows() and agent.status()["connections"] > 1, what="the connection made anew")  # type: ignore[index]
 
                 assert "there is a second CA" in place.did("ca", "rotate")
-                for step in ("come from the second", "the first CA is dropped"):
+                authorities = identity / "authorities.pem"
+                for step, count in (("the second CA to sign", 2), ("the first CA to be dropped", 1)):
                     until(lambda: flows() and place.run("ca", "rotate")[0] == 0, what=step, poll_s=0.3)
-                assert (identity / "authorities.pem").read_text().count("BEGIN") == 2, "it is told with its next look"
-                until(
-                    lambda: flows() and (identity / "authorities.pem").read_text().count("BEGIN") == 1,
-                    what="the news",
-                )
+                    until(
+                        lambda count=count: flows() and authorities.read_text().count("BEGIN") == count,
+                        what=f"the agent to trust {count} of the CAs",
+                    )
                 assert agent.terminate() == 0
             status = agent.status()
             assert status is not None
