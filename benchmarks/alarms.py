@@ -105,8 +105,8 @@ class _Judge(AlarmService):
         return {"at": 0.0, "processes": [], "bridges": [], "deployment_problems": []}
 
 
-def judged(rules: int, devices: int, readings: int) -> bool:
-    """Print the row; whether each reading beyond the limits was found once."""
+def measure_rules(rules: int, devices: int, readings: int) -> bool:
+    """Print the row, and return True if each reading beyond the limits was found once."""
     with tempfile.TemporaryDirectory(prefix="edgewater-bench-") as name:
         folder = Path(name)
         file = folder / "edgewater.toml"
@@ -334,7 +334,7 @@ def main() -> int:
         arguments.rate = [0]
     is_correct = True
     if arguments.only in (None, "rules"):
-        is_correct &= judged(arguments.rules, arguments.devices, arguments.readings)
+        is_correct &= measure_rules(arguments.rules, arguments.devices, arguments.readings)
         print()
     if arguments.only in (None, "registry"):
         is_correct &= register(10 * arguments.devices)

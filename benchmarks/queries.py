@@ -59,8 +59,8 @@ def questions(fleet: Fleet) -> dict[str, str]:
     }
 
 
-def timed(ask: Callable[[], pa.Table]) -> tuple[float, float, pa.Table]:
-    """Milliseconds of processor and of the clock, and the answer."""
+def time_query(ask: Callable[[], pa.Table]) -> tuple[float, float, pa.Table]:
+    """Return the CPU time and the elapsed time in milliseconds, and the result."""
     began_s = time.perf_counter()
     cpu_s = time.process_time()
     answer = ask()
@@ -72,13 +72,13 @@ def after_a_commit(here: lake.Lake, sql: str) -> tuple[float, float]:
     ts = pa.array([START_S * 1_000_000], pa.timestamp("us", tz="UTC"))
     here.commit({"readings": pa.table({"ts": ts, "device": ["new"], "name": ["temperature"], "value": [20.0]})})
     new_sql = f"{sql} -- {time.monotonic_ns()}"
-    first_ms = timed(lambda: here.query(new_sql).arrow())[0]
-    repeated_ms = timed(lambda: here.query(new_sql).arrow())[0]
+    first_ms = time_query(lambda: here.query(new_sql).arrow())[0]
+    repeated_ms = time_query(lambda: here.query(new_sql).arrow())[0]
     return first_ms, first_ms / repeated_ms
 
 
-def measured(here: lake.Lake, fleet: Fleet, runs: int) -> bool:
-    """Print the table; whether both answer the same."""
+def compare_queries(here: lake.Lake, fleet: Fleet, runs: int) -> bool:
+    """Print the table, and return True if both give the same results."""
     connection = duckdb.connect()
     connection.execute("SET TimeZone = 'UTC'")
     files = here.snapshot().files("readings")
@@ -89,8 +89,8 @@ def measured(here: lake.Lake, fleet: Fleet, runs: int) -> bool:
     for name, sql in questions(fleet).items():
         pairs = []
         for number in range(runs + 1):
-            ours = timed(lambda sql=sql: here.query(sql).arrow())  # type: ignore[misc]
-            theirs = timed(lambda sql=sql: connection.sql(sql).to_arrow_table())  # type: ignore[misc]
+            ours = time_query(lambda sql=sql: here.query(sql).arrow())  # type: ignore[misc]
+            theirs = time_query(lambda sql=sql: connection.sql(sql).to_arrow_table())  # type: ignore[misc]
             if not ours[2].num_rows or ours[2].to_pylist() != theirs[2].to_pylist():
                 print(f"WRONG: {name}: {ours[2]} is not {theirs[2]}")
                 right = False
@@ -130,7 +130,7 @@ def main() -> int:
         if not (directory / "lake.json").exists():
             make_fleet(directory, fleet)
         with lake.open(directory) as here:
-            right = measured(here, fleet, arguments.runs)
+            right = compare_queries(here, fleet, arguments.runs)
         print("\nboth answer the same" if right else "\nWRONG: see above")
     finally:
         if arguments.dir is None:

@@ -66,8 +66,8 @@ class Chain:
     def pids(self) -> dict[str, int]:
         """Return the id of each service's first process."""
         servers: dict[str, Server] = {"broker": self.mqtt, "log": self.log}
-        found = {name: server.pid for name, server in servers.items()}
-        return {**found, **{name: product.pid for name, product in self.products.items()}}
+        server_pids = {name: server.pid for name, server in servers.items()}
+        return {**server_pids, **{name: product.pid for name, product in self.products.items()}}
 
     def status(self, part: str) -> dict[str, Any]:
         """Return the latest status of a service."""
@@ -88,9 +88,9 @@ class Chain:
     def wait_landed(self, rows: int, timeout_s: float) -> int:
         """Wait until the lake has `rows` readings or the time is over, and return how many it has."""
         deadline = time.monotonic() + timeout_s
-        while (found := self.landed()) < rows and time.monotonic() < deadline:
+        while (count := self.landed()) < rows and time.monotonic() < deadline:
             time.sleep(0.2)
-        return found
+        return count
 
     def start(self, part: str, *arguments: str | Path, **environment: str) -> Product:
         """Start an `edgewater` command, and wait for its status file."""
@@ -142,9 +142,9 @@ def chain(
         else:
             mqtt = Mosquitto(folder / "mosquitto", connections_max=connections_max)
             log = Kafka(folder / "kafka", run_dir)
-        found = Chain(kind, folder, ending.enter_context(mqtt), ending.enter_context(log))
-        ending.callback(found.stop)
+        running = Chain(kind, folder, ending.enter_context(mqtt), ending.enter_context(log))
+        ending.callback(running.stop)
         if not services_only:
-            found.start_bridge()
-            found.start_worker()
-        yield found
+            running.start_bridge()
+            running.start_worker()
+        yield running
