@@ -19,6 +19,7 @@ _LONG_FILES = (
     "e2e/manual/test_pages.py",
     "e2e/kafka/test_kafka_cluster.py",
     "e2e/containers/test_compose.py",
+    "e2e/containers/test_systemd_upgrades.py",
     "component/model_checks/test_query_oracle.py",
     "component/model_checks/test_derived_tables.py",
     "faults/test_crash_points.py",
