@@ -122,11 +122,11 @@ class UncommittedRowStore:
             matches = [match for name in file_names if (match := _FILE_NAME.fullmatch(name))]
             listed = None
             for match in sorted(matches, key=lambda match: -int(match[2])):
-                if match[1] not in by_holder and (held := self._load_batch(match[0])) is not None:
-                    by_holder[match[1]] = held
+                if match[1] not in by_holder and (batch := self._load_batch(match[0])) is not None:
+                    by_holder[match[1]] = batch
             if len(by_holder) == len({match[1] for match in matches}):
                 break  # Otherwise a file was replaced after the listing, or is only half written.
-        self._cache = {held.name: held for held in by_holder.values()}
+        self._cache = {batch.name: batch for batch in by_holder.values()}
         return [*by_holder.values()]
 
     def _load_batch(self, name: str) -> UncommittedBatch | None:

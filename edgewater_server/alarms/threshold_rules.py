@@ -340,13 +340,13 @@ class ThresholdEvaluator:
         series = self._series.setdefault(key, SeriesState(*key))
         series.replace_runs(alarms, replayed)
         names = {rule.name for rule in alarms}
-        found = [occurrence for occurrence in self._project(key) if occurrence.alarm.name in names]
+        occurrences = [occurrence for occurrence in self._project(key) if occurrence.alarm.name in names]
         times = [last, series.projected_until, *(end for _, end in series.spans)]
         settled = max(filter(None, times), default=us_to_datetime(0))
         watching = {rule.name for rule in self._get_rules(key).alarms}
         series.settled = {name: at for name, at in series.settled.items() if name in watching}
         series.settled |= dict.fromkeys(names, settled)
-        opened = [occurrence for occurrence in found if occurrence.until is None]
+        opened = [occurrence for occurrence in occurrences if occurrence.until is None]
         return SeriesEvaluation(*key, alarms, settled, {}, series.settled, opened, is_edit=True)
 
     def take_changes(self) -> dict[str, StateEntries]:

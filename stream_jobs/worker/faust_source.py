@@ -351,11 +351,11 @@ class FaustSource(_GroupMember):
         self._app.taker = sink
         self._subscribe()
 
-        async def assigned(_: Any, assigned: set[TP], **__: Any) -> None:
+        async def report_empty_assignment(_: Any, assigned: set[TP], **__: Any) -> None:
             if not assigned:
                 await sink.on_assigned([])
 
-        self._app.on_partitions_assigned.connect(assigned, weak=False)
+        self._app.on_partitions_assigned.connect(report_empty_assignment, weak=False)
 
     async def seek(self, positions: Mapping[int, int]) -> None:
         """Continue reading at these offsets."""
