@@ -98,33 +98,29 @@ ROUND_S = VALVES * 0.1
 """The time in which the function reports each valve once."""
 
 
-class _Judge(AlarmService):
-    """Without a stack around it."""
-
-    def _read_stack_status(self) -> dict[str, Any]:
-        return {"at": 0.0, "processes": [], "bridges": [], "deployment_problems": []}
-
-
 def measure_rules(rules: int, devices: int, readings: int) -> bool:
-    """Print the row, and return True if each reading beyond the limits was found once."""
+    """Print the row, and return True if exactly the devices with a reading beyond a limit have alarms."""
     with tempfile.TemporaryDirectory(prefix="edgewater-bench-") as name:
         folder = Path(name)
+        (folder / "run").mkdir()
         file = folder / "edgewater.toml"
         # Limits from 99 to 100, so that a device at 99.015 is beyond one or two of its hundred.
         file.write_text("".join(RULE.format(n, n % 10, 99 + n / rules) for n in range(rules)))
         random = np.random.default_rng(7)
         now = datetime.now(UTC)
         with open_commits(folder / "lake", create=True) as lake:
-            process = _Judge(file, folder, lake)
+            process = AlarmService(file, folder, lake)
             process.run_once()
             cpu_s = 0.0
             first_s = 0.0
-            hot = 0
+            hot_devices = set()
             for first in range(0, readings, BATCH):
                 count = min(BATCH, readings - first)
                 numbers = np.arange(first, first + count)
                 values = np.where(random.random(count) < 0.001, 99.015, random.random(count) * 40)
-                hot += int((values > 99).sum())
+                # A device's lowest limit is that of the rule whose number is its last digit.
+                is_hot = values > 99 + numbers % devices % 10 / rules
+                hot_devices |= {f"device-{number}" for number in numbers[is_hot] % devices}
                 lake.write({"readings": _rows(numbers, values, devices, now)})
                 before_s = time.process_time()
                 process.run_once()
@@ -136,7 +132,7 @@ def measure_rules(rules: int, devices: int, readings: int) -> bool:
     print(row("rules", "devices", "readings", "alarms", "CPU s the first 100,000", "readings a CPU second then", "MB"))
     print(row(*["---"] * 7))
     print(row(rules, devices, readings, sum(one["n"] for one in events), first_s, rate, memory_mb), flush=True)
-    return bool(events) == bool(hot)
+    return {one["device"] for one in events} == hot_devices
 
 
 def _rows(numbers: Any, values: Any, devices: int, now: datetime) -> pa.Table:

@@ -200,6 +200,8 @@ def main() -> int:
     print(row(*["---"] * 3))
     for each, rates in found.items():
         print(row(each, median(rates), median(rates) / median(found["Edgewater"])))
+    if right:
+        print("\nevery program has counted every message")
     return 0 if right else 1
 
 

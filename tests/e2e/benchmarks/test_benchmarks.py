@@ -1,4 +1,4 @@
-"""Run the benchmarks with `--quick` and check that their own correctness checks pass."""
+"""Run each benchmark briefly and check that their own correctness checks pass."""
 
 from __future__ import annotations
 
@@ -38,13 +38,30 @@ BENCHMARKS = [
     ("remote_lake.py", [], "each result equals the local lake's"),
     ("postgres_port.py", [], "both servers gave the same answers"),
     ("end_to_end.py", [], "every row accepted landed, none twice, in each run"),
+    ("alarms.py", [], "each alarm came once"),
+    ("years.py", [], "each hour has its readings"),
+    ("jobs.py", [], "every program has counted every message"),
 ]
+WITHOUT_QUICK = [
+    ("storage.py", ["--days", "1"], "minutes rebuilt"),
+    ("device.py", ["--seconds", "1"], "its function"),
+    ("function_rows.py", ["--rounds", "1", "--seconds", "1"], "with a full spool"),
+    ("mqtt_broker.py", ["--sizes", "200", "--seconds", "0.2", "--runs", "1"], "round trip"),
+    ("s3_requests.py", ["--after", "1", "--seconds", "5"], "in 30 days"),
+]
+RUNS = [*((script, ["--quick", *options], expected) for script, options, expected in BENCHMARKS), *WITHOUT_QUICK]
 CI_SCRIPT = "mapping.py"
+
+
+def test_every_benchmark_is_listed() -> None:
+    scripts = {path.name for path in (ROOT / "benchmarks").glob("*.py")}
+    # This script only judges the times that tests record, which a busy machine would exceed.
+    assert scripts - {script for script, _, _ in RUNS} == {"bounds.py"}
 
 
 @pytest.mark.parametrize(
     ("script", "options", "expected"),
-    [pytest.param(*row, id=row[0], marks=() if row[0] == CI_SCRIPT else pytest.mark.extended) for row in BENCHMARKS],
+    [pytest.param(*row, id=row[0], marks=() if row[0] == CI_SCRIPT else pytest.mark.extended) for row in RUNS],
 )
 def test_quick_benchmark_exits_0_and_reports_correct_results(
     script: str, options: list[str], expected: str, tmp_path: Path
@@ -55,9 +72,9 @@ def test_quick_benchmark_exits_0_and_reports_correct_results(
         requires("two-machines")
     if script == "postgres_port.py":
         requires("postgresql")
-    done = run(
-        [sys.executable, ROOT / "benchmarks" / script, "--quick", *options], cwd=tmp_path, timeout=4 * DEADLINE_S
-    )
+    if script == "s3_requests.py":
+        requires("minio")
+    done = run([sys.executable, ROOT / "benchmarks" / script, *options], cwd=tmp_path, timeout=4 * DEADLINE_S)
     text = done.stdout + done.stderr
     assert done.returncode == 0, text
     assert expected in text
