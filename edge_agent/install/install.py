@@ -69,7 +69,7 @@ run_dir = {run}
 # These two settings reduce wear on SD cards and other flash: rows are buffered, then written once for all functions.
 # In exchange, rows arrive up to 20 s later, and a power cut or crash can lose the last 20 s of rows.
 # If you remove them, the defaults apply: flush_interval_s = 0.2 and spool_commit_interval_s = 1.
-# For 10 readings/s from five functions, the defaults write 2.8 GB a day, and the values below write 265 MB.
+# For 10 readings/s from five functions, the defaults write 1.5 GB a day, and the values below write 170 MB.
 flush_interval_s = 10
 spool_commit_interval_s = 10
 
