@@ -21,6 +21,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from tests.repository.sources import ROOT, project_files
+from tests.support.ports import DEFAULT_PORTS, block_ports
 from tests.support.seeds import SEED_VARIABLE, current_seed
 from tools.suite_parts import PYTEST, QUICK_FOLDERS, Part, list_test_parts
 from tools.suite_results import Results, hash_files
@@ -141,7 +142,9 @@ def main() -> int:
     tree = hash_files(ROOT, project_files())
     results = Results(ROOT / ".cache" / "test-results", tree, current_seed())
     _download_jars(parts)
-    passed = run_parts(parts, results, options.jobs)
+    # Two stacks that start together would both find a default port free, and one of them would fail to bind it.
+    with block_ports(DEFAULT_PORTS):
+        passed = run_parts(parts, results, options.jobs)
     if passed and not options.ci and not options.words:
         parts.append(_EVERY_CRASH_POINT)
         passed = run_parts([_EVERY_CRASH_POINT], results, jobs=1)

@@ -1,16 +1,21 @@
-"""Find free ports for servers that cannot choose one."""
+"""Find free ports for servers that cannot choose one, and keep concurrent tests off the default ports."""
 
 from __future__ import annotations
 
 import atexit
+import contextlib
+import errno
 import secrets
 import socket
 from collections import deque
+from collections.abc import Iterable, Iterator
 
 from edgewater_server.status.data_directory import check_port
 
-__all__ = ["free_port", "listens"]
+__all__ = ["DEFAULT_PORTS", "block_ports", "free_port", "listens"]
 
+DEFAULT_PORTS = (1883, 8080, 8088, 8090, 8443, 8444, 8883)
+"""The ports that `edgewater up` takes if they are free."""
 _PORTS = range(10_000, 20_000)
 """Below the ports that Edgewater picks itself, and below those of outgoing connections."""
 _MAX_CLAIMS = 100
@@ -50,6 +55,23 @@ def free_port(host: str = "127.0.0.1") -> int:
         if not check_port(host, port) and _claim(port):
             return port
     raise OSError(f"found no free port on {host}")
+
+
+@contextlib.contextmanager
+def block_ports(ports: Iterable[int]) -> Iterator[None]:
+    """Keep servers off these ports. Clients are still refused there, because the sockets do not listen."""
+    with contextlib.ExitStack() as sockets:
+        for port in ports:
+            blocker = sockets.enter_context(socket.socket())
+            # The option lets it bind beside connections that have just closed. If it stayed on, servers could bind too.
+            blocker.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            try:
+                blocker.bind(("127.0.0.1", port))
+            except OSError as error:
+                if error.errno != errno.EADDRINUSE:  # Otherwise another program already blocks it.
+                    raise
+            blocker.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)
+        yield
 
 
 def listens(host: str, port: int) -> bool:
