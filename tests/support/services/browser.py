@@ -33,6 +33,11 @@ _OPTIONS = (
     "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1", "--remote-debugging-pipe",
 )  # fmt: skip
 _HELPERS = Path(__file__).with_name("browser_helpers.js")
+_NAVIGATED = "Inspected target navigated or closed"
+
+
+class _NavigatedError(Exception):
+    """The page was replaced before it answered a command."""
 
 
 def chromium() -> str | None:
@@ -96,6 +101,8 @@ class Browser:
         while True:
             found = self._next(deadline_s)
             if found.get("id") == self._number:
+                if found.get("error", {}).get("message") == _NAVIGATED:
+                    raise _NavigatedError(method)
                 assert "error" not in found, found["error"]
                 result: dict[str, Any] = found["result"]
                 return result
@@ -125,7 +132,7 @@ class Browser:
         """Load a page on a screen of this size. A width below 600 pixels emulates a phone."""
         # The page before may still complain, of a server that has ended.
         self.ask("Page.navigate", url="about:blank")
-        self.value("0")
+        self.until("true")
         self.errors = []
         self.ask(
             "Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=width < 600
@@ -137,13 +144,19 @@ class Browser:
         return self.ask("Runtime.evaluate", expression=script, returnByValue=True)["result"].get("value")
 
     def until(self, script: str) -> None:
-        """Wait until an expression on the page is true."""
+        """Wait until an expression is true, on this page or on one that replaces it."""
         deadline_s = time.monotonic() + DEADLINE_S
-        while not self.value(script):
+        while not self._is_true(script):
             assert time.monotonic() < deadline_s, (
                 f"not true: {script}; {self.errors}; {self.value('document.body.innerText')}"
             )
             time.sleep(0.05)
+
+    def _is_true(self, script: str) -> bool:
+        try:
+            return bool(self.value(script))
+        except _NavigatedError:
+            return False
 
     def drag(self, left: int, right: int, y: int) -> None:
         """Drag the mouse from `left` to `right` at height `y`."""
