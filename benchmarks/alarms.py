@@ -131,8 +131,8 @@ def measure_rules(rules: int, devices: int, readings: int) -> bool:
     memory_mb = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024
     print(row("rules", "devices", "readings", "alarms", "CPU s the first 100,000", "readings a CPU second then", "MB"))
     print(row(*["---"] * 7))
-    print(row(rules, devices, readings, sum(one["n"] for one in events), first_s, rate, memory_mb), flush=True)
-    return {one["device"] for one in events} == hot_devices
+    print(row(rules, devices, readings, sum(event["n"] for event in events), first_s, rate, memory_mb), flush=True)
+    return {event["device"] for event in events} == hot_devices
 
 
 def _rows(numbers: Any, values: Any, devices: int, now: datetime) -> pa.Table:

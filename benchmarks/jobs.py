@@ -147,23 +147,23 @@ def ours(log: EmbeddedLog, folder: Path, messages: int) -> tuple[float, bool]:
         seconds = time.monotonic() - began_s
     with lake.open(folder / "lake") as here:
         means = "SELECT count(*) AS n, sum(count)::BIGINT AS rows, sum(sum) AS total FROM readings_1m"
-        (found,) = here.query(means).dicts()
+        (totals,) = here.query(means).dicts()
     total = sum((number % 977) / 10 for number in range(messages))
     windows = DEVICES * -(-messages // DEVICES // 60)
-    return seconds, (found["n"], found["rows"]) == (windows, messages) and abs(found["total"] - total) < 1
+    return seconds, (totals["n"], totals["rows"]) == (windows, messages) and abs(totals["total"] - total) < 1
 
 
 def peer(python: Path, script: str, servers: str, messages: int, run: int) -> tuple[float, bool]:
     """Seconds until it ended, and whether it counted all messages."""
     began_s = time.monotonic()
     environment = {**os.environ, "PATHWAY_TELEMETRY_SERVER": "", "PYTHONWARNINGS": "ignore"}
-    found = subprocess.run(
+    finished = subprocess.run(
         [python, "-c", script, servers, TOPIC, str(messages), str(run)],
         capture_output=True, text=True, timeout=TIMEOUT_S, check=False, env=environment,
     )  # fmt: skip
     seconds = time.monotonic() - began_s
-    if found.stdout.split()[-1:] != [str(messages)]:
-        print(found.stdout[-500:], found.stderr[-1500:], file=sys.stderr)
+    if finished.stdout.split()[-1:] != [str(messages)]:
+        print(finished.stdout[-500:], finished.stderr[-1500:], file=sys.stderr)
         return seconds, False
     return seconds, True
 
@@ -179,7 +179,7 @@ def main() -> int:
     if arguments.quick:
         arguments.messages = 5000
         arguments.runs = 1
-    found: dict[str, list[float]] = {}
+    rates_by_program: dict[str, list[float]] = {}
     right = True
     for run in range(arguments.runs):
         # A log for each run: in one that has the rows already, Edgewater would not read the topic.
@@ -192,14 +192,14 @@ def main() -> int:
             for each, script in PEERS.items() if arguments.peers else ():
                 results[each] = peer(arguments.peers, script, log.bootstrap_servers, arguments.messages, run)
         for each, (seconds, counted) in results.items():
-            found.setdefault(each, []).append(arguments.messages / seconds if counted else 0.0)
+            rates_by_program.setdefault(each, []).append(arguments.messages / seconds if counted else 0.0)
             right &= counted
             if not counted:
                 print(f"WRONG: {each} has not counted every message")
     print(row("", "messages/s", "of Edgewater's"))
     print(row(*["---"] * 3))
-    for each, rates in found.items():
-        print(row(each, median(rates), median(rates) / median(found["Edgewater"])))
+    for each, rates in rates_by_program.items():
+        print(row(each, median(rates), median(rates) / median(rates_by_program["Edgewater"])))
     if right:
         print("\nevery program has counted every message")
     return 0 if right else 1

@@ -40,7 +40,7 @@ _WIDE = """(SELECT device, ts, max(value) FILTER (name = 'humidity') AS humidity
 
 
 def questions(fleet: Fleet) -> dict[str, str]:
-    """What is asked -> SQL, over `readings` and `wide`."""
+    """Return the SQL for each question, over `readings` and `wide`."""
     end_s = START_S + fleet.each * INTERVAL_S
     device = f"device = '{fleet.name(fleet.devices // 2)}'"
 

@@ -95,12 +95,12 @@ class Chain:
     def start(self, part: str, *arguments: str | Path, **environment: str) -> Product:
         """Start an `edgewater` command, and wait for its status file."""
         command = edgewater(*arguments, "--run-dir", self.run_dir)
-        made = self.products[part] = Product(
+        service = self.products[part] = Product(
             self.run_dir, part, command, environment=environment, end_timeout_s=150
         )  # fmt: skip
-        made.start()
-        made.ready(60)
-        return made
+        service.start()
+        service.ready(60)
+        return service
 
     def start_bridge(self) -> None:
         """Start the bridge, and wait until it takes messages."""

@@ -1,4 +1,4 @@
-"""Run each benchmark briefly and check that their own correctness checks pass."""
+"""Run each benchmark briefly and check that its own correctness checks pass."""
 
 from __future__ import annotations
 
