@@ -135,7 +135,7 @@ class UncommittedRowStore:
         content = self._storage.read(f"{paths.HELD}/{name}")
         return None if content is None else _decode_batch(name, content)
 
-    def select_visible(self, held: Iterable[UncommittedBatch], log_state: LogState) -> list[UncommittedBatch]:
+    def select_visible(self, batches: Iterable[UncommittedBatch], log_state: LogState) -> list[UncommittedBatch]:
         """Return the batches that continue from the published snapshot. Of two for the same position, the newer one
         wins.
         """
@@ -145,22 +145,22 @@ class UncommittedRowStore:
             transactions.update({(link.job, link.partition): link.origin for link in record.body.links})
         visible: list[UncommittedBatch] = []
         covered: set[tuple[str, int]] = set()
-        for batch in sorted(held, key=lambda batch: -batch.at_us):
+        for batch in sorted(batches, key=lambda batch: -batch.at_us):
             if batch.continues_from(transactions) and not covered & batch.position_keys:
                 covered |= batch.position_keys
                 visible.append(batch)
         return visible
 
-    def can_commit(self, held: UncommittedBatch, log_state: LogState) -> bool:
-        """Return True if `held` continues from the latest committed positions."""
-        return held.continues_from({key: chain.transaction for key, chain in log_state.chains.items()})
+    def can_commit(self, batch: UncommittedBatch, log_state: LogState) -> bool:
+        """Return True if `batch` continues from the latest committed positions."""
+        return batch.continues_from({key: chain.transaction for key, chain in log_state.chains.items()})
 
     def delete_obsolete(self, log_state: LogState, now_us: int) -> None:
         """Delete other workers' files that are superseded, or that a power loss has truncated."""
-        held = self.read()
-        needed = {batch.name for batch in self.select_visible(held, log_state)}
+        batches = self.read()
+        needed = {batch.name for batch in self.select_visible(batches, log_state)}
         # Keep recent files too: their worker is about to replace them with the next one.
-        needed |= {batch.name for batch in held if batch.at_us > now_us - _GRACE_PERIOD_US}
+        needed |= {batch.name for batch in batches if batch.at_us > now_us - _GRACE_PERIOD_US}
         for name in self._storage.list(paths.HELD):
             if name not in needed and not name.startswith(self._holder):
                 self._storage.delete(f"{paths.HELD}/{name}")
@@ -197,11 +197,13 @@ def _decode_batch(name: str, content: bytes) -> UncommittedBatch | None:
 
 
 def collect_uncommitted_rows(
-    held: Iterable[UncommittedBatch], table: str, columns: tuple[Column, ...]
+    batches: Iterable[UncommittedBatch], table: str, columns: tuple[Column, ...]
 ) -> pa.Table | None:
     """Return the rows of `table` in all batches, conformed to `columns`, or None if there are none."""
     schema = arrow_schema(columns)
-    parts = [conform_rows(batch.tables[table], columns, table).cast(schema) for batch in held if table in batch.tables]
+    parts = [
+        conform_rows(batch.tables[table], columns, table).cast(schema) for batch in batches if table in batch.tables
+    ]
     rows = pa.concat_tables(parts) if parts else None
     return rows if rows is not None and rows.num_rows else None
 

@@ -2,7 +2,7 @@
 
 with chain("real", folder) as running:      # Mosquitto and Apache Kafka; or "embedded"
     running.pids()                          # part -> head of its processes
-    running.landed("readings")              # rows that a query sees
+    running.landed()                        # readings that a query sees
 """
 
 from __future__ import annotations

@@ -44,7 +44,9 @@ def backtest_rules(
     thresholds = ThresholdEvaluator(defaultdict(dict), timeline, since)
     now = timeline.now
     thresholds.set_rules(rules.alarms.values(), device_details, ())
-    occurrences = [occurrence for evaluation in thresholds.evaluate(snapshot, now) for occurrence in evaluation.found]
+    occurrences = [
+        occurrence for evaluation in thresholds.evaluate(snapshot, now) for occurrence in evaluation.occurrences
+    ]
     for alarm in rules.alarms.values():
         if alarm.kind == "asked":
             occurrences += run_rule_query(snapshot, alarm, device_details, now)

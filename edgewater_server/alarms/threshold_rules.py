@@ -63,7 +63,7 @@ _MICROSECOND = timedelta.resolution
 class SeriesEvaluation(NamedTuple):
     """The result of evaluating `rules` on a series. Times are ordered times.
 
-    `found` has the open alarms, and those that lasted until a rule's time in `starts`, or else `start`, or longer.
+    `occurrences` has the open alarms, and those that lasted at least until a rule's time in `starts`, or else `start`.
     Alarms that had ended by a rule's time in `settled` must stay as they are.
     """
 
@@ -73,7 +73,7 @@ class SeriesEvaluation(NamedTuple):
     start: datetime
     starts: Mapping[str, datetime]
     settled: Mapping[str, datetime]
-    found: list[Occurrence]
+    occurrences: list[Occurrence]
     is_edit: bool = False
 
 
@@ -191,11 +191,11 @@ class ThresholdEvaluator:
                 if (series.is_active or not rules.low <= value <= rules.high) and (
                     at := us_to_datetime(time_us)
                 ) >= start:
-                    evaluations[key].found.extend(
+                    evaluations[key].occurrences.extend(
                         series.evaluate(rules, at, value, us_to_datetime(received_us), value_era)
                     )
         for key, evaluation in evaluations.items():
-            evaluation.found.extend(self._project(key))
+            evaluation.occurrences.extend(self._project(key))
             yield evaluation
 
     def _begin_evaluation(self, key: SeriesKey, first: datetime | None) -> SeriesEvaluation:
@@ -210,12 +210,12 @@ class ThresholdEvaluator:
 
     def _project(self, key: SeriesKey) -> list[Occurrence]:
         self._changed.add(key)
-        found, deadline = self._series[key].project(self._get_rules(key), self._progress.present)
+        occurrences, deadline = self._series[key].project(self._get_rules(key), self._progress.present)
         if deadline is None:
             self._deadlines.pop(key, None)
         else:
             self._deadlines[key] = deadline
-        return found
+        return occurrences
 
     def _find_affected_series(self, snapshot: InternalSnapshot) -> dict[SeriesKey, datetime]:
         """Return the series whose new values may change an alarm, with the earliest new time of each."""

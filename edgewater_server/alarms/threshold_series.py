@@ -234,11 +234,11 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
             era = present.era
         projected = msgspec.structs.replace(self, runs={name: copy.copy(run) for name, run in self.runs.items()})
         ended = projected.pass_time(rules, until, self.received + (until - last), era)
-        found = [*ended, *projected.list_open(rules, era)]
-        if ended or len(found) != len(opened):
+        occurrences = [*ended, *projected.list_open(rules, era)]
+        if ended or len(occurrences) != len(opened):
             self.projected_until = until
         due = min(projected.list_deadlines(rules, until, era), default=None)
-        return found, due and self.received + (due - last)
+        return occurrences, due and self.received + (due - last)
 
     def list_deadlines(self, rules: SeriesRules, after: datetime, era: Era) -> Iterator[datetime]:
         """Yield the times at which a rule's state may change without a value."""

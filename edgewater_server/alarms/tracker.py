@@ -174,7 +174,7 @@ class AlarmTracker:
             start = evaluation.starts.get(record.rule, evaluation.start)
             if record.rule in rules and (until is None or until >= start) and not is_settled(record.rule, until):
                 unmatched[record.rule].append(record)
-        new = sorted(evaluation.found, key=is_past)
+        new = sorted(evaluation.occurrences, key=is_past)
         # Values with equal times give periods that touch. These must not take each other's alarms.
         for is_match in (_is_overlapping, _is_same_alarm):
             new = [item for item in new if not self._continue_alarm(item, unmatched[item.alarm.name], is_match)]
