@@ -3,10 +3,15 @@
 from __future__ import annotations
 
 import gc
+import threading
+import time
 
 __all__ = ["tune_garbage_collector"]
 
 _YOUNG_OBJECTS = 50_000
+_INTERVAL_S = 60.0
+_MAX_CPU_SHARE = 0.001
+"""A process with many objects waits longer than _INTERVAL_S, so that its timed collections cost at most this share."""
 
 
 def tune_garbage_collector() -> None:
@@ -17,3 +22,14 @@ def tune_garbage_collector() -> None:
     """
     gc.freeze()
     gc.set_threshold(_YOUNG_OBJECTS)
+    threading.Thread(target=_collect_periodically, name="garbage collector", daemon=True).start()
+
+
+def _collect_periodically() -> None:
+    """Free reference cycles on a timer, because a quiet process takes hours to create _YOUNG_OBJECTS objects."""
+    cpu_s = 0.0
+    while True:
+        time.sleep(max(_INTERVAL_S, cpu_s / _MAX_CPU_SHARE))
+        started_s = time.thread_time()
+        gc.collect()
+        cpu_s = time.thread_time() - started_s

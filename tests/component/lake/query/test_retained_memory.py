@@ -146,7 +146,7 @@ def test_distinct_values_forgets_replaced_files_but_not_other_tables_or_columns(
 
 
 def test_unused_deadline_is_freed_without_a_garbage_collection() -> None:
-    gc.disable()  # Workers collect only after 50,000 new objects.
+    gc.disable()  # Workers may go a minute without a collection.
     try:
         with duckdb.connect(":memory:") as connection:
             deadline = weakref.ref(QueryDeadline(connection, None))
