@@ -111,7 +111,10 @@ def main() -> int:
             measure_process(f"read one of {count:,}", call("read_one_picture", folder))
             subprocess.run(call("check_pictures", folder, count), check=True)
     print("every picture has its digest")
-    return 0 if max(peaks) <= MEMORY_BYTES_MAX else 1
+    if max(peaks) > MEMORY_BYTES_MAX:
+        print(f"WRONG: compaction needed {max(peaks) / 1e6:.0f} MB, and the limit is {MEMORY_BYTES_MAX / 1e6:.0f} MB")
+        return 1
+    return 0
 
 
 if __name__ == "__main__":

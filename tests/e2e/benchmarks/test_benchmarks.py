@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 import sys
 from pathlib import Path
 
@@ -74,7 +75,13 @@ def test_quick_benchmark_exits_0_and_reports_correct_results(
         requires("postgresql")
     if script == "s3_requests.py":
         requires("minio")
-    done = run([sys.executable, ROOT / "benchmarks" / script, *options], cwd=tmp_path, timeout=4 * DEADLINE_S)
+    command = [sys.executable, ROOT / "benchmarks" / script, *options]
+    timeout_s = 4 * DEADLINE_S
+    if script == "pictures.py":
+        # It has a memory limit, and the libraries that a forked process inherits would add about 70 MB.
+        done = subprocess.run(command, cwd=tmp_path, timeout=timeout_s, capture_output=True, text=True, check=False)
+    else:
+        done = run(command, cwd=tmp_path, timeout=timeout_s)
     text = done.stdout + done.stderr
     assert done.returncode == 0, text
     assert expected in text
