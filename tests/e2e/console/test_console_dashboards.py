@@ -85,6 +85,9 @@ def value_panel(title: str, **more: Any) -> dict[str, Any]:
 def open_dashboard(browser: Browser, stack: FakeStack, query: str, size: tuple[int, int] = LAPTOP) -> None:
     browser.open(f"{stack.url}/dashboard.html?id={query}", width=size[0], height=size[1])
     browser.until(IS_DRAWN)
+    # Panels fit their content in the frame after the one in which their size has changed.
+    browser.value("requestAnimationFrame(() => requestAnimationFrame(() => setTimeout(() => window.isFitted = true)))")
+    browser.until("window.isFitted")
 
 
 def open_editor(browser: Browser, stack: FakeStack, identifier: str, size: tuple[int, int] = LAPTOP) -> None:
