@@ -189,17 +189,17 @@ def main() -> int:
         ):
             fill(log.bootstrap_servers, arguments.messages)
             results = {"Edgewater": ours(log, Path(name) / "ours", arguments.messages)}
-            for each, script in PEERS.items() if arguments.peers else ():
-                results[each] = peer(arguments.peers, script, log.bootstrap_servers, arguments.messages, run)
-        for each, (seconds, counted) in results.items():
-            rates_by_program.setdefault(each, []).append(arguments.messages / seconds if counted else 0.0)
+            for program, script in PEERS.items() if arguments.peers else ():
+                results[program] = peer(arguments.peers, script, log.bootstrap_servers, arguments.messages, run)
+        for program, (seconds, counted) in results.items():
+            rates_by_program.setdefault(program, []).append(arguments.messages / seconds if counted else 0.0)
             right &= counted
             if not counted:
-                print(f"WRONG: {each} has not counted every message")
+                print(f"WRONG: {program} has not counted every message")
     print(row("", "messages/s", "of Edgewater's"))
     print(row(*["---"] * 3))
-    for each, rates in rates_by_program.items():
-        print(row(each, median(rates), median(rates) / median(rates_by_program["Edgewater"])))
+    for program, rates in rates_by_program.items():
+        print(row(program, median(rates), median(rates) / median(rates_by_program["Edgewater"])))
     if right:
         print("\nevery program has counted every message")
     return 0 if right else 1

@@ -58,9 +58,9 @@ def read_one_picture(folder: Path) -> None:
     with lake.open(folder) as here:
         for number in (3, 14, 25, 56, 97):
             started_s = time.perf_counter()
-            (found,) = here.query(sql, [f"camera-{number % CAMERAS}", 1_790_000_000_000_000 + number]).dicts()
+            (picture,) = here.query(sql, [f"camera-{number % CAMERAS}", 1_790_000_000_000_000 + number]).dicts()
             times_ms.append(1000 * (time.perf_counter() - started_s))
-            if hashlib.sha256(found["photo"]).hexdigest() != found["digest"]:
+            if hashlib.sha256(picture["photo"]).hexdigest() != picture["digest"]:
                 sys.exit("the query returned another picture")
         print(f"{median(times_ms):.0f} ms a query")
 
