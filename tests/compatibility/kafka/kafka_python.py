@@ -9,6 +9,7 @@ from typing import Any
 from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer
 from kafka.admin import NewTopic
 
+from tests.support.services.group_members import GroupConsumer
 from tests.support.wait import DEADLINE_S, until
 
 from .conftest import Log
@@ -72,7 +73,7 @@ def group_member(log: Log, topic: str, group: str, **options: Any) -> KafkaConsu
         "bootstrap_servers": log.bootstrap, "group_id": group, "auto_offset_reset": "earliest",
         "session_timeout_ms": 30_000, "heartbeat_interval_ms": 500, "metadata_max_age_ms": 1_000,
     }  # fmt: skip
-    consumer = KafkaConsumer(**{**defaults, **options})
+    consumer = GroupConsumer(**{**defaults, **options})
     until(lambda: consumer.partitions_for_topic(topic), what="the topic's metadata")
     consumer.subscribe([topic])
     return consumer

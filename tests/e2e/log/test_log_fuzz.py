@@ -16,13 +16,14 @@ from typing import Any
 
 import crc32c
 import pytest
-from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
+from kafka import KafkaAdminClient, KafkaProducer, TopicPartition
 from kafka.admin import ConfigResource, ConfigResourceType, NewPartitions, NewTopic
 from kafka.protocol.consumer import JoinGroupRequest, JoinGroupResponse
 from kafka.protocol.producer import ProduceResponse
 
 from edgewater_server.log_server import codec
 from edgewater_server.log_server.codec import SUPPORTED
+from tests.support.services.group_members import GroupConsumer
 from tests.support.services.log_server import LogServer
 from tests.support.services.log_wire import Wire, fetch, frame, hello, produce, rss_bytes
 from tests.support.wait import DEADLINE_S, PATIENCE, until
@@ -87,7 +88,7 @@ def work(bootstrap: str) -> None:
         for number in range(20):
             producer.send("fuzzed", b"value %d" % number, key=b"k", headers=[("h", b"1")], partition=number % 5)
         producer.close()
-    consumer = KafkaConsumer("fuzzed", bootstrap_servers=bootstrap, group_id="g", auto_offset_reset="earliest")
+    consumer = GroupConsumer("fuzzed", bootstrap_servers=bootstrap, group_id="g", auto_offset_reset="earliest")
     records = []
 
     def all_consumed() -> bool:

@@ -10,21 +10,22 @@ import pytest
 from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, OffsetAndMetadata, TopicPartition
 from kafka.admin import NewTopic
 
-from tests.support.services.group_members import polled, shares
+from tests.support.processes import ROOT
+from tests.support.services.group_members import GroupConsumer, polled, shares
 from tests.support.services.log_server import LogServer
 from tests.support.wait import DEADLINE_S, until
 
 PARTITIONS = 4
 MEMBER = """
 import sys
-from kafka import KafkaConsumer
-consumer = KafkaConsumer("t", bootstrap_servers=sys.argv[1], group_id=sys.argv[2], heartbeat_interval_ms=300,
+from tests.support.services.group_members import GroupConsumer
+consumer = GroupConsumer("t", bootstrap_servers=sys.argv[1], group_id=sys.argv[2], heartbeat_interval_ms=300,
     session_timeout_ms=int(sys.argv[4]), group_instance_id=sys.argv[3] or None)
-told = False
+has_reported = False
 while True:
     consumer.poll(100)
-    if consumer.assignment() and not told:
-        told = True
+    if consumer.assignment() and not has_reported:
+        has_reported = True
         print("assigned", len(consumer.assignment()), flush=True)
 """
 
@@ -41,7 +42,7 @@ def log(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LogServer]:
 
 def consumer_of(log: LogServer, group: str, instance: str | None = None) -> KafkaConsumer:
     """Return a group consumer with short timeouts."""
-    return KafkaConsumer(
+    return GroupConsumer(
         "t",
         bootstrap_servers=log.bootstrap,
         group_id=group,
@@ -68,7 +69,7 @@ def has(consumer: KafkaConsumer, partitions: int, timeout_s: float = DEADLINE_S)
 def member(log: LogServer, group: str, instance: str = "", session_ms: int = 1500) -> subprocess.Popen[str]:
     """Start a group member in its own process, so that it can be killed."""
     command = [sys.executable, "-c", MEMBER, log.bootstrap, group, instance, str(session_ms)]
-    return subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
+    return subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, text=True)
 
 
 @pytest.mark.extended

@@ -12,7 +12,17 @@ from contextlib import contextmanager
 
 from kafka import KafkaConsumer
 
+from stream_jobs.kafka_client.kafka_python_internals import continue_join
 from tests.support.wait import DEADLINE_S
+
+
+class GroupConsumer(KafkaConsumer):
+    """A consumer with the product's workaround for a join that kafka-python never finishes; see `continue_join`."""
+
+    def poll(self, *args, **kwargs):
+        records = super().poll(*args, **kwargs)
+        continue_join(self)
+        return records
 
 
 @contextmanager
