@@ -14,6 +14,7 @@ from __future__ import annotations
 import hashlib
 import os
 import threading
+from collections import deque
 from collections.abc import Callable
 from pathlib import Path
 from typing import BinaryIO
@@ -33,6 +34,8 @@ TIMEOUT_FIRST_S = 10.0
 """At 12 kbit/s, the first chunk takes 3 s, and its request waits for several more behind rows."""
 TIMEOUT_MIN_S = 2.0
 TIMEOUT_MAX_S = 30.0
+RECENT_REPLIES = 16
+"""The slowest of this many replies sets the timeout, because only some requests wait behind rows."""
 PARTIAL_SUFFIX = ".part"
 _GROW_BELOW_S = 0.25
 _SHRINK_ABOVE_S = 0.5
@@ -49,13 +52,20 @@ class ChunkPacer:
         self.length = LENGTH_MIN
         self.timeout_s = TIMEOUT_FIRST_S
         self._fastest_s = float("inf")
+        self._recent_elapsed_s: deque[float] = deque(maxlen=RECENT_REPLIES)
+        self._was_repeated = False
 
     def record_reply(self, elapsed_s: float, size: int) -> None:
         """Record that a chunk of `size` bytes arrived after `elapsed_s`."""
         self._fastest_s = min(self._fastest_s, elapsed_s)
+        # The time of a repeated request includes its timeouts, so remembering it would lengthen them at each loss.
+        if not self._was_repeated:
+            self._recent_elapsed_s.append(elapsed_s)
+        self._was_repeated = False
+        slowest_s = max([elapsed_s, *self._recent_elapsed_s])
         # A small file arrives quickly on any link, so it must not shorten the wait for a full chunk.
         shortest_s = TIMEOUT_MIN_S if size >= LENGTH_MIN else min(self.timeout_s, TIMEOUT_FIRST_S)
-        self.timeout_s = min(max(shortest_s, 4 * elapsed_s), TIMEOUT_MAX_S)
+        self.timeout_s = min(max(shortest_s, 4 * slowest_s), TIMEOUT_MAX_S)
         delay_s = elapsed_s - self._fastest_s
         if delay_s > _SHRINK_ABOVE_S:
             self.length = max(LENGTH_MIN, self.length // 2)
@@ -65,6 +75,7 @@ class ChunkPacer:
 
     def record_timeout(self) -> None:
         """Record that no reply came. The broker may also have dropped it for its size."""
+        self._was_repeated = True
         self.length = max(LENGTH_MIN, self.length // 2)
         self.timeout_s = min(TIMEOUT_MAX_S, self.timeout_s * 2)
 

@@ -95,6 +95,26 @@ def test_first_full_chunk_is_not_repeated_behind_a_backlog(tmp_path, manifest_by
     assert controller.sent_bytes == manifest_bytes + 20_000
 
 
+def test_quick_replies_do_not_make_the_next_wait_behind_rows_a_timeout():
+    # Measured at 12 kbit/s beside a backlog: a reply takes 3.8 s, plus the time that its request waits behind rows.
+    pacer = ChunkPacer()
+    for elapsed_s in [6.8, 3.8, 4.6, 3.8, 3.8, 3.8, 3.8, 16.0, 3.8, 16.0]:
+        assert elapsed_s < pacer.timeout_s
+        pacer.record_reply(elapsed_s, pacer.length)
+
+
+def test_timeout_forgets_a_slow_reply_after_a_while_and_a_lost_one_at_once():
+    pacer = ChunkPacer()
+    for elapsed_s in [5.0, *[0.01] * downloads.RECENT_REPLIES]:
+        pacer.record_reply(elapsed_s, pacer.length)
+    assert pacer.timeout_s == downloads.TIMEOUT_MIN_S
+    pacer.record_timeout()
+    pacer.record_reply(2.01, pacer.length)
+    assert pacer.timeout_s > 2.01
+    pacer.record_reply(0.01, pacer.length)
+    assert pacer.timeout_s == downloads.TIMEOUT_MIN_S
+
+
 def test_chunks_shrink_when_the_link_slows_down_or_loses_them() -> None:
     pacer = ChunkPacer()
     for _ in range(10):
