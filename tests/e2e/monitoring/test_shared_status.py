@@ -265,7 +265,13 @@ def test_kafkas_acls_admit_each_role_and_a_bridge_without_them_warns_once_and_in
         acls.create_acls(kafka.bootstrap_servers, identities["operator"])
         machines.start("worker", "worker", "run", "--identity", identities["worker"]).ready()
         until(lambda: "sharing_problem" not in bridge.ready())
-        status = json.loads(machines.run("status", "--json", "--identity", identities["console"]))
+
+        def read_status_with_devices():
+            status = json.loads(machines.run("status", "--json", "--identity", identities["console"]))
+            return status if status["devices"]["known"] else None
+
+        # A bridge publishes its devices with a later heartbeat than its first status.
+        status = until(read_status_with_devices, what="the bridge's list of devices")
         assert (status["problems"], status["devices"]["known"]) == ([], 1)
         assert bridge.tail().count("cannot see its status") == 1
         assert "not authorized to Read" in machines.run("status", "--identity", identities["worker"])
