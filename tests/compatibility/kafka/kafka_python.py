@@ -77,13 +77,3 @@ def group_member(log: Log, topic: str, group: str, **options: Any) -> KafkaConsu
     until(lambda: consumer.partitions_for_topic(topic), what="the topic's metadata")
     consumer.subscribe([topic])
     return consumer
-
-
-def has(consumer: KafkaConsumer, partitions: int) -> None:
-    """Poll until the member has this many partitions. Use it for a single member only, since several must all poll."""
-
-    def assigned() -> bool:
-        consumer.poll(100)
-        return len(consumer.assignment()) == partitions
-
-    until(assigned, what=f"{partitions} partitions")

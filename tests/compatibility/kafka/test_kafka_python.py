@@ -10,11 +10,11 @@ from kafka import KafkaAdminClient, OffsetAndMetadata, TopicPartition
 from kafka import errors as kafka_errors
 from kafka.admin import ConfigResource, ConfigResourceType, NewPartitions, NewTopic
 
-from tests.support.services.group_members import polled, shares
+from tests.support.services.group_members import polled, shares, wait_for_partitions
 from tests.support.wait import DEADLINE_S, until
 
 from .conftest import Log
-from .kafka_python import consuming, group_member, has, made, producing, values_of
+from .kafka_python import consuming, group_member, made, producing, values_of
 from .matrix import shows
 
 Fresh = Callable[[str], str]
@@ -197,7 +197,7 @@ def test_next_member_resumes_from_the_committed_offsets(any_log: Log, admin: Kaf
         for i in range(10):
             producer.send(name, b"%d" % i, partition=0).get(20)
     first = group_member(any_log, name, group, enable_auto_commit=False)
-    has(first, 1)
+    wait_for_partitions(first, 1)
     first.commit({partition: OffsetAndMetadata(4, "note", -1)})
     first.close(autocommit=False)
     offsets = admin.list_group_offsets(group)[group]

@@ -10,10 +10,11 @@ from kafka import KafkaAdminClient, OffsetAndMetadata, TopicPartition
 from kafka import errors as kafka_errors
 from kafka.admin import AlterConfigOp, ConfigResource, ConfigResourceType, NewPartitions, NewTopic, OffsetSpec
 
+from tests.support.services.group_members import wait_for_partitions
 from tests.support.wait import until
 
 from .conftest import Log
-from .kafka_python import consuming, filled, group_member, has, made, values_of
+from .kafka_python import consuming, filled, group_member, made, values_of
 from .matrix import shows
 
 Fresh = Callable[[str], str]
@@ -109,7 +110,7 @@ def test_group_offsets_can_be_set_reset_and_deleted(any_log: Log, admin: KafkaAd
     with pytest.raises(kafka_errors.GroupIdNotFoundError):
         admin.delete_group_offsets(fresh("nobody"), [first])
     member = group_member(any_log, name, group)
-    has(member, 2)
+    wait_for_partitions(member, 2)
     assert admin.delete_group_offsets(group, [first]) == {first: kafka_errors.GroupSubscribedToTopicError}
     assert set(admin.alter_group_offsets(group, given).values()) == {kafka_errors.UnknownMemberIdError}
     member.close(autocommit=False)

@@ -10,11 +10,11 @@ from kafka import KafkaAdminClient, TopicPartition
 from kafka import errors as kafka_errors
 from kafka.coordinator.assignors.cooperative_sticky import CooperativeStickyAssignor
 
-from tests.support.services.group_members import polled, shares
+from tests.support.services.group_members import polled, shares, wait_for_partitions
 from tests.support.wait import until
 
 from .conftest import Log
-from .kafka_python import consuming, group_member, has, made, producing, values_of
+from .kafka_python import consuming, group_member, made, producing, values_of
 from .matrix import shows
 
 Fresh = Callable[[str], str]
@@ -57,9 +57,9 @@ def test_static_member_rejoins_in_the_same_generation_and_fences_its_predecessor
 ) -> None:
     name, group = made(admin, fresh("static"), 2), fresh("group")
     first = group_member(any_log, name, group, group_instance_id="one")
-    has(first, 2)
+    wait_for_partitions(first, 2)
     second = group_member(any_log, name, group, group_instance_id="one")
-    has(second, 2)
+    wait_for_partitions(second, 2)
     (member,) = admin.describe_groups([group])[group]["members"]
     assert member["group_instance_id"] == "one"
     with pytest.raises(kafka_errors.FencedInstanceIdError):
@@ -79,7 +79,7 @@ def test_group_without_a_commit_starts_by_its_reset_policy(any_log: Log, admin: 
         assert [record.value for record in values_of(earliest, 4)] == [b"0", b"1", b"2", b"3"]
         earliest.close()
         latest = group_member(any_log, name, fresh("group"), auto_offset_reset="latest")
-        has(latest, 1)
+        wait_for_partitions(latest, 1)
         assert latest.position(partition) == 4
         producer.send(name, b"4", partition=0, timestamp_ms=9_000).get(20)
         assert [record.value for record in values_of(latest, 1)] == [b"4"]

@@ -11,7 +11,7 @@ from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, OffsetAndMetad
 from kafka.admin import NewTopic
 
 from tests.support.processes import ROOT
-from tests.support.services.group_members import GroupConsumer, polled, shares
+from tests.support.services.group_members import GroupConsumer, polled, shares, wait_for_partitions
 from tests.support.services.log_server import LogServer
 from tests.support.wait import DEADLINE_S, until
 
@@ -53,19 +53,6 @@ def consumer_of(log: LogServer, group: str, instance: str | None = None) -> Kafk
     )
 
 
-def has(consumer: KafkaConsumer, partitions: int, timeout_s: float = DEADLINE_S) -> None:
-    """Poll until the consumer is assigned that many partitions.
-
-    The polls are long, because kafka-python joins again if a poll ends during a rebalance.
-    """
-
-    def assigned() -> bool:
-        consumer.poll(500)
-        return len(consumer.assignment()) == partitions
-
-    until(assigned, timeout_s, f"{partitions} partitions")
-
-
 def member(log: LogServer, group: str, instance: str = "", session_ms: int = 1500) -> subprocess.Popen[str]:
     """Start a group member in its own process, so that it can be killed."""
     command = [sys.executable, "-c", MEMBER, log.bootstrap, group, instance, str(session_ms)]
@@ -75,25 +62,25 @@ def member(log: LogServer, group: str, instance: str = "", session_ms: int = 150
 @pytest.mark.extended
 def test_group_reassigns_partitions_of_a_killed_member(log: LogServer) -> None:
     first = consumer_of(log, "share")
-    has(first, PARTITIONS)
+    wait_for_partitions(first, PARTITIONS)
     other = member(log, "share")
     try:
-        has(first, PARTITIONS // 2)
+        wait_for_partitions(first, PARTITIONS // 2)
         assert other.stdout is not None
         assert other.stdout.readline() == f"assigned {PARTITIONS // 2}\n"
     finally:
         other.kill()
         other.communicate(timeout=DEADLINE_S)
-    has(first, PARTITIONS)
+    wait_for_partitions(first, PARTITIONS)
     first.close()
 
 
 @pytest.mark.extended
 def test_static_member_restarted_within_its_session_gets_its_partitions_back(log: LogServer) -> None:
     first = consumer_of(log, "static", "one")
-    has(first, PARTITIONS)
+    wait_for_partitions(first, PARTITIONS)
     other = member(log, "static", "two", session_ms=60_000)
-    has(first, PARTITIONS // 2)
+    wait_for_partitions(first, PARTITIONS // 2)
     assert other.stdout is not None
     assert other.stdout.readline()
     other.kill()
@@ -130,7 +117,7 @@ def test_committed_offsets_survive_sigkill_of_the_log(log: LogServer) -> None:
     producer.close()
     partition = TopicPartition("t", 0)
     first = consumer_of(log, "commits")
-    has(first, PARTITIONS)
+    wait_for_partitions(first, PARTITIONS)
     first.commit({partition: OffsetAndMetadata(4, "note", -1)})
     log.kill()
     log.start()
@@ -153,7 +140,7 @@ def test_committed_offsets_survive_sigkill_of_the_log(log: LogServer) -> None:
 def test_group_is_listed_and_can_be_deleted_only_when_empty(log: LogServer) -> None:
     admin = KafkaAdminClient(bootstrap_servers=log.bootstrap)
     consumer = consumer_of(log, "listed")
-    has(consumer, PARTITIONS)
+    wait_for_partitions(consumer, PARTITIONS)
     consumer.commit({TopicPartition("t", 1): OffsetAndMetadata(0, "", -1)})
     assert "listed" in {group["group_id"] for group in admin.list_groups()}
     assert admin.delete_groups(["listed"]) == {"listed": "NonEmptyGroupError"}

@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from kafka import KafkaConsumer
 
 from stream_jobs.kafka_client.kafka_python_internals import continue_join
-from tests.support.wait import DEADLINE_S
+from tests.support.wait import DEADLINE_S, until
 
 
 class GroupConsumer(KafkaConsumer):
@@ -42,6 +42,19 @@ def polled(consumer: KafkaConsumer) -> Iterator[KafkaConsumer]:
         ended.set()
         thread.join(DEADLINE_S)
         consumer.close()
+
+
+def wait_for_partitions(consumer: KafkaConsumer, count: int) -> None:
+    """Poll until the consumer is assigned that many partitions. Other members must be polled elsewhere.
+
+    The polls are long, because kafka-python joins again if a poll ends during a rebalance.
+    """
+
+    def is_assigned() -> bool:
+        consumer.poll(500)
+        return len(consumer.assignment()) == count
+
+    until(is_assigned, what=f"{count} partitions")
 
 
 def shares(consumers: list[KafkaConsumer]) -> list[int]:
