@@ -30,7 +30,6 @@ from edgewater_server.console.users import has_users
 from edgewater_server.stack.configuration import as_environment
 from edgewater_server.stack.on_demand import start_on_demand
 from edgewater_server.stack.stack import Stack
-from edgewater_server.status.data_directory import check_port, find_free_ports
 from edgewater_server.supervisor import Service
 
 __all__ = ["PORT", "format_console_line", "get_console_url", "start_console"]
@@ -58,7 +57,7 @@ def start_console(stack: Stack, saved_ports: Mapping[str, int], host: str, show:
 
         check_postgres_port(host, settings.postgres_port)
     ports = [port for port in (saved_ports.get("console", PORT), PORT) if port != settings.postgres_port]
-    port = next((port for port in ports if not check_port(host, port)), 0) or find_free_ports(host, 1)
+    port = stack.ports.reserve_first(host, ports)
     command = edgewater_command(
         "console", "--dir", stack.directory, "--host", host, "--port", str(port), "--run-dir", stack.supervisor.run_dir
     )

@@ -32,7 +32,7 @@ from edgewater_server.ca.sensor_passwords import PASSWORDS
 from edgewater_server.ca.settings import CaSettings
 from edgewater_server.controller.client import IDENTITIES
 from edgewater_server.mqtt_broker.settings import MqttSettings
-from edgewater_server.status.data_directory import check_port, choose_port, find_free_ports
+from edgewater_server.status.data_directory import choose_port, find_free_ports
 from edgewater_server.supervisor import Service
 
 from .configuration import StackConfig
@@ -82,17 +82,17 @@ class RemoteDeviceAccess:
 
     # Before the broker starts
 
-    def choose_broker_ports(self, requested: int | None, kept: Mapping[str, int]) -> tuple[int, int]:
+    def choose_broker_ports(self, stack: Stack, requested: int | None, kept: Mapping[str, int]) -> tuple[int, int]:
         """Return the broker's TLS port for other machines (0 for any free port) and its port for local programs."""
         port = choose_port(
             "mqtt",
             wanted=requested,
             kept=kept.get("mqtts"),
             usual=MQTTS_PORT,
-            taken=lambda port: check_port(self.host, port),
+            taken=lambda port: stack.ports.reserve(self.host, port),
         )
         local_port = self._local_port or kept.get("mqtt", MQTT_PORT)
-        if local_port in (port, self._plain_text_port) or check_port(_LOOPBACK, local_port):
+        if local_port in (port, self._plain_text_port) or stack.ports.reserve(_LOOPBACK, local_port):
             local_port = find_free_ports(_LOOPBACK, 1)
         return port or 0, local_port
 
@@ -122,7 +122,7 @@ class RemoteDeviceAccess:
 
     def start_ca(self, stack: Stack, mqtt_port: int, saved_ports: Mapping[str, int]) -> dict[str, int]:
         """Start the CA's server, and return the ports to save for the next run."""
-        port = self._choose_ca_port(saved_ports)
+        port = self._choose_ca_port(stack, saved_ports)
         self._ports = {"mqtts": mqtt_port, "ca": port}
         command = edgewater_command(
             "ca",
@@ -156,14 +156,14 @@ class RemoteDeviceAccess:
                 folders.issue(name, (), self._identities_dir / folder, "", int(time.time()))
         return self._servers[CONTROLLER_SERVICE]
 
-    def _choose_ca_port(self, saved_ports: Mapping[str, int]) -> int:
+    def _choose_ca_port(self, stack: Stack, saved_ports: Mapping[str, int]) -> int:
         port = self._settings.port if self._configuration.is_set("ca", "port") else saved_ports.get("ca", 0)
-        if port and (reason := check_port(self.host, port)):
+        if port and (reason := stack.ports.reserve(self.host, port)):
             raise StopError(
                 f"port {port}, where other machines get certificates, is unavailable: {reason}; stop the program that "
                 "uses it, or set port in section [ca]"
             )
-        return port or (find_free_ports(self.host, 1) if check_port(self.host, _CA_PORT) else _CA_PORT)
+        return port or stack.ports.reserve_first(self.host, [_CA_PORT])
 
     def _get_ca_url(self) -> str:
         return self._settings.url or f"https://{format_host_port(self._address, self._ports['ca'])}"

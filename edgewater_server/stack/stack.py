@@ -30,6 +30,7 @@ from edgewater.protocol.mqtt_url import MqttAddress
 from edgewater.system.allocators import get_allocator_variables
 from edgewater.system.listen_addresses import client_host, format_host_port, is_loopback
 from edgewater.system.own_command import edgewater_command
+from edgewater_server.stack.port_reservations import PortReservations
 from edgewater_server.status.data_directory import DirectoryLock, clean_up_previous_run
 from edgewater_server.supervisor import FAILURES_MAX, Service, Supervisor
 from lake.stores.object_store_url import StoreAddress, is_url
@@ -75,6 +76,7 @@ class Stack:
         self.supervisor = Supervisor(directory / "run", on_check=on_check, **options)
         self.addresses: StackAddresses | None = None
         self.lock: DirectoryLock | None = None
+        self.ports = PortReservations()
         self._partitions = partitions
         self._on_event = on_event or (lambda _text: None)
 
@@ -94,6 +96,7 @@ class Stack:
         try:
             self.supervisor.stop_all()
         finally:
+            self.ports.release()
             if self.lock is not None:
                 with contextlib.closing(self.lock), contextlib.suppress(OSError):  # The next start tries again.
                     self._remove_copies()

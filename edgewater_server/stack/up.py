@@ -233,13 +233,13 @@ class UpCommand:
         log_port = self._log_port
         if log_port is None:
             log_port = saved_ports.get("log", 0)
-            if log_port and check_port("127.0.0.1", log_port):
+            if log_port and stack.ports.reserve("127.0.0.1", log_port):
                 log_port = 0
         local_port = 0
         if self._mqtt.identity:
             local_port = self._mqtt.local_port or find_free_ports("127.0.0.1", 1)
         if self._remote_access is not None:
-            port, local_port = self._remote_access.choose_broker_ports(requested_port, saved_ports)
+            port, local_port = self._remote_access.choose_broker_ports(stack, requested_port, saved_ports)
         check_bucket(stack.lake)
         self._console_port = console_service.start_console(stack, saved_ports, self._host, self._print)
         addresses = stack.start(
@@ -330,11 +330,12 @@ class UpCommand:
             wanted=requested,
             kept=saved_ports.get(protocol),
             usual=_DEFAULT_PORTS[protocol],
-            taken=lambda port: check_port(host, port),
+            taken=lambda port: self._stack.ports.reserve(host, port),
         )
         if chosen is None and requested is None:
             default = _DEFAULT_PORTS[protocol]
-            self._port_conflicts[protocol] = f"port {default} is {check_port(host, default) or 'free again'}"
+            reason = self._stack.ports.reserve(host, default) or "free again"
+            self._port_conflicts[protocol] = f"port {default} is {reason}"
         return chosen or 0
 
     def _start_agents(self, http_port: int) -> None:
