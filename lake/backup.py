@@ -19,6 +19,7 @@ from pathlib import Path
 
 import pyarrow as pa
 import pyarrow.parquet as pq
+from pyarrow.fs import FileSystem
 
 from edgewater.errors import RetryError, StopError
 from edgewater.system.durable_copies import PIECE_BYTES, Checksum, compute_checksum, copy_file
@@ -26,6 +27,7 @@ from edgewater.text.plurals import count_of
 from lake.devices.tombstone_position import HISTORY_DELETED, TOMBSTONES_POSITION
 from lake.doctor.table_checks import check_tables, get_expected_tables
 from lake.stores import paths
+from lake.stores.retries import retry_read
 from lake.stores.storage import DirectoryStorage, Storage
 from lake.tables.delta import delete_versions_before
 from lake.tables.delta_log_cleanup import parse_checkpoint_versions
@@ -187,15 +189,17 @@ class PinnedLake:
             if filesystem is None:
                 copy_file(Path(location), target / path)
                 return
-            with (
-                filesystem.open_input_stream(location.partition("://")[2]) as source,
-                open(target / path, "xb") as file,
-            ):
-                shutil.copyfileobj(source, file, PIECE_BYTES)
-                file.flush()
-                os.fsync(file.fileno())
+            retry_read(lambda: _download(filesystem, location, target / path))
         except FileNotFoundError:
             raise FileGoneError(f"{location} is missing") from None
+
+
+def _download(filesystem: FileSystem, location: str, target: Path) -> None:
+    target.unlink(missing_ok=True)  # An earlier attempt may have written a part.
+    with filesystem.open_input_stream(location.partition("://")[2]) as source, open(target, "xb") as file:
+        shutil.copyfileobj(source, file, PIECE_BYTES)
+        file.flush()
+        os.fsync(file.fileno())
 
 
 def find_damage(folder: Path, only: Container[str] | None = None) -> Iterator[str]:

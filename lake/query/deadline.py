@@ -73,6 +73,11 @@ class QueryDeadline:
     def is_cancelled(self) -> bool:
         return self._cancel is not None and self._cancel.is_set()
 
+    @property
+    def has_ended(self) -> bool:
+        """Whether the query has to stop, for any of the three reasons."""
+        return self.timed_out or self.interrupted_by_user or self.is_cancelled
+
     def __enter__(self) -> Self:
         if self._handles_sigint:
             signal.signal(signal.SIGINT, self._on_sigint)

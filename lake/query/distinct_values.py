@@ -19,6 +19,7 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
 from edgewater.errors import RejectError
+from lake.stores.retries import retry_read
 from lake.tables.parquet_writer import EXACT_DICTIONARIES
 
 if TYPE_CHECKING:
@@ -53,7 +54,7 @@ def distinct_values(
 
     def read_file(file: str) -> tuple[str, ...]:
         try:
-            return _read_values(file, filesystem, column)
+            return retry_read(lambda: _read_values(file, filesystem, column))
         except pa.ArrowInvalid as error:
             raise RejectError(f"the file {file} is damaged: {error}") from error
 

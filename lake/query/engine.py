@@ -144,7 +144,7 @@ def stream_query(
     the SQL names no file. Its instance then may open any file of the lake's tables, and so serves every snapshot.
     With `schema_only`, the query is not run, and the result has no rows.
 
-    Raise RejectError with DuckDB's reason on failure.
+    Raise RejectError with DuckDB's reason on failure, or RetryError if the object store is unavailable.
     """
     key: object = None
     if is_checked:
@@ -222,6 +222,7 @@ def run_query(
     Raises:
         RejectError: The query failed. The message has DuckDB's reason.
         LimitError: The result is too large to hold in memory.
+        RetryError: The object store is unavailable.
     """
     with stream_query(relations, sql, parameters, limits, keep=keep, is_checked=is_checked) as result:
         return Result(read_all(result, limits))

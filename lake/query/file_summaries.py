@@ -28,6 +28,7 @@ from edgewater.errors import RejectError
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from lake.query.future_rows import AHEAD_US
 from lake.stores.paths import SUMMARY_PREFIX
+from lake.stores.retries import retry_read
 
 if TYPE_CHECKING:
     from pyarrow.fs import FileSystem
@@ -124,7 +125,8 @@ def read_time_ranges(files: Sequence[str], filesystem: FileSystem | None, column
     new = [file for file in files if file not in ranges]
     # Threads pay off only while they wait for an object store.
     with ThreadPoolExecutor(1 if filesystem is None else _THREADS) as pool:
-        read = dict(zip(new, pool.map(lambda file: _read_time_range(file, filesystem, column), new), strict=True))
+        reads = [partial(_read_time_range, file, filesystem, column) for file in new]
+        read = dict(zip(new, pool.map(retry_read, reads), strict=True))
     if len(_cache) + len(read) > FILES_CACHED:
         _cache.clear()
     _cache.update({(file, column): time_range for file, time_range in read.items()})

@@ -8,13 +8,14 @@ from typing import Any
 
 import pyarrow as pa
 
-from edgewater.errors import RejectError, quote_value
+from edgewater.errors import EdgewaterError, RejectError, RetryError, quote_value
 from lake.query.deadline import QueryDeadline
 from lake.query.duckdb_library import duckdb
 from lake.query.exact_types import build_exact_projection
 from lake.query.hidden_writes import reject_hidden_writes
 from lake.query.limits import QueryLimits
 from lake.query.relations import Relation, build_view_definitions
+from lake.stores.retries import pace_attempts, to_outage_error
 from lake.tables.large_values import READ_ROWS
 
 __all__ = ["BATCH_ROWS", "FileStatement", "QueryParameters", "Statement", "describe_statements"]
@@ -50,7 +51,20 @@ class Statement:
         self._limits = limits
 
     def start(self, batch_rows: int = BATCH_ROWS, *, schema_only: bool = False) -> pa.RecordBatchReader:
-        """Start the query and return a reader of its result. Raise RejectError unless the SQL is exactly one SELECT."""
+        """Start the query and return a reader of its result. Raise RejectError unless the SQL is exactly one SELECT.
+
+        While an object store is unavailable, the query is started again, because no row has been returned yet.
+        """
+        attempts = pace_attempts()
+        next(attempts)
+        while True:
+            try:
+                return self._start_once(batch_rows, schema_only=schema_only)
+            except duckdb.Error as error:
+                if self._find_outage(str(error)) is None or self.deadline.has_ended or not next(attempts, 0):
+                    raise
+
+    def _start_once(self, batch_rows: int, *, schema_only: bool) -> pa.RecordBatchReader:
         statements = self._connection.extract_statements(self._sql)
         if len(statements) != 1 or statements[0].type != duckdb.StatementType.SELECT:
             kind = describe_statements(statements)
@@ -72,7 +86,7 @@ class Statement:
 
     @contextmanager
     def translate_errors(self) -> Iterator[None]:
-        """Turn DuckDB's errors inside the context into RejectError or KeyboardInterrupt."""
+        """Turn DuckDB's errors inside the context into RejectError, RetryError or KeyboardInterrupt."""
         try:
             yield
         except (duckdb.Error, OSError) as error:
@@ -105,7 +119,12 @@ class Statement:
                 return f"{reason}\n\nLINE {int(number) - 1}:{rest}"
         return reason
 
-    def _build_error(self, reason: str) -> RejectError:
+    def _find_outage(self, reason: str) -> RetryError | None:
+        """Return an error if the query failed because an object store is unavailable. Other errors may quote rows."""
+        is_read_error = "IOError: " in reason and any(relation.filesystem for relation in self._relations)
+        return to_outage_error(reason) if is_read_error else None
+
+    def _build_error(self, reason: str) -> EdgewaterError:
         # imported late, since most queries succeed
         from lake.query.errors import (
             QueryCancelledError,
@@ -117,6 +136,8 @@ class Statement:
 
         if self.deadline.is_cancelled:
             return QueryCancelledError("the query was cancelled")
+        if outage := self._find_outage(reason):
+            return outage
         if self.deadline.timed_out:
             return QueryTimeoutError(
                 f"the query took longer than {self._limits.timeout_s:g} s; filter by device and time, aggregate, "

@@ -35,20 +35,19 @@ from obstore.store import S3Store
 
 from edgewater.errors import LimitError, RetryError, StopError
 from edgewater.limits import MIB
-from edgewater.system.backoff import Backoff
 from edgewater.system.crash_points import crash_point
-from edgewater.system.health import process_health
 from edgewater.text.plurals import count_of
 from lake.stores import paths
 from lake.stores.object_store_errors import explain_unreachable, summarize_store_error, to_permanent_error
 from lake.stores.object_store_url import (
-    ATTEMPTS_MAX,
+    BACKOFF_FIRST_S,
     BACKOFF_MAX_S,
     CONNECT_TIMEOUT_S,
     REQUEST_TIMEOUT_S,
     RETRY_S,
     StoreAddress,
 )
+from lake.stores.retries import pace_attempts
 from lake.stores.storage import OBJECT_BYTES_MAX
 
 if TYPE_CHECKING:
@@ -63,7 +62,9 @@ PARTS_AT_ONCE = 4
 """To send each part within `REQUEST_TIMEOUT_S`, an upload needs 1.6 MB/s."""
 
 _CONFIG = {"aws_conditional_put": "etag", "aws_disable_bulk_delete": "true"}
-_BACKOFF_FIRST_S = 0.05
+_DELTALAKE_RETRIES = 10
+_PYARROW_ATTEMPTS = 4
+"""pyarrow waits up to 1, 2 and 4 s between them. See `retries.py` for why they are few."""
 _DELETE_RETRY_S = 5
 """Deletes give up sooner than other operations, because they come in long runs and a missed file is deleted later."""
 _PROBES = 8
@@ -100,7 +101,7 @@ class ObjectStorage:
                 retry_config={
                     "max_retries": 3,
                     "retry_timeout": REQUEST_TIMEOUT_S * seconds,
-                    "backoff": {"init_backoff": _BACKOFF_FIRST_S * seconds, "max_backoff": BACKOFF_MAX_S * seconds},
+                    "backoff": {"init_backoff": BACKOFF_FIRST_S * seconds, "max_backoff": BACKOFF_MAX_S * seconds},
                 },
             )
         except exceptions.BaseError as error:
@@ -274,9 +275,9 @@ class ObjectStorage:
             "allow_http": str(address.allows_http).lower(),
             "connect_timeout": f"{CONNECT_TIMEOUT_S}s",
             "timeout": f"{REQUEST_TIMEOUT_S}s",
-            "max_retries": str(ATTEMPTS_MAX),
+            "max_retries": str(_DELTALAKE_RETRIES),
             "retry_timeout": f"{RETRY_S}s",
-            "backoff_config.init_backoff": f"{_BACKOFF_FIRST_S * 1000:.0f}ms",
+            "backoff_config.init_backoff": f"{BACKOFF_FIRST_S * 1000:.0f}ms",
             "backoff_config.max_backoff": f"{BACKOFF_MAX_S * 1000:.0f}ms",
         }
 
@@ -296,7 +297,7 @@ class ObjectStorage:
             endpoint_override=host or None,
             connect_timeout=CONNECT_TIMEOUT_S,
             request_timeout=REQUEST_TIMEOUT_S,
-            retry_strategy=pyarrow.fs.AwsStandardS3RetryStrategy(max_attempts=ATTEMPTS_MAX),
+            retry_strategy=pyarrow.fs.AwsStandardS3RetryStrategy(max_attempts=_PYARROW_ATTEMPTS),
         )
 
     def _exists(self, path: str) -> bool:
@@ -319,11 +320,8 @@ class ObjectStorage:
 
         Raise RetryError or StopError like `_retry()`.
         """
-        deadline_s = time.monotonic() + (self._retry_s or retry_s or RETRY_S)
-        backoff = Backoff(_BACKOFF_FIRST_S, BACKOFF_MAX_S, jitter=0.5)
-        attempts = 0
-        while True:
-            attempts += 1
+        message = ""
+        for attempt in pace_attempts(self._retry_s or retry_s):
             last_error = "two writers collided"
             unreachable = None
             try:
@@ -334,15 +332,9 @@ class ObjectStorage:
                 self._raise_if_permanent(error)
                 last_error = summarize_store_error(error)
                 unreachable = explain_unreachable(self._address, error)
-            process_health.note_outage()
-            delay_s = backoff.next_s()
-            if time.monotonic() + delay_s > deadline_s:
-                raise RetryError(
-                    unreachable
-                    or f"{description} at {self._address.server} did not succeed in "
-                    f"{count_of(attempts, 'try', 'tries')}: {last_error}"
-                )
-            time.sleep(delay_s)
+            tries = count_of(attempt, "try", "tries")
+            message = unreachable or f"{description} at {self._address.server} did not succeed in {tries}: {last_error}"
+        raise RetryError(message)
 
     def _raise_if_permanent(self, error: Exception) -> None:
         permanent_error = to_permanent_error(self._address, error)

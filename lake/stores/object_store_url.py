@@ -20,7 +20,7 @@ from urllib.parse import urlsplit
 from edgewater.errors import StopError, quote_value
 
 __all__ = [
-    "ATTEMPTS_MAX",
+    "BACKOFF_FIRST_S",
     "BACKOFF_MAX_S",
     "CONNECT_TIMEOUT_S",
     "PREFIX_BYTES_MAX",
@@ -36,8 +36,8 @@ CONNECT_TIMEOUT_S = 5
 REQUEST_TIMEOUT_S = 20
 RETRY_S = 30
 """How long an operation is retried. The last attempt may end `REQUEST_TIMEOUT_S` later."""
+BACKOFF_FIRST_S = 0.05
 BACKOFF_MAX_S = 2.0
-ATTEMPTS_MAX = 10
 
 _DEFAULT_REGION = "us-east-1"
 """The default region of S3 clients. Stores other than Amazon's accept it too."""

@@ -12,9 +12,11 @@ import threading
 from collections import OrderedDict
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import TYPE_CHECKING
 
 from edgewater.limits import KIB, MIB
+from lake.stores.retries import retry_read
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -41,7 +43,10 @@ def cache_small_files(lake: str) -> None:
 
 
 def read_small_files(locations: Sequence[str], filesystem: FileSystem) -> dict[str, pa.Buffer]:
-    """Return the content of the small files among `locations`, if the files of their lake are cached."""
+    """Return the content of the small files among `locations`, if the files of their lake are cached.
+
+    Raise RetryError if the store is unavailable.
+    """
     with _lock:
         if not 0 < len(locations) <= FILES_MAX or not locations[0].startswith(tuple(_lakes)):
             return {}
@@ -53,7 +58,7 @@ def read_small_files(locations: Sequence[str], filesystem: FileSystem) -> dict[s
 
     try:
         with ThreadPoolExecutor(_THREADS) as executor:
-            list(executor.map(fetch, [location for location in locations if location not in contents]))
+            list(executor.map(retry_read, [partial(fetch, url) for url in locations if url not in contents]))
     except OSError:
         return {}  # If the query needs the file, it reports the error.
     with _lock:

@@ -280,7 +280,7 @@ def test_open_names_a_missing_lake_bucket_or_endpoint(store: Moto, place: str, m
     for create in (False, True):
         with pytest.raises(StopError, match="there is no bucket nobodys-bucket there; create it"):
             lake.open("s3://nobodys-bucket/lake", create=create)
-    monkeypatch.setattr("lake.stores.object_store.RETRY_S", 0.3)
+    monkeypatch.setattr("lake.stores.retries.RETRY_S", 0.3)
     monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{free_port()}")
     with pytest.raises(RetryError, match=r"at http://127.0.0.1:.* the connection is refused; check AWS_ENDPOINT_URL"):
         lake.open(place, create=True)

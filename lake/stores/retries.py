@@ -1,0 +1,62 @@
+"""Retry operations while an object store is unavailable.
+
+pyarrow, which reads the data files, has no deadline for its own retries, and its process has no heartbeat meanwhile. So
+it makes only a few attempts, inside each of ours.
+
+Limits: pyarrow reports the cause of a failure only as text.
+"""
+
+from __future__ import annotations
+
+import itertools
+import re
+import time
+from collections.abc import Callable, Iterator
+from typing import TypeVar
+
+from edgewater.errors import RetryError
+from edgewater.system.backoff import Backoff
+from edgewater.system.health import process_health
+from lake.stores.object_store_url import BACKOFF_FIRST_S, BACKOFF_MAX_S, RETRY_S
+
+__all__ = ["pace_attempts", "retry_read", "to_outage_error"]
+
+_OUTAGE = re.compile(
+    r"AWS Error (?:NETWORK_CONNECTION|INTERNAL_FAILURE|SERVICE_UNAVAILABLE|SLOW_DOWN|THROTTLING|REQUEST_TIMEOUT"
+    r"|UNKNOWN \(HTTP status (?:408|429|5\d\d)\)) during \w+ operation[ -~]{0,200}"
+)
+
+T = TypeVar("T")
+
+
+def pace_attempts(retry_s: float | None = None) -> Iterator[int]:
+    """Yield 1, 2, ... for `retry_s` (by default `RETRY_S`), with a heartbeat and a growing delay after each."""
+    deadline_s = time.monotonic() + (retry_s or RETRY_S)
+    backoff = Backoff(BACKOFF_FIRST_S, BACKOFF_MAX_S, jitter=0.5)
+    for attempt in itertools.count(1):
+        yield attempt
+        process_health.note_outage()
+        delay_s = backoff.next_s()
+        if time.monotonic() + delay_s > deadline_s:
+            return
+        time.sleep(delay_s)
+
+
+def to_outage_error(reason: str) -> RetryError | None:
+    """Return a RetryError if pyarrow's `reason` says that the store is unavailable, and else None."""
+    match = _OUTAGE.search(reason)
+    return match and RetryError(f"the object store is unavailable, so a data file cannot be read: {match[0]}")
+
+
+def retry_read(read: Callable[[], T]) -> T:
+    """Return the result of `read`, which uses pyarrow. Raise RetryError if the store is unavailable for `RETRY_S`."""
+    outage = None
+    for _ in pace_attempts():
+        try:
+            return read()
+        except OSError as error:
+            outage = to_outage_error(str(error))
+            if outage is None:
+                raise
+    assert outage is not None, "there is at least one attempt"
+    raise outage
