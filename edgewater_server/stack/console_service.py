@@ -55,7 +55,7 @@ def start_console(stack: Stack, saved_ports: Mapping[str, int], host: str, show:
     if settings.postgres_port:
         from edgewater_server.console.postgres_port import check_postgres_port
 
-        check_postgres_port(host, settings.postgres_port)
+        check_postgres_port(host, stack.ports.reserve_configured(host, settings.postgres_port))
     ports = [port for port in (saved_ports.get("console", PORT), PORT) if port != settings.postgres_port]
     port = stack.ports.reserve_first(host, ports)
     command = edgewater_command(

@@ -16,7 +16,6 @@ from edgewater_server.controller.settings import PORT, ControllerSettings
 from edgewater_server.stack.configuration import as_environment
 from edgewater_server.stack.remote_devices import RemoteDeviceAccess
 from edgewater_server.stack.stack import Stack, StackAddresses
-from edgewater_server.status.data_directory import find_free_ports
 from edgewater_server.supervisor import Service, Supervisor
 
 __all__ = ["start_controller", "wait_for_controller"]
@@ -38,12 +37,12 @@ def start_controller(
     configuration = stack.configuration
     settings = load_settings(ControllerSettings, "controller", file=configuration.file)
     host = settings.host if configuration.is_set("controller", "host") else access.host
-    port = settings.port
     saved = saved_ports.get("controller")
-    if not configuration.is_set("controller", "port"):
+    if configuration.is_set("controller", "port"):
+        port = stack.ports.reserve_configured(host, settings.port)
+    else:
         port = stack.ports.reserve_first(host, (saved or PORT, PORT))
-    port = port or find_free_ports(host, 1)
-    if saved and port != saved and (reason := stack.ports.reserve(host, saved)):
+    if saved and port != saved and (reason := stack.ports.get_conflict(host, saved)):
         warn(f"warning: the controller's port {saved} is {reason}; it uses {port}, so users must log in again")
     preferred = {
         "dir": str(stack.directory / "controller"),

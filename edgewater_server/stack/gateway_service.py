@@ -17,7 +17,6 @@ from edgewater_server.gateway.settings import PORT, GatewaySettings
 from edgewater_server.stack.configuration import as_environment
 from edgewater_server.stack.on_demand import start_on_demand
 from edgewater_server.stack.stack import Stack, StackAddresses
-from edgewater_server.status.data_directory import find_free_ports
 from edgewater_server.supervisor import Service
 
 __all__ = ["start_gateway"]
@@ -30,10 +29,10 @@ def start_gateway(stack: Stack, addresses: StackAddresses, saved_ports: Mapping[
     configuration = stack.configuration
     settings = load_settings(GatewaySettings, "gateway", file=configuration.file)
     read_call_rules(configuration.file)  # Report invalid rules now, with their line numbers.
-    port = settings.port
-    if not configuration.is_set("gateway", "port"):
+    if configuration.is_set("gateway", "port"):
+        port = stack.ports.reserve_configured(settings.host, settings.port)
+    else:
         port = stack.ports.reserve_first(settings.host, (saved_ports.get("gateway", PORT), PORT))
-    port = port or find_free_ports(settings.host, 1)
     preferred = {"mqtt": ",".join([addresses.mqtt_url, *configuration.extra_brokers]), "lake": addresses.lake}
     values = asdict(settings) | {
         name: value for name, value in preferred.items() if not configuration.is_set("gateway", name)

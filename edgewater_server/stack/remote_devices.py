@@ -32,7 +32,7 @@ from edgewater_server.ca.sensor_passwords import PASSWORDS
 from edgewater_server.ca.settings import CaSettings
 from edgewater_server.controller.client import IDENTITIES
 from edgewater_server.mqtt_broker.settings import MqttSettings
-from edgewater_server.status.data_directory import choose_port, find_free_ports
+from edgewater_server.status.data_directory import choose_port
 from edgewater_server.supervisor import Service
 
 from .configuration import StackConfig
@@ -89,11 +89,11 @@ class RemoteDeviceAccess:
             wanted=requested,
             kept=kept.get("mqtts"),
             usual=MQTTS_PORT,
-            taken=lambda port: stack.ports.reserve(self.host, port),
+            taken=lambda port: stack.ports.reserve_or_explain(self.host, port),
         )
         local_port = self._local_port or kept.get("mqtt", MQTT_PORT)
-        if local_port in (port, self._plain_text_port) or stack.ports.reserve(_LOOPBACK, local_port):
-            local_port = find_free_ports(_LOOPBACK, 1)
+        if local_port in (port, self._plain_text_port) or not stack.ports.reserve(_LOOPBACK, local_port):
+            local_port = stack.ports.reserve_random(_LOOPBACK)
         return port or 0, local_port
 
     def prepare_broker(self) -> list[str]:
@@ -158,7 +158,7 @@ class RemoteDeviceAccess:
 
     def _choose_ca_port(self, stack: Stack, saved_ports: Mapping[str, int]) -> int:
         port = self._settings.port if self._configuration.is_set("ca", "port") else saved_ports.get("ca", 0)
-        if port and (reason := stack.ports.reserve(self.host, port)):
+        if port and (reason := stack.ports.reserve_or_explain(self.host, port)):
             raise StopError(
                 f"port {port}, where other machines get certificates, is unavailable: {reason}; stop the program that "
                 "uses it, or set port in section [ca]"

@@ -36,7 +36,7 @@ from edgewater_server.mqtt_broker.settings import MqttSettings
 from edgewater_server.stack import console_service
 from edgewater_server.stack.controller_service import start_controller, wait_for_controller
 from edgewater_server.stack.gateway_service import start_gateway
-from edgewater_server.status.data_directory import check_port, choose_port, find_free_ports
+from edgewater_server.status.data_directory import check_port, choose_port
 from edgewater_server.status.raw_values import as_mapping, as_string
 from edgewater_server.status.service_logs import format_log_line
 from lake.stores.paths import TABLES
@@ -233,11 +233,11 @@ class UpCommand:
         log_port = self._log_port
         if log_port is None:
             log_port = saved_ports.get("log", 0)
-            if log_port and stack.ports.reserve("127.0.0.1", log_port):
+            if log_port and not stack.ports.reserve("127.0.0.1", log_port):
                 log_port = 0
         local_port = 0
         if self._mqtt.identity:
-            local_port = self._mqtt.local_port or find_free_ports("127.0.0.1", 1)
+            local_port = stack.ports.reserve_configured("127.0.0.1", self._mqtt.local_port or 0)
         if self._remote_access is not None:
             port, local_port = self._remote_access.choose_broker_ports(stack, requested_port, saved_ports)
         check_bucket(stack.lake)
@@ -298,9 +298,8 @@ class UpCommand:
         requested = self.options.http_port
         if requested is None and self._configuration.is_set("agent", "http_port"):
             requested = self._agent_settings.http_port
-        return self._choose_port("http", requested, saved_ports) or find_free_ports(
-            self._http_host, len(self.options.functions)
-        )
+        port = self._choose_port("http", requested, saved_ports)
+        return port or self._stack.ports.reserve_random(self._http_host, len(self.options.functions))
 
     def _start_configured_services(self, stack: Stack) -> list[str]:
         """Start the mapping and alarms services if the settings file needs them, and return their names."""
@@ -330,12 +329,11 @@ class UpCommand:
             wanted=requested,
             kept=saved_ports.get(protocol),
             usual=_DEFAULT_PORTS[protocol],
-            taken=lambda port: self._stack.ports.reserve(host, port),
+            taken=lambda port: self._stack.ports.reserve_or_explain(host, port),
         )
         if chosen is None and requested is None:
             default = _DEFAULT_PORTS[protocol]
-            reason = self._stack.ports.reserve(host, default) or "free again"
-            self._port_conflicts[protocol] = f"port {default} is {reason}"
+            self._port_conflicts[protocol] = f"port {default} is {self._stack.ports.get_conflict(host, default)}"
         return chosen or 0
 
     def _start_agents(self, http_port: int) -> None:
@@ -346,7 +344,7 @@ class UpCommand:
             self._reloader.watch(FunctionFile(file, stack.supervisor, [f"agent-{device}" for device in agents]))
         names: list[str] = []
         for device, options in agents.items():
-            port = find_free_ports(self._http_host, len(functions)) if names else http_port
+            port = stack.ports.reserve_random(self._http_host, len(functions)) if names else http_port
             arguments = [*map(str, functions), "--http-host", self._http_host, "--http-port", str(port), *options]
             names.append(stack.start_agent(device, arguments, drain_timeout_s=DRAIN_TIMEOUT_S, first_tries=1))
         self._agent = names[0]

@@ -163,12 +163,15 @@ def check_port(host: str, port: int) -> str:
         return (error.strerror or str(error)).partition(" (while")[0]
 
 
-def find_free_ports(host: str, count: int) -> int:
-    """Return the first of `count` consecutive free ports, or the last candidate if every attempt fails."""
+def find_free_ports(host: str, count: int, reserve: Callable[[int], bool] = lambda _: True) -> int:
+    """Return the first of `count` consecutive free ports, or the last candidate if every attempt fails.
+
+    A port also counts as taken if `reserve(port)` returns False.
+    """
     first = 0
     for _ in range(_MAX_ATTEMPTS):
         first = _RANDOM_PORT_RANGE[secrets.randbelow(len(_RANDOM_PORT_RANGE) - count)]
-        if not any(check_port(host, first + i) for i in range(count)):
+        if all(not check_port(host, port) and reserve(port) for port in range(first, first + count)):
             break
     return first
 

@@ -10,6 +10,7 @@ import socket
 from collections import deque
 from collections.abc import Iterable, Iterator
 
+from edgewater.system.name_claims import claim_name
 from edgewater_server.status.data_directory import check_port
 
 __all__ = ["DEFAULT_PORTS", "block_ports", "free_port", "listens"]
@@ -20,7 +21,7 @@ _PORTS = range(10_000, 20_000)
 """Below the ports that Edgewater picks itself, and below those of outgoing connections."""
 _MAX_CLAIMS = 100
 _MAX_ATTEMPTS = 100
-_claims: deque[socket.socket] = deque()
+_claims: deque[contextlib.ExitStack] = deque()
 
 
 @atexit.register
@@ -33,14 +34,11 @@ def _release_claims() -> None:
 def _claim(port: int) -> bool:
     """Keep the port from all other tests on this machine, or return False if one of them has it.
 
-    A port is still free until its server has started, and again during a restart. The claim is an abstract Unix socket,
-    which only one process can bind, and which ends with that process.
+    A port is still free until its server has started, and again during a restart. The name differs from that of a
+    stack's reservation, so that a test can give the port to a stack.
     """
-    claim = socket.socket(socket.AF_UNIX)
-    try:
-        claim.bind(f"\0edgewater-test-port-{port}")
-    except OSError:
-        claim.close()
+    claim = claim_name(f"edgewater-test-port-{port}")
+    if claim is None:
         return False
     _claims.append(claim)
     if len(_claims) > _MAX_CLAIMS:

@@ -15,7 +15,7 @@ def test_up_avoids_the_ports_of_a_stack_that_is_starting(tmp_path):
     ports_file.write_text(json.dumps(saved), "utf-8")
     with Stack(tmp_path / "first") as first:
         for port in saved.values():
-            assert first.ports.reserve("127.0.0.1", port) == ""
+            assert first.ports.reserve("127.0.0.1", port)
         with up.start().product:
             chosen = json.loads(ports_file.read_text("utf-8"))
             assert [service for service in saved if chosen[service] in saved.values()] == []
