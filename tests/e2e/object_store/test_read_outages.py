@@ -11,7 +11,7 @@ from edgewater.system.service_environment import TIMEOUT_S
 from lake.backup import find_damage
 from lake.query.errors import QueryTimeoutError
 from lake.query.file_summaries import read_time_ranges
-from lake.stores import object_store, retries, small_files
+from lake.stores import retries, small_files
 from lake.stores.object_store_url import REQUEST_TIMEOUT_S
 from tests.support.data.lake_rows import readings
 from tests.support.faults.fault_proxy import FaultProxy, Faults
@@ -33,7 +33,7 @@ def proxy(moto, monkeypatch):
 def here(request, moto, proxy, monkeypatch):
     """Yield a lake with one unread data file. Without a parameter, pyarrow does not retry, which saves its delays."""
     if not hasattr(request, "param"):
-        monkeypatch.setattr(object_store, "_PYARROW_ATTEMPTS", 1)
+        monkeypatch.setattr("lake.stores.object_store._PYARROW_ATTEMPTS", 1)
     monkeypatch.setattr(small_files, "_lakes", set())
     bucket = f"outage-{uuid.uuid4().hex}"
     moto.make_bucket(bucket)
@@ -100,6 +100,14 @@ def test_denied_access_is_not_retried(snapshot, proxy, read):
     with pytest.raises((RejectError, OSError), match="ACCESS_DENIED"):
         read(snapshot)
     assert proxy.counts["refused"] <= 2  # The cache leaves the error to the query.
+
+
+def test_outage_during_a_large_result_is_a_retry_error(snapshot, proxy):
+    sql = "SELECT range AS number FROM range(20_000_000) UNION ALL SELECT row FROM readings"
+    with snapshot.stream(sql, batch_rows=10_000) as result:
+        proxy.faults = Faults(1, only=".parquet", reset=1.0)
+        with pytest.raises(RetryError, match=OUTAGE):
+            sum(batch.num_rows for batch in result)
 
 
 def test_time_limit_ends_the_retries(snapshot, proxy, monkeypatch):
