@@ -139,6 +139,11 @@ def test_admin_client_manages_groups_offsets_and_settings(any_log: Log, fresh: F
         [ConfigResource("topic", name, incremental_configs=[change])]
     ).values():
         future.result(DEADLINE_S)
-    (settings,) = admin.describe_configs([ConfigResource("topic", name)]).values()
-    assert settings.result(DEADLINE_S)["retention.ms"].value == "1234"
+
+    def read_retention() -> str:
+        (settings,) = admin.describe_configs([ConfigResource("topic", name)]).values()
+        return settings.result(DEADLINE_S)["retention.ms"].value
+
+    # Kafka's controller confirms a change before the broker has learnt of it.
+    until(lambda: read_retention() == "1234", what="the new retention")
     admin.delete_consumer_groups([group])[group].result(DEADLINE_S)

@@ -72,6 +72,7 @@ def test_added_partitions_accept_records_and_existing_records_stay(
     admin.create_partitions({name: NewPartitions(4)}, validate_only=True)
     assert len(admin.describe_topics([name])[0]["partitions"]) == 2
     admin.create_partitions({name: NewPartitions(4)})
+    until(lambda: len(admin.describe_topics([name])[0]["partitions"]) == 4, what="the new partitions")
     filled(any_log, name, [1, 0, 2, 1])
     with consuming(any_log, name, auto_offset_reset="earliest") as consumer:
         found = sorted((record.partition, record.offset, record.value) for record in values_of(consumer, 9))

@@ -76,6 +76,7 @@ def test_partitions_are_added_to_both_topics_even_after_an_interrupted_attempt(c
     client.add_partitions(PARTITIONS)
     assert client.partition_count(LOG_BATCHES) == PARTITIONS
     client._admin.create_partitions({LOG_BATCHES: 3})
+    until(lambda: client.partition_count(LOG_BATCHES) == 3, what="the new partition")
     client.ensure_topics(PARTITIONS)
     assert [client.partition_count(topic) for topic in (LOG_BATCHES, LOG_CHECKPOINTS)] == [3, 3]
     client.add_partitions(4)

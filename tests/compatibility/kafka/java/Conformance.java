@@ -71,7 +71,13 @@ public class Conformance {
         admin.incrementalAlterConfigs(Map.of(resource, List.of(
             new AlterConfigOp(new ConfigEntry("retention.ms", "-1"), AlterConfigOp.OpType.SET),
             new AlterConfigOp(new ConfigEntry("delete.retention.ms", "1234"), AlterConfigOp.OpType.SET)))).all().get();
-        Config config = admin.describeConfigs(List.of(resource)).all().get().get(resource);
+        // Kafka's controller confirms a change before the broker has learnt of it.
+        long deadline = System.currentTimeMillis() + 30_000;
+        Config config;
+        do {
+            Thread.sleep(50);
+            config = admin.describeConfigs(List.of(resource)).all().get().get(resource);
+        } while (!config.get("delete.retention.ms").value().equals("1234") && System.currentTimeMillis() < deadline);
         say("settings", config.get("max.message.bytes").value() + " " + config.get("delete.retention.ms").value());
         say("nodes", admin.describeCluster().nodes().get().size());
     }
