@@ -75,7 +75,7 @@ class QueryDeadline:
 
     @property
     def has_ended(self) -> bool:
-        """Whether the query has to stop, for any of the three reasons."""
+        """Whether the time limit has passed, the user has pressed Ctrl-C, or the query was cancelled."""
         return self.timed_out or self.interrupted_by_user or self.is_cancelled
 
     def __enter__(self) -> Self:
