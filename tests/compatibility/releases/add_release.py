@@ -57,6 +57,8 @@ def write_samples(commit: str, work: Path) -> Path:
         (FIRST_DAY, samples / "imports", "write_import_sample.py"),
         (FIRST_DAY, samples / "summaries", "write_summary_sample.py"),
         (FIRST_DAY, samples / "deployments", "write_deployment_sample.py"),
+        (FIRST_DAY, samples / "rollouts", "write_rollout_sample.py"),
+        (FIRST_DAY, samples / "gateway", "write_gateway_sample.py"),
     ):
         environment = build_shifted_clock(day, work) | {"LOGNAME": "anna"}
         run_script(commit, *script, cwd=cwd, environment=environment)

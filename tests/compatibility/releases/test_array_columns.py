@@ -13,17 +13,17 @@ import lake
 from tests.faults.chain import Chain
 from tests.support.data.pictures import build_events
 from tests.support.services.released import released_environment, released_program, run_by
-from tests.support.services.released_wheels import LATEST_RELEASE
 from tests.support.services.servers import embedded_services
 from tests.support.wait import DEADLINE_S, until
 
+RELEASE_WITHOUT_ARRAYS = "ce631682"
 UPGRADE = "this Edgewater reads up to 1; upgrade Edgewater wherever it uses this lake"
 COUNT = "SELECT sum(octet_length(photo)) AS size FROM events"
 
 
 def run_release(directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, "-P", "-m", "edge_agent.cli", *arguments, "--dir", str(directory)]
-    environment = os.environ | released_environment(released_program(LATEST_RELEASE))
+    environment = os.environ | released_environment(released_program(RELEASE_WITHOUT_ARRAYS))
     return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=DEADLINE_S, check=False)
 
 
@@ -52,7 +52,7 @@ def test_worker_of_the_release_stops_at_an_array_column_and_loses_no_row_by_its_
     commit_events(tmp_path, with_arrays=False)
     with embedded_services(tmp_path) as services, lake.open(tmp_path / "lake") as here:
         chain = Chain(services, tmp_path, ["dev-0"])
-        worker = run_by(chain.products["worker"], released_program(LATEST_RELEASE))
+        worker = run_by(chain.products["worker"], released_program(RELEASE_WITHOUT_ARRAYS))
         try:
             chain.start()
             until(lambda: here.query("FROM readings LIMIT 1").dicts(), what="the first rows")

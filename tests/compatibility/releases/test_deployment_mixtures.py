@@ -28,10 +28,11 @@ def tank():
 """
 
 
+@pytest.mark.parametrize("commit", ["ce631682", LATEST_RELEASE])
 @pytest.mark.parametrize("released", ["server", "agent"])
-def test_secret_reaches_a_device_that_has_reported_several_times(released: str, tmp_path: Path) -> None:
+def test_secret_reaches_a_device_that_has_reported_several_times(commit: str, released: str, tmp_path: Path) -> None:
     requires("openssl")
-    old = released_program(LATEST_RELEASE)
+    old = released_program(commit)
     with ExitStack() as exits:
         fleet = Fleet(tmp_path, tmp_path / "workspace" / "edgewater-data", exits)
         ca_port = free_port()
@@ -51,7 +52,7 @@ def test_secret_reaches_a_device_that_has_reported_several_times(released: str, 
         assert runs_release(up.product if released == "server" else agent, old)
 
         fleet.wait(lambda: "reach 1 device" in fleet.run("deployments", "list"), "the first report")
-        fleet.write("tank.py", TANK).chmod(0o755)  # The manifest then has a field that the release does not know.
+        fleet.write("tank.py", TANK).chmod(0o755)  # The manifest then has a field that ce631682 does not know.
         fleet.run("deploy", "tank.py", "--to", "tank-1", "--now")
         fleet.wait_for_latest("key_length", {"tank-1": 0})
         fleet.run("secrets", "set", "tank", "key", "--now", stdin="hunter2")

@@ -17,18 +17,22 @@ from tests.support.required import requires
 from tests.support.wait import DEADLINE_S, until
 
 
+def enter_sample(release, name, tmp_path, monkeypatch):
+    requires("c-compiler")
+    monkeypatch.chdir(unpacked(release, name, tmp_path))
+    # The sample's certificates have expired since.
+    for variable, value in build_shifted_clock(SECOND_DAY, tmp_path).items():
+        monkeypatch.setenv(variable, value)
+
+
+def count_complete_revisions():
+    return edgewater("deployments", "history", "boiler", "--dir", "data").count(" complete")
+
+
 @pytest.mark.timeout(5 * DEADLINE_S)
 @pytest.mark.parametrize("release", releases_with("deployments.tar.xz"), ids=lambda release: release.name)
 def test_interrupted_rollout_completes_with_its_values_and_can_be_rolled_back(release, tmp_path, monkeypatch):
-    requires("c-compiler")
-    monkeypatch.chdir(unpacked(release, "deployments", tmp_path))
-    # The sample's certificates have expired since.
-    for name, value in build_shifted_clock(SECOND_DAY, tmp_path).items():
-        monkeypatch.setenv(name, value)
-
-    def count_complete_revisions():
-        return edgewater("deployments", "history", "boiler", "--dir", "data").count(" complete")
-
+    enter_sample(release, "deployments", tmp_path, monkeypatch)
     with running_service("mqtt") as broker, running_devices(broker["port"]):
         until(lambda: sorted(code for code, *_ in read_outputs()) == ["new", "old"], what="the stored revisions")
         assert [values for _, *values in read_outputs()] == [[85, "sample"], [85, None]]
@@ -37,3 +41,13 @@ def test_interrupted_rollout_completes_with_its_values_and_can_be_rolled_back(re
             until(lambda: count_complete_revisions() == 4, what="the end of the rollout", poll_s=1)
             edgewater("deployments", "rollback", "boiler", "1", "--dir", "data")
             until(lambda: read_outputs() == [["old", 90, "sample"], ["old", 90, None]], what="the rollback")
+
+
+@pytest.mark.parametrize("release", releases_with("rollouts.tar.xz"), ids=lambda release: release.name)
+def test_two_waiting_rollouts_complete_when_their_devices_return(release, tmp_path, monkeypatch):
+    enter_sample(release, "rollouts", tmp_path, monkeypatch)
+    with running_service("mqtt") as broker, running_controller(broker["port"]):
+        assert count_complete_revisions() == 1
+        with running_devices(broker["port"]):
+            until(lambda: read_outputs() == [["old", 71, None], ["old", 72, None]], what="each device's value")
+            until(lambda: count_complete_revisions() == 3, what="the end of both rollouts", poll_s=1)

@@ -153,6 +153,7 @@ def test_every_key_of_alarms_calls_and_mappings_is_understood(
     (tmp_path / "receiver.py").write_text("def store(messages):\n    pass\n")
     monkeypatch.setenv("SAMPLE_SECRET", "c2VjcmV0")
     monkeypatch.setenv("SAMPLE_CHAT", "json://chat.example")
+    monkeypatch.setenv("SAMPLE_TOKEN", "0123456789abcdef" * 3)
     tables = tomllib.loads(file.read_text("utf-8"))
     assert main(["alarms", "check", "--config", str(file)]) == 0
     assert f"{len(tables['alarms'])} alarms" in capsys.readouterr().out

@@ -33,6 +33,12 @@ CHECKS = {
         edgewater("functions", "check", "boiler.py"),
         edgewater("jobs", "check", "alarms.py"),
     ],
+    "7dff7b80:docs/analysis.md": [edgewater("jobs", "check", "spectra.py")],
+    "7dff7b80:docs/control.md": [edgewater("functions", "check", "interlock.py"), edgewater("alarms", "check")],
+    "7dff7b80:docs/functions.md": [python_module("pytest", "test_boiler.py")],
+    "7dff7b80:docs/gateways.md": [edgewater("functions", "check", "meters.py")],
+    "7dff7b80:docs/steps.md": [edgewater("jobs", "check", "hot.py"), python_module("pytest", "test_spikes.py")],
+    "7dff7b80:docs/vibration.md": [edgewater("functions", "check", "vibration.py")],
 }
 
 

@@ -75,13 +75,24 @@ def read_outputs() -> list[list[object]]:
     return [json.loads(file.read_bytes()) for file in sorted(Path().glob("pump-*.json"))]
 
 
-def main() -> None:
+def create_server() -> None:
+    """Create the lake, the CA, the identities and the function's file."""
     lake.open("data/lake", create=True).close()
     edgewater("ca", "init", "--dir", "data/ca")
     for name in ("service:mqtt", "service:controller", "user:local", *DEVICES):
         host = ("--host", "127.0.0.1") if name.startswith("service:") else ()
         edgewater("ca", "issue", name, "--dir", "data/ca", "--out", f"data/identities/{name.split(':')[-1]}", *host)
     Path("boiler.py").write_text(FUNCTION)
+
+
+def remove_machine_files() -> None:
+    keep_only(*DEVICES, "ca", "identities", "controller", "lake")
+    for folder in list(Path().rglob("__pycache__")):
+        shutil.rmtree(folder)
+
+
+def main() -> None:
+    create_server()
     with running_service("mqtt") as broker, running_devices(broker["port"]), running_controller(broker["port"]):
         until(lambda: "2 devices" in edgewater("deployments", "list", "--dir", "data"), "the devices report")
         edgewater("deploy", "boiler.py", "--to", "all", "--now", "--dir", "data")
@@ -92,9 +103,7 @@ def main() -> None:
         with running("deploy", "boiler.py", "--trial", "8s", "--dir", "data", ready=""):
             until(lambda: any(code == "new" for code, *_ in read_outputs()), "a device tries revision 4")
     assert sorted(code for code, *_ in read_outputs()) == ["new", "old"]
-    keep_only(*DEVICES, "ca", "identities", "controller", "lake")
-    for folder in list(Path().rglob("__pycache__")):
-        shutil.rmtree(folder)
+    remove_machine_files()
 
 
 if __name__ == "__main__":

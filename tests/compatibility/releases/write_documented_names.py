@@ -28,7 +28,7 @@ from typing import Any
 from tests.compatibility.releases.release_commands import edgewater
 
 HERE = Path(__file__).resolve().parent
-PACKAGES = "edgewater|edge_agent|stream_jobs|lake|deploy"
+PACKAGES = "edgewater|edge_agent|stream_jobs|lake|edgewater_server"
 _IMPORT = re.compile(rf"(?:^[ >]*|`)((?:from|import) (?:{PACKAGES})\b[^\n(`]*(?:\([^)]*\))?)", re.MULTILINE)
 _COMMAND = re.compile(r"(?:^[ $]*|`|\| )edgewater ((?:[a-z]|--)(?:[^`\n]|\\\n)*)", re.MULTILINE)
 _SYNOPSIS = re.compile(r": |\.\.\.|\[|\]|(?<! )\|")
@@ -64,7 +64,7 @@ def imports_in(text: str) -> Iterator[str]:
         except SyntaxError:
             continue  # a sentence that begins with `from`
         if isinstance(found, ast.ImportFrom):
-            yield from (f"{found.module} {alias.name}" for alias in found.names)
+            yield from (f"{found.module} {alias.name}" for alias in found.names if alias.name != "*")
         elif isinstance(found, ast.Import):
             # Only docstrings for developers import a submodule whole.
             yield from (alias.name for alias in found.names if "." not in alias.name)
