@@ -4,7 +4,8 @@ The console's users and the MQTT users are each stored in such a file. A line ha
 separated by spaces. A hash is written as `scrypt$SALT$HASH`, in base64. It does not include the cost, so the cost of a
 file can never change.
 
-Guarantees: a file is replaced atomically and durably, and only its owner can read it.
+Guarantees: a file is replaced atomically and durably, and only its owner can read it. Changes that are made inside
+`lock_password_file` do not overwrite each other.
 
 Limits: hashing a password takes 16 MiB.
 """
@@ -14,26 +15,56 @@ from __future__ import annotations
 import base64
 import hashlib
 import hmac
+import os
+import re
 import secrets
-from collections.abc import Callable, Mapping
+import time
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from pathlib import Path
 
-from edgewater.errors import StopError
+from edgewater.errors import RetryError, StopError
+from edgewater.system.file_locks import HAS_LOCKS, try_lock
 from edgewater.tls.identity_files import replace_file
 
 __all__ = [
     "UNMATCHABLE_HASH",
     "generate_salt",
     "hash_password",
+    "is_password_hash",
+    "lock_password_file",
     "password_matches",
     "read_password_file",
     "write_password_file",
 ]
 
+LOCK_TIMEOUT_S = 30.0
+_LOCK_POLL_INTERVAL_S = 0.02
 _SALT_BYTES = 12
+_HASH = re.compile(r"scrypt\$[A-Za-z0-9+/]{16}\$[A-Za-z0-9+/]{43}=")
 _SCRYPT_MEMORY = {"n": 2**14, "r": 8}
 UNMATCHABLE_HASH = f"scrypt${base64.b64encode(bytes(_SALT_BYTES)).decode()}$"
 """No password matches this hash, but checking one against it takes the usual time."""
+
+
+@contextmanager
+def lock_password_file(file: Path) -> Iterator[None]:
+    """Keep other writers out while the block reads and replaces `file`. Raise RetryError after LOCK_TIMEOUT_S."""
+    if not HAS_LOCKS or not file.parent.is_dir():
+        yield
+        return
+
+    # The lock is on the folder, because the file is replaced and a lock file made by root would keep its owner out.
+    descriptor = os.open(file.parent, os.O_RDONLY)
+    try:
+        deadline_s = time.monotonic() + LOCK_TIMEOUT_S
+        while not try_lock(descriptor):
+            if time.monotonic() >= deadline_s:
+                raise RetryError(f"another process has locked {file.parent} for {LOCK_TIMEOUT_S:g} s; try again")
+            time.sleep(_LOCK_POLL_INTERVAL_S)
+        yield
+    finally:
+        os.close(descriptor)
 
 
 def read_password_file(
@@ -74,6 +105,11 @@ def generate_salt() -> bytes:
 def hash_password(password: str, cost: int) -> str:
     """Hash `password` with a new salt. The time taken is proportional to `cost`, which is scrypt's parameter `p`."""
     return _hash_with_salt(password, generate_salt(), cost)
+
+
+def is_password_hash(text: str) -> bool:
+    """Return True if `text` has the form that `hash_password` returns."""
+    return _HASH.fullmatch(text) is not None
 
 
 def password_matches(password: str, stored_hash: str, cost: int) -> bool:

@@ -26,6 +26,7 @@ from edgewater.protocol.names import check_device
 from edgewater_server.password_files import (
     generate_salt,
     hash_password,
+    lock_password_file,
     password_matches,
     read_password_file,
     write_password_file,
@@ -69,21 +70,25 @@ def read_sensors(file: Path) -> dict[str, PasswordHashes]:
 def add_sensor(file: Path, name: str) -> str:
     """Generate, store and return a new password for `name`, replacing any old one. Raise RejectError for a bad name."""
     check_device(name)
-    sensors = read_sensors(file)
     password = "".join(secrets.choice(_ALPHABET) for _ in range(_PASSWORD_LENGTH))
-    if name not in sensors and len(sensors) >= USERS_MAX:
-        raise LimitError("users with a password", len(sensors), USERS_MAX, "`edgewater ca revoke NAME` removes one")
-    sensors[name] = PasswordHashes(hash_password(password, _SCRYPT_COST), _hash_with_pbkdf2(password, generate_salt()))
-    _write_sensors(file, sensors)
+    hashes = PasswordHashes(hash_password(password, _SCRYPT_COST), _hash_with_pbkdf2(password, generate_salt()))
+
+    with lock_password_file(file):
+        sensors = read_sensors(file)
+        if name not in sensors and len(sensors) >= USERS_MAX:
+            raise LimitError("users with a password", len(sensors), USERS_MAX, "`edgewater ca revoke NAME` removes one")
+        sensors[name] = hashes
+        _write_sensors(file, sensors)
     return password
 
 
 def remove_sensor(file: Path, name: str) -> bool:
     """Delete a user's password, and return True if there was one."""
-    sensors = read_sensors(file)
-    if name not in sensors:
-        return False
-    _write_sensors(file, {user: hashes for user, hashes in sensors.items() if user != name})
+    with lock_password_file(file):
+        sensors = read_sensors(file)
+        if sensors.pop(name, None) is None:
+            return False
+        _write_sensors(file, sensors)
     return True
 
 

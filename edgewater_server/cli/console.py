@@ -14,7 +14,7 @@ from edgewater.system.container import prepare_volume
 from edgewater.system.durable_folders import make_folder
 from edgewater.system.listen_addresses import is_loopback
 from edgewater_server.console.settings import ConsoleSettings
-from edgewater_server.console.users import remove_user, set_password
+from edgewater_server.console.users import NO_USERS_LEFT, has_users, remove_user, set_password
 from edgewater_server.status.cluster_source import find_cluster, follow_cluster
 from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
 from stream_jobs.shared_status.sharing import share_status
@@ -87,7 +87,12 @@ def _run(arguments: argparse.Namespace) -> int:
     missing = [name for name in ("starlette", "uvicorn") if importlib.util.find_spec(name) is None]
     if missing:
         raise StopError(f"the console needs {', '.join(missing)}, not installed: pip install 'edgewater[console]'")
-    from edgewater_server.console.addresses import format_postgres_line, format_public_url, format_remote_access_hint
+    from edgewater_server.console.addresses import (
+        format_closed_line,
+        format_postgres_line,
+        format_public_url,
+        format_remote_access_hint,
+    )
     from edgewater_server.console.first_user import create_first_user
     from edgewater_server.console.proxy import parse_proxy_config
     from edgewater_server.console.service import run_console
@@ -100,18 +105,16 @@ def _run(arguments: argparse.Namespace) -> int:
         print(line, flush=True)
 
     def ready(url: str) -> None:
-        postgres = format_postgres_line(settings.postgres_port, arguments.dir)
+        notes = format_closed_line(arguments.dir) + format_postgres_line(settings.postgres_port, arguments.dir)
         if proxy.url is not None:
-            print(
-                f"console {format_public_url(proxy.url, arguments.dir)}   (at {url}; Ctrl-C ends){postgres}", flush=True
-            )
+            print(f"console {format_public_url(proxy.url, arguments.dir)}   (at {url}; Ctrl-C ends){notes}", flush=True)
             return
         hint = (
             ""
             if is_loopback(arguments.host) or url.startswith("https")
             else f"{format_remote_access_hint(arguments.dir)}; "
         )
-        print(f"console {url}   ({hint}Ctrl-C ends){postgres}", flush=True)
+        print(f"console {url}   ({hint}Ctrl-C ends){notes}", flush=True)
 
     cluster = find_cluster(arguments.dir, arguments.config)
     with share_status(cluster), follow_cluster(arguments.dir, cluster):
@@ -135,6 +138,8 @@ def _manage_user(arguments: argparse.Namespace) -> int:
     if arguments.what == "revoke":
         remove_user(arguments.dir, name)
         print(f"removed the user {name}")
+        if not has_users(arguments.dir):
+            print(NO_USERS_LEFT)
         return 0
     make_folder(arguments.dir)
     user = set_password(arguments.dir, name, _read_password(name), _STORED_ROLES.get(arguments.role, ""))

@@ -11,9 +11,10 @@ from edgewater_server.ca.machine_addresses import machine_addresses
 from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
 
 from .proxy import PublicUrl
-from .users import has_users
+from .users import NO_USERS_LEFT, has_had_users, has_users
 
 __all__ = [
+    "format_closed_line",
     "format_password_command",
     "format_postgres_line",
     "format_public_url",
@@ -34,6 +35,13 @@ def format_public_url(url: PublicUrl, directory: Path) -> str:
     if has_users(directory):
         return str(url)
     return f"{url}   (nobody can sign in yet: {format_password_command(directory)}, then start again)"
+
+
+def format_closed_line(directory: Path) -> str:
+    """Return a line break and the way to reopen a console that has lost its last user, or "" for any other."""
+    if has_had_users(directory) and not has_users(directory):
+        return f"\n          ({NO_USERS_LEFT})"
+    return ""
 
 
 def format_postgres_line(port: int, directory: Path) -> str:

@@ -4,10 +4,10 @@
     POST   /api/session    sign in with {"name": ..., "password": ...}
     DELETE /api/session    sign out
 
-Without users, the console serves only this machine and allows everything, except to requests that a local proxy has
-forwarded. With users, a viewer (stored as `look`) may read and run queries, and everything else needs an editor
+A console that never had users serves only this machine and allows everything, except to requests that a local proxy has
+forwarded. Otherwise a viewer (stored as `look`) may read and run queries, and everything else needs an editor
 (`change`). Clients of /metrics, /grafana/ and /api/arrow may use HTTP basic authentication. Their password is verified
-once, and then they have a session like a browser.
+once, and then they have a session like a browser. Sign-ins and changes go to the log of `audit.py`.
 
 Limits: passwords are verified one at a time, outside the event loop. A wrong password is followed by a delay of
 FAILURE_DELAY_S. At most WAITING_MAX sign-ins may wait, and each address may fail FAILURES_MAX times a minute.
@@ -21,7 +21,6 @@ import binascii
 import hashlib
 import hmac
 import json
-import logging
 import secrets
 import time
 import zlib
@@ -37,10 +36,11 @@ from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater_server.ca.rate_limit import FailureRateLimiter
 
+from .audit import AuditLog
 from .pages import ASSETS_PREFIX
 from .proxy import ProxyConfig, looks_forwarded
 from .sessions import LIFETIME_S, ConsoleSession, SessionStore
-from .users import ConsoleUser, ConsoleUsers, verify_password
+from .users import NO_USERS_LEFT, ConsoleUser, ConsoleUsers, verify_password
 
 __all__ = ["Authenticator", "get_required_role"]
 
@@ -59,8 +59,6 @@ _FORWARDED_WITHOUT_USERS = (
     "[console] url and trusted_proxies"
 )
 
-log = logging.getLogger("edgewater.console")
-
 
 def get_required_role(method: str, path: str) -> str:
     """Return the role that a request needs: "look", "change", or "" for a public path."""
@@ -71,6 +69,10 @@ def get_required_role(method: str, path: str) -> str:
 
 def _allows_basic_auth(path: str) -> bool:
     return path in ("/metrics", "/api/arrow") or path.startswith("/grafana/")
+
+
+def _has_basic_auth(scope: Message) -> bool:
+    return _allows_basic_auth(scope["path"]) and bool(_get_header(scope, b"authorization"))
 
 
 class _Credentials(msgspec.Struct):
@@ -101,6 +103,7 @@ class Authenticator:
         self._attempts = FailureRateLimiter(FAILURES_MAX)
         self._checking = asyncio.Lock()
         self._waiting = 0
+        self._audit = AuditLog()
 
     async def __call__(self, app: App, scope: Message, receive: Receive, send: Send) -> None:
         """Pass an authorized request to `app`. Respond directly to rejected requests and to the sign-in routes."""
@@ -117,28 +120,48 @@ class Authenticator:
         except EdgewaterError as error:
             await _send_error(scope, send, 429 if isinstance(error, RetryError) else 401, str(error))
             return
-        needed = get_required_role(scope["method"], path)
-        if needed and not role:
-            if path == "/" or path.endswith(".html"):
-                await _send_json(send, 303, {}, ("location", _format_sign_in_location(scope)))
-            else:
-                await _send_error(scope, send, 401, "sign in first")
-        elif needed == "change" and role != "change":
+
+        if role:
+            await self._serve_user(app, scope, receive, send, token, role)
+        elif not get_required_role(scope["method"], path):
+            await app(scope, receive, send)
+        elif path == "/" or path.endswith(".html"):
+            await _send_json(send, 303, {}, ("location", _format_sign_in_location(scope)))
+        else:
+            await _send_error(scope, send, 401, self._explain_refusal("sign in first"))
+
+    async def _serve_user(self, app: App, scope: Message, receive: Receive, send: Send, token: str, role: str) -> None:
+        """Serve a client that has signed in, or that does not need to."""
+        if mark_signed_in := scope.get("state", {}).get("mark_signed_in"):
+            mark_signed_in()
+
+        session = self._get_session(token)
+        user = scope["user"] = session.name if session else "somebody at the console"
+        address = self.proxy.find_client(scope)
+        if session and _has_basic_auth(scope):
+            self._audit.record_sign_in(user, address, "program")
+
+        method, path = scope["method"], scope["path"]
+        is_change = get_required_role(method, path) == "change"
+        if is_change and role != "change":
+            self._audit.record_refusal(f"{user} at {address}: {method} {path} was refused to a viewer")
             await _send_error(scope, send, 403, "viewers cannot make changes; ask an editor")
         elif path == "/api/me":
-            session = self._get_session(token)
             await _send_json(send, 200, {"user": session and session.name, "role": role})
+        elif is_change:
+            await self._audit.serve_change(app, scope, receive, self._wrap_send(token, send), address)
         else:
-            session = self._get_session(token)
-            scope["user"] = session.name if session else "somebody at the console"
-            await app(scope, receive, self._wrap_send(token, send) if needed else send)
+            await app(scope, receive, self._wrap_send(token, send))
+
+    def _explain_refusal(self, usual_reason: str) -> str:
+        return NO_USERS_LEFT if self._users.has_had_users() and not self._users.get_current() else usual_reason
 
     # Identifying the user
 
     def _get_token(self, scope: Message) -> str:
         """Return the request's session token: its cookie, or an HMAC of its basic authentication header."""
-        credentials = _get_header(scope, b"authorization")
-        if _allows_basic_auth(scope["path"]) and credentials:
+        if _has_basic_auth(scope):
+            credentials = _get_header(scope, b"authorization")
             return hmac.new(self._secret, credentials.encode("latin-1"), hashlib.sha256).hexdigest()
         cookies = (cookie.strip().partition("=") for cookie in _get_header(scope, b"cookie").split(";"))
         cookie_name = self._get_cookie_name(scope)
@@ -148,7 +171,7 @@ class Authenticator:
         return self._sessions.find(token, self._users.get_current(), time.time())
 
     def _get_role(self, token: str) -> str:
-        if not self._elsewhere and not self._users.get_current():
+        if not self._elsewhere and not self._users.has_had_users():
             return "change"
         session = self._get_session(token)
         return self._get_user(session).role if session else ""
@@ -177,7 +200,9 @@ class Authenticator:
         token = hmac.new(self._secret, json.dumps(["sql", name, password]).encode(), hashlib.sha256).hexdigest()
         # An address that is locked out must not be able to go on guessing against the sessions.
         session = self._get_session(token) if self._attempts.is_allowed(f"SQL {address}", time.monotonic()) else None
-        return self._get_user(session or await self._start_session("SQL", address, name, password, token))
+        user = self._get_user(session or await self._start_session("SQL", address, name, password, token))
+        self._audit.record_sign_in(name, address, "SQL")
+        return user
 
     async def _start_session(self, kind: str, address: str, name: str, password: str, token: str) -> ConsoleSession:
         """Verify the password and return a new session.
@@ -190,27 +215,37 @@ class Authenticator:
         # its address.
         client = f"{kind} {address}"
         if self._waiting >= WAITING_MAX:
+            self._audit.record_refusal(f"login failed for {client}: too many sign-ins are in progress")
             raise RetryError("too many sign-ins are in progress; try again in a few seconds")
+
         self._waiting += 1
         try:
             async with self._checking:
                 if not self._attempts.is_allowed(client, time.monotonic()):
+                    self._audit.record_refusal(f"login failed for {client}: too many wrong passwords")
                     raise RetryError("too many wrong passwords came from this address; wait a minute")
                 users = self._users.get_current()
                 if await asyncio.to_thread(verify_password, password, users.get(name)):
                     return self._sessions.create(token, name, users, time.time(), is_stored=kind == "browser")
+
                 self._attempts.record_failure(client, time.monotonic())
-                log.warning("login failed for %s: wrong name or password", client)
+                # An unknown name may be a password that was typed into the wrong field.
+                reason = f"wrong password for {name}" if name in users else "unknown name"
+                self._audit.record_refusal(f"login failed for {client}: {reason}")
                 await asyncio.sleep(FAILURE_DELAY_S)
         finally:
             self._waiting -= 1
-        raise RejectError("the name or the password is wrong")
+        raise RejectError(self._explain_refusal("the name or the password is wrong"))
 
     # Signing in and out
 
     async def _handle_session_request(self, scope: Message, receive: Receive, send: Send, token: str) -> None:
+        address = self.proxy.find_client(scope)
         if scope["method"] == "DELETE":
+            session = self._get_session(token)
             self._sessions.end(token)
+            if session:
+                self._audit.record_sign_out(session.name, address)
             await _send_json(send, 200, {}, ("set-cookie", self._format_cookie(scope, "", 0)))
             return
         if scope["method"] != "POST":
@@ -220,10 +255,11 @@ class Authenticator:
         if credentials is None:
             await _send_json(send, 400, {"error": 'to sign in send JSON: {"name": ..., "password": ...}'})
             return
+
         new_token = secrets.token_urlsafe(32)
-        address = self.proxy.find_client(scope)
         session = await self._start_session("browser", address, credentials.name, credentials.password, new_token)
         self._sessions.end(token)
+        self._audit.record_sign_in(session.name, address, "browser")
         cookie = self._format_cookie(scope, new_token, int(LIFETIME_S))
         await _send_json(send, 200, {"user": session.name, "role": self._get_role(new_token)}, ("set-cookie", cookie))
 

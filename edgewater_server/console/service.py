@@ -114,7 +114,7 @@ async def _serve(
         tls = remote.create_tls_context()
         if is_https:
             console.app.names = remote.names
-    server = WebServer(console.app, tls if is_https else None, _SHUTDOWN_TIMEOUT_S)
+    server = WebServer(console.app, tls if is_https else None, _SHUTDOWN_TIMEOUT_S, expects_sign_in=True)
     postgres: contextlib.AbstractAsyncContextManager[None] = contextlib.nullcontext()
     if postgres_listener and tls:
         postgres = serve_postgres(

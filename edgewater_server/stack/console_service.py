@@ -18,6 +18,7 @@ from edgewater.system.container import is_container
 from edgewater.system.listen_addresses import format_host_port, is_loopback
 from edgewater.system.own_command import edgewater_command
 from edgewater_server.console.addresses import (
+    format_closed_line,
     format_postgres_line,
     format_public_url,
     format_remote_access_hint,
@@ -89,7 +90,7 @@ def format_console_line(port: int, directory: Path, host: str, file: Path | None
     if public_url := parse_proxy_config(settings).url:
         url = format_public_url(public_url, directory)
     line = f"console {url}   ({note})" if note else f"console {url}"
-    return line + format_postgres_line(settings.postgres_port, directory)
+    return line + format_closed_line(directory) + format_postgres_line(settings.postgres_port, directory)
 
 
 def _describe_address(port: int, directory: Path, host: str, settings: ConsoleSettings) -> tuple[str, str]:

@@ -44,11 +44,12 @@ class Console:
     port: PostgresPort
 
     def stop(self) -> str:
-        """Send SIGTERM, expect a clean exit, and return the standard error."""
+        """Send SIGTERM, expect a clean exit, and return the standard error without the lines about sign-ins."""
         self.process.terminate()
         output, errors = self.process.communicate(timeout=DEADLINE_S)
         assert (self.process.returncode, output) == (0, ""), errors
-        return errors
+        assert "anna at 127.0.0.1 signed in (SQL)" in errors
+        return "\n".join(line for line in errors.splitlines() if " edgewater.console.audit: " not in line)
 
 
 @contextlib.contextmanager
@@ -132,7 +133,7 @@ def test_console_stops_cleanly_with_clients_in_every_state(tmp_path):
         silent, *guessing = (stack.enter_context(WireClient.connect(console.port)) for _ in range(10))
         for client in guessing:
             client.send(startup(user="nobody"), message(b"p", "wrong"))
-        assert [line for line in console.stop().splitlines() if "login failed" not in line] == []
+        assert console.stop() == ""
         assert [client.read_until_ready()[-1] for client in (idle, busy, reading, silent)] == ["closed"] * 4
 
 

@@ -46,7 +46,7 @@ def serve_console(directory: Path, *, secured: bool = True) -> Iterator[ServedCo
         set_password(directory, USER, PASSWORD, "look")
         tls = RemoteAccess(directory, "127.0.0.1").create_tls_context()
     console.app.access = Authenticator(ConsoleUsers(directory), elsewhere=secured)
-    server = WebServer(console.app, tls, 2)
+    server = WebServer(console.app, tls, 2, expects_sign_in=True)
     with open_listener("127.0.0.1", 0) as listener:
         url = f"{'https' if secured else 'http'}://127.0.0.1:{listener.getsockname()[1]}"
         thread = threading.Thread(target=lambda: asyncio.run(server.serve([listener])))

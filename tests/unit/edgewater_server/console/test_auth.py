@@ -216,9 +216,50 @@ def test_without_users_a_local_console_is_open_and_a_remote_one_is_locked(tmp_pa
         assert here.get("/api/me").status_code == 401
         assert "Secure" not in sign_in(here, "anna").headers["set-cookie"]
         assert here.get("/api/me").json()["user"] == "anna"
-        remove_user(tmp_path, "anna")
-        assert here.get("/api/me").json() == {"user": None, "role": "change"}
-        assert elsewhere.get("/api/me").status_code == 401
+
+
+@pytest.mark.parametrize("loss", ["revoked", "deleted", "emptied"])
+@pytest.mark.parametrize("is_from_earlier_release", [False, True])
+def test_local_console_that_lost_its_users_stays_closed_and_says_how_to_reopen(
+    tmp_path: Path, loss: str, is_from_earlier_release: bool
+) -> None:
+    url = "http://127.0.0.1:8088"
+    set_password(tmp_path, "guest", WORDS, "look")
+    if is_from_earlier_release:
+        (tmp_path / users.MARKER_FILE).unlink()
+    running = create_client(tmp_path, url)
+    sign_in(running, "guest")
+
+    if loss == "revoked":
+        remove_user(tmp_path, "guest")
+    elif loss == "deleted":
+        (tmp_path / FILE).unlink()
+    else:
+        (tmp_path / FILE).write_text("")
+
+    for client in (running, create_client(tmp_path, url)):
+        for response in (client.get("/api/me"), client.post("/api/do/mute"), sign_in(client, "guest")):
+            assert (response.status_code, response.json()) == (401, {"error": users.NO_USERS_LEFT})
+    assert users.NO_USERS_LEFT in format_console_line(8088, tmp_path, "127.0.0.1")
+
+    set_password(tmp_path, "anna", WORDS)
+    assert sign_in(running, "anna").status_code == 200
+
+    (tmp_path / FILE).unlink()
+    (tmp_path / users.MARKER_FILE).unlink()
+    assert running.get("/api/me").status_code == 401
+    assert create_client(tmp_path, url).get("/api/me").json() == {"user": None, "role": "change"}
+
+
+def test_truncated_users_file_closes_an_open_console_and_is_reported(tmp_path: Path) -> None:
+    running = create_client(tmp_path, "http://127.0.0.1:8088")
+    line = f"anna change {password_files.hash_password(WORDS, 1)}"
+
+    for length in range(1, len(line)):
+        (tmp_path / FILE).write_text(line[:length])
+        assert running.get("/api/me").status_code == 401
+        with pytest.raises(StopError, match="is malformed; remove the line"):
+            ConsoleUsers(tmp_path)
 
 
 def test_malformed_users_file_prevents_start_and_keeps_the_previous_users(tmp_path: Path) -> None:
