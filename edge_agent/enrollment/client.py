@@ -8,7 +8,8 @@
 4. Install the key and the certificate together (`edgewater/tls/identity_files.py`).
 
 `join` does the same with a token that is valid for several devices, and skips it for a device that has already joined.
-`renew` authenticates with the current certificate and keeps the key.
+`renew` authenticates with the current certificate and keeps the key. A certificate that was issued while the CA's clock
+was ahead cannot authenticate, so it is first exchanged for one with an earlier start.
 
 The broker and other servers have certificates from the same CA, often for the same host. So credentials are sent only
 to a server whose certificate has the name `service:ca`.
@@ -39,6 +40,7 @@ from edgewater.tls.enrollment_messages import (
     CertificateRefusal,
     EnrollmentToken,
     EnrollRequest,
+    RedateRequest,
     RenewRequest,
     authorities_digest,
     certificate_fingerprint,
@@ -60,7 +62,7 @@ from edgewater.tls.identity_files import (
     replace_file,
 )
 from edgewater.tls.join_token import JoinToken
-from edgewater.tls.server_check import ServerCheck
+from edgewater.tls.server_check import ServerCheck, create_anonymous_context
 from edgewater.tls.sockets import start_tls
 
 from .openssl import make_key, make_request
@@ -170,11 +172,26 @@ def renew(directory: Path, proxy: HttpProxy | None = None) -> CertificateInfo:
     lines = _read_if_exists(directory / RENEWAL).splitlines()
     if not lines:
         raise StopError(f"{directory / RENEWAL} is missing or empty; write the authority's URL into it")
+
     url = lines[0]
+    if time.time() < holder.from_s:
+        _redate_certificate(holder.name, directory, url, proxy)
     if _store_renewal(_request_renewal(directory, url, proxy), directory):
         # A second request shows the CA that the new certificate works and that the new CA certificates are trusted.
         _store_renewal(_request_renewal(directory, url, proxy), directory)
     return read_certificate_info(directory)
+
+
+def _redate_certificate(name: str, directory: Path, url: str, proxy: HttpProxy | None) -> None:
+    context = create_anonymous_context(CA_SERVICE, directory / AUTHORITIES)
+    request = RedateRequest(name, (directory / CERTIFICATE).read_text("utf-8"))
+    try:
+        granted = _ask(context, url, "/redate", encode(request), proxy)
+    except StopError as error:
+        # This machine's clock may be the wrong one, and then an ordinary renewal works.
+        log.info("the certificate is not valid yet by this machine's clock, and %s", error)
+    else:
+        _store_renewal(granted, directory)
 
 
 def _read_if_exists(path: Path) -> str:

@@ -3,8 +3,9 @@
     GET  /authorities   The CA certificates. Anyone may ask; a device trusts the one with its token's fingerprint.
     POST /enrol         EnrollRequest: the token's secret and a certificate signing request.
     POST /renew         RenewRequest. The current certificate in the TLS handshake identifies the caller.
+    POST /redate        RedateRequest. Anyone may ask, since the new certificate is for the same key.
 
-Both POST requests return a CertificateGrant or a CertificateRefusal.
+All POST requests return a CertificateGrant or a CertificateRefusal.
 
 A token is `edgewater-1-` followed by the base64url of a checksum (4 bytes), the SHA-256 fingerprint of the CA's
 certificate, the secret and the CA's URL. A device therefore needs no prior trust, and sends the secret only to the CA
@@ -37,6 +38,7 @@ __all__ = [
     "CertificateRefusal",
     "EnrollRequest",
     "EnrollmentToken",
+    "RedateRequest",
     "RenewRequest",
     "authorities_digest",
     "certificate_fingerprint",
@@ -72,6 +74,13 @@ class RenewRequest(msgspec.Struct, forbid_unknown_fields=True):
     """
 
     trusts: bytes
+
+
+class RedateRequest(msgspec.Struct, forbid_unknown_fields=True):
+    """A request to replace the `certificate` (PEM) of `name`, which is not valid yet."""
+
+    name: str
+    certificate: str
 
 
 class CertificateGrant(msgspec.Struct):
@@ -155,7 +164,7 @@ def authorities_digest(authorities: str) -> bytes:
     return hashlib.sha256(authorities.encode()).digest()
 
 
-def encode(message: EnrollRequest | RenewRequest | CertificateGrant | CertificateRefusal) -> bytes:
+def encode(message: EnrollRequest | RenewRequest | RedateRequest | CertificateGrant | CertificateRefusal) -> bytes:
     """Encode a message as JSON."""
     return msgspec.json.encode(message)
 

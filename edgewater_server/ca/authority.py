@@ -4,11 +4,13 @@
     enroll   A client with the token's secret gets a certificate for its own key. It may retry with the same key.
     renew    A client with a certificate from this CA gets the current CA certificates and revocation lists. When
     renewal is due, it also gets a new certificate for the same name, hosts and key.
+    redate   A client whose certificate is not valid yet, and which TLS therefore refuses, gets one that is.
     revoke   All certificates of a name are revoked. The name can return only with a new token.
     rotate   See `rotation.py`.
 
 Guarantees: a certificate is committed to the database before it is handed out, and a repeated request gets the same
-response. A database restored from a backup recognizes newer certificates when they are presented.
+response. A database restored from a backup recognizes newer certificates when they are presented. A wrong clock
+neither undoes a revocation nor lets a rotation leave anybody behind.
 
 Limits: there are at most TOKENS_MAX tokens. A holder gets at most one new certificate per renewal period.
 """
@@ -26,6 +28,7 @@ from pathlib import Path
 from edgewater.errors import LimitError, RejectError, StopError
 from edgewater.system.clock import format_utc_minute
 from edgewater.system.durable_folders import make_folder
+from edgewater.tls.certificate import parse_certificate_info
 from edgewater.tls.certificate_names import LOCAL_USER, is_user
 from edgewater.tls.enrollment_messages import (
     SECRET_BYTES,
@@ -45,8 +48,16 @@ from .rotation import (
     next_step,
 )
 from .sensor_passwords import PASSWORDS, read_sensors
+from .settings import TOKEN_LIFE_MAX_S
 from .subject_names import HOSTS_MAX, check_host, check_subject_name, is_device
-from .x509 import CertificateSigner, PresentedCertificate, extract_request_key, generate_ca, parse_certificate
+from .x509 import (
+    CertificateSigner,
+    PresentedCertificate,
+    extract_request_key,
+    generate_ca,
+    parse_certificate,
+    read_revocation_list_date,
+)
 
 __all__ = ["ANY_DEVICE", "CertificateAuthority"]
 
@@ -54,6 +65,10 @@ AUTHORITY_LIFE_S = 10 * 365 * 24 * 3600
 TOKENS_MAX = 100_000
 ANY_DEVICE = "*"
 """The name of a token that any device can use. Each device supplies its own name."""
+_EARLIEST_CREATION_S = 1_767_225_600
+"""The start of 2026. A CA that is created while the clock is unset lasts as if it had been created then."""
+_CLOCK_TOLERANCE_S = 2 * 24 * 3600
+_CONTACT_SAVE_INTERVAL_S = 3600
 
 log = logging.getLogger("edgewater.ca")
 
@@ -73,7 +88,7 @@ class CertificateAuthority:
         store = CaDatabase(directory, create=True)
         with store.transaction():
             number = _add_authority(store, now_s)
-            store.set_settings(signing=number, life_s=certificate_life_s, list_number=0)
+            store.set_settings(signing=number, life_s=certificate_life_s, list_number=0, contact_s=now_s)
         store.close()
         authority = cls(directory)
         with authority.store.transaction():
@@ -96,6 +111,12 @@ class CertificateAuthority:
         return "".join(pem for (pem,) in self.store.execute("SELECT certificate FROM authorities ORDER BY number"))
 
     @property
+    def pinned_authorities(self) -> str:
+        """The CA certificates that a token may pin: the trusted ones, and their versions before `repair_dates`."""
+        originals = [self.store.setting(f"original_authority_{number}") or "" for number in self.trusted]
+        return self.authorities + "".join(originals)
+
+    @property
     def revoked(self) -> str:
         """The certificate revocation lists (CRLs) of all trusted CAs as concatenated PEM."""
         return str(self.store.setting("revoked"))
@@ -108,6 +129,34 @@ class CertificateAuthority:
     @property
     def _life_s(self) -> int:
         return int(self.store.setting("life_s"))
+
+    # The clock
+
+    def describe_expiry(self, now_s: int) -> str:
+        """Return a message if the issuing CA has expired, or ""."""
+        return self.signer(self.store.setting("signing")).describe_expiry(now_s)
+
+    def repair_dates(self, now_s: int) -> None:
+        """Backdate CA certificates and revocation lists that are not valid yet. Only earlier releases signed such."""
+        with self.store.transaction():
+            for number, pem in self.store.execute("SELECT number, certificate FROM authorities"):
+                if parse_certificate_info(pem).from_s > now_s:
+                    log.warning("CA %d is dated after this machine's clock, and is signed again with its key", number)
+                    backdated = self.signer(number).backdate_own_certificate()
+                    self.store.execute("UPDATE authorities SET certificate = ? WHERE number = ?", backdated, number)
+                    self.store.set_settings(**{f"original_authority_{number}": pem})
+
+            if not self.store.setting("revoked") or read_revocation_list_date(self.revoked) > now_s:
+                self.update_revocation_lists(now_s)
+
+    def record_contact(self, now_s: int) -> None:
+        """Record that a client and this CA have accepted each other's certificates, each by its own clock."""
+        if abs(now_s - self._contact_s) >= _CONTACT_SAVE_INTERVAL_S:
+            self.store.set_settings(contact_s=now_s)
+
+    @property
+    def _contact_s(self) -> int:
+        return int(self.store.setting("contact_s") or 0)
 
     # Enrollment
 
@@ -125,10 +174,9 @@ class CertificateAuthority:
         hosts = validate_hosts(hosts)
         secret = secrets.token_bytes(SECRET_BYTES)
         with self.store.transaction():
-            self.store.delete_expired(now_s)
             ((count,),) = self.store.execute("SELECT count(*) FROM tokens")
             if count >= TOKENS_MAX:
-                raise LimitError("the number of tokens", count, TOKENS_MAX, "old ones are forgotten after 30 days")
+                raise LimitError("the number of tokens", count, TOKENS_MAX, "expired ones are deleted within 60 days")
             # The server's certificate is signed by the oldest CA, so the token must pin that one.
             number, pem = self.store.execute("SELECT number, certificate FROM authorities ORDER BY number LIMIT 1")[0]
             self.store.execute(
@@ -157,9 +205,8 @@ class CertificateAuthority:
             if not rows:
                 raise RejectError("this token is not known here; make one with `edgewater enroll NAME`")
             name, hosts, until_s, used_by, serial = rows[0]
-            if now_s >= until_s:
-                command = "`edgewater enroll`" if name == ANY_DEVICE else f"`edgewater enroll {name}`"
-                raise RejectError(f"this token expired on {format_utc_minute(until_s)}; make one with {command}")
+            _check_token_date(name, until_s, now_s)
+
             key = extract_request_key(request)
             if name == ANY_DEVICE:
                 return self.build_response(self.store.pem(self._enroll_self_named_device(device, key, now_s)))
@@ -203,7 +250,17 @@ class CertificateAuthority:
 
     def _issue(self, name: str, hosts: Sequence[str], key: bytes, now_s: int) -> str:
         number = int(self.store.setting("signing"))
-        issued = self.signer(number).issue(name, hosts, key, now_s, self._life_s)
+        previous = self.store.newest_certificate(name, key)
+        previous_until_s = previous.until_s if previous else 0
+        issued = self.signer(number).issue(name, hosts, key, now_s, self._life_s, previous_until_s)
+        if previous and previous.from_s > now_s:
+            log.warning(
+                "the certificate of %s is valid only from %s, so this machine's clock is or was wrong; "
+                "the new one is valid at both times",
+                name,
+                format_utc_minute(previous.from_s),
+            )
+
         certificate = CertificateRecord(
             name, issued.serial, number, self.trusted[-1], issued.from_s, issued.until_s, None, False
         )
@@ -231,13 +288,29 @@ class CertificateAuthority:
                 )
             if not is_renewal_due(certificate, self.store.setting("signing"), now_s):
                 return self.build_response()
-            newest = self.store.newest_certificate(presented.name, presented.key)
-            assert newest is not None, "the presented certificate is stored"
-            if is_renewal_due(newest, self.store.setting("signing"), now_s):
-                return self.build_response(
-                    self.store.pem(self._issue(presented.name, presented.hosts, presented.key, now_s))
-                )
-            return self.build_response(self.store.pem(newest.serial))
+            return self._grant_successor(presented, now_s)
+
+    def redate(self, name: str, pem: str, now_s: int) -> CertificateGrant:
+        """Return a valid successor of the certificate `pem`. Raise RejectError unless it is in use and not valid yet.
+
+        The caller is anonymous. That is safe because the successor is for the same key, and useless without it.
+        """
+        with self.store.transaction():
+            sql = """SELECT 1 FROM certificates WHERE name = ? AND pem = ? AND from_s > ? AND revoked_s IS NULL
+                AND NOT replaced AND authority IN (SELECT number FROM authorities)"""
+            if not self.store.execute(sql, name, pem, now_s):
+                raise RejectError("this certificate is not in use, or is valid already by the CA's clock")
+            return self._grant_successor(parse_certificate(ssl.PEM_cert_to_DER_cert(pem)), now_s)
+
+    def _grant_successor(self, presented: PresentedCertificate, now_s: int) -> CertificateGrant:
+        """Return the newest certificate for the presented key, after issuing one if that is due and possible."""
+        newest = self.store.newest_certificate(presented.name, presented.key)
+        assert newest is not None, "the presented certificate is stored"
+
+        serial = newest.serial
+        if is_renewal_due(newest, self.store.setting("signing"), now_s) and not self.describe_expiry(now_s):
+            serial = self._issue(presented.name, presented.hosts, presented.key, now_s)
+        return self.build_response(self.store.pem(serial))
 
     def _record_presented_certificate(self, presented: PresentedCertificate) -> CertificateRecord:
         """Mark the holder's older certificates as replaced, and return the record. Raise RejectError if revoked."""
@@ -280,17 +353,16 @@ class CertificateAuthority:
         """Revoke all certificates and unused tokens of `name`, and return the number of certificates revoked.
 
         Tokens that are valid for any device are revoked too, because the device still knows the token it enrolled with.
+        So is everything that seems to have expired, because the clock may be ahead.
 
         Raises:
             RejectError: `name` has no certificate or token, unless `missing_ok` is set.
         """
         with self.store.transaction():
             serials = [
-                certificate.serial
-                for certificate in self.store.certificates(name)
-                if certificate.until_s > now_s and not certificate.revoked_s
+                certificate.serial for certificate in self.store.certificates(name) if certificate.revoked_s is None
             ]
-            tokens = self.store.execute("DELETE FROM tokens WHERE name = ? AND until_s > ? RETURNING name", name, now_s)
+            tokens = self.store.execute("DELETE FROM tokens WHERE name = ? RETURNING name", name)
             if not serials and not tokens:
                 if missing_ok:
                     return 0
@@ -303,14 +375,12 @@ class CertificateAuthority:
         return len(serials)
 
     def update_revocation_lists(self, now_s: int) -> None:
-        """Sign and store a new revocation list for each trusted CA."""
+        """Sign and store a new revocation list for each trusted CA. A certificate stays on it while it is on record."""
         number = int(self.store.setting("list_number")) + 1
         lists = []
         for authority in self.trusted:
             rows = self.store.execute(
-                "SELECT serial, revoked_s FROM certificates WHERE authority = ? AND revoked_s NOT NULL AND until_s > ?",
-                authority,
-                now_s,
+                "SELECT serial, revoked_s FROM certificates WHERE authority = ? AND revoked_s NOT NULL", authority
             )
             lists.append(self.signer(authority).sign_revocation_list(rows, number, now_s))
         self.store.set_settings(list_number=number, revoked="".join(lists))
@@ -337,7 +407,9 @@ class CertificateAuthority:
 
     def _check_no_lockout(self, step: RotationStep, now_s: int) -> None:
         trusted = self.trusted
-        blocking = names_blocking_step(step, trusted, self.store.certificates(), now_s)
+        # To a clock that is ahead, everything has expired and nobody would be locked out.
+        confirmed_s = min(now_s, self._contact_s + _CLOCK_TOLERANCE_S)
+        blocking = names_blocking_step(step, trusted, self.store.certificates(), confirmed_s)
         reasons = {
             RotationStep.SWITCH: "these do not trust the new CA yet; they learn of it within a day if they are online",
             RotationStep.DROP: (
@@ -346,12 +418,18 @@ class CertificateAuthority:
         }
         if step is RotationStep.DROP and not blocking:
             tokens = self.store.execute(
-                "SELECT name FROM tokens WHERE authority = ? AND until_s > ? AND key IS NULL", trusted[0], now_s
+                "SELECT name FROM tokens WHERE authority = ? AND until_s > ? AND until_s <= ? AND key IS NULL",
+                trusted[0],
+                confirmed_s,
+                _get_latest_token_end(max(now_s, self._contact_s)),
             )
             blocking = sorted({name for (name,) in tokens})
             reasons[RotationStep.DROP] = "these have tokens that name the old CA; wait until they are used or expire"
+
         if blocking:
             names = ", ".join(blocking[:10]) + (f" and {len(blocking) - 10} more" if len(blocking) > 10 else "")
+            if confirmed_s < now_s:
+                names += " (expired ones count too, because no device has confirmed this machine's clock lately)"
             raise StopError(
                 f"not yet: {reasons[step]}: {names}. Revoke those that are gone for good, or use --force; "
                 "the others will then need new tokens"
@@ -365,8 +443,24 @@ class CertificateAuthority:
         )
 
 
+def _check_token_date(name: str, until_s: int, now_s: int) -> None:
+    command = "`edgewater enroll`" if name == ANY_DEVICE else f"`edgewater enroll {name}`"
+    if now_s >= until_s:
+        raise RejectError(f"this token expired on {format_utc_minute(until_s)}; make one with {command}")
+    if until_s > _get_latest_token_end(now_s):
+        raise RejectError(
+            f"this token was made at a later date than the CA's clock shows, {format_utc_minute(now_s)}; "
+            f"if that is right, make one with {command}"
+        )
+
+
+def _get_latest_token_end(now_s: int) -> int:
+    """Return the latest end of a usable token. One that was made while the clock was ahead must not work for years."""
+    return now_s + TOKEN_LIFE_MAX_S + _CLOCK_TOLERANCE_S
+
+
 def _add_authority(store: CaDatabase, now_s: int) -> int:
-    key, issued = generate_ca(now_s, AUTHORITY_LIFE_S)
+    key, issued = generate_ca(max(now_s, _EARLIEST_CREATION_S), AUTHORITY_LIFE_S)
     ((number,),) = store.execute(
         "INSERT INTO authorities (key, certificate, until_s) VALUES (?, ?, ?) RETURNING number",
         key,

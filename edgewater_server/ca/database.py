@@ -3,8 +3,8 @@
 Guarantees: each change is one synced transaction (`with store.transaction()`), so a certificate is recorded before it
 is handed out. The commands and the server can use the file at the same time.
 
-Limits: certificates and tokens are deleted EXPIRED_RETENTION_S after they expire. A transaction waits at most
-BUSY_TIMEOUT_S for another process.
+Limits: expired certificates and tokens are deleted only while the server runs (see `delete_expired`). A transaction
+waits at most BUSY_TIMEOUT_S for another process.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from typing import Any
 from edgewater.errors import StopError
 
 from .rotation import CertificateRecord
+from .settings import TOKEN_LIFE_MAX_S
 
 __all__ = ["DATABASE", "CaDatabase"]
 
 DATABASE = "authority.sqlite"
 BUSY_TIMEOUT_S = 10.0
-EXPIRED_RETENTION_S = 30 * 24 * 3600
 _VERSION = 1
 _SQLITE_MIN = (3, 35)
 """The first SQLite version that supports RETURNING."""
@@ -161,7 +161,23 @@ class CaDatabase:
         """Return the certificate with this serial number as PEM."""
         return str(self.execute("SELECT pem FROM certificates WHERE serial = ?", serial)[0][0])
 
-    def delete_expired(self, now_s: int) -> None:
-        """Delete the certificates and tokens that expired more than EXPIRED_RETENTION_S ago."""
-        self.execute("DELETE FROM certificates WHERE until_s < ?", now_s - EXPIRED_RETENTION_S)
-        self.execute("DELETE FROM tokens WHERE until_s < ?", now_s - EXPIRED_RETENTION_S)
+    def delete_expired(self, now_s: int, elapsed_s: float) -> None:
+        """Delete the certificates and tokens that every reading of the clock has called expired for a whole lifetime.
+
+        That lifetime is the sum of `elapsed_s`, the monotonic time since the previous call. So they have really
+        expired, however wrong the clock is.
+        """
+        certificate_wait_s = max(int(self.setting("life_s")), TOKEN_LIFE_MAX_S)
+        with self.transaction():
+            for table, wait_s in (("certificates", certificate_wait_s), ("tokens", TOKEN_LIFE_MAX_S)):
+                cutoff_name, waited_name = f"{table}_cutoff_s", f"{table}_waited_s"
+                if self.setting(cutoff_name) is None:
+                    cutoff_s, waited_s = now_s, 0.0
+                else:
+                    cutoff_s = min(self.setting(cutoff_name), now_s)
+                    waited_s = self.setting(waited_name) + elapsed_s
+
+                if waited_s >= wait_s:
+                    self.execute(f"DELETE FROM {table} WHERE until_s < ?", cutoff_s)  # noqa: S608 - a constant
+                    cutoff_s, waited_s = now_s, 0.0
+                self.set_settings(**{cutoff_name: cutoff_s, waited_name: waited_s})

@@ -16,6 +16,7 @@ import io
 import logging
 import socket
 import socketserver
+import sqlite3
 import ssl
 import sys
 import threading
@@ -30,6 +31,7 @@ from edgewater.tls.enrollment_messages import (
     CertificateGrant,
     CertificateRefusal,
     EnrollRequest,
+    RedateRequest,
     RenewRequest,
     decode,
     encode,
@@ -147,11 +149,11 @@ class _CaRequestHandler(BaseHTTPRequestHandler):
         if self.path != "/authorities":
             self.send_error(HTTPStatus.NOT_FOUND)
             return
-        self._respond(HTTPStatus.OK, CertificateGrant("", self.server.authority.authorities, ""))
+        self._respond(HTTPStatus.OK, CertificateGrant("", self.server.authority.pinned_authorities, ""))
 
     def do_POST(self) -> None:
         """Handle an enrollment or renewal request."""
-        actions = {"/enrol": self._enroll, "/renew": self._renew}
+        actions = {"/enrol": self._enroll, "/renew": self._renew, "/redate": self._redate}
         if self.path not in actions:
             self.send_error(HTTPStatus.NOT_FOUND)
             return
@@ -191,7 +193,18 @@ class _CaRequestHandler(BaseHTTPRequestHandler):
         certificate = self.connection.getpeercert(binary_form=True)
         if certificate is None:
             raise RejectError("present the certificate that is to be renewed")
-        return self.server.authority.renew(certificate, decode(body, RenewRequest).trusts, int(time.time()))
+
+        now_s = int(time.time())
+        granted = self.server.authority.renew(certificate, decode(body, RenewRequest).trusts, now_s)
+        try:
+            self.server.authority.record_contact(now_s)
+        except sqlite3.OperationalError as error:  # A full disk must not hold back the revocation lists.
+            log.warning("the time of the last renewal request cannot be stored: %s", error)
+        return granted
+
+    def _redate(self, body: bytes) -> CertificateGrant:
+        message = decode(body, RedateRequest)
+        return self.server.authority.redate(message.name, message.certificate, int(time.time()))
 
     def send_error(self, code: int, message: str | None = None, explain: str | None = None) -> None:
         """Send the error as a JSON message instead of an HTML page."""

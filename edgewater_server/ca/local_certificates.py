@@ -56,6 +56,8 @@ class CertificateFolders:
         make_folder(folder)
         if not (folder / KEY).exists() or self._has_revoked_key(folder):
             replace_file(folder / KEY, generate_key())
+
+        self._authority.repair_dates(now_s)
         with self._store.transaction():
             granted = self._authority.issue(name, hosts, derive_public_key((folder / KEY).read_text("utf-8")), now_s)
             self._store.execute(
@@ -71,6 +73,10 @@ class CertificateFolders:
     def needs_certificate(self, name: str, hosts: Sequence[str], folder: Path) -> bool:
         """Return True unless `folder` has a certificate for `hosts` that has not been revoked."""
         return self.hosts(folder) != hosts or self._is_revoked(name, folder)
+
+    def can_replace(self, folder: Path, now_s: int) -> bool:
+        """Return False if a running server must keep the certificate in `folder`, because the CA seems expired."""
+        return not (self.has_issued(folder) and self._authority.describe_expiry(now_s))
 
     def _is_revoked(self, name: str, folder: Path) -> bool:
         pem = _read_text_or_empty(folder / CERTIFICATE)
@@ -89,7 +95,10 @@ class CertificateFolders:
 
     def refresh(self, now_s: int, *, report_revoked: bool = False) -> list[str]:
         """Update all folders whose certificate is not revoked, and return an error message for each one that failed."""
-        problems = []
+        self._authority.repair_dates(now_s)
+        expiry = self._authority.describe_expiry(now_s)
+        problems = [expiry] if expiry else []
+
         rows = self._store.execute("SELECT path, name, reload, stale FROM folders ORDER BY path")
         for path, name, reload, stale in rows:
             try:

@@ -52,9 +52,12 @@ class CertificateRecord:
 
 
 def is_renewal_due(certificate: CertificateRecord, signing: int, now_s: float) -> bool:
-    """Return True if the certificate is old enough to renew, or was not signed by the CA number `signing`."""
+    """Return True if the certificate is old enough to renew, is not valid yet, or is not from the CA `signing`."""
+    if certificate.authority != signing or now_s < certificate.from_s:
+        return True
+
     life_s = certificate.until_s - certificate.from_s
-    return certificate.authority != signing or now_s >= certificate.from_s + RENEWAL_FRACTION * life_s
+    return now_s >= certificate.from_s + RENEWAL_FRACTION * life_s
 
 
 def certificates_in_use(certificates: Iterable[CertificateRecord], now_s: float) -> list[CertificateRecord]:

@@ -3,7 +3,7 @@
 It is always signed by the oldest trusted CA, because every client trusts that one and tokens pin it.
 
 Its files need no backup. They are recreated at each start, after two thirds of the certificate's lifetime, and whenever
-the CAs or this machine's addresses change.
+the CAs or this machine's addresses change, or the clock goes back to before the certificate's start.
 """
 
 from __future__ import annotations
@@ -36,8 +36,9 @@ class CaServerCertificate:
         self._folder = authority.directory / "server"
         self._lock = threading.Lock()
         self._context: ssl.SSLContext | None = None
-        self._issued_for: tuple[list[int], Sequence[str]] = ([], ())
+        self._issued_for: tuple[str, Sequence[str]] = ("", ())
         self._next_check_s = self._due_s = 0.0
+        self._from_s = self._until_s = 0
 
     def context(self) -> ssl.SSLContext:
         """Return the TLS context for the next connection, renewing the certificate first if necessary."""
@@ -45,20 +46,23 @@ class CaServerCertificate:
             now_s = time.monotonic()
             if self._context is None or now_s >= self._next_check_s:
                 self._next_check_s = now_s + CHECK_INTERVAL_S
-                current = (self._authority.trusted, self._hosts())
-                if self._context is None or current != self._issued_for or time.time() >= self._due_s:
-                    self._context = self._create_context(*current)
+                hosts = self._hosts()
+                current = (self._authority.authorities, hosts)
+                is_due = not self._from_s <= time.time() < self._due_s
+                if self._context is None or current != self._issued_for or is_due:
+                    self._context = self._create_context(hosts)
                     self._issued_for = current
             return self._context
 
-    def _create_context(self, trusted: Sequence[int], hosts: Sequence[str]) -> ssl.SSLContext:
+    def _create_context(self, hosts: Sequence[str]) -> ssl.SSLContext:
         make_folder(self._folder)
         key = generate_key()
         now_s = int(time.time())
-        issued = self._authority.signer(trusted[0]).issue(CA_SERVICE, hosts, derive_public_key(key), now_s, LIFE_S)
-        self._due_s = issued.from_s + RENEWAL_FRACTION * (issued.until_s - issued.from_s)
+        signer = self._authority.signer(self._authority.trusted[0])
+        issued = signer.issue(CA_SERVICE, hosts, derive_public_key(key), now_s, LIFE_S, self._until_s)
         replace_file(self._folder / KEY, key)
         replace_file(self._folder / CERTIFICATE, issued.pem)
+
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         # Disable session resumption, which would skip verifying the client's certificate again.
@@ -68,4 +72,7 @@ class CaServerCertificate:
         context.load_verify_locations(cadata=self._authority.authorities)
         # Clients that enroll have no certificate yet. A certificate that is presented is still verified.
         context.verify_mode = ssl.CERT_OPTIONAL
+
+        self._from_s, self._until_s = issued.from_s, issued.until_s
+        self._due_s = issued.from_s + RENEWAL_FRACTION * (issued.until_s - issued.from_s)
         return context

@@ -3,12 +3,15 @@
 Guarantees: all state is in the database, so the process can be killed at any time.
 
 Limits: the folders are refreshed every REFRESH_INTERVAL_S, or 20 times per certificate lifetime if that is more often.
+A jump of the clock by more than that causes a refresh at once.
 """
 
 from __future__ import annotations
 
 import logging
+import math
 import socket
+import sqlite3
 import threading
 import time
 from pathlib import Path
@@ -30,6 +33,7 @@ from .subject_names import check_host
 __all__ = ["run"]
 
 REFRESH_INTERVAL_S = 60.0
+CLEANUP_INTERVAL_S = 3600.0
 _STATUS_INTERVAL_S = 0.5
 _WILDCARD_ADDRESSES = ("0.0.0.0", "::", "")  # noqa: S104 - compared with, not bound to
 
@@ -70,11 +74,19 @@ def _refresh_until_stopped(
 ) -> None:
     folders = CertificateFolders(authority)
     interval_s = min(REFRESH_INTERVAL_S, int(authority.store.setting("life_s")) / 20)
-    next_refresh_s = 0.0
+    refreshed_s = -math.inf
+    cleaned_s = time.monotonic()
     problems: list[str] = []
     while not stopping.wait(_STATUS_INTERVAL_S):
-        if time.monotonic() >= next_refresh_s:
-            next_refresh_s = time.monotonic() + interval_s
+        if (elapsed_s := time.monotonic() - cleaned_s) >= CLEANUP_INTERVAL_S:
+            cleaned_s += elapsed_s
+            try:
+                authority.store.delete_expired(int(time.time()), elapsed_s)
+            except sqlite3.OperationalError as error:
+                log.warning("expired certificates and tokens stay on record for now: %s", error)
+
+        if abs(time.time() - refreshed_s) >= interval_s:
+            refreshed_s = time.time()
             previous_problems = problems
             problems = folders.refresh(int(time.time()), report_revoked=True)
             for problem in problems:

@@ -6,7 +6,9 @@ from dataclasses import dataclass
 
 from edgewater.settings.loading import setting
 
-__all__ = ["CaSettings"]
+__all__ = ["TOKEN_LIFE_MAX_S", "CaSettings"]
+
+TOKEN_LIFE_MAX_S = 30 * 24 * 3600
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -2,6 +2,8 @@
 
 This is the only module of the CA that imports `cryptography`. All keys are EC P-256. A device's certificate is valid
 for client authentication only. A certificate with host names is also valid for servers.
+
+CAs and revocation lists are valid from 1970 on, so that one that was signed by a clock that is ahead locks nobody out.
 """
 
 from __future__ import annotations
@@ -26,7 +28,8 @@ from cryptography.hazmat.primitives.serialization import (
 )
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from edgewater.errors import DecodeError
+from edgewater.errors import DecodeError, StopError
+from edgewater.system.clock import format_utc_minute
 from edgewater.tls.certificate_names import AUTHORITY_PREFIX
 
 __all__ = [
@@ -39,13 +42,14 @@ __all__ = [
     "generate_ca",
     "generate_key",
     "parse_certificate",
+    "read_revocation_list_date",
 ]
 
 NAME_CHARACTERS_MAX = 64
 _BACKDATED_S_MAX = 300
 """Certificates are backdated by up to this much, because a new device's clock may be behind."""
 _SERVER_BACKDATED_S_MAX = 2 * 24 * 3600
-"""Devices check the certificates of servers and CAs by their own clock, so a new one must not lock a late clock out."""
+"""Devices check the certificates of servers by their own clock, so a new one must not lock a late clock out."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,6 +94,11 @@ def parse_certificate(der: bytes) -> PresentedCertificate:
     )
 
 
+def read_revocation_list_date(pem: str) -> int:
+    """Return the time from which the first revocation list in `pem` is valid."""
+    return int(x509.load_pem_x509_crl(pem.encode()).last_update_utc.timestamp())
+
+
 def generate_key() -> str:
     """Generate a private key and return it as PEM."""
     key = ec.generate_private_key(ec.SECP256R1())
@@ -126,11 +135,15 @@ def generate_ca(now_s: int, life_s: int) -> tuple[str, IssuedCertificate]:
     key = ec.generate_private_key(ec.SECP256R1())
     # Revocation lists are looked up by their issuer's name, so each CA needs a unique name.
     subject = _to_x509_name(f"{AUTHORITY_PREFIX}{secrets.token_hex(4)}")
-    certificate = _certificate_builder(subject, subject, key.public_key(), now_s, life_s, _SERVER_BACKDATED_S_MAX)
+    key_pem = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
+    return key_pem, _sign_ca_certificate(key, subject, now_s + life_s)
+
+
+def _sign_ca_certificate(key: ec.EllipticCurvePrivateKey, subject: x509.Name, until_s: int) -> IssuedCertificate:
+    certificate = _certificate_builder(subject, subject, key.public_key(), 0, until_s)
     certificate = certificate.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
     certificate = certificate.add_extension(_key_usage(authority=True), critical=True)
-    signed = certificate.sign(key, hashes.SHA256())
-    return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode(), _to_issued_certificate(signed)
+    return _to_issued_certificate(certificate.sign(key, hashes.SHA256()))
 
 
 class CertificateSigner:
@@ -154,14 +167,38 @@ class CertificateSigner:
     def _expires_at_s(self) -> int:
         return int(self._certificate.not_valid_after_utc.timestamp())
 
-    def issue(self, name: str, hosts: Sequence[str], public_key: bytes, now_s: int, life_s: int) -> IssuedCertificate:
-        """Issue a client certificate for `name`, also valid for a server at `hosts`. It never outlives this CA."""
-        key = _load_public_key(public_key)
-        life_s = min(life_s, self._expires_at_s - now_s)
-        backdated_s_max = _SERVER_BACKDATED_S_MAX if hosts else _BACKDATED_S_MAX
-        certificate = _certificate_builder(
-            _to_x509_name(name), self._certificate.subject, key, now_s, life_s, backdated_s_max
+    def backdate_own_certificate(self) -> str:
+        """Return a CA certificate (PEM) that is valid from 1970 on, and otherwise interchangeable with this one."""
+        return _sign_ca_certificate(self._key, self._certificate.subject, self._expires_at_s).pem
+
+    def describe_expiry(self, now_s: int) -> str:
+        """Return a message if this CA has expired, or ""."""
+        if now_s < self._expires_at_s:
+            return ""
+        return (
+            f"by this machine's clock, the CA expired on {format_utc_minute(self._expires_at_s)}; set the clock, or if "
+            "it is right, run `edgewater ca rotate --force` three times and give each device a new token"
         )
+
+    def issue(
+        self, name: str, hosts: Sequence[str], public_key: bytes, now_s: int, life_s: int, previous_until_s: int = 0
+    ) -> IssuedCertificate:
+        """Issue a client certificate for `name`, also valid for a server at `hosts`. It never outlives this CA.
+
+        Nor does it end before the certificate that it replaces. If that one ends later than `life_s` from now, either
+        the clock was ahead then or it is behind now. The new certificate is valid in both cases.
+
+        Raise StopError if this CA has expired.
+        """
+        if problem := self.describe_expiry(now_s):
+            raise StopError(problem)
+
+        until_s = min(max(now_s + life_s, previous_until_s), self._expires_at_s)
+        backdated_s_max = _SERVER_BACKDATED_S_MAX if hosts else _BACKDATED_S_MAX
+        from_s = now_s - min(backdated_s_max, (until_s - now_s) // 10)
+        key = _load_public_key(public_key)
+        certificate = _certificate_builder(_to_x509_name(name), self._certificate.subject, key, from_s, until_s)
+
         usages = [ExtendedKeyUsageOID.CLIENT_AUTH]
         if hosts:
             usages.append(ExtendedKeyUsageOID.SERVER_AUTH)
@@ -191,7 +228,7 @@ class CertificateSigner:
         ]
         builder = x509.CertificateRevocationListBuilder(
             self._certificate.subject,
-            _to_datetime(now_s),
+            _to_datetime(0),
             _to_datetime(max(self._expires_at_s, now_s + 1)),
             revoked_certificates=entries,
         )
@@ -204,13 +241,12 @@ class CertificateSigner:
 
 
 def _certificate_builder(
-    subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePublicKey, now_s: int, life_s: int, backdated_s_max: int
+    subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePublicKey, from_s: int, until_s: int
 ) -> x509.CertificateBuilder:
-    backdated_s = min(backdated_s_max, life_s // 10)
     return (
         x509.CertificateBuilder(issuer, subject, key, x509.random_serial_number())
-        .not_valid_before(_to_datetime(now_s - backdated_s))
-        .not_valid_after(_to_datetime(now_s + life_s))
+        .not_valid_before(_to_datetime(from_s))
+        .not_valid_after(_to_datetime(until_s))
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
     )
 

@@ -21,7 +21,7 @@ from edgewater.text.plurals import count_of
 from edgewater.tls.certificate_names import is_user
 from edgewater.tls.enrollment_messages import parse_ca_url
 from edgewater.tls.login_token import CONTROLLER_PORT, LoginToken
-from edgewater_server.ca.settings import CaSettings
+from edgewater_server.ca.settings import TOKEN_LIFE_MAX_S, CaSettings
 
 if TYPE_CHECKING:
     from edgewater_server.ca.authority import CertificateAuthority
@@ -37,7 +37,6 @@ JOIN_COMMAND_LIFETIME = "1d"
 _THIS_MACHINE = ("127.0.0.1", "::1", "localhost")
 _CERTIFICATE_LIFE_MIN_S = 10
 _CERTIFICATE_LIFE_MAX_S = 5 * 365 * 24 * 3600
-_TOKEN_LIFE_MAX_S = 30 * 24 * 3600
 
 
 def add_ca_commands(parser: argparse.ArgumentParser) -> None:
@@ -219,7 +218,7 @@ def _enroll(arguments: argparse.Namespace) -> int:
     from edgewater_server.ca.authority import CertificateAuthority
 
     life = arguments.life or (TOKEN_LIFETIME if arguments.name else JOIN_COMMAND_LIFETIME)
-    life_s = _parse_lifetime("life", life, 1, _TOKEN_LIFE_MAX_S)
+    life_s = _parse_lifetime("life", life, 1, TOKEN_LIFE_MAX_S)
     authority = CertificateAuthority(arguments.dir)
     if arguments.password:
         return _create_password(authority, arguments.name)

@@ -51,7 +51,7 @@ class RemoteAccess:
         self.refresh()
 
     def refresh(self) -> None:
-        """Issue a new certificate if this machine's addresses have changed, or if it is revoked or about to expire."""
+        """Issue a new certificate if this machine's addresses have changed, or if it is revoked or out of date."""
         if time.monotonic() < self._next_refresh_s:
             return
         self._next_refresh_s = time.monotonic() + REFRESH_INTERVAL_S
@@ -62,13 +62,17 @@ class RemoteAccess:
                 validate_hosts([*list_reachable_addresses(self._host), *machine_names(), *configured, *LOOPBACK_NAMES])
             )
         )
+
         folders = CertificateFolders(self._authority)
-        if (
-            folders.needs_certificate(CONSOLE_SERVICE, names, self._folder)
-            or read_certificate_info(self._folder).time_at_fraction(_RENEW_AT_FRACTION) < time.time()
-        ):
-            folders.issue(CONSOLE_SERVICE, names, self._folder, "", int(time.time()))
+        now_s = int(time.time())
+        is_due = folders.needs_certificate(CONSOLE_SERVICE, names, self._folder) or not self._is_current(now_s)
+        if is_due and folders.can_replace(self._folder, now_s):
+            folders.issue(CONSOLE_SERVICE, names, self._folder, "", now_s)
         self.names = names
+
+    def _is_current(self, now_s: int) -> bool:
+        certificate = read_certificate_info(self._folder)
+        return certificate.from_s <= now_s <= certificate.time_at_fraction(_RENEW_AT_FRACTION)
 
     def create_tls_context(self) -> ssl.SSLContext:
         """Return a server context that requests no client certificate, because users sign in with a password."""

@@ -113,9 +113,10 @@ class RemoteDeviceAccess:
         hosts = validate_hosts([*configured, *addresses, *machine_names(), "localhost", "127.0.0.1", "::1"])
         previous_address, self._address = self._address, (configured or addresses or [_LOOPBACK])[0]
         folders = CertificateFolders(self._authority)
+        now_s = int(time.time())
         for name, folder in self._servers.items():
-            if folders.needs_certificate(name, hosts, folder):
-                folders.issue(name, hosts, folder, "", int(time.time()))
+            if folders.needs_certificate(name, hosts, folder) and folders.can_replace(folder, now_s):
+                folders.issue(name, hosts, folder, "", now_s)
         return previous_address != self._address
 
     # While it runs

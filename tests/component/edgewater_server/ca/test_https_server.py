@@ -12,16 +12,22 @@ import threading
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
+from edge_agent.enrollment import client
+from edgewater.errors import RetryError
 from edgewater.tls.enrollment_messages import REQUEST_BYTES_MAX, EnrollRequest, encode
 from edgewater.tls.identity import client_context
+from edgewater_server.ca import server_certificate, x509
 from edgewater_server.ca.https_server import CaServer
+from edgewater_server.ca.local_certificates import CertificateFolders
 from edgewater_server.ca.server_certificate import CaServerCertificate
 from edgewater_server.ca.settings import CaSettings
 from edgewater_server.ca.x509 import generate_key
-from tests.support.fakes.identities import TestedAuthority, request_for
+from tests.support.fakes.identities import DAY_S, TestedAuthority, request_for
+from tests.support.required import requires
 from tests.support.wait import DEADLINE_S, until
 
 
@@ -82,6 +88,59 @@ def test_wrong_tokens_are_rate_limited_per_address_and_not_logged(
     )
     assert caplog.text.count("presented an unknown token") == 5
     assert str(token.secret) not in caplog.text
+
+
+def test_device_exchanges_a_certificate_from_the_future_unless_it_is_revoked(bench: Bench, tmp_path: Path) -> None:
+    bench.place.now_s += 365 * DAY_S
+    for name in ("pump-7", "stolen"):
+        folder = bench.place.identity(tmp_path / name, name)
+        (folder / "renewal.url").write_text(f"https://127.0.0.1:{bench.server.port}")
+    bench.place.authority.revoke("stolen", bench.place.now_s)
+    bench.place.authority.store.set_settings(contact_s=0)
+
+    assert client.renew(tmp_path / "pump-7").from_s < time.time()
+    assert bench.place.authority.store.setting("contact_s") > 0
+    with pytest.raises(RetryError):
+        client.renew(tmp_path / "stolen")
+    assert len(bench.place.authority.store.certificates("stolen")) == 1
+
+
+@pytest.mark.parametrize("days", [365, 20 * 365, -365])
+def test_server_is_accepted_once_its_clock_is_right_again(
+    bench: Bench, days: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(server_certificate, "CHECK_INTERVAL_S", 0)
+    wrong_clock = SimpleNamespace(time=lambda: time.time() + days * DAY_S, monotonic=time.monotonic)
+    monkeypatch.setattr(server_certificate, "time", wrong_clock)
+    with pytest.raises((ssl.SSLError, ConnectionError)):
+        bench.ask("/renew")
+
+    monkeypatch.setattr(server_certificate, "time", time)
+    assert bench.enrol(bench.place.token("pump-7").secret) == 200
+
+
+@pytest.mark.parametrize(("created_days", "repaired_days"), [(365, 0), (-10, -365)])
+def test_ca_of_an_earlier_release_is_backdated_and_keeps_its_tokens(
+    bench: Bench, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, created_days: int, repaired_days: int
+) -> None:
+    requires("openssl")
+    authority, now_s = bench.place.authority, bench.place.now_s
+    to_datetime = x509._to_datetime
+    with monkeypatch.context() as earlier_release:  # It wrote its clock's time where today's writes 1970.
+        earlier_release.setattr(x509, "_to_datetime", lambda at_s: to_datetime(at_s or now_s + created_days * DAY_S))
+        authority.store.execute(
+            "UPDATE authorities SET certificate = ?", authority.signer(1).backdate_own_certificate()
+        )
+        authority.update_revocation_lists(now_s)
+    url = f"https://127.0.0.1:{bench.server.port}"
+    token = authority.create_token("pump-7", (), url, 3600, now_s)
+
+    assert CertificateFolders(authority).refresh(now_s + repaired_days * DAY_S) == []
+
+    if created_days > 0:  # No device accepts the certificate that the first token pins.
+        token = authority.create_token("pump-7", (), url, 3600, now_s)
+    assert client.enroll(token.text(), tmp_path / "pump") == client.renew(tmp_path / "pump")
+    assert x509.read_revocation_list_date(authority.revoked) == 0
 
 
 def test_renewal_requires_a_client_certificate_from_this_ca(bench: Bench, tmp_path: Path) -> None:
