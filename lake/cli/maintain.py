@@ -15,7 +15,7 @@ import time
 
 from edgewater.errors import EdgewaterError, FencedError, RejectError, RetryError, SettingsError
 from edgewater.system.allocators import get_allocator_variables
-from edgewater.system.clock import SystemClock
+from edgewater.system.clock import SystemClock, format_utc_minute
 from edgewater.text.escaping import escape_lines, escape_text
 from edgewater.text.plurals import count_of
 from lake.cli.shared_options import add_command, open_selected_commits
@@ -30,7 +30,9 @@ Workers do this automatically. If a running worker holds the leader lease, this 
 Compaction merges small files into larger ones, sorted by device and time, and merges partial rows with the same key.
 The hours of readings_1h are stored.
 Rows older than --retention are deleted. So are files that no snapshot of the last hour needs, and files of
-transactions that never committed."""
+transactions that never committed.
+After the clock has jumped, or nothing has run, for more than four days, retention leaves out that time for a week, or
+until --confirm-clock."""
 
 
 def add_maintain_command(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
@@ -51,6 +53,20 @@ def add_maintain_command(commands: argparse._SubParsersAction[argparse.ArgumentP
     parser.add_argument(
         "--share", type=float, default=SHARE, metavar="X", help="fraction of the time to work; default: %(default)s"
     )
+    parser.add_argument(
+        "--confirm-clock",
+        action="store_true",
+        help="record that this machine's clock is right, so that nothing waits after a jump; exit unless --once or "
+        "--retention is given",
+    )
+
+
+def _confirm_clock(arguments: argparse.Namespace) -> None:
+    from lake.maintenance.clock_watch import confirm_clock
+
+    with open_selected_commits(arguments) as commits:
+        confirm_clock(commits)
+    print(f"confirmed that it is {format_utc_minute(time.time())}", flush=True)
 
 
 def _run_maintain(arguments: argparse.Namespace) -> None:
@@ -66,6 +82,11 @@ def _run_maintain(arguments: argparse.Namespace) -> None:
     if not 0 < arguments.share <= 1:
         raise SettingsError(f"--share {arguments.share:g} is out of range; give a fraction above 0 and at most 1")
     retention_s = parse_retention(arguments.retention)
+    if arguments.confirm_clock:
+        _confirm_clock(arguments)
+        if not (arguments.once or retention_s):
+            return
+
     throttle = MaintenanceThrottle(1.0 if arguments.once else arguments.share, SystemClock(), time.sleep)
     with open_selected_commits(arguments) as commits:
         maintenance = Maintenance(commits, retention_s)

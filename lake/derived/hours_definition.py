@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 __all__ = [
     "HOURS_SQL",
     "find_expired_hours_end",
+    "find_minutes_cutoff",
     "find_pending_hours",
     "hours_outlive_minutes",
     "is_hours_name_taken",
@@ -59,6 +60,10 @@ def find_pending_hours(snapshot: InternalSnapshot) -> Region:
 
 def find_expired_hours_end(snapshot: InternalSnapshot) -> int:
     """Return the time before which an hour may have lost minutes to retention, so that it does not follow them."""
-    store = snapshot.progress
-    cutoffs = [store.read_retention(table).cutoff for table in (MINUTES, snapshot.get_source(MINUTES))]
-    return max(*cutoffs, (store.read_progress(STORED_HOURS) or Progress()).horizon)
+    progress = snapshot.progress.read_progress(STORED_HOURS) or Progress()
+    return max(find_minutes_cutoff(snapshot), progress.horizon)
+
+
+def find_minutes_cutoff(snapshot: InternalSnapshot) -> int:
+    """Return the time before which retention may have deleted minutes, or the readings that they are a view of."""
+    return max(snapshot.progress.read_retention(table).cutoff for table in (MINUTES, snapshot.get_source(MINUTES)))

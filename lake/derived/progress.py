@@ -77,6 +77,7 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         provisional: Results that include uncommitted rows, which a power loss could take back.
         failed: Results whose refresh raised `error`.
         horizon: Results before this time are frozen. For a final table, they are written.
+        written_ahead: The windows after a final table's horizon that it wrote while the clock was ahead.
         keep_from: For every table that is read, the time from which retention must keep its rows.
         incomplete: Frozen results that may lack rows, because retention deleted them before they were applied.
         ignored: The times of input rows that changed when their results were already frozen.
@@ -101,6 +102,7 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     failed: Region = ()
     error: str = ""
     horizon: int = BEFORE_ALL
+    written_ahead: Region = ()
     keep_from: dict[str, int] = {}
     incomplete: Region = ()
     ignored: Region = ()
@@ -115,11 +117,13 @@ class Retention(msgspec.Struct, frozen=True, omit_defaults=True):
     """A table's maximum age (None if rows are kept), and the time before which rows may have been deleted.
 
     `transaction` is the one that recorded them. It is not part of the stored state.
+    `is_clock_checked` says that the cutoff left out jumps of the clock, which those of earlier releases did not.
     """
 
     age_s: int | None = None
     cutoff: int = BEFORE_ALL
     transaction: int = 0
+    is_clock_checked: bool = False
 
 
 class Wait(msgspec.Struct, frozen=True, omit_defaults=True):

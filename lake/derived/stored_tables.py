@@ -26,6 +26,7 @@ from lake.derived.frozen_results import (
     find_unapplied_changes,
     has_results,
 )
+from lake.derived.future_horizons import find_frozen_end, find_reopening_range, lower_horizon
 from lake.derived.horizons import (
     find_horizon,
     find_keep_from,
@@ -72,6 +73,10 @@ class EngineContext:
     clock: Clock
     retention_s: Mapping[str, int]
     limits: QueryLimits
+
+    def read_trusted_time(self) -> int:
+        """Return the time by which results may be frozen."""
+        return self.lake.coordinator.find_trusted_time(self.clock.time_us())
 
 
 class StoredTable:
@@ -169,6 +174,7 @@ class _Refresh:
         return True
 
     def compute_with_plan(self, plan: Plan, retentions: Mapping[str, Retention], cuts: list[int]) -> None:
+        self._lower_future_horizon(plan, retentions)
         if has_outdated_carry(plan, self.progress, self._snapshot.journal, retentions):
             self._choose_carry_again(plan, retentions)
         if self.progress.definition != plan.fingerprint:
@@ -185,13 +191,23 @@ class _Refresh:
         if self._replacement or not self.progress.failed:  # A query that has never worked pins no column.
             self.progress = replace(self.progress, readings=plan.readings)
         self.progress = replace(self.progress, provisional=clip_region(provisional, self.progress.horizon))
-        now_us = self._context.clock.time_us()
+        now_us = self._context.read_trusted_time()
         cutoffs = {table: find_next_cutoff(item.age_s, now_us) for table, item in retentions.items() if item.age_s}
         horizon = find_horizon(plan, cutoffs)
         if horizon > self.progress.horizon and self._is_finished_before(plan, horizon):
             self._move_horizon(self._slice(plan), retentions, horizon)
         elif self._keeps_too_much(plan, retentions):
             self._move_horizon(self._slice(plan), retentions, self.progress.horizon)
+
+    def _lower_future_horizon(self, plan: Plan, retentions: Mapping[str, Retention]) -> None:
+        allowed = find_reopening_range(plan, self.progress.horizon, retentions, self._context.clock.time_us())
+        if allowed is None:
+            return
+
+        horizon = max(allowed.start, find_frozen_end(self._slice(plan), self._entry.name, self.progress.horizon))
+        if horizon <= allowed.end:
+            progress = lower_horizon(plan, self.progress, retentions, horizon)
+            self.progress = replace(progress, invalid=clip_region(EVERYTHING, horizon))
 
     def _refresh_rows_without_zone(self, plan: Plan, cuts: list[int]) -> None:
         """Change to a full refresh, which such rows need. That is possible while no input has a retention."""
@@ -285,7 +301,7 @@ class _Refresh:
         lost = clip_region(merge_spans((*progress.invalid, *progress.failed)), progress.horizon, horizon)
         self._carry = {}  # Deleted rows may lie between the carried ones and the remaining ones.
         if progress.columns and any(scan.neighbors for scan in plan.scans):
-            end = self._slice(plan).find_last_dependent(retentions, self._context.clock.time_us())
+            end = self._slice(plan).find_last_dependent(retentions, self._context.read_trusted_time())
             lost = (Span(progress.horizon, max(horizon + 1, end)),)
         if not progress.columns and not self._snapshot.progress.is_overtaken(self._entry.name):
             lost = ()  # A new table starts with the first window that retention has not touched.

@@ -33,7 +33,7 @@ class ErasedHistoryCleaner:
         """Delete the history if that is due, and return a description. Otherwise return None."""
         context = self._context
         coordinator = context.coordinator
-        now_us = coordinator.time_us()
+        now_us = coordinator.find_vacuum_time(coordinator.time_us())
         erasure = coordinator.poll_state(lambda log_state: self._find_due_erasure(log_state, now_us))
         if erasure is None or self._snapshot is None or not coordinator.try_acquire_lease():
             return None
@@ -54,6 +54,9 @@ class ErasedHistoryCleaner:
         erasure = log_state.chains.get(TOMBSTONES_POSITION)
         if erasure is None or erasure.offset == HISTORY_DELETED or erasure.transaction > log_state.published_through:
             return None
+        cached = self._snapshot
+        if cached is not None and cached.at_us > log_state.clock_us:  # The log's clock has been set back.
+            self._snapshot = None
         if self._snapshot is None or self._snapshot.through < erasure.transaction:
             snapshots = log_state.publications
             self._snapshot = next(snapshot for snapshot in snapshots if snapshot.through >= erasure.transaction)

@@ -29,6 +29,8 @@ __all__ = ["DELETES_MAX", "IDLE_INTERVAL_S", "INTERVAL_S", "Vacuum"]
 DELETES_MAX = 2000
 INTERVAL_S = 60.0
 IDLE_INTERVAL_S = 600.0
+_HEARTBEAT_US = 6 * 3_600_000_000
+"""An idle lake gets a record this often, so that the time in which it ran does not look like a jump after a restart."""
 
 
 class Vacuum:
@@ -111,20 +113,26 @@ class Vacuum:
         }
         folders = [paths.STATES, *(paths.table_folder(table) for table in sorted(tables))]
         file_paths = [f"{folder}/{name}" for folder in folders for name in context.storage.list(folder)]
-        now_us = context.clock.time_us()
+        now_us = context.coordinator.find_vacuum_time(context.clock.time_us())
         return context.coordinator.poll_state(lambda log_state: plan_vacuum(log_state, file_paths, now_us))
 
     def advance_idle_clock(self) -> str | None:
-        """Commit an empty transaction if an idle lake's clock must advance before files can be deleted.
+        """Commit an empty transaction if an idle lake's clock must advance before files can be deleted, or is old.
 
         This lets removed files expire, and gives orphans a known age. Return a description, or None if it was not
         needed.
         """
         context = self._context
         now_us = context.coordinator.time_us()
+        own_us = context.clock.time_us()
+        jumped_us = own_us - context.coordinator.find_vacuum_time(own_us)
 
         def is_waiting_for_clock(log_state: LogState) -> bool:
-            oldest_us = now_us - log_state.parameters.snapshots_kept_s * 1_000_000
+            recorded_us = log_state.clock_history.latest_us
+            if recorded_us and abs(own_us - recorded_us) > _HEARTBEAT_US:
+                return True
+
+            oldest_us = now_us - jumped_us - log_state.parameters.snapshots_kept_s * 1_000_000
             removed = any(next(iter(file_paths.values())) < oldest_us for file_paths in log_state.removed.values())
             return removed or (self._has_undated_files and log_state.clock_us < now_us - round(INTERVAL_S * 1_000_000))
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from edgewater.errors import EdgewaterError, FencedError, RejectError
 from edgewater.protocol.streams import READINGS
-from lake.derived.hours_definition import find_expired_hours_end, find_pending_hours
+from lake.derived.hours_definition import find_minutes_cutoff, find_pending_hours
 from lake.derived.plan import HOUR_US
 from lake.derived.progress import REFRESH, Progress, Retention
 from lake.maintenance.file_replacement import MaintenanceContext
@@ -71,16 +71,19 @@ class HourlyRollup:
             return cutoff_us
         if self._has_failed:
             age_us = (self.find_age(table) or 0) * 1_000_000
-            return min(cutoff_us, self._context.clock.time_us() - age_us - age_us // 4)
+            now_us = self._context.coordinator.find_trusted_time(self._context.clock.time_us())
+            return min(cutoff_us, now_us - age_us - age_us // 4)
+        self.request_refresh()
+        return None
+
+    def request_refresh(self) -> None:
         self._check_s = float("-inf")
         self._refreshed_s = None
-        return None
 
     def notice_expiry(self, table: str) -> None:
         """Freeze the hours at once if retention has deleted their input, so that no refresh can compute them again."""
         if self._outlives(table) and not self._has_failed:
-            self._check_s = float("-inf")
-            self._refreshed_s = None
+            self.request_refresh()
 
     def step(self) -> str | None:
         """Refresh a part of the table if that is due, and describe it. Raise RejectError or RetryError on failure."""
@@ -146,7 +149,7 @@ class HourlyRollup:
 
         retentions = {}
         if self._outlives(source := snapshot.get_source(MINUTES)):
-            retentions[source] = Retention(cutoff=find_expired_hours_end(snapshot))
+            retentions[source] = Retention(cutoff=find_minutes_cutoff(snapshot))
         limits = QueryLimits(memory_bytes=self._context.policy.memory_bytes, threads=1)
         context = EngineContext(self._lake, self._context.clock, {}, limits)
         entry = CatalogEntry(name=STORED_HOURS, job="", job_name="", kind="stored")

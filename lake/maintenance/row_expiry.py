@@ -7,6 +7,8 @@ meaningless.
 Derived tables delay the cutoff until they have frozen the results of those rows (see
 `lake.derived.retention_waits`). For them, each table's age and cutoff are recorded in the transaction log.
 
+Ages are measured by the trusted time, which leaves out jumps of the clock (see `transaction_log/clock_jumps.py`).
+
 Each change is a transaction. Its staging id (`staging`) identifies it before the commit and names its new file.
 
 Limits: one commit removes at most `REMOVES_MAX` files. A table is checked every minute, or every hundredth of its
@@ -19,13 +21,16 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, NamedTuple
 
+from msgspec.structs import replace
+
 from edgewater.errors import FencedError, RejectError
 from edgewater.protocol.streams import READINGS
 from edgewater.system.crash_points import crash_point
+from edgewater.system.notices import Notice
 from edgewater.text.plurals import count_of
 from lake.derived.catalog import CATALOG_POSITION
-from lake.derived.progress import Retention
 from lake.derived.retention_waits import describe_waits, limit_cutoff
+from lake.maintenance.clock_watch import ClockWatch
 from lake.maintenance.compaction_plan import FileStats
 from lake.maintenance.file_merging import MergeInput, count_expired_rows
 from lake.maintenance.file_replacement import MaintenanceContext
@@ -65,6 +70,8 @@ class RetentionEnforcer:
         self._report_s = float("-inf")
         self._context = context
         self._hours = hours
+        self._clock_watch = ClockWatch(context, lake)
+        self._wait_notices: list[Notice] = []
         self._due_s: dict[str, float] = {}
         self._recorded: set[str] = set()
         self._straddling_files: deque[tuple[str, FileStats, int]] = deque()
@@ -73,11 +80,12 @@ class RetentionEnforcer:
         """Delete some expired rows. Return a description, or None if there is nothing to delete now."""
         context = self._context
         now_s = context.clock.monotonic_s()
-        now_us = context.clock.time_us()
+        self._follow_clock()
+        now_us = self._read_trusted_time()
         self._record_ages()
         if not context.policy.may_expire():
             return None
-        if context.report.notices and now_s >= self._report_s:
+        if self._wait_notices and now_s >= self._report_s:
             self._report_waits()
         for view in context.tables.list_tables():
             age_s = self._hours.find_age(view.name)
@@ -105,6 +113,15 @@ class RetentionEnforcer:
                 return description
         return None
 
+    def _follow_clock(self) -> None:
+        if self._clock_watch.step():
+            self._due_s.clear()
+            self._hours.request_refresh()
+        self._context.report.notices = [*self._clock_watch.notices, *self._wait_notices]
+
+    def _read_trusted_time(self) -> int:
+        return self._context.coordinator.find_trusted_time(self._context.clock.time_us())
+
     def _request_permit(self, table: str) -> _Permit | None:
         """Return how far the readers of `table` allow its rows to be deleted, or None if that is not known yet."""
         snapshot = self._lake.snapshot(merged=False)
@@ -115,7 +132,7 @@ class RetentionEnforcer:
         age_s = self._hours.find_age(table)
         if age_s is None or table not in self._recorded:
             return None
-        limit = limit_cutoff(snapshot, table, age_s, self._context.clock.time_us())
+        limit = limit_cutoff(snapshot, table, age_s, self._read_trusted_time())
         if limit.updates and not self._commit_states(limit.updates):
             return None
         if limit.updates or store.list_awaited(table):
@@ -127,10 +144,11 @@ class RetentionEnforcer:
     def _report_waits(self) -> None:
         context = self._context
         snapshot = self._lake.snapshot(held=False, merged=False)
-        now_us = context.clock.time_us()
-        context.report.notices = [
+        now_us = self._read_trusted_time()
+        self._wait_notices = [
             notice for entry in snapshot.catalog for notice in describe_waits(snapshot, entry, now_us)
         ]
+        context.report.notices = [*self._clock_watch.notices, *self._wait_notices]
         self._report_s = context.clock.monotonic_s() + _WAITING_INTERVAL_S
 
     def _check_minute_view(self, table: str, now_s: float) -> None:
@@ -162,7 +180,7 @@ class RetentionEnforcer:
             return
         # With another age, every job gets its full time again.
         links = [store.update_wait(reader, table, None) for reader in store.list_awaited(table)]
-        if self._commit_states([*links, store.update_retention(table, Retention(age_s, recorded.cutoff))]):
+        if self._commit_states([*links, store.update_retention(table, replace(recorded, age_s=age_s))]):
             self._recorded.add(table)
 
     def _commit_states(self, links: list[PositionUpdate]) -> bool:
@@ -184,7 +202,9 @@ class RetentionEnforcer:
         context = self._context
         self._check_minute_view(table, context.clock.monotonic_s())
         store = context.read_progress()
-        retention = Retention(self._hours.find_age(table), max(permit.cutoff_us, store.read_retention(table).cutoff))
+        retention = replace(store.read_retention(table), age_s=self._hours.find_age(table))
+        if permit.cutoff_us >= retention.cutoff:
+            retention = replace(retention, cutoff=permit.cutoff_us, is_clock_checked=True)
         link = store.update_retention(table, retention)
         self._hours.notice_expiry(table)
         return context.commit_replacement(

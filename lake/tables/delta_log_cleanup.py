@@ -16,6 +16,7 @@ from collections.abc import Iterable, Mapping
 
 from lake.stores.paths import parse_record_numbers
 from lake.stores.storage import Storage
+from lake.transaction_log.clock_jumps import GAP_US_MAX
 
 __all__ = ["find_expired_log_files", "find_log_files_before", "parse_checkpoint_versions", "read_modification_times"]
 
@@ -44,10 +45,20 @@ def find_expired_log_files(written: Mapping[str, int], checkpoint: int, kept_s: 
     if now is None:
         return []  # Another process has advanced and deleted it.
     # The version before the first recent one was current until that one was written.
-    recent = [name for name, written_at in written.items() if written_at > now - kept_s * 1_000_000_000]
-    first = min(parse_record_numbers(recent), default=checkpoint + 1)
+    kept_ns = kept_s * 1_000_000_000
+    first = _find_first_recent(written, now - kept_ns)
+    previous = written.get(f"{first - 1:020d}.json", now)
+    if now - previous > GAP_US_MAX * 1000:  # The clock may have jumped, and then the snapshots before it are kept.
+        first = _find_first_recent(written, previous - kept_ns)
+
     oldest_needed = max((number for number in parse_checkpoint_versions(written) if number < first), default=0)
     return find_log_files_before(written, oldest_needed)
+
+
+def _find_first_recent(written: Mapping[str, int], since_ns: int) -> int:
+    """Return the version after the last old one. An earlier version is old too, even if its clock was ahead."""
+    old = [name for name, written_at in written.items() if written_at <= since_ns]
+    return max(parse_record_numbers(old), default=-1) + 1
 
 
 def find_log_files_before(names: Iterable[str], version: int) -> list[str]:

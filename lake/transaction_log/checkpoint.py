@@ -15,6 +15,7 @@ from __future__ import annotations
 import msgspec
 
 from edgewater.errors import StopError
+from lake.transaction_log.clock_jumps import GAP_US_MAX, ClockHistory
 from lake.transaction_log.invalidations import Journal
 from lake.transaction_log.log_state import (
     LakeParameters,
@@ -78,7 +79,7 @@ class _StoredSnapshot(msgspec.Struct, frozen=True):
     at_us: int
 
 
-class _Checkpoint(msgspec.Struct, frozen=True):
+class _Checkpoint(msgspec.Struct, frozen=True, omit_defaults=True):
     format: str
     version: int
     number: int
@@ -93,6 +94,7 @@ class _Checkpoint(msgspec.Struct, frozen=True):
     publications: list[_StoredSnapshot]
     forgotten_through: int
     invalidations: Journal | None = None
+    clock_history: ClockHistory | None = None
 
 
 def is_checkpoint_due(log_state: LogState, checkpoint: int) -> bool:
@@ -106,7 +108,16 @@ def _choose_checkpoint_version(log_state: LogState) -> int:
     return choose_version(column for table in log_state.tables.values() for column in table.schema)
 
 
+def _infer_clock_history(log_state: LogState) -> ClockHistory:
+    """Return the history of a checkpoint that has none. `clock_us` may stem from a clock that was ahead long ago."""
+    published = log_state.published
+    if published is not None and published.at_us < log_state.clock_us - GAP_US_MAX:
+        return ClockHistory(published.at_us)
+    return ClockHistory(log_state.clock_us)
+
+
 def encode_checkpoint(log_state: LogState) -> bytes:
+    history = log_state.clock_history
     lease = log_state.lease
     return encode_checksummed(
         _Checkpoint(
@@ -140,6 +151,7 @@ def encode_checkpoint(log_state: LogState) -> bytes:
             publications=[_StoredSnapshot(p.number, p.through, p.versions, p.at_us) for p in log_state.publications],
             forgotten_through=log_state.forgotten_through,
             invalidations=log_state.journal.compact(),
+            clock_history=None if history == _infer_clock_history(log_state) else history,
         )
     )
 
@@ -176,6 +188,7 @@ def decode_checkpoint(content: bytes, number: int, parameters: LakeParameters) -
     log_state.pending = {record.number: record for record in stored.pending}
     log_state.publications = [PublishedSnapshot(p.number, p.through, p.versions, p.at_us) for p in stored.publications]
     log_state.forgotten_through = stored.forgotten_through
+    log_state.clock_history = stored.clock_history or _infer_clock_history(log_state)
     log_state.journal = stored.invalidations or Journal(since=log_state.published_through)
     if stored.invalidations is None:  # An older release wrote the checkpoint.
         for record in stored.pending:

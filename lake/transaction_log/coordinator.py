@@ -24,6 +24,7 @@ from typing import Protocol, TypeVar
 from edgewater.errors import FencedError
 from edgewater.system.clock import Clock
 from lake.transaction_log.background_publisher import BackgroundPublisher, PollIntervals
+from lake.transaction_log.clock_jumps import ClockHistory
 from lake.transaction_log.file_liveness import may_be_decided
 from lake.transaction_log.lease import (
     LEASE_DURATION_MS,
@@ -241,6 +242,22 @@ class Coordinator:
         with self._log_lock:
             self._log.poll()
             return self._log.time_us()
+
+    def assess_clock(self, now_us: int) -> ClockHistory:
+        """See `TransactionLog.assess_clock`. It uses the records that were read so far, so take a snapshot first."""
+        with self._log_lock:
+            if not self._log.state.number:
+                self._log.refresh()
+            return self._log.assess_clock(now_us)
+
+    def find_trusted_time(self, now_us: int) -> int:
+        """Return a reading of the clock without the jumps that are in doubt. Whatever cannot be undone goes by this."""
+        return self.assess_clock(now_us).trusted_us
+
+    def find_vacuum_time(self, now_us: int) -> int:
+        """Return the time by which snapshots and unused files expire. After a jump, they get their full time again."""
+        kept_us = self._log.state.parameters.snapshots_kept_s * 1_000_000
+        return now_us - self.assess_clock(now_us).sum_forward_jumps(kept_us)
 
     def advance_log_clock(self) -> None:
         """Advance the transaction log's clock to `time_us()` by renewing our lease. May raise RetryError."""

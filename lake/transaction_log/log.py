@@ -11,8 +11,8 @@ is not part of the log.
 
 Guarantees: when `add()` returns, the record is durable and every process will apply it at that number. After `kill -9`
 inside `add()`, the record either exists or does not, and the next process to open the lake sees which. A machine whose
-clock is more than `CLOCK_AHEAD_S_MAX` ahead of the storage's appends nothing, because the log's clock would jump
-forward and never return.
+clock is more than `CLOCK_AHEAD_S_MAX` ahead of the storage's appends nothing, because it would expire the snapshots
+that other machines read.
 
 Limits: `add()` tries `ATTEMPTS_MAX` numbers before it raises RetryError. Opening reads the highest checkpoint and the
 records after it.
@@ -29,6 +29,7 @@ from edgewater.system.crash_points import crash_point
 from lake.stores import paths
 from lake.stores.storage import Storage
 from lake.transaction_log.checkpoint import decode_checkpoint, encode_checkpoint, is_checkpoint_due
+from lake.transaction_log.clock_jumps import ClockHistory, Uptime
 from lake.transaction_log.log_state import LakeParameters, LogState
 from lake.transaction_log.records import (
     RECORD_FORMAT,
@@ -61,6 +62,7 @@ class TransactionLog:
         self._checkpoint = 0
         self._trusted = 0
         self._clock_seen = 0, 0.0
+        self._uptime = Uptime(clock)
         self.state = LogState(parameters)
 
     def refresh(self) -> LogState:
@@ -157,13 +159,19 @@ class TransactionLog:
                 if at_us > self.state.clock_us + CLOCK_AHEAD_S_MAX * 1e6:
                     self._check_clock()
                 version = choose_record_version(record_body)
-                record = Record(RECORD_FORMAT, version, number, identifier, at_us, self._writer, record_body)
+                witnessed = self._uptime.has_witnessed(self.state.clock_history.latest_us, at_us)
+                record = Record(RECORD_FORMAT, version, number, identifier, at_us, self._writer, record_body, witnessed)
                 if not self._create(record, point):
                     continue
             if self._checkpoints()[0] >= number:
                 continue  # Our record is not in the log: this range had been cleaned before we wrote it.
             return number, self._apply_own(record)
         raise RetryError(f"no free number in the transaction log within {ATTEMPTS_MAX} tries; other writers are faster")
+
+    def assess_clock(self, now_us: int) -> ClockHistory:
+        """Return the clock's history as it would be after a record at `now_us`."""
+        history = self.state.clock_history
+        return history.observe(now_us, is_witnessed=self._uptime.has_witnessed(history.latest_us, now_us))
 
     def time_us(self) -> int:
         """Return the current time by this machine's clock, or by the log's clock if that is far ahead.

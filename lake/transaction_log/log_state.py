@@ -25,10 +25,11 @@ are remembered.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import takewhile
 
 from lake.stores.paths import staging_base
+from lake.transaction_log.clock_jumps import CONFIRMATION_NOTE, GAP_US_MAX, ClockHistory
 from lake.transaction_log.invalidations import Journal
 from lake.transaction_log.records import (
     Abort,
@@ -156,6 +157,7 @@ class LogState:
         self.parameters = parameters
         self.number = 0
         self.clock_us = 0
+        self.clock_history = ClockHistory()
         self.lease: LeaseState | None = None
         self.chains: dict[tuple[str, int], PositionState] = {}
         self.tables: dict[str, TableState] = {}
@@ -199,7 +201,7 @@ class LogState:
         """Apply the next record. Return None if it is accepted, otherwise the reason why it is rejected."""
         assert record.number == self.number + 1, (record.number, self.number)
         self.number = record.number
-        self.clock_us = max(self.clock_us, record.at_us)
+        self._follow_clock(record)
         body = record.body
         if isinstance(body, Decision):
             return self._decision(record, body)
@@ -208,6 +210,26 @@ class LogState:
         if isinstance(body, Lease):
             return self._apply_lease(record, body)
         return self._abort(record, body)
+
+    def _follow_clock(self, record: Record) -> None:
+        self.clock_us = max(self.clock_us, record.at_us)
+        if isinstance(record.body, Lease):
+            return  # It may have the log's time instead of its writer's.
+
+        if isinstance(record.body, Decision) and record.body.note == CONFIRMATION_NOTE:
+            self.clock_history = ClockHistory(record.at_us)
+        else:
+            self.clock_history = self.clock_history.observe(record.at_us, is_witnessed=record.witnessed)
+
+        if self.clock_us > record.at_us + GAP_US_MAX and not self.clock_history.may_be_behind:
+            self._set_clock_back(record.at_us)
+
+    def _set_clock_back(self, now_us: int) -> None:
+        """Forget the times of a clock that was ahead. Otherwise every new snapshot would count as expired."""
+        self.clock_us = now_us
+        self.publications = [replace(snapshot, at_us=min(snapshot.at_us, now_us)) for snapshot in self.publications]
+        for table, removed_at in self.removed.items():
+            self.removed[table] = {path: min(at_us, now_us) for path, at_us in removed_at.items()}
 
     def why_aborted(self, decision: Decision, number: int) -> str | None:
         """Return the reason why `decision` would be rejected as record `number`, or None if it would be accepted."""
@@ -352,7 +374,8 @@ class LogState:
         return self.number - base > self.parameters.staging_expires_after
 
     def _drop_expired_snapshots(self) -> None:
-        oldest_us = self.clock_us - self.parameters.snapshots_kept_s * 1_000_000
+        kept_us = self.parameters.snapshots_kept_s * 1_000_000
+        oldest_us = self.clock_us - self.clock_history.sum_forward_jumps(kept_us) - kept_us
         expired_count = max(0, len(self.publications) - PUBLICATIONS_MAX)
         # A snapshot's retention time starts when the next one is published.
         while expired_count < len(self.publications) - 1 and self.publications[expired_count + 1].at_us < oldest_us:

@@ -201,10 +201,11 @@ class Publication(msgspec.Struct, frozen=True, tag="publication", tag_field="kin
 RecordBody = Lease | Decision | Abort | Publication
 
 
-class Record(msgspec.Struct, frozen=True, gc=False):
+class Record(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """One record of the transaction log.
 
-    `id` is random, and `at_us` is the writer's time in microseconds since 1970.
+    `id` is random, and `at_us` is the writer's time in microseconds since 1970. `witnessed` says that the writer ran
+    through a long gap before this record, which is therefore not a jump of the clock (see `clock_jumps.py`).
     """
 
     format: str
@@ -214,6 +215,7 @@ class Record(msgspec.Struct, frozen=True, gc=False):
     at_us: int
     writer: str
     body: RecordBody
+    witnessed: bool = False
 
 
 class _FormatHeader(msgspec.Struct):
@@ -254,7 +256,7 @@ def decode_checksummed(content: bytes, format: str, type: type[T], name: str) ->
     if match is None or int(match[1], 16) != zlib.crc32(text):
         raise StopError(
             f"{name} is damaged: its checksum does not match, and nothing after it can be read; "
-            "restore it from a copy of the lake"
+            "run `edgewater lake repair`"
         )
     text += b"}"
     try:

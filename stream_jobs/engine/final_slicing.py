@@ -94,6 +94,21 @@ class FinalSlicer:
         cuts: list[int] = self._snapshot.query_with([], sql, self.final.plan.reads, self._limits).arrow()[0].to_pylist()
         return cuts
 
+    def find_used_windows(self, start: int, end: int) -> Span | None:
+        """Return the shortest range with all windows of a range for which rows count, or None if there are none."""
+        window = self.final.window.of("ts")
+        needed = Span(start, end).widen(*_get_bounds(self.final.driving))
+        rows = f"{self._select_counted(start, end)} AND {span_condition(needed, 'ts', None)}"
+        windows = " UNION ALL ".join(
+            f"SELECT epoch_us({window}) AS start FROM {quote_identifier(table)} WHERE {rows}"  # noqa: S608
+            for table in self.final.driving.source.tables
+        )
+
+        sql = f"SELECT min(start), max(start) FROM ({windows})"  # noqa: S608
+        bounds = self._snapshot.query_with([], sql, self.final.plan.reads, self._limits).arrow()
+        first, last = (values[0].as_py() for values in bounds.columns)
+        return None if first is None else Span(first, last + 1)
+
     def find_last_dependent(self, now_us: int) -> int:
         """Return the end of the windows whose joined rows retention may have deleted."""
         slicer = Slicer(self._snapshot, self._table, self.final.plan, self._progress, self._limits, carry={})

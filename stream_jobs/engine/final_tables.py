@@ -28,8 +28,9 @@ from lake.derived.replacement import Replacement, commit_replacements
 from lake.derived.stored_tables import ERROR_CHARACTERS_MAX, PAUSE_S_MAX, EngineContext
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import open_in_memory_session
-from lake.tables.row_regions import time_literal
-from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, Span, merge_spans
+from lake.tables.row_regions import format_time, time_literal
+from lake.transaction_log.clock_jumps import GAP_US_MAX, SKEW_US_MAX
+from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, Span, clip_region, merge_spans
 
 from .final_definitions import find_final_refusal, get_final_s, plan_final_table
 from .final_plans import FinalPlan
@@ -91,8 +92,17 @@ class FinalTable:
             raise RejectError(f"waiting for the log: {error}") from None
         if watermark is None:
             return False
-        progress = self._resume(snapshot, stored, final, retentions)
-        end = self._find_first_open(final, watermark)
+
+        watermark_us = datetime_to_us(watermark)
+        now_us = max(watermark_us, self._context.clock.time_us())
+        if self._lower_future_horizon(snapshot, stored, final, retentions, now_us):
+            return True
+
+        end = self._find_first_open(final, watermark_us)
+        if self._empty_until[1] > end:  # The clock was set back.
+            self._empty_until = (-1, BEFORE_ALL)
+        progress = _skip_written_windows(self._resume(snapshot, stored, final, retentions))
+        end = min([end, *(span.start for span in progress.written_ahead)])
         if end <= progress.horizon:
             return self._report(snapshot, stored, "")
         # Stored tables are read as queries see them, because their last refresh depends on when the engine ran.
@@ -100,7 +110,7 @@ class FinalTable:
         inputs = self._context.lake.snapshot() if reads_derived else snapshot
         slicer = FinalSlicer(inputs, self._entry.name, final, self._final_s, progress, retentions, self._context.limits)
         if slicer.is_overtaken:
-            doubtful = Span(progress.horizon, slicer.find_last_dependent(self._context.clock.time_us()))
+            doubtful = Span(progress.horizon, slicer.find_last_dependent(self._context.read_trusted_time()))
             progress = replace(progress, incomplete=merge_spans((*progress.incomplete, doubtful), _REPORTED_SPANS_MAX))
         rows, horizon = self._compute(slicer, progress.horizon, end)
         progress = replace(
@@ -119,6 +129,44 @@ class FinalTable:
         self._empty_until = snapshot.progress.get_transaction(self._entry.name + REFRESH), horizon
         return False
 
+    def _lower_future_horizon(
+        self,
+        snapshot: InternalSnapshot,
+        stored: Progress,
+        final: FinalPlan,
+        retentions: Mapping[str, Retention],
+        now_us: int,
+    ) -> bool:
+        """Open the empty windows again that a clock closed while it was ahead. Return True if that was committed.
+
+        Results need not have a time, so only the rows of the driving stream show which windows are empty.
+        """
+        present = find_horizon(final.plan, dict.fromkeys(final.driving.source.tables, now_us))
+        soon = present + SKEW_US_MAX
+        if stored.horizon <= soon or any(retention.cutoff > now_us for retention in retentions.values()):
+            return False
+
+        table = self._entry.name
+        slicer = FinalSlicer(snapshot, table, final, self._final_s, stored, retentions, self._context.limits)
+        later = slicer.find_used_windows(soon, stored.horizon)
+        if later is not None and later.start < present + GAP_US_MAX:
+            raise RejectError(f"paused: it is written up to {format_time(stored.horizon)}; is the clock behind?")
+
+        # The windows that have rows by now may have been written with only some of them.
+        current = slicer.find_used_windows(self._find_first_open(final, now_us), soon)
+        horizon = present if current is None else max(present, current.end)
+        incomplete = [*clip_region(stored.incomplete, end=horizon), *filter(None, [current])]
+        progress = replace(
+            stored,
+            horizon=horizon,
+            invalid=(),
+            written_ahead=merge_spans((*stored.written_ahead, *filter(None, [later]))),
+            keep_from={name: min(start, now_us) for name, start in stored.keep_from.items()},
+            incomplete=merge_spans(incomplete, _REPORTED_SPANS_MAX),
+        )
+        commit_replacements(self._context.lake, {}, [snapshot.progress.update_progress(table, progress)])
+        return True
+
     def _resume(
         self, snapshot: InternalSnapshot, stored: Progress, final: FinalPlan, retentions: Mapping[str, Retention]
     ) -> Progress:
@@ -132,8 +180,8 @@ class FinalTable:
         incomplete = merge_spans((*stored.incomplete, Span(horizon, lost)), _REPORTED_SPANS_MAX)
         return replace(stored, horizon=horizon, incomplete=incomplete)
 
-    def _find_first_open(self, final: FinalPlan, watermark: datetime) -> int:
-        window = final.window.first_open(time_literal(datetime_to_us(watermark)), self._final_s)
+    def _find_first_open(self, final: FinalPlan, watermark_us: int) -> int:
+        window = final.window.first_open(time_literal(watermark_us), self._final_s)
         with open_in_memory_session([]) as execute:
             return int(execute(f"SELECT epoch_us({window})", None)[0][0].as_py())
 
@@ -154,7 +202,7 @@ class FinalTable:
     def _needs_idle_commit(self, stored: Progress, progress: Progress, retentions: Mapping[str, Retention]) -> bool:
         """Return True if `progress` must be committed although there are no new results."""
         ages_s = [item.age_s / _IDLE_COMMITS_PER_AGE for item in retentions.values() if item.age_s]
-        is_due = self._context.clock.time_us() - stored.refreshed_us >= min([IDLE_INTERVAL_S, *ages_s]) * 1e6
+        is_due = abs(self._context.clock.time_us() - stored.refreshed_us) >= min([IDLE_INTERVAL_S, *ages_s]) * 1e6
         return is_due or replace(progress, horizon=stored.horizon) != stored
 
     def _commit(
@@ -168,7 +216,7 @@ class FinalTable:
         table = self._entry.name
         store = snapshot.progress
         now_us = self._context.clock.time_us()
-        keep_from = _find_keep_from(slicer.final, progress.horizon, retentions, now_us)
+        keep_from = _find_keep_from(slicer.final, progress.horizon, retentions, self._context.read_trusted_time())
         links = [store.update_progress(table, replace(progress, keep_from=keep_from, refreshed_us=now_us))]
         if (carry := slicer.find_carry(progress.horizon, keep_from)) is not None:
             links.append(store.update_carry(table, carry))
@@ -182,6 +230,15 @@ class FinalTable:
         if progress != stored:
             commit_replacements(self._context.lake, {}, [snapshot.progress.update_progress(self._entry.name, progress)])
         return progress != stored
+
+
+def _skip_written_windows(progress: Progress) -> Progress:
+    """Move the horizon over the windows of `written_ahead` that it has reached, so that none is written twice."""
+    horizon = progress.horizon
+    for span in progress.written_ahead:
+        if span.start <= horizon:
+            horizon = max(horizon, span.end)
+    return replace(progress, horizon=horizon, written_ahead=clip_region(progress.written_ahead, horizon))
 
 
 def _find_keep_from(final: FinalPlan, horizon: int, retentions: Mapping[str, Retention], now_us: int) -> dict[str, int]:

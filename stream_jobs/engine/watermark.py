@@ -1,7 +1,7 @@
 """Compute the watermark: the time up to which the lake has every record of the message log, even when it is idle.
 
 The tracker notes the time and the end offsets of the log's partitions. Once the lake has consumed up to those offsets,
-it has everything that was received before that time.
+it has everything that was received before that time. A jump of the clock is left out, so that it closes no window.
 
 Limits: the clocks of the message log and of this machine must differ by at most CLOCK_SKEW_MAX.
 """
@@ -13,7 +13,7 @@ from datetime import datetime, timedelta
 from typing import TYPE_CHECKING
 
 from edgewater.errors import RetryError
-from edgewater.protocol.time_units import us_to_datetime
+from edgewater.protocol.time_units import datetime_to_us, us_to_datetime
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.system.clock import Clock
 from lake.commits import Commits
@@ -43,8 +43,9 @@ class WatermarkTracker:
 
         Raise RetryError if the message log or the lake is unavailable.
         """
-        if self._candidate is None:
-            self._candidate = us_to_datetime(self._clock.time_us()) - CLOCK_SKEW_MAX, self._fetch_end_offsets()
+        now = us_to_datetime(self._clock.time_us())
+        if self._candidate is None or self._candidate[0] > now:  # The clock may have been set back.
+            self._candidate = now - CLOCK_SKEW_MAX, self._fetch_end_offsets()
         watermark, ends = self._candidate
         consumed = {
             key: position.offset
@@ -55,7 +56,7 @@ class WatermarkTracker:
         if any(consumed.get((DEFAULT_JOB, partition), 0) < end for partition, end in enumerate(ends)):
             return None
         self._candidate = None
-        return watermark
+        return us_to_datetime(self._lake.coordinator.find_trusted_time(datetime_to_us(watermark)))
 
     def close(self) -> None:
         """Close the connection to the log. The next call opens another."""

@@ -18,6 +18,7 @@ Limits: trimming runs once per INTERVAL_S, with a few requests per partition.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Protocol
@@ -26,6 +27,7 @@ from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.system.clock import Clock
 from edgewater.system.crash_points import crash_point
 from edgewater.text.plurals import count_of
+from lake.transaction_log.clock_jumps import GAP_US_MAX
 from stream_jobs.checkpoints.restore import read_checkpoints
 from stream_jobs.checkpoints.truncation_check import RecordReader, matches_log
 
@@ -117,8 +119,13 @@ class LogTrimmer:
         positions: Callable[[], Mapping[tuple[str, int], ConsumedPosition]],
         kept_s: float,
         clock: Clock,
+        find_trusted_time: Callable[[int], int] = lambda now_us: now_us,
     ) -> None:
-        """`positions` returns the lake's committed consumer positions by (job, partition)."""
+        """`positions` returns the lake's committed consumer positions by (job, partition).
+
+        `find_trusted_time` takes the jumps that are in doubt out of a reading of the clock.
+        """
+        self._find_trusted_time = find_trusted_time
         self._open_log = open_log
         self._positions = positions
         self._kept_ms = round(kept_s * 1000)
@@ -164,11 +171,12 @@ class LogTrimmer:
         topic_id = log.topic_id(LOG_BATCHES)
         groups = log.committed_offsets(LOG_BATCHES)
         committed = {group: offsets for group, offsets in groups.items() if group not in ignored_groups}
-        before_ms = self._clock.time_us() // 1000 - self._kept_ms
+        now_us = self._clock.time_us()
+        before_ms = self._find_trusted_time(now_us) // 1000 - self._kept_ms
         deleted = 0
         for partition in range(log.partition_count(LOG_BATCHES)):
             start, _ = log.offsets(LOG_BATCHES, partition)
-            first_recent = log.offset_at(LOG_BATCHES, partition, before_ms)
+            first_recent = _find_first_recent(log, partition, before_ms, (now_us + GAP_US_MAX) // 1000)
             if first_recent - 1 <= start:
                 self._bounds[partition] = RetentionBound(first_recent, "its age")
                 continue
@@ -189,6 +197,24 @@ class LogTrimmer:
                 crash_point("worker.trim.after")
                 deleted += bound.offset - 1 - start
         return deleted
+
+
+def _find_first_recent(log: TrimmableLog, partition: int, before_ms: int, future_ms: int) -> int:
+    """Return the offset of the first record from `before_ms` on.
+
+    Records from `future_ms` on were stamped by a clock that was ahead. They are old once a later record is.
+    """
+    first = log.offset_at(LOG_BATCHES, partition, before_ms)
+    _, end = log.offsets(LOG_BATCHES, partition)
+    if first >= end or log.offset_at(LOG_BATCHES, partition, future_ms) != first:
+        return first
+
+    def has_time(offset: int, start_ms: int, end_ms: int) -> bool:
+        records = log.read(LOG_BATCHES, partition, offset, offset + 1)
+        return any(start_ms <= record.append_time_ms < end_ms for record in records)
+
+    recent = bisect_left(range(end), True, lo=first, key=lambda offset: has_time(offset, before_ms, future_ms))
+    return recent if recent > first and has_time(recent - 1, 0, before_ms) else first
 
 
 def _matches_log(log: TrimmableLog, partition: int, topic_id: str, consumed: ConsumedPosition) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from lake.derived.progress import ProgressStore
 from lake.tables.staging import PositionUpdate
+from lake.transaction_log.clock_jumps import GAP_US_MAX
 
 __all__ = ["is_paused", "update_pause"]
 
@@ -12,7 +13,8 @@ _PAUSE = "/pause"
 
 def is_paused(store: ProgressStore, step: str, now_us: int) -> bool:
     until_us = store.read_state(step + _PAUSE)
-    return bool(until_us) and now_us < int(until_us)
+    # A pause takes minutes. One that ends much later was left by a rerun that died while the clock was ahead.
+    return bool(until_us) and now_us < int(until_us) < now_us + GAP_US_MAX
 
 
 def update_pause(store: ProgressStore, step: str, until_us: int | None) -> PositionUpdate:

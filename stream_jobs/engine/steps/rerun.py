@@ -251,7 +251,7 @@ class Rerun:
     def _feed(self, source: StepInput, slots: tuple[int, ...], on_progress: Callable[[int], None]) -> None:
         step = source.step
         snapshot = source.snapshot
-        now_us = self._clock.time_us()
+        now_us = self._lake.coordinator.find_trusted_time(self._clock.time_us())
         share = self._shares[step.id][slots]
         feeder = Feeder(self._runner, StateTable(self._job_id, step.id))
         uncommitted = source.slicer.find_affected(lambda table: find_uncommitted_region(snapshot, table))

@@ -182,7 +182,8 @@ class StepEngine:
             _log.debug("idle keys wait for the log: %s", error)
             return
         if watermark is not None:
-            self._watermark_us = max(datetime_to_us(watermark), self._watermark_us or 0)
+            # It follows a clock that is set back. Otherwise every key would be idle after each of its rows.
+            self._watermark_us = datetime_to_us(watermark)
 
     def _stop(self, snapshot: InternalSnapshot, step: StepDescription, error: str) -> None:
         """Record why the step cannot go on, and try again later."""

@@ -21,6 +21,7 @@ from edgewater.protocol.streams import DEAD_LETTERS
 from edgewater.system.clock import Clock
 from lake.commits import Commits
 from lake.derived.frozen_results import find_excluded_before, find_unapplied_changes, has_results
+from lake.derived.future_horizons import find_reopening_range, lower_horizon
 from lake.derived.horizons import find_keep_from, find_lost_horizon
 from lake.derived.progress import REFRESH, SLOTS, Progress, Retention
 from lake.derived.readers import is_input_backfilling
@@ -103,7 +104,7 @@ class StepShare:
     def run(self, source: StepInput, retentions: Mapping[str, Retention], watermark_us: int | None) -> PassReport:
         """Process the changes in the snapshot of `source`, or the next part of them, and commit the outcome."""
         before = self._progress
-        now_us = self._clock.time_us()
+        now_us = self._lake.coordinator.find_trusted_time(self._clock.time_us())
         self._find_work(source, retentions)
         horizons = list_horizons(source.plan, retentions, now_us)
         keys = {key: self.histories[key] for key in (*self._pending, *self._list_idle_keys(watermark_us))}
@@ -163,6 +164,9 @@ class StepShare:
         is_first = self._seen_files is None
         self._note_unapplied_changes(source, retentions)
         changed = self._collect_changes(source)
+        if self._lower_future_horizon(source, retentions):
+            changed = EVERYTHING
+            source.has_few_new_rows = False
         if (lost := find_lost_horizon(source.plan, retentions)) > self._progress.horizon:
             changed = merge_spans((*changed, *self._skip_expired(source.snapshot, lost, changed)))
         horizon = self._progress.horizon
@@ -255,6 +259,22 @@ class StepShare:
             if any(has_results(source.snapshot, table, frozen, ROW_TS_COLUMN, device) for table in self._step.tables):
                 applied_from = self._progress.applied_from | {changed: self._progress.horizon}
                 self._progress = replace(self._progress, applied_from=applied_from)
+
+    def _lower_future_horizon(self, source: StepInput, retentions: Mapping[str, Retention]) -> bool:
+        """Lower a horizon from a clock that was ahead to just after the frozen states. Return True if it did."""
+        progress = self._progress
+        allowed = find_reopening_range(source.plan, progress.horizon, retentions, self._clock.time_us())
+        if allowed is None:
+            return False
+
+        checkpoints = (checkpoint for history in self.histories.values() for checkpoint in history.checkpoints)
+        frozen_ends = [checkpoint.last + 1 for checkpoint in checkpoints if checkpoint.first < progress.horizon]
+        horizon = max([allowed.start, *frozen_ends])
+        if horizon > allowed.end:
+            return False
+
+        self._progress = lower_horizon(source.plan, progress, retentions, horizon)
+        return True
 
     def _skip_expired(self, snapshot: InternalSnapshot, horizon: int, changed: Region) -> list[Span]:
         """Move the horizon past rows that retention has deleted without waiting. Return the rows to count again."""

@@ -52,7 +52,7 @@ _MEMORY = Path("/dev/shm")  # noqa: S108 - only the parent of a private folder
 _KEY_SLOTS = {device: find_slot(device) for device in "abcz"} | {
     name: find_slot(f'["{name}"]') for name in ("heat", "power")
 }
-_UNCHANGING = (op.Assign, op.Wait)
+_UNCHANGING = (op.Assign, op.Wait, op.SetClock)
 
 
 def run_scenario(operations: Sequence[op.Operation], timezone: str = "UTC") -> Counter[str]:
@@ -190,7 +190,7 @@ class Model:
             if definition.layout and self._retention.check_edit(definition):
                 self.outcomes["refused"] += 1
                 continue
-            new_table = Table(deploy.job, definition, awaited_since=self.world.clock.time_us())
+            new_table = Table(deploy.job, definition, awaited_since=self.world.read_true_time())
             table = self.oracle.tables.setdefault(definition.name, new_table)
             if _list_windows(table.definition) != _list_windows(definition):
                 self._reshaped.add(definition.name)
@@ -235,6 +235,10 @@ class Model:
     @apply.register
     def _(self, wait: op.Wait) -> None:
         self.world.clock.advance(wait.seconds)
+
+    @apply.register
+    def _(self, change: op.SetClock) -> None:
+        self.world.set_clock(change.error_s)
 
     @apply.register
     def _(self, _: op.Maintain) -> None:
@@ -361,9 +365,9 @@ class Model:
             assert closing <= self.world.clock.time_us(), f"{table.definition.name} has written an open window"
             return
         for age_s in self.world.retention_s.values():
-            self._highest_cutoff = max(self._highest_cutoff, self.world.clock.time_us() - age_s * 875_000)
+            self._highest_cutoff = max(self._highest_cutoff, self.world.read_true_time() - age_s * 875_000)
         limit = max(self._highest_cutoff, self._retention.highest_cutoff) + table.definition.lookback_us
-        assert horizon <= limit, f"{table.definition.name} is frozen until {from_us(horizon)}, which is too early"
+        assert horizon <= limit, f"retention: {table.definition.name} is frozen too far, until {from_us(horizon)}"
 
     def _find_lost_time(self, name: str, snapshot: InternalSnapshot) -> int:
         """Return the time before which results can lack rows that retention has deleted without waiting, or NEVER."""

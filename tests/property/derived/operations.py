@@ -127,6 +127,13 @@ class Wait:
 
 
 @dataclass(frozen=True)
+class SetClock:
+    """Make the server's clock differ from the true time by `error_s`. With 0, it is right again."""
+
+    error_s: int
+
+
+@dataclass(frozen=True)
 class Maintain:
     """Run compaction, retention and vacuum until they have nothing to do."""
 
@@ -178,6 +185,7 @@ Operation = (
     | DeleteJob
     | SetRetention
     | Wait
+    | SetClock
     | Maintain
     | Restart
     | Assign

@@ -24,7 +24,7 @@ class RetentionChecks:
 
     def restart_wait(self, table: Table) -> None:
         """Note that a table is new or has advanced, or that the retention age has changed."""
-        table.awaited_since = self._world.clock.time_us()
+        table.awaited_since = self._world.read_true_time()
 
     def maintain(self) -> None:
         """Run maintenance, and check that it overtakes only the tables that have stood still for long enough."""
@@ -37,14 +37,15 @@ class RetentionChecks:
             cutoff = after.read_retention(stream).cutoff
             if cutoff == before.read_retention(stream).cutoff:
                 continue
-            assert cutoff <= world.clock.time_us() - age_s * 1_000_000, "retention: it has deleted rows too early"
+            assert cutoff <= world.read_true_time() - age_s * 1_000_000, "retention: it has deleted rows too early"
+            assert cutoff > before.read_retention(stream).cutoff, "retention: it has lowered a real cutoff"
             self.highest_cutoff = max(self.highest_cutoff, cutoff)
             for name, table in self._oracle.tables.items():
                 is_reader = table.definition.kind != "view" and stream in self._oracle.list_reads(name)
                 if is_reader and cutoff > max(
                     unstored[name] + table.definition.lookback_us, _find_needed_from(table, stream)
                 ):
-                    waited_s = (world.clock.time_us() - table.awaited_since) / 1e6
+                    waited_s = (world.read_true_time() - table.awaited_since) / 1e6
                     assert waited_s >= age_s / 4, f"retention: it has waited only {waited_s} s for {name}"
                     self._expect_remark(name, "stopped waiting")
                     self._outcomes["overtaken"] += 1

@@ -1,4 +1,4 @@
-"""Scenarios in which retention is set, shortened and removed while jobs are added and edited."""
+"""Scenarios in which retention is set, shortened and removed while jobs are added and edited, and the clock jumps."""
 
 from __future__ import annotations
 
@@ -44,7 +44,16 @@ class _RetentionGenerator(Generator):
         weights, makers = zip(*choices, strict=True)
         for make in self._random.choices(makers, weights, k=4):
             operations += make()
-        return [*operations, op.Settle()]
+        return [*operations, op.Settle(), *self._run_with_wrong_clock(), op.Settle()]
+
+    def _run_with_wrong_clock(self) -> list[op.Operation]:
+        """Let any process be the first to see a wrong clock. Once it is right again, new rows must count."""
+        error_days = self._random.choice((5, 365, 365, -5, -365))
+        work = [op.Restart(), op.Maintain(), op.Settle(), self._send_few()]
+        self._random.shuffle(work)
+
+        wrong = [op.SetClock(error_days * 86_400), *work, op.Maintain()]
+        return [*wrong, op.SetClock(0), self._wait(1, 4), self._send_few(), op.Maintain()]
 
     def _pick_old(self) -> int:
         return self._to_us(self._now_units - self._random.randint(55, 70))

@@ -85,6 +85,12 @@ _WAITS = "lake.derived.retention_waits:"
 _EDITS = "stream_jobs.engine.frozen_edits:FrozenEdits."
 
 RETENTION_SABOTAGES = {
+    "clock-is-always-trusted": _replace(
+        10,
+        "lake.transaction_log.coordinator:Coordinator.find_trusted_time",
+        "self.assess_clock(now_us).trusted_us",
+        "now_us",
+    ),
     "waits-count-event-time": _replace(
         10, f"{_WAITS}_continue_wait", "return fresh", "return replace(fresh, is_over=True)"
     ),

@@ -183,6 +183,7 @@ class World:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.clock = ManualClock(START_US)
+        self.clock_error_s = 0
         self.retention_s: dict[str, int] = {}
         self.jobs: dict[str, Job] = {}
         self.masks = (0x5555, 0xAAAA)
@@ -195,6 +196,13 @@ class World:
 
     def open_lake(self) -> Commits:
         return open_commits(self.folder, create=True, clock=self.clock)
+
+    def set_clock(self, error_s: int) -> None:
+        self.clock.jump(error_s - self.clock_error_s)
+        self.clock_error_s = error_s
+
+    def read_true_time(self) -> int:
+        return self.clock.time_us() - self.clock_error_s * 1_000_000
 
     def get_watermark(self, _snapshot: InternalSnapshot) -> datetime:
         """Return the present, because the worker reads each record in the moment in which it is sent."""

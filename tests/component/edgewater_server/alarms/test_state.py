@@ -211,6 +211,21 @@ class TestClockSteps:
         assert plant.send(20) == ["ended"]
 
 
+@pytest.mark.parametrize("rule", [HOT, SILENT])
+def test_alarms_work_after_a_start_with_the_clock_a_year_ahead(tmp_path, rule) -> None:
+    plant = Plant(tmp_path, rule)
+    plant.send(20)
+    for step_days in (365, -365):
+        plant.clock.jump(step_days * 86_400)
+        plant.restart()
+        plant.send(20)
+
+        assert plant.send(95) + plant.advance(700) == ["raised"]
+        assert plant.send(20) == ["ended"]
+
+    assert {alarm["state"] for alarm in list_alarms(plant.lake.snapshot(), START)} == {"ended"}
+
+
 def test_row_that_was_on_its_way_during_a_step_back_comes_before_later_ones(tmp_path) -> None:
     plant = Plant(tmp_path, HOT)
     plant.write(20)

@@ -85,7 +85,8 @@ def test_version_that_a_paused_leader_wrote_into_the_cleaned_range_is_never_used
     # The leader is suspended with one transaction to apply. Its successor puts two into that version.
     published = other.publish_each(other.apply(seen, interval - 1, interval), range(interval + 1, interval + 4))
     for file in (tmp_path / FOLDER / "_delta_log").iterdir():
-        os.utime(file, (0, 0))
+        yesterday_s = file.stat().st_mtime - 86_400
+        os.utime(file, (yesterday_s, yesterday_s))
     last = 2 * interval + 1
     published = other.publish_each(published, range(interval + 4, last + 1))
     assert other.storage.read(f"{FOLDER}/_delta_log/{seen + 1:020d}.json") is None

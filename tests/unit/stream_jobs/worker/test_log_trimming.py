@@ -130,6 +130,31 @@ class TestLowest:
         assert find_retention_bound(0, written, committed, 80, 70) == RetentionBound(0, by)
 
 
+class TestWrongClock:
+    def test_age_is_measured_by_the_trusted_time(self) -> None:
+        log = _Log(900, [850])
+        trimmer = LogTrimmer(lambda: log, lambda: {("a", 0): chain(900)}, 200, _Clock(), lambda now_us: now_us // 2)
+        trimmer.trim_if_due()
+        assert log.start == 299
+
+    @pytest.mark.parametrize(("ahead", "start"), [(range(100, 200), 799), (range(100, 820), 99), (range(900), 0)])
+    def test_records_from_the_future_are_old_once_a_later_one_is(self, ahead: range, start: int) -> None:
+        times_ms = [10**12 if offset in ahead else offset * 1000 for offset in range(900)]
+
+        class JumpingLog(_Log):
+            def offset_at(self, _topic: str, _partition: int, time_ms: int) -> int:
+                return next((offset for offset in range(900) if times_ms[offset] >= time_ms), 900)
+
+            def read(self, topic: str, partition: int, start: int, end: int) -> Iterator[LogRecord]:
+                if topic == LOG_CHECKPOINTS:
+                    return super().read(topic, partition, start, end)
+                return (LogRecord(offset, times_ms[offset], None, self.content) for offset in range(start, end))
+
+        log = JumpingLog(900, [850])
+        trimming(log, {("a", 0): chain(900)}, 200)[0].trim_if_due()
+        assert log.start == start
+
+
 class TestTrimming:
     def test_old_consumed_records_are_deleted_except_the_last(self) -> None:
         log = _Log(900, [100, 600, 850])

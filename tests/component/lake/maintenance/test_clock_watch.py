@@ -1,0 +1,241 @@
+"""Retention, snapshots and jobs wait after a jump of the clock, and recover from times that a wrong clock stored."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from unittest.mock import Mock, patch
+
+import pytest
+from msgspec.structs import replace
+
+from edgewater.errors import RejectError
+from edgewater.system.clock import read_utc
+from lake.commits import open_commits
+from lake.devices.tombstones import TOMBSTONES_POSITION, build_tombstone_update, decode_tombstones
+from lake.maintenance.clock_watch import confirm_clock
+from lake.transaction_log.clock_jumps import ClockHistory
+from lake.user_transactions.transaction import transact
+from stream_jobs.engine.registration import register_job
+from stream_jobs.engine.sql_engine import SqlEngine
+from stream_jobs.engine.watermark import WatermarkTracker
+from tests.support.data.keyed_steps import TOTALS, Totals, table_of
+from tests.support.data.registered_jobs import HOURLY, build_job
+from tests.support.data.retention_world import DAY_S, RetentionWorld
+from tests.support.wait import DEADLINE_S
+
+HOUR_S = 3600
+YEAR_S = 365 * DAY_S
+HOURLY_TOTALS = "SELECT total FROM hourly ORDER BY start"
+CHANGES = "SELECT ts, device, value - lag(value) OVER (PARTITION BY device ORDER BY ts) AS change FROM readings"
+
+
+class ClockWorld(RetentionWorld):
+    def restart(self, after_s: float = 0) -> None:
+        """Open the lake again, from a checkpoint."""
+        self.lake.coordinator.write_checkpoint()
+        self.lake.close()
+        self.clock.jump(after_s)
+        self.lake = open_commits(self._folder, clock=self.clock)
+
+    def send_now(self, value: float = 1.0) -> None:
+        """Append a reading with the clock's time, and its minute."""
+        now = read_utc(self.clock)
+        rows = table_of(self.make_rows(0, ts=now, received_at=now, value=value))
+        transact(self.lake, lambda change: change.append("readings", rows), DEADLINE_S)
+
+    def close_windows(self) -> None:
+        tracker = WatermarkTracker(self.lake, lambda: Mock(partition_count=lambda _: 0), self.clock)
+        engine = SqlEngine(self.lake, self.clock, tracker.get_watermark, self_check=False)
+        assert any(not engine.step() for _ in range(20)), "the engine does not come to rest"
+
+    @contextmanager
+    def trust_wrong_clock(self) -> Iterator[None]:
+        """Run a year ahead without noticing it, as earlier releases did, and return two hours later."""
+        with patch.object(ClockHistory, "observe", lambda _, now_us, **__: ClockHistory(now_us)):
+            self.restart(YEAR_S)
+            yield
+
+            store = self.lake.snapshot().progress
+            for table in self.ages:
+                unchecked = replace(store.read_retention(table), is_clock_checked=False)
+                self.lake.write({}, [store.update_retention(table, unchecked)])
+            self.restart(2 * HOUR_S - YEAR_S)
+
+
+@pytest.fixture
+def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ClockWorld]:
+    monkeypatch.setattr("lake.transaction_log.log.CLOCK_AHEAD_S_MAX", math.inf)
+    monkeypatch.setattr("lake.commits.NEAR", None)  # Its thread would release the lease when the clock moves.
+    world = ClockWorld(tmp_path)
+    yield world
+    world.lake.close()
+
+
+class TestJump:
+    @pytest.mark.parametrize("is_running", [True, False])
+    def test_retention_waits_across_writes_and_restarts_until_the_clock_is_confirmed(self, world, is_running) -> None:
+        world.send_days(1, 99)
+        jump = world.clock.jump if is_running else world.restart
+        jump(YEAR_S)
+        world.send_now()
+        world.restart()
+
+        (notice,) = world.expire()
+        assert notice.startswith("warning: the clock jumped, or nothing ran, from 2026-04-11 12:00:00Z to 2027-04-11")
+        assert notice.endswith("edgewater lake maintain --confirm-clock")
+        assert world.count("readings") == 2
+
+        confirm_clock(world.lake)
+        assert (world.expire(), world.count("readings")) == ([], 1)
+
+    def test_jump_is_only_a_note_without_retention(self, world) -> None:
+        world.ages = {}
+        world.send_days(99)
+        world.restart(YEAR_S)
+        assert [notice[:5] for notice in world.expire()] == ["note:"]
+
+    def test_idle_lake_expires_rows_and_has_no_jump_after_a_restart(self, world) -> None:
+        world.send_days(70, 99)
+        for _ in range(5):
+            world.expire(after_days=3)
+
+        world.restart()
+        assert (world.expire(), world.count("readings")) == ([], 1)
+
+    def test_weekly_maintenance_expires_rows_a_week_late_and_deletes_their_files(self, world, tmp_path) -> None:
+        world.send_days(70, 99)
+        counts = []
+        for _ in range(4):
+            world.restart(7 * DAY_S)
+            world.expire()
+            counts.append(world.count("readings"))
+
+        assert counts == [2, 1, 1, 1]
+        assert len([*tmp_path.glob("tables/readings/*.parquet")]) == 1
+
+    def test_snapshots_keep_their_hour_across_a_jump_and_its_return(self, world, tmp_path) -> None:
+        world.send_days(99)
+        before = world.lake.snapshot().transaction
+        world.delete("true")
+        for step_s in (YEAR_S, -YEAR_S):
+            world.restart(step_s)
+            world.send_days(99)
+            world.delete("true")
+            world.expire()
+            assert len(world.lake.snapshot(before).query("FROM readings").dicts()) == 1
+
+        world.restart(2 * HOUR_S)
+        assert world.expire() == []
+        assert not [*tmp_path.glob("tables/readings/*.parquet")]
+        with pytest.raises(RejectError, match="not kept"):
+            world.lake.snapshot(before)
+
+    def test_final_window_stays_open(self, world) -> None:
+        register_job(world.lake, build_job(kind="final", hourly=HOURLY))
+        world.send_now()
+        world.clock.jump(YEAR_S)
+        world.close_windows()
+
+        world.clock.jump(-YEAR_S)
+        world.send_now()
+        world.clock.advance(2 * HOUR_S)
+        world.close_windows()
+        assert world.column(HOURLY_TOTALS) == [2]
+
+
+class TestFutureTimes:
+    def test_hours_keep_their_results_and_count_new_rows(self, world) -> None:
+        world.ages = {"readings_1m": 90 * DAY_S, "readings_1h": 10 * YEAR_S}
+        world.send_now(1)
+        with world.trust_wrong_clock():
+            world.expire()
+            world.send_now(9)
+
+        world.send_now(2)
+        world.clock.advance(DAY_S)
+        world.expire()
+        assert world.column("SELECT sum FROM readings_1h ORDER BY hour") == [1, 2, 9]
+
+    def test_stored_tables_and_steps_continue_from_their_frozen_results(self, world) -> None:
+        jobs = build_job(hourly=HOURLY, changes=CHANGES), Totals().job
+        world.send_now(1)
+        with world.trust_wrong_clock():
+            for job in jobs:
+                world.run(job)
+            world.expire()
+        assert world.count("readings") == 0
+
+        world.send_now(5)
+        for _ in range(2):
+            for job in jobs:
+                world.run(job)
+            world.expire()
+
+        assert world.column(HOURLY_TOTALS) == [1, 5]
+        assert world.column("SELECT change FROM changes ORDER BY ts") == [None, 4]
+        assert world.column(TOTALS) == [1, 6]
+        assert "2027" not in world.list_remarks()
+
+    def test_final_table_continues_and_writes_no_window_twice(self, world) -> None:
+        register_job(world.lake, build_job(kind="final", hourly=HOURLY))
+        world.send_now(1)
+        with world.trust_wrong_clock():
+            world.send_now(9)
+            world.clock.advance(2 * HOUR_S)
+            world.close_windows()
+        world.close_windows()
+
+        world.send_now(2)
+        for wait_s in (2 * HOUR_S, 2 * YEAR_S):
+            world.clock.advance(wait_s)
+            confirm_clock(world.lake)
+            world.close_windows()
+            assert world.column(HOURLY_TOTALS) == [1, 2, 9]
+
+        world.send_now(3)
+        world.clock.advance(2 * HOUR_S)
+        world.close_windows()
+        assert world.column(HOURLY_TOTALS) == [1, 2, 9, 3]
+
+    def test_erasure_time_returns_with_the_clock(self, world) -> None:
+        world.send_days(99)
+        world.clock.jump(YEAR_S)
+        world.lake.write({}, [build_tombstone_update(world.lake, "b", world.clock.time_us())])
+
+        world.clock.jump(-YEAR_S)
+        assert world.expire() == []
+        assert decode_tombstones(world.lake.read_position(*TOMBSTONES_POSITION).state) == {"b": world.clock.time_us()}
+
+    @pytest.mark.parametrize("behind_days", [30, 40, 20_000])
+    def test_clock_that_is_behind_lowers_nothing(self, world, behind_days) -> None:
+        jobs = build_job(hourly=HOURLY), Totals().job
+        world.freeze(*jobs)
+        world.lake.write({}, [build_tombstone_update(world.lake, "b", world.clock.time_us())])
+
+        def read_times() -> list[object]:
+            store = world.lake.snapshot().progress
+            horizons = [progress.horizon for progress in store.list_progress().values()]
+            return [store.read_retention("readings"), store.read_state(*TOMBSTONES_POSITION), *horizons]
+
+        before = read_times()
+        world.restart(-behind_days * DAY_S)
+        assert "the clock went back" in world.expire()[0]
+        for job in jobs:
+            world.run(job)
+        assert read_times() == before
+
+        world.restart(behind_days * DAY_S)
+        assert world.expire() == []
+
+    def test_rows_keep_a_real_cutoff_even_if_a_clock_that_is_behind_is_confirmed(self, world) -> None:
+        world.send_days(1, 70)
+        world.expire()
+        before = world.lake.snapshot().progress.read_retention("readings")
+
+        world.restart(-YEAR_S)
+        confirm_clock(world.lake)
+        assert "readings has expired up to 2026-03-10 12:00:00Z, which is in the future" in world.expire()[0]
+        assert world.lake.snapshot().progress.read_retention("readings") == before
