@@ -25,6 +25,7 @@ import sqlite3
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from pathlib import Path
 from typing import TypeVar
 
 from edgewater.errors import DecodeError
@@ -33,6 +34,7 @@ from edgewater.system.crash_points import crash_point
 
 from . import compaction
 from .partition import LogPartition
+from .retention_clock import RetentionClock
 from .segment import LogSegment
 from .settings import LogSettings
 from .store import LogStore, LogTopic
@@ -86,6 +88,7 @@ class LogMaintenance:
         self._store = store
         self._settings = settings
         self._clock = clock
+        self._retention_clock = RetentionClock(Path(settings.dir), clock)
         self._thread = ThreadPoolExecutor(1, "log-upkeep")
         self._throttle = compaction.CompactionThrottle(settings.compaction_bytes_per_s)
         self._previous_end_offsets: dict[LogPartition, int] = {}
@@ -160,6 +163,8 @@ class LogMaintenance:
         partition.delete_before(partition.log_start_offset)
 
     def _apply_retention(self, partition: LogPartition, config: TopicConfig, now_ms: int) -> None:
+        if config.retention_ms >= 0:
+            now_ms = self._retention_clock.read_trusted_ms()
         cutoff = find_retention_cutoff(partition.segments, config, synced_offset=partition.synced_offset, now_ms=now_ms)
         start = partition.log_start_offset
         if cutoff <= start:

@@ -90,6 +90,22 @@ def test_retention_is_counted_and_survives_a_restart(tmp_path: Path) -> None:
         assert (world.partition.log_start_offset, world.partition.next_offset) == (10, 10)
 
 
+def test_retention_waits_after_starts_with_the_clock_a_year_ahead_until_it_is_confirmed(tmp_path: Path) -> None:
+    with world_in(tmp_path, {"retention.ms": "1000"}) as world:
+        world.clock.ms = start_ms = 1_800_000_000_000
+        world.put((None, b"|1"))
+        world.look()
+
+    for is_confirmed in (False, False, True):
+        if is_confirmed:
+            (tmp_path / "clock.json").unlink()
+        with world_in(tmp_path) as world:
+            world.clock.monotonic_s = Mock(return_value=world.clock.monotonic_s())  # Only the wall clock moves.
+            world.clock.ms = start_ms + 365 * 86_400_000
+            world.look()
+            assert world.upkeep.expired.records == int(is_confirmed)
+
+
 def test_deletion_blocked_by_a_full_disk_is_retried_in_the_next_run(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
