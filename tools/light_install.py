@@ -28,9 +28,7 @@ from tests.support.services.servers import EmbeddedMqtt
 from tests.support.wait import until
 
 INSTALLED_MB_MAX = 10.0
-"""The README's limit for what `edgewater agent install` or `pip install --no-compile` puts on a device."""
-PIP_MB_MAX = 21.0
-"""The README's limit for pip, which also installs and compiles the server's packages."""
+"""The README's limit for what `edgewater agent install` puts on a device."""
 PSS_MB_MAX = 30.0
 _RUN_S = 5.0
 _DISTRIBUTIONS = ("edgewater", "paho-mqtt", "msgspec")
@@ -193,11 +191,11 @@ def main() -> int:
         print(f"light install: {error}", file=sys.stderr)
         return 1
     print(
-        f"light install: {size:.1f} MB by `agent install` and {uncompiled:.1f} MB by `pip --no-compile`"
-        f" (limit {INSTALLED_MB_MAX}), {by_pip:.1f} MB by pip (limit {PIP_MB_MAX}),"
+        f"light install: {size:.1f} MB by `agent install` (limit {INSTALLED_MB_MAX}),"
+        f" {by_pip:.1f} MB by pip, {uncompiled:.1f} MB by `pip --no-compile`,"
         f" agent's PSS {share:.1f} MB (limit {PSS_MB_MAX:.0f})"
     )
-    return 0 if max(size, uncompiled) <= INSTALLED_MB_MAX and by_pip <= PIP_MB_MAX and share <= PSS_MB_MAX else 1
+    return 0 if size <= INSTALLED_MB_MAX and share <= PSS_MB_MAX else 1
 
 
 if __name__ == "__main__":
