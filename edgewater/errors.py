@@ -56,6 +56,8 @@ def quote_value(value: object) -> str:
     # Python refuses to format an integer of more than 4300 digits, which TOML can hold in hexadecimal.
     except ValueError:
         text = f"({type(value).__name__} with a number of thousands of digits)"
+    except RecursionError:
+        text = f"(a very deeply nested {type(value).__name__})"
     if len(text) <= _QUOTED_CHARACTERS_MAX:
         return text
     return text[: _QUOTED_CHARACTERS_MAX - 3] + "..."
