@@ -50,4 +50,5 @@ def test_two_waiting_rollouts_complete_when_their_devices_return(release, tmp_pa
         assert count_complete_revisions() == 1
         with running_devices(broker["port"]):
             until(lambda: read_outputs() == [["old", 71, None], ["old", 72, None]], what="each device's value")
-            until(lambda: count_complete_revisions() == 3, what="the end of both rollouts", poll_s=1)
+            # If revision 3 ends first, the controller adds a fourth that contains both changes.
+            until(lambda: count_complete_revisions() >= 3, what="the end of both rollouts", poll_s=1)

@@ -13,18 +13,26 @@ from tests.compatibility.releases.test_plant import running
 from tests.compatibility.releases.write_derived_sample import DASHBOARD, RESULTS, append_readings
 from tests.support.wait import DEADLINE_S, until
 
+DAYS_LEFT = {"ce631682": 36, "7dff7b80": 29}
+"""The days of readings that each release's retention had left when the sample was taken."""
 ONE_DAY_MORE = [(101, 101), (101, 25.25), (101, 100), (101, 2020), (202, 2020)]
 
 
 @pytest.fixture(params=releases_with("derived.tar.xz"), ids=lambda release: release.name)
-def folder(request, tmp_path):
-    return unpacked(request.param, "derived", tmp_path)
+def release(request):
+    return request.param
 
 
-def test_frozen_results_are_read_although_their_readings_are_gone(folder):
+@pytest.fixture
+def folder(release, tmp_path):
+    return unpacked(release, "derived", tmp_path)
+
+
+def test_frozen_results_are_read_although_their_readings_are_gone(release, folder):
+    days = DAYS_LEFT[release.name]
     with edgewater.open(folder / "data") as lake:
-        assert rows_of(lake, "SELECT count(*) FROM readings") == [(72,)]
-        assert rows_of(lake, "SELECT count(*), max(temp) FROM warm") == [(36, 20)]
+        assert rows_of(lake, "SELECT count(*) FROM readings") == [(2 * days,)]
+        assert rows_of(lake, "SELECT count(*), max(temp) FROM warm") == [(days, 20)]
         for sql, row in RESULTS.items():
             assert rows_of(lake, sql) == [tuple(row)], sql
 

@@ -193,6 +193,8 @@ def test_gateway_calls_a_function_by_every_documented_route(tmp_path: Path) -> N
         forked.run(edgewater("devices", "set", "boiler-7", "site=north", "--new", "--dir", up.directory), check=True)
         url = re.search(r"(http://127\.0\.0\.1:\d+)/f/NAME/", up.output)[1]
         with httpx2.Client(base_url=url, timeout=DEADLINE_S, trust_env=False) as client:
-            for path in _routes("gateway"):
+            for route in _routes("gateway"):
+                # One guide calls its web application under other names.
+                path = route.replace("/tank-1/f/cellular_logger/raw", "/boiler-7/f/calculator/add")
                 expected = "calculated" if "calculator" in path else "71.5"
                 until(lambda path=path, expected=expected: expected in client.get(path).text, what=path)
