@@ -68,7 +68,7 @@ def has_star(reader: str, query: str) -> bool:
 def list_reader_columns(snapshot: InternalSnapshot, reader: str, query: str) -> list[WideColumn]:
     """Return the columns of `wide` for the table or step `reader`, whose plan has one `wide` for all its views.
 
-    Raise RejectError if that would need two meanings of one column.
+    Raise RejectError if that would need two meanings of one column, or too many columns.
     """
     views = _list_views(snapshot, find_referenced_tables(reader, query))
     text = "\n".join([query, *(view.query for view in views)]).lower()
@@ -89,7 +89,8 @@ def list_reader_columns(snapshot: InternalSnapshot, reader: str, query: str) -> 
                     f"{column.describe()} in {view.name}; give {view.name} stored=True, or let it read from readings"
                 )
     columns = apply_pins(snapshot.wide_columns(), [column for _, column in pins.values()], text)
-    return select_wide_columns(snapshot, columns, text)
+    job_queries = {view.name: view.query for view in views} | {reader: query}
+    return select_wide_columns(snapshot, columns, text, job_queries)
 
 
 def _list_views(snapshot: InternalSnapshot, tables: Iterable[str]) -> list[SavedQuery]:

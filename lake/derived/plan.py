@@ -126,7 +126,9 @@ class Plan:
     @property
     def reads(self) -> list[str]:
         """The tables and built-in views that the query's SQL needs."""
-        return [*dict.fromkeys((*self.sources, *self.tables))]
+        # The SELECT of `wide` is part of the plan. Building the view as well would take as long again.
+        names = [name for name, source in self.sources.items() if not source.readings]
+        return [*dict.fromkeys((*names, *self.tables))]
 
     @property
     def missing(self) -> list[str]:

@@ -37,6 +37,7 @@ if TYPE_CHECKING:
 __all__ = ["Slicer", "find_appended_region", "find_uncommitted_region"]
 
 _NO_LIMITS = QueryLimits()
+_PART_WIDE_VALUES = 10_000_000
 _PART_BYTES = 16_000_000
 _LATEST_US = 600_000_000
 _SEARCHED_SPANS_MAX = 4
@@ -137,7 +138,9 @@ class Slicer:
         return find_storable_columns(self.run(f"{self.select(())} LIMIT 0").schema, self._table)
 
     def limit_part_rows(self, rows_max: int) -> int:
-        """Return `rows_max`, or fewer if that many input rows have more than `_PART_BYTES` of arrays and bytes."""
+        """Return `rows_max`, or fewer if the input rows have large arrays or bytes, or many columns of `wide`."""
+        if wide_columns := self.plan.readings:
+            rows_max = min(rows_max, _PART_WIDE_VALUES // len(wide_columns))
         for table in self.plan.tables:
             rows_max = limit_rows_by_bytes(self.snapshot, table, rows_max, _PART_BYTES)
         return rows_max

@@ -100,7 +100,7 @@ def describe_source(snapshot: InternalSnapshot, name: str, reader: str | None = 
         return source
     if name == WIDE:
         if reader is None:
-            return describe_wide(select_wide_columns(snapshot, snapshot.wide_columns(), query))
+            return describe_wide(select_wide_columns(snapshot, snapshot.wide_columns(), query, {}))
         return describe_wide(list_reader_columns(snapshot, reader, query))
     if name == DEVICES_VIEW:
         labels = ("label",) if get_labels(snapshot.stored_columns(DEVICES)) else ()

@@ -73,7 +73,7 @@ def resolve_names(snapshot: InternalSnapshot, sql: str, timezone: str = "UTC") -
         relations[table] = snapshot.relation_with_files(table, snapshot.files(table) if is_named else None)
     wide_columns = snapshot.wide_columns() if uses_wide else []
     if uses_wide:
-        relations[WIDE] = _build_wide_relation(snapshot, wide_columns, text)
+        relations[WIDE] = _build_wide_relation(snapshot, wide_columns, text, saved)
     elif WIDE not in tables and (relations[READINGS].files or relations[READINGS].rows is not None):
         relations[READINGS] = replace(relations[READINGS], names=lambda: snapshot.distinct_values(READINGS))
     views = [*hours]
@@ -115,7 +115,7 @@ def _build_saved_relations(
     pins = [column for entry in snapshot.catalog if entry.name == query.name for column in get_pins(entry)]
     if {*pins} <= {*usual}:
         return [view]
-    wide = _build_wide_relation(snapshot, apply_pins(usual, pins, query.query.lower()), sql)
+    wide = _build_wide_relation(snapshot, apply_pins(usual, pins, query.query.lower()), sql, [query])
     name = f"{WIDE} of {query.name}"
     return [replace(wide, name=name), replace(view, select=_redirect_wide(query, name))]
 
@@ -133,8 +133,10 @@ def _redirect_wide(query: SavedQuery, name: str) -> str:
     return f"WITH {WIDE} AS NOT MATERIALIZED (FROM {quote_identifier(name)}) FROM ({format_query(root)})"
 
 
-def _build_wide_relation(snapshot: InternalSnapshot, available: list[WideColumn], sql: str) -> Relation:
-    reading_columns = select_wide_columns(snapshot, available, sql)
+def _build_wide_relation(
+    snapshot: InternalSnapshot, available: list[WideColumn], sql: str, views: list[SavedQuery]
+) -> Relation:
+    reading_columns = select_wide_columns(snapshot, available, sql, {view.name: view.query for view in views})
     columns = [Column("device", "string"), Column("ts", "timestamp")]
     columns += [Column(column.name, "string" if column.is_text else "double") for column in reading_columns]
     return Relation(WIDE, tuple(columns), None, select=wide_sql(reading_columns))

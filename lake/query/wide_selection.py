@@ -3,17 +3,25 @@
 The view then has every column that the query names, and the columns of as many devices as fit: first of the devices
 that the query names, then of those with the fewest names. It keeps all rows, and a last column counts the values of
 each row that have no column. So a device with thousands of names does not affect the queries of other devices.
+
+Such a selection is for people, who see the count. A job that does not name its columns gets all of them or an error,
+and so does a query that chooses columns by a pattern.
+
+Limits: a complete view has at most `COMPLETE_COLUMNS_MAX` columns.
 """
 
 from __future__ import annotations
 
+import re
 from collections import Counter, defaultdict
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from lake.query.engine import QueryLimits
+from lake.query.wide_usage import needs_all_columns
 from lake.query.wide_view import NAMES_MAX, WideColumn, count_column, is_named
 from lake.transaction_log.records import Column
 
@@ -22,12 +30,46 @@ if TYPE_CHECKING:
 
 __all__ = ["select_wide_columns"]
 
+COMPLETE_COLUMNS_MAX = 2000
+"""A step over that many columns still fits into the default `refresh_memory_bytes_max`."""
+_COLUMN_PATTERN = re.compile(r"\bcolumns\s*\(|\*\s*(not\s+)?(i?like|glob|similar)\b")
 
-def select_wide_columns(snapshot: InternalSnapshot, columns: Sequence[WideColumn], sql: str) -> list[WideColumn]:
-    """Return those of `columns` that the view has for the query `sql`, followed by the count if any is left out."""
+
+def select_wide_columns(
+    snapshot: InternalSnapshot, columns: Sequence[WideColumn], sql: str, job_queries: Mapping[str, str]
+) -> list[WideColumn]:
+    """Return those of `columns` that the view has for the text `sql`, followed by the count if any is left out.
+
+    `job_queries` has the queries in `sql` that belong to jobs, by the name of their table, step or view. Raise
+    RejectError if all columns are needed, and they are too many.
+    """
     if len(columns) <= NAMES_MAX:
         return [*columns]
+
     text = sql.lower()
+    for reader, query in job_queries.items():
+        if needs_all_columns(reader, query):
+            return _select_all(snapshot, columns, reader)
+    if _COLUMN_PATTERN.search(text):
+        return _select_all(snapshot, columns, "the query")
+    return _select_by_device(snapshot, columns, text)
+
+
+def _select_all(snapshot: InternalSnapshot, columns: Sequence[WideColumn], reader: str) -> list[WideColumn]:
+    if len(columns) <= COMPLETE_COLUMNS_MAX:
+        return [*columns]
+
+    message = f"{reader} needs all {len(columns):,} columns of wide, and the limit is {COMPLETE_COLUMNS_MAX:,}"
+    if names := _list_names_by_device(snapshot):
+        device = max(sorted(names), key=lambda device: len(names[device]))
+        message += f" (the device {quote_value(device)} has {len(names[device]):,} names)"
+    raise RejectError(
+        f"{message}; select the columns by name, for a step in a view such as "  # noqa: S608 - advice
+        'job.sql("heat", "SELECT device, ts, temperature FROM wide"), or use the table readings'
+    )
+
+
+def _select_by_device(snapshot: InternalSnapshot, columns: Sequence[WideColumn], text: str) -> list[WideColumn]:
     sizes = Counter(column.reading for column in columns)
     shown = {column.reading for column in columns if is_named(column, text)}
     room = NAMES_MAX - sum(sizes[name] for name in shown)

@@ -7,11 +7,12 @@ counts. A name that is there as number and as text has two columns, `state` and 
 twice (`ts`, or `Temp` beside `temp`) gets a number: `ts_2`. Jobs keep the names that they began with (see
 `derived/pinned_columns.py`).
 
-Limits: with more than NAMES_MAX names, a query gets only some of the columns (see `wide_selection.py`).
+Limits: with more than NAMES_MAX names, a query may get only some of the columns (see `wide_selection.py`).
 """
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Sequence
 from typing import NamedTuple
@@ -25,6 +26,7 @@ __all__ = ["NAMES_MAX", "WIDE", "WideColumn", "apply_pins", "count_column", "is_
 WIDE = "wide"
 """The name of the view. A table of that name hides it."""
 NAMES_MAX = 1000
+_SINGLE_STAGE_COLUMNS_MAX = 100
 _PLACE = (
     f"(coalesce(epoch::HUGEINT, {1 << 63}) * {1 << 63} + coalesce(seq::HUGEINT, {1 << 46}) "
     f'* {limits.BATCH_ROWS_MAX + 1} + coalesce("row", {limits.BATCH_ROWS_MAX}))'
@@ -120,14 +122,58 @@ def wide_sql(columns: Sequence[WideColumn]) -> str:
     rows = f"SELECT device, ts, {_PLACE} AS place, name, value, NULL::VARCHAR AS text FROM readings"  # noqa: S608
     if any(column.is_text or not column.reading for column in columns):
         rows += f" UNION ALL SELECT device, ts, {_PLACE}, name, NULL, value FROM readings_text"  # noqa: S608
-    selected = "".join(f", {_aggregate(column, columns)} AS {quote_identifier(column.name)}" for column in columns)
-    return f"SELECT device, ts{selected} FROM ({rows}) GROUP BY device, ts"  # noqa: S608 - names are quoted
+    if len(columns) > _SINGLE_STAGE_COLUMNS_MAX:
+        return _pivot_in_blocks(columns, rows)
+
+    selected = ["device", "ts"]
+    for column in columns:
+        if column.reading:
+            value = _select_last_value(column, f"name = {_constant(column.reading)}")
+        else:
+            value = _count_other_names(columns)
+        selected.append(f"{value} AS {quote_identifier(column.name)}")
+    return f"SELECT {', '.join(selected)} FROM ({rows}) GROUP BY device, ts"  # noqa: S608 - names are quoted
 
 
-def _aggregate(column: WideColumn, columns: Sequence[WideColumn]) -> str:
-    if column.reading:
-        return f"arg_max({'text' if column.is_text else 'value'}, place) FILTER (name = {_constant(column.reading)})"
-    shown = ", ".join(_constant(other.reading) for other in columns)
+def _pivot_in_blocks(columns: Sequence[WideColumn], rows: str) -> str:
+    """Pivot `rows` into one row for each block of names, and then merge the blocks of each device and time.
+
+    A single stage compares each reading with all n names, and these two stages with about 2 * sqrt(n). DuckDB's own
+    PIVOT is faster still, but a filter on it does not reach the files.
+    """
+    readings = dict.fromkeys(column.reading for column in columns if column.reading)
+    positions = {reading: position for position, reading in enumerate(readings)}
+    block_size = math.isqrt(len(readings))
+
+    aggregates = {}
+    selected = ["device", "ts"]
+    for column in columns:
+        if column.reading:
+            block, slot = divmod(positions[column.reading], block_size)
+            alias = f"text_{slot}" if column.is_text else f"number_{slot}"
+            aggregates[alias] = _select_last_value(column, f"slot = {slot}")
+            value = f"any_value(CASE WHEN block = {block} THEN {alias} END)"
+        else:
+            aggregates["other_names"] = _count_other_names(columns)
+            value = "sum(other_names)"
+        selected.append(f"{value} AS {quote_identifier(column.name)}")
+
+    names = f"SELECT unnest([{', '.join(map(_constant, readings))}]) AS name, unnest(range({len(readings)})) AS number"
+    slots = f"SELECT name, number // {block_size} AS block, number % {block_size} AS slot FROM ({names})"  # noqa: S608
+    block_values = ", ".join(f"{aggregate} AS {alias}" for alias, aggregate in aggregates.items())
+    blocks = f"""SELECT device, ts, block, {block_values}
+        FROM ({rows}) LEFT JOIN ({slots}) USING (name) GROUP BY device, ts, block"""  # noqa: S608 - names are quoted
+    return f"SELECT {', '.join(selected)} FROM ({blocks}) GROUP BY device, ts"  # noqa: S608 - names are quoted
+
+
+def _select_last_value(column: WideColumn, condition: str) -> str:
+    # With FILTER in place of CASE, DuckDB copies the inputs of all aggregates for each, which takes quadratic memory.
+    source = "text" if column.is_text else "value"
+    return f"arg_max({source}, CASE WHEN {condition} THEN place END)"
+
+
+def _count_other_names(columns: Sequence[WideColumn]) -> str:
+    shown = ", ".join(_constant(column.reading) for column in columns)
     return f"(count(DISTINCT name) FILTER (name NOT IN ({shown})))::DOUBLE"
 
 

@@ -172,6 +172,27 @@ def test_step_over_wide_still_gets_a_reading_whose_last_row_is_deleted(world: St
     assert (totals.calls[-1]["old"], totals.calls[-1]["value"]) == (None, 2.0)
 
 
+def test_step_over_too_many_columns_keeps_its_results_and_resumes_after_a_cleanup(
+    world: StepWorld, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("lake.query.wide_selection.NAMES_MAX", 1)
+    monkeypatch.setattr("lake.query.wide_selection.COMPLETE_COLUMNS_MAX", 2)
+    world.send(0, name="value", value=2.0)
+    catch_up(world.start(Totals(stream="wide").job))
+
+    world.send(1, name="value", value=3.0)
+    for name in ("x", "y"):
+        world.send(1, name=name)
+    catch_up(engine := world.start(Totals(stream="wide").job))
+    assert "needs all 3 columns of wide" in read_status(world).problem
+    assert world.column(TOTALS) == [2]
+
+    world.delete("name = 'y'")
+    world.clock.advance(60)
+    catch_up(engine)
+    assert (read_status(world).problem, world.column(TOTALS)) == ("", [2, 5])
+
+
 def test_step_reads_wide_and_tables_without_provenance(world: StepWorld) -> None:
     world.send(0, 1, name="value", value=2.0)
     catch_up(engine := world.start(Totals(stream="wide").job))
