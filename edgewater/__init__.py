@@ -61,9 +61,9 @@ def __getattr__(name: str) -> object:
     except ModuleNotFoundError as error:
         if name not in _EXTRAS:
             raise
-        message = (
-            f"edgewater.{name} needs {error.name}, which is not installed: pip install 'edgewater[{_EXTRAS[name]}]'"
-        )
+        from .install_advice import advise_install
+
+        message = f"edgewater.{name} needs {error.name}, which is not installed: {advise_install(_EXTRAS[name])}"
         raise ModuleNotFoundError(message, name=error.name) from None
     globals()[name] = value
     return value

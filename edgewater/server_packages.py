@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import os
 
+from edgewater.install_advice import advise_install
+
 from .errors import StopError
 
 __all__ = ["SERVER_PACKAGES", "ServerPackageError", "is_left_out", "require_package"]
@@ -31,6 +33,6 @@ def require_package(module: str) -> None:
         package = module.partition(".")[0]
         raise ServerPackageError(
             f"this needs the package {package}, which is not installed on a device; "
-            "run it on the server, or in a virtual environment after pip install 'edgewater[all]'",
+            f"run it on the server, or in a virtual environment after {advise_install('all')}",
             name=package,
         )

@@ -1,6 +1,6 @@
 """Report 30 power meters behind one Modbus TCP address as 30 devices.
 
-Install and run it:  pip install 'edgewater[modbus]'
+Install and run it:  pip install '.[modbus]'   # in your clone of Edgewater
                      edgewater agent run examples/modbus_gateway.py --device gw1 --mqtt mqtt://127.0.0.1:1883
 """
 

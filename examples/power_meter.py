@@ -1,6 +1,6 @@
 """Read the voltage and the current from a power meter over Modbus TCP.
 
-Install and run it:  pip install 'edgewater[modbus]'
+Install and run it:  pip install '.[modbus]'   # in your clone of Edgewater
                      edgewater agent run examples/power_meter.py --device meter-1 --mqtt mqtt://127.0.0.1:1883
 """
 

@@ -1,6 +1,6 @@
 """Read two nodes from the OPC UA server of a press.
 
-Install and run it:  pip install 'edgewater[opcua]'
+Install and run it:  pip install '.[opcua]'   # in your clone of Edgewater
                      edgewater agent run examples/press.py --device press-1 --mqtt mqtt://127.0.0.1:1883
 """
 

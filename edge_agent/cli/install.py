@@ -238,7 +238,10 @@ def _add_upgrade(subcommands: argparse._SubParsersAction[argparse.ArgumentParser
         "  sudo python3 edgewater-0.4.0-aarch64.pyz upgrade\n",
     )
     parser.add_argument(
-        "--to", default="", metavar="BUNDLE|WHEEL|VERSION", help="default: the program that runs this command"
+        "--to",
+        default="",
+        metavar="BUNDLE|WHEEL|VERSION",
+        help="a version needs an index of your own in pip's configuration (default: the program that runs this)",
     )
     parser.add_argument(
         "--trial-s",

@@ -27,6 +27,7 @@ from pathlib import Path
 from typing import Any
 
 from edgewater.errors import RejectError, quote_value
+from edgewater.install_advice import advise_install
 from edgewater.protocol.call_messages import REPLY_MARGIN_S, TIMEOUT_MAX_S
 from edgewater.protocol.http_headers import combine_headers
 
@@ -54,7 +55,7 @@ def require_waitress() -> None:
     try:
         import waitress.server  # noqa: F401 - only checks that it is installed
     except ImportError:
-        raise RejectError("serving HTTP needs waitress; pip install 'edgewater[http]'") from None
+        raise RejectError(f"serving HTTP needs waitress; {advise_install('http')}") from None
 
 
 def check_app(app: object, where: str) -> App:

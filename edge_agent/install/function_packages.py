@@ -10,11 +10,12 @@ import re
 import subprocess
 import sys
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from edgewater.errors import StopError
 from edgewater.scripts.header import ScriptHeader
 
-from .program_files import DISTRIBUTIONS, THIS_PYTHON
+from .program_files import DISTRIBUTIONS, THIS_PYTHON, running_program, write_wheel
 from .steps import run_system_command
 
 __all__ = ["install_packages"]
@@ -44,7 +45,8 @@ def install_packages(header: ScriptHeader, script: Path, folder: Path, python: P
         print(f"  {script} has no [tool.edgewater], so the system's versions are used for {', '.join(to_install)}")
         return
     if pip_python := next(filter(_has_pip, (Path(sys.executable), python)), None):
-        _run_pip(pip_python, to_install, script, folder)
+        with TemporaryDirectory(prefix="edgewater-constraints-") as temporary:
+            _run_pip(pip_python, to_install, _write_constraints(Path(temporary)), script, folder)
         return
     # A requirement with a marker may not apply here. If it does, the file fails to load.
     if missing := [text for text in to_install if ";" not in text and _package_name(text) not in present]:
@@ -64,11 +66,19 @@ def _has_pip(python: Path) -> bool:
     return subprocess.run([python, "-I", "-c", "import pip"], capture_output=True, check=False).returncode == 0
 
 
-def _run_pip(python: Path, requirements: list[str], script: Path, folder: Path) -> None:
+def _write_constraints(folder: Path) -> Path:
+    """Give pip this Edgewater for a package that depends on it. On a public index, that name is not ours."""
+    wheel = write_wheel(running_program(), "edgewater", folder)
+    constraints = folder / "constraints.txt"
+    constraints.write_text(f"edgewater @ {wheel.as_uri()}\n", "utf-8")
+    return constraints
+
+
+def _run_pip(python: Path, requirements: list[str], constraints: Path, script: Path, folder: Path) -> None:
     options = ["--quiet", "--no-input", "--disable-pip-version-check", "--only-binary=:all:", "--target", str(folder)]
     try:
         result = subprocess.run(
-            [python, "-I", "-m", "pip", "install", *options, "--", *requirements],
+            [python, "-I", "-m", "pip", "install", *options, "--constraint", constraints, "--", *requirements],
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import os
 import subprocess
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -59,7 +59,7 @@ def run_steps(steps: Sequence[InstallAction], *, dry_run: bool) -> None:
             step.act()
 
 
-def run_system_command(*command: str | Path) -> str:
+def run_system_command(*command: str | Path, variables: Mapping[str, str] | None = None) -> str:
     """Run a system command and return its standard output. Raise StopError with its error output if it fails."""
     line = " ".join(map(str, command))
     try:
@@ -68,6 +68,7 @@ def run_system_command(*command: str | Path) -> str:
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
+            env={**os.environ, **(variables or {})},
             timeout=TOOL_TIMEOUT_S,
             check=False,
         )

@@ -29,7 +29,8 @@ from . import launch, open_bundle
 from .install import renew_upgrades_marker, restart_step
 from .paths import InstallLayout
 from .program_files import THIS_PYTHON, ProgramFiles, install_version, running_program, unpacked_program
-from .steps import is_systemd_running, run_system_command
+from .steps import is_systemd_running
+from .version_download import download_version
 
 __all__ = ["open_upgrade_source", "upgrade"]
 
@@ -69,28 +70,12 @@ def open_upgrade_source(source: str, current: Path) -> Iterator[ProgramFiles]:
             elif "/" in source or path.suffix in (".whl", ".pyz"):
                 raise SettingsError(f"--to {source}: there is no such file; give a bundle, a wheel or a version")
             else:
-                _download_version(source, folder)
+                download_version(source, folder)
+                for wheel in folder.glob("*.whl"):
+                    open_bundle.unpack_wheel(wheel, folder)
                 yield unpacked_program(folder)
         except open_bundle.BundleError as error:
             raise StopError(str(error)) from None
-
-
-def _download_version(version: str, folder: Path) -> None:
-    try:
-        run_system_command(
-            "/usr/bin/python3",
-            "-m",
-            "pip",
-            "download",
-            "--only-binary=:all:",
-            "--dest",
-            folder,
-            f"edgewater=={version}",
-        )
-    except StopError as error:
-        raise StopError(f"{error}; without pip or a network use `--to BUNDLE`") from None
-    for wheel in folder.glob("*.whl"):
-        open_bundle.unpack_wheel(wheel, folder)
 
 
 def query_spool_format(version: Path) -> int:

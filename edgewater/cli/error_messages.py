@@ -14,6 +14,7 @@ from contextlib import suppress
 from types import ModuleType
 
 from edgewater.errors import EdgewaterError, redact_url
+from edgewater.install_advice import advise_install
 from edgewater.system.own_user import get_user_id
 from edgewater.text.escaping import escape_text
 from edgewater.text.plurals import count_of
@@ -106,7 +107,7 @@ def _explain_missing_package(error: ModuleNotFoundError) -> str | None:
     if not top or top in _OWN_PACKAGES:
         return None
     extra = _EXTRAS.get(top, "all")
-    return f"this command needs the package {top}, which is not installed: pip install 'edgewater[{extra}]'"
+    return f"this command needs the package {top}, which is not installed: {advise_install(extra)}"
 
 
 def _explain_os_error(error: OSError) -> str | None:

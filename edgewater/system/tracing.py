@@ -20,6 +20,8 @@ import threading
 import time
 from typing import TYPE_CHECKING
 
+from edgewater.install_advice import advise_install
+
 if TYPE_CHECKING:
     from opentelemetry.sdk.trace import TracerProvider
     from opentelemetry.trace import Tracer
@@ -83,7 +85,7 @@ def _get_tracer(part: str) -> Tracer | None:
     try:
         return _create_tracer(part)
     except ModuleNotFoundError as error:
-        log.warning("no traces: %s is missing; pip install 'edgewater[telemetry]'", error.name)
+        log.warning("no traces: %s is missing; %s", error.name, advise_install("telemetry"))
     except Exception as error:  # noqa: BLE001 - the SDK raises various errors for invalid variables
         log.warning("no traces: invalid OpenTelemetry variables: %s", error)
     return None

@@ -63,7 +63,7 @@ CONDITION_KEYS = {
 RECEIVER_KINDS = {
     "mail": "An address or a list. Each gets plain text, in a mail of its own. It needs the section `[mail]`.",
     "chat": "An [apprise URL](https://github.com/caronc/apprise#supported-notifications), which gets text. It needs "
-    "`edgewater[chat]`.",
+    "the extra `chat`.",
     "http": "A URL that gets each message as JSON. `https://user:password@host/` gives basic authentication.",
     "mqtt": "A topic such as `plant/{device}/alarm`, which gets the JSON.",
     "kafka": "A topic that gets the JSON, with the device as key.",

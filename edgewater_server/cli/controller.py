@@ -7,6 +7,7 @@ import importlib.util
 from pathlib import Path
 
 from edgewater.errors import StopError
+from edgewater.install_advice import advise_install
 from edgewater.settings.loading import add_options, flags_from, load_settings
 from edgewater_server.controller.settings import ControllerSettings
 from stream_jobs.shared_status.sharing import find_status_log, share_status
@@ -26,7 +27,7 @@ def add_controller_commands(parser: argparse.ArgumentParser) -> None:
         "run",
         help="run the controller until Ctrl-C",
         description="Holds the desired state of all devices, and rolls out what `edgewater deploy` sends it. Run one "
-        "for a fleet; `up` includes it when it is open to other machines. Needs: pip install 'edgewater[all]'.",
+        f"for a fleet; `up` includes it when it is open to other machines. Needs: {advise_install('all')}.",
         formatter_class=argparse.RawDescriptionHelpFormatter,
         epilog=_EXAMPLES,
     )
@@ -39,7 +40,7 @@ def _run(arguments: argparse.Namespace) -> int:
     flags = flags_from(arguments, ControllerSettings)
     settings = load_settings(ControllerSettings, "controller", file=arguments.config, flags=flags)
     if missing := [name for name in ("uvicorn", "cryptography", "duckdb") if importlib.util.find_spec(name) is None]:
-        raise StopError(f"the controller needs {', '.join(missing)}, not installed: pip install 'edgewater[all]'")
+        raise StopError(f"the controller needs {', '.join(missing)}, not installed: {advise_install('all')}")
     from edgewater_server.controller.service import run_controller
 
     with share_status(find_status_log(arguments.config)):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 from pathlib import Path
 
+from edgewater.install_advice import advise_install
 from edgewater.system.stop_signals import interrupt_on_stop_signals
 
 __all__ = ["add_demo_command"]
@@ -25,7 +26,7 @@ def add_demo_command(parser: argparse.ArgumentParser) -> None:
     parser.description = (
         "Starts the whole embedded stack and an agent on this machine, shows the flow of readings for a while, "
         "then proves that each accepted row is in the lake exactly once. "
-        "With --plant, it runs a simulated plant with a dashboard instead. Needs: pip install 'edgewater[all]'."
+        f"With --plant, it runs a simulated plant with a dashboard instead. Needs: {advise_install('all')}."
     )
     parser.epilog = (
         "examples:\n"

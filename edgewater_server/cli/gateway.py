@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from edgewater.errors import SettingsError, StopError, quote_value, redact_url
+from edgewater.install_advice import advise_install
 from edgewater.protocol.names import check_device
 from edgewater.settings.loading import add_options, flags_from, load_settings
 from edgewater.text.escaping import escape_text
@@ -42,7 +43,7 @@ def add_gateway_command(parser: argparse.ArgumentParser) -> None:
     _describe(
         parser,
         "Forwards HTTP requests for /f/NAME/, /d/DEVICE/f/NAME/ and /site/SITE/f/NAME/ to a device that serves the "
-        "function NAME, until Ctrl-C. `edgewater up` includes a gateway. Needs: pip install 'edgewater[console]'.",
+        f"function NAME, until Ctrl-C. `edgewater up` includes a gateway. Needs: {advise_install('console')}.",
         "gateway",
         "gateway --host 0.0.0.0 --identity gateway --config edgewater.toml",
     )
@@ -56,7 +57,7 @@ def _serve(arguments: argparse.Namespace) -> int:
         GatewaySettings, "gateway", file=arguments.config, flags=flags_from(arguments, GatewaySettings)
     )
     if importlib.util.find_spec("uvicorn") is None:
-        raise StopError("the gateway needs uvicorn, not installed: pip install 'edgewater[console]'")
+        raise StopError(f"the gateway needs uvicorn, not installed: {advise_install('console')}")
     from edgewater_server.gateway.service import run_gateway
     from stream_jobs.shared_status.sharing import find_status_log, share_status
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 from pathlib import Path
 
+from edgewater.install_advice import advise_install
 from edgewater.protocol.mqtt_url import MQTT_PORT
 from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
 
@@ -29,7 +30,7 @@ def add_up_command(parser: argparse.ArgumentParser) -> None:
     parser.description = (
         "Runs the whole stack on this machine in the foreground until Ctrl-C: MQTT broker, log, bridge, workers, and "
         "an agent for function files. A restart on the same directory resumes where it stopped, on the same ports. "
-        "Needs: pip install 'edgewater[all]'. Exit status: 0 after Ctrl-C or SIGTERM; 1 if a service cannot run."
+        f"Needs: {advise_install('all')}. Exit status: 0 after Ctrl-C or SIGTERM; 1 if a service cannot run."
     )
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
     parser.epilog = _EXAMPLES

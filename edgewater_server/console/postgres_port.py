@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from edgewater.errors import RetryError, StopError
+from edgewater.install_advice import advise_install
 from edgewater_server.listener import open_listener
 from edgewater_server.postgres.server import PostgresServer
 from edgewater_server.postgres.session_settings import Dialect
@@ -30,7 +31,7 @@ __all__ = ["check_postgres_port", "open_postgres_listener", "serve_postgres"]
 def check_postgres_port(host: str, port: int) -> None:
     """Raise StopError if a console cannot serve PostgreSQL's protocol at this address."""
     if importlib.util.find_spec("cryptography") is None:
-        raise StopError("[console] postgres_port needs cryptography for its certificate: pip install 'edgewater[ca]'")
+        raise StopError(f"[console] postgres_port needs cryptography for its certificate: {advise_install('ca')}")
     if reason := check_port(host, port):
         raise StopError(
             f"port {port}, where BI tools connect, is unavailable: {reason}; choose another [console] postgres_port"

@@ -20,6 +20,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from edgewater.errors import StopError
+from edgewater.install_advice import advise_install
 from edgewater.system.own_command import edgewater_command
 from edgewater_server.stack.stack import Stack
 from edgewater_server.stack.up import UpCommand, UpOptions
@@ -78,7 +79,7 @@ def _set_up(folder: Path, stack: Stack, console_url: str) -> str:
         _run_command(stack, "import", str(_HISTORY), "--device-column", "device")
         _SET_UP_MARK.touch()
     if not console_url:
-        raise StopError("the plant's dashboard needs the console: pip install 'edgewater[console]'")
+        raise StopError(f"the plant's dashboard needs the console: {advise_install('console')}")
     dashboard_id = _store_dashboard(Path("dashboard.json"))
     files = "\n".join(f"  {name:<16}{purpose}" for name, purpose in _FILES.items())
     next_steps = format_next_steps(

@@ -18,6 +18,7 @@ import zlib
 from typing import Any
 
 from edgewater.errors import DecodeError
+from edgewater.install_advice import advise_install
 
 __all__ = ["CODECS", "MissingCodecError", "compress_records", "decompress_records"]
 
@@ -43,7 +44,7 @@ def _import_pyarrow() -> Any:
     try:
         import pyarrow as pa
     except ImportError:
-        raise MissingCodecError("snappy, lz4 and zstd need pyarrow; install edgewater[stream]") from None
+        raise MissingCodecError(f"snappy, lz4 and zstd need pyarrow; {advise_install('stream')}") from None
     return pa
 
 

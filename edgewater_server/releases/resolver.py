@@ -8,7 +8,6 @@ Guarantees: nothing is built from source, so no code of a package runs on this m
 
 from __future__ import annotations
 
-import ast
 import functools
 import importlib.util
 import os
@@ -19,7 +18,9 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from edgewater.errors import RejectError, StopError
+from edgewater.install_advice import advise_install
 from edgewater.protocol.releases import Platform
+from edgewater.system.pip_settings import parse_download_settings
 
 from .platforms import format_marker, get_uv_platform, list_wheel_tags
 from .requirements import AGENT_PACKAGES
@@ -101,11 +102,7 @@ class WheelResolver:
             raise StopError(
                 f"pip's configuration cannot be read; correct it:\n{_shorten(result.stderr + result.stdout)}"
             )
-        return {
-            key: ast.literal_eval(value)
-            for section in ("global", "download", ":env:")
-            for key, value in re.findall(rf"(?m)^{section}\.([\w-]+)=(.*)$", result.stdout)
-        }
+        return parse_download_settings(result.stdout)
 
     def _list_pip_links(self) -> list[str]:
         # pip ignores a folder that does not exist, whereas uv fails.
@@ -138,9 +135,7 @@ def _run(
     program: str, *arguments: str, environment: Mapping[str, str] | None = None
 ) -> subprocess.CompletedProcess[str]:
     if importlib.util.find_spec(program) is None:
-        raise StopError(
-            f"deploying dependencies needs {program}, which is not installed: pip install 'edgewater[deploy]'"
-        )
+        raise StopError(f"deploying dependencies needs {program}, which is not installed: {advise_install('deploy')}")
     try:
         return subprocess.run(
             [sys.executable, "-P", "-m", program, *arguments],

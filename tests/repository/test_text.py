@@ -104,3 +104,10 @@ def test_lint_suppressions_name_their_rule_and_global_ignores_have_a_comment() -
     rules = re.findall(r'^ {4}"([A-Z]+[0-9]*)",(.*)$', text[text.index("ignore = [") :], re.MULTILINE)
     assert rules
     assert all("#" in rest for _, rest in rules), [rule for rule, rest in rules if "#" not in rest]
+
+
+def test_nothing_advises_installing_edgewater_by_its_name() -> None:
+    """The name is not ours on PyPI. `advise_install()` words such advice."""
+    by_name = re.compile(r"""(install|download|uv add|uvx)( +-[\w-]+)* +[`'"]?edgewater(\[|==|[`'"]|$)""", re.MULTILINE)
+    files = [path for path in project_files() if path.suffix in {*_TEXT, ".js"} and ROOT / "tests" not in path.parents]
+    assert not [relative(path) for path in files if by_name.search(path.read_text("utf-8", "replace"))]

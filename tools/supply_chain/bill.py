@@ -49,7 +49,7 @@ ALLOWED = frozenset(
 
 
 def installed(extras: Collection[str]) -> list[str]:
-    """Return the packages that `pip install edgewater[extras]` installs, including edgewater."""
+    """Return the packages that `pip install .[extras]` installs, including edgewater."""
     found: dict[str, set[str]] = {}
     waiting = [("edgewater", set(extras))]
     while waiting:

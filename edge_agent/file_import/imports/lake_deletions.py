@@ -14,6 +14,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from edgewater.errors import StopError
+from edgewater.install_advice import advise_install
 from edgewater.protocol.imported_rows import ImportedRows, RowKey, RowRange
 from edgewater.system.crash_points import crash_point
 
@@ -59,7 +60,8 @@ class LakeDeletions:
         """Return the lake, or raise StopError if there is none here."""
         if self._lake is None:
             raise StopError(
-                "imported rows can be deleted only where the lake can be opened: install edgewater[lake], and set "
+                "imported rows can be deleted only where the lake can be opened: "
+                f"{advise_install('lake')}, and set "
                 "EDGEWATER_WORKER__LAKE to the folder or bucket of the stack behind the broker"
             )
         return self._lake

@@ -15,6 +15,7 @@ from typing import TypeVar
 
 from edgewater.errors import EdgewaterError
 from edgewater.file_formats.planning.plan_description import format_timestamp
+from edgewater.install_advice import advise_install
 from edgewater.protocol.imported_rows import LiveReadings, RowKey, SeriesKey
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from edgewater.text.plurals import count_of
@@ -27,7 +28,7 @@ __all__ = ["LiveComparison", "LiveOverlap"]
 
 _END_OF_TIME_US = 1 << 63
 _DEVICES_SHOWN = 3
-_NO_LAKE = "the lake cannot be opened here (install edgewater[lake], and set EDGEWATER_WORKER__LAKE)"
+_NO_LAKE = f"the lake cannot be opened here ({advise_install('lake')}, and set EDGEWATER_WORKER__LAKE)"
 
 T = TypeVar("T")
 Period = tuple[int, int]

@@ -19,6 +19,7 @@ from typing import IO, Any, NamedTuple, cast
 
 from edgewater import limits
 from edgewater.errors import StopError
+from edgewater.install_advice import advise_install
 
 __all__ = ["DAMAGED_FILE_ERRORS", "FileType", "detect_file_type", "open_decompressed", "open_text", "report_damage"]
 
@@ -157,7 +158,7 @@ def _open_with_arrow(packed: str, path: Path) -> Any:
         arrow = importlib.import_module("pyarrow")
     except ImportError:
         raise StopError(
-            f"file {path} is compressed with {packed}, which needs another library: pip install 'edgewater[import]'; "
+            f"file {path} is compressed with {packed}, which needs another library: {advise_install('import')}; "
             "or unpack it first"
         ) from None
     return arrow.input_stream(str(path), compression=packed)

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from edgewater.errors import EdgewaterError, StopError
+from edgewater.install_advice import advise_install
 from edgewater.system.clock import Clock
 from edgewater.system.crash_points import crash_point
 from edgewater_server.gateway.client import create_connection, find_gateway_url
@@ -67,9 +68,7 @@ def connect_to_gateway(directory: Path, identity: Path | None) -> tuple[str, htt
     expiry, and a gateway that fails to start would leave its outcome unknown.
     """
     if not (url := find_gateway_url(directory)):
-        raise StopError(
-            f"no gateway runs in {directory}; `edgewater up` has one after pip install 'edgewater[console]'"
-        )
+        raise StopError(f"no gateway runs in {directory}; `edgewater up` has one after {advise_install('console')}")
     connection = create_connection(url, identity, _GATEWAY_TIMEOUT_S, "identity in the receiver")
     try:
         connection.request("GET", "/calls/")

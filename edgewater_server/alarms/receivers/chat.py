@@ -8,6 +8,7 @@ import string
 from collections.abc import Callable, Iterator, Sequence
 
 from edgewater.errors import StopError
+from edgewater.install_advice import advise_install
 from edgewater.settings.secret_references import resolve_secret
 from edgewater_server.alarms.config_types import Receiver
 from edgewater_server.alarms.notification import COUNTED, SENT, Notification, Outcome
@@ -26,7 +27,7 @@ def send(receiver: Receiver, messages: Sequence[Notification]) -> Iterator[Outco
     try:
         import apprise  # an optional dependency
     except ModuleNotFoundError:
-        raise StopError("chat services need apprise; install it: pip install 'edgewater[chat]'") from None
+        raise StopError(f"chat services need apprise; install it: {advise_install('chat')}") from None
     # They would log the URLs, which contain secrets.
     logging.getLogger("apprise").disabled = True
     logging.getLogger("urllib3").setLevel(logging.CRITICAL)

@@ -18,6 +18,7 @@ from http import HTTPStatus
 from importlib.metadata import version
 
 from edgewater.errors import SettingsError, StopError
+from edgewater.install_advice import advise_install
 from edgewater.settings.secret_references import resolve_secret
 from edgewater_server.alarms.config_types import Receiver
 from edgewater_server.alarms.notification import SENT, Notification, Outcome
@@ -30,7 +31,7 @@ from .tls import make_tls_context
 try:
     import urllib3
 except ModuleNotFoundError:
-    raise StopError("webhooks need urllib3; install it: pip install 'edgewater[lake]'") from None
+    raise StopError(f"webhooks need urllib3; install it: {advise_install('lake')}") from None
 
 __all__ = ["send"]
 

@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from edgewater.errors import DecodeError, SettingsError
+from edgewater.install_advice import advise_install
 from edgewater.limits import KIB
 from edgewater.system.clock import Clock
 from stream_jobs.mappings.collector import BatchCollector
@@ -49,7 +50,7 @@ class HttpSource:
     ) -> None:
         """Open the port. Raise SettingsError if the settings are invalid, and StopError if the port is in use."""
         if importlib.util.find_spec("uvicorn") is None:
-            raise SettingsError("a mapping with http_token needs uvicorn: pip install 'edgewater[console]'")
+            raise SettingsError(f"a mapping with http_token needs uvicorn: {advise_install('console')}")
         from .server import HttpServer
 
         self.handlers = {handler.mapping.name: handler for handler in handlers}

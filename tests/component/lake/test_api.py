@@ -266,7 +266,7 @@ def test_create_rejects_a_folder_name_that_deltalake_misreads(tmp_path: Path, na
 def test_open_url_without_obstore_says_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "obstore", None)
     monkeypatch.delitem(sys.modules, "lake.stores.object_store", raising=False)
-    with pytest.raises(StopError, match=r"needs obstore; install it: pip install 'edgewater\[s3\]'"):
+    with pytest.raises(StopError, match=r"needs obstore; install it: pip install '\.\[s3\]'"):
         lake.open("s3://bucket/lake")
 
 

@@ -352,7 +352,7 @@ def test_command_with_a_missing_library_names_the_extra_to_install(
     tmp_path: Path, missing: list[str], command: list[str], extra: str
 ) -> None:
     found = mistake(tmp_path, *command, code=BLOCKED.format(names=missing))
-    found.says(1, f"which is not installed: pip install 'edgewater[{extra}]'")
+    found.says(1, f"which is not installed: pip install '.[{extra}]'")
 
 
 ON_A_TERMINAL = [

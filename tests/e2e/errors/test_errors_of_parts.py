@@ -112,7 +112,7 @@ class TestReplay:
         code = "import sys\nsys.modules['pyarrow'] = None"
         mistake(
             tmp_path, "agent", "replay", "day.parquet", "--device", "a", "--time", "t", "--dir", "state", code=code
-        ).says(1, "pip install 'edgewater[import]'")
+        ).says(1, "pip install '.[import]'")
 
 
 class TestStack:
@@ -179,7 +179,7 @@ def test_command_with_a_missing_library_names_the_package_and_its_extra(
         "def copy(rows):\n    return rows\n"
     )
     found = mistake(tmp_path, *command, code=f"import sys\nsys.modules[{missing!r}] = None")
-    found.says(1, missing, f"pip install 'edgewater[{extra}]'")
+    found.says(1, missing, f"pip install '.[{extra}]'")
 
 
 def test_help_of_every_command_has_examples() -> None:

@@ -280,4 +280,4 @@ def test_agent_exits_1_and_names_a_missing_http_library(tmp_path: Path, module: 
         assert "shop.py:4" in agent.tail()
         assert "flask" in agent.tail()
     else:
-        assert "pip install 'edgewater[http]'" in agent.tail()
+        assert "pip install '.[http]'" in agent.tail()

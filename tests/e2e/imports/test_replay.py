@@ -322,5 +322,5 @@ def test_replay_of_parquet_without_pyarrow_names_the_extra_to_install(tmp_path: 
         env={**os.environ, "PYTHONPATH": os.pathsep.join([str(tmp_path), str(ROOT)])},
     )  # fmt: skip
     assert done.returncode == 1
-    assert "pip install 'edgewater[import]'" in done.stderr
+    assert "pip install '.[import]'" in done.stderr
     assert "Traceback" not in done.stderr

@@ -54,8 +54,8 @@ def test_device_api_works_without_server_libraries() -> None:
     )
     assert (found.returncode, found.stderr) == (0, "")
     assert found.stdout == (
-        "edgewater.Job needs pyarrow, which is not installed: pip install 'edgewater[stream]'\n"
-        "edgewater.open needs pyarrow, which is not installed: pip install 'edgewater[lake]'\n"
+        "edgewater.Job needs pyarrow, which is not installed: pip install '.[stream]' in your clone of Edgewater\n"
+        "edgewater.open needs pyarrow, which is not installed: pip install '.[lake]' in your clone of Edgewater\n"
     )
 
 
@@ -102,5 +102,6 @@ def test_device_gets_the_errors_and_is_told_which_extra_has_the_lake_types() -> 
     )
     assert (result.returncode, result.stderr) == (0, "")
     assert result.stdout.splitlines() == [
-        f"edgewater.{name} needs pyarrow, which is not installed: pip install 'edgewater[lake]'" for name in LAKE_NAMES
+        f"edgewater.{name} needs pyarrow, which is not installed: pip install '.[lake]' in your clone of Edgewater"
+        for name in LAKE_NAMES
     ]

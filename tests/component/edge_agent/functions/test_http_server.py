@@ -303,7 +303,7 @@ class TestWhatIsAnApp:
 
     def test_missing_waitress_error_names_the_extra_to_install(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setitem(sys.modules, "waitress.server", None)
-        with open_listening_socket("127.0.0.1", 0) as listening, pytest.raises(RejectError, match=r"edgewater\[http\]"):
+        with open_listening_socket("127.0.0.1", 0) as listening, pytest.raises(RejectError, match=r"\.\[http\]"):
             WsgiService(
                 echo, listening, path="x.py", body_bytes_max=1, connections_max=1, tell=lambda _text, _place: None
             )

@@ -6,6 +6,7 @@ import errno
 import os
 import sys
 import zipfile
+from importlib import metadata
 from pathlib import Path
 
 import pytest
@@ -15,6 +16,7 @@ from edge_agent.install.paths import user_layout
 from edgewater.cli.main import main
 from tests.support.data.certificates import Authority
 from tests.support.data.spooled import open_spool
+from tests.support.data.wheels import build_wheel
 from tests.support.faults.failing_files import Call, watched
 
 SENSOR = "from edgewater import config, every\n{}\n@every(1)\ndef f():\n    return 1\n"
@@ -152,6 +154,20 @@ def test_dependencies_come_from_the_system_or_from_wheels(device: Device, monkey
     )
     device.install("sensor.py")
     assert sorted(os.listdir(device.layout.functions / "sensor.d")) == ["gauge", "gauge-2.0.dist-info", "sensor.py"]
+
+
+def test_package_that_depends_on_edgewater_does_not_get_it_from_an_index(
+    device: Device, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    build_wheel(device.folder, "gauge", "2.0", requires=["edgewater"])
+    for name, version in {"edgewater": "99", "msgspec": "0.19", "paho_mqtt": "2.1"}.items():
+        build_wheel(device.folder, name, version)
+    monkeypatch.setenv("PIP_FIND_LINKS", str(device.folder))
+    device.write("sensor.py", header('dependencies = ["gauge>=2"]', "[tool.edgewater]") + SENSOR.format("import gauge"))
+    device.install("sensor.py")
+
+    (installed,) = (device.layout.functions / "sensor.d").glob("edgewater-*.dist-info")
+    assert installed.name == f"edgewater-{metadata.version('edgewater')}.dist-info"
 
 
 def test_missing_dependency_without_pip_and_an_old_python_are_named(

@@ -74,7 +74,7 @@ def test_server_command_on_a_device_says_what_to_install(device: Path, tmp_path:
     result = run_on(device, *words.split(), cwd=tmp_path)
     assert result.returncode == 1
     assert "is not installed on a device" in result.stderr
-    assert "pip install 'edgewater[all]'" in result.stderr
+    assert "pip install '.[all]'" in result.stderr
 
 
 def test_wheel_declares_extras_only_if_it_has_the_server_packages(device: Path, tmp_path: Path) -> None:

@@ -65,7 +65,7 @@ class TestErrors:
         install_fake_command(monkeypatch, ModuleNotFoundError(f"No module named '{module}'", name=module))
         assert main(["test", "go"]) == 1
         err = capsys.readouterr().err
-        assert f"pip install 'edgewater[{extra}]'" in err
+        assert f"pip install '.[{extra}]'" in err
         assert err.count("\n") == 1
 
     def test_missing_edgewater_module_is_reported_as_a_bug(

@@ -52,7 +52,7 @@ def test_missing_extra_logs_one_warning_and_continues(nobody: str) -> None:
     missing = "sys.modules['opentelemetry'] = None\ntracing.record('agent', 'accept', 1, ('cellar', 1, 1))"
     output, logged = _recorded(missing, OTEL_EXPORTER_OTLP_TRACES_ENDPOINT=nobody)
     assert output == "True False"
-    assert logged.count("pip install 'edgewater[telemetry]'") == 1
+    assert logged.count("pip install '.[telemetry]'") == 1
 
 
 def test_invalid_variable_logs_the_reason_and_continues(nobody: str) -> None:
