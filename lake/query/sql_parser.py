@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
 from edgewater.errors import RejectError
@@ -17,6 +18,7 @@ __all__ = [
     "format_sql_from_json",
     "list_reserved_words",
     "name_sql_types",
+    "parse_current_query",
     "parse_sql",
     "parse_sql_to_json",
 ]
@@ -27,10 +29,16 @@ def parse_sql_to_json(sql: str) -> str:
     return str(_ask_parser("SELECT json_serialize_sql(?)", [sql])[0])
 
 
+@lru_cache(1)
+def parse_current_query(sql: str) -> str:
+    """Like `parse_sql_to_json()`, for the checks that look at one query in turn."""
+    return parse_sql_to_json(sql)
+
+
 def parse_sql(sql: str) -> dict[str, Any]:
     """Return the decoded tree of `parse_sql_to_json()`. Every failure is in its members `error` and `error_message`."""
     try:
-        tree: dict[str, Any] = json.loads(parse_sql_to_json(sql))
+        tree: dict[str, Any] = json.loads(parse_current_query(sql))
     except (duckdb.Error, RecursionError) as error:
         return {"error": True, "error_message": str(error)}
     return tree

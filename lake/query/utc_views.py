@@ -22,7 +22,7 @@ from lake.query.engine import QueryLimits, run_query
 from lake.query.relations import Relation
 from lake.query.sql_parser import parse_sql_to_json
 from lake.query.syntax_tree import Node, walk_syntax_tree
-from lake.tables.sql_quoting import quote_identifier
+from lake.tables.sql_quoting import quote_identifier, quote_literal
 from lake.transaction_log.records import Column
 
 __all__ = ["keep_views_in_utc"]
@@ -77,9 +77,9 @@ def _view_depends_on_zone(definitions: tuple[_Definition, ...], view: str, timez
     relations = [Relation(name, columns, [], select=select, job=job) for name, columns, select, job in definitions]
 
     def bind(zone: str) -> Node:
-        sql = "SELECT json_serialize_plan(?, optimize := false)"
-        select = f"FROM {quote_identifier(view)}"
-        result = run_query(relations, sql, [select], QueryLimits(timezone=zone))
+        select = quote_literal(f"FROM {quote_identifier(view)}")
+        sql = f"SELECT json_serialize_plan({select}, optimize := false)"
+        result = run_query(relations, sql, None, QueryLimits(timezone=zone))
         plan: Node = json.loads(result.arrow()[0][0].as_py())
         return plan
 

@@ -186,7 +186,7 @@ def test_query_inherits_no_state_from_the_previous_one(here: lake.Lake) -> None:
 @pytest.mark.parametrize(
     "sql",
     [
-        "SELECT * FROM truncate_duckdb_logs()",
+        "SELECT * FROM duckdb_logs()",
         "SELECT * FROM query('SELECT 1')",
         "SELECT * FROM duckdb_external_resources()",
         "SELECT error('no') FROM readings",
