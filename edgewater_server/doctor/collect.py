@@ -25,6 +25,7 @@ from edgewater.tls.certificate_names import MQTT_SERVICE
 from edgewater.tls.handshake_errors import ServerRefusedError
 from edgewater_server.status.raw_values import StackObservation, StatusFields, as_int, as_mappings, as_number
 from edgewater_server.status.warnings import collect_warnings
+from lake.location import LAKE_VARIABLE, find_lake_of
 
 from . import local_machine
 from .effective_settings import (
@@ -33,7 +34,14 @@ from .effective_settings import (
     identify_service,
     read_effective_settings,
 )
-from .evidence import CertificateEvidence, DataFolderEvidence, ProcessEvidence, SecurityEvidence, ServerPort
+from .evidence import (
+    CertificateEvidence,
+    ConsoleEvidence,
+    DataFolderEvidence,
+    ProcessEvidence,
+    SecurityEvidence,
+    ServerPort,
+)
 from .mqtt_probe import probe_broker
 from .package_support import find_unsupported_packages, python_end_of_life
 from .tls_probe import probe_server
@@ -122,6 +130,7 @@ def collect_security_evidence(
     now_s = time.time()
     settings_files = sorted({process.settings_file for process in processes if process.settings_file})
     worker = next((service for service in services if service.command == "worker"), None)
+    consoles = [service for service in services if service.command == "console"]
     warnings = collect_warnings(StackObservation(str(directory), now_s, files, alive, {}, {}))
     program = Path(__file__).parents[2]
     code_paths = [program, *(program / package for package in _SOURCE_PACKAGES), *_function_files(processes)]
@@ -130,6 +139,7 @@ def collect_security_evidence(
         ports=ports,
         identities=identity_evidence,
         folders=tuple(_inspect_data_folders(directory, services)),
+        consoles=tuple(_inspect_console(directory, files[service.name]) for service in consoles),
         secrets_shown=tuple(str(Path(file).resolve()) for file in settings_files if _exposes_password(Path(file))),
         writable=tuple(str(path) for path in code_paths if local_machine.others_can_write(path)),
         outside=tuple(find_unsupported_packages()),
@@ -145,6 +155,16 @@ def collect_security_evidence(
         ),
         retention=None if worker is None else worker.settings.get("retention", ""),
         retention_unmatched=tuple(warning["name"] for warning in warnings if warning["setting"] == RETENTION_SETTING),
+    )
+
+
+def _inspect_console(directory: Path, status: StatusFields) -> ConsoleEvidence:
+    # The console checks for Landlock itself, because a filter of system calls may apply to it and not to the doctor.
+    problem = status.get("landlock_problem")
+    environment = local_machine.read_environment(as_int(status.get("pid")))
+    return ConsoleEvidence(
+        landlock_problem=None if problem is None else str(problem),
+        lake=find_lake_of(directory) or environment.get(LAKE_VARIABLE, ""),
     )
 
 

@@ -4,7 +4,14 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-__all__ = ["CertificateEvidence", "DataFolderEvidence", "ProcessEvidence", "SecurityEvidence", "ServerPort"]
+__all__ = [
+    "CertificateEvidence",
+    "ConsoleEvidence",
+    "DataFolderEvidence",
+    "ProcessEvidence",
+    "SecurityEvidence",
+    "ServerPort",
+]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -73,6 +80,15 @@ class ProcessEvidence:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class ConsoleEvidence:
+    """How a running console confines the SQL of its users."""
+
+    landlock_problem: str | None
+    """Why it cannot use Landlock, "" if it can, or None if it is too old to confine SQL."""
+    lake: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class SecurityEvidence:
     """All facts collected about a deployment."""
 
@@ -80,6 +96,7 @@ class SecurityEvidence:
     ports: tuple[ServerPort, ...] = ()
     identities: tuple[CertificateEvidence, ...] = ()
     folders: tuple[DataFolderEvidence, ...] = ()
+    consoles: tuple[ConsoleEvidence, ...] = ()
     secrets_shown: tuple[str, ...] = ()
     """World-readable settings files that contain a password."""
     writable: tuple[str, ...] = ()

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable, Iterator
 from edgewater.text.doctor_findings import Finding
 from edgewater.text.plurals import count_of
 
-from .evidence import SecurityEvidence, ServerPort
+from .evidence import ConsoleEvidence, SecurityEvidence, ServerPort
 
 __all__ = ["CATEGORIES", "FAILED", "OK", "UNCHECKED", "WEAK", "grade_deployment", "worst_grade"]
 
@@ -144,6 +144,30 @@ def _grade_interfaces(evidence: SecurityEvidence) -> Iterator[tuple[str, str, st
             yield OK, f"whoever has {identity.path} does not get messages of others", ""
     if not any(port.kind in ("http", "mqtt") for port in evidence.ports):
         yield UNCHECKED, "no broker and no function over HTTP was found", "name a broker: --mqtt URL"
+    for console in evidence.consoles:
+        yield from _grade_sql_confinement(console)
+
+
+def _grade_sql_confinement(console: ConsoleEvidence) -> Iterator[tuple[str, str, str]]:
+    if console.landlock_problem is None:
+        yield WEAK, "the console is of an older release, in which a viewer's SQL can change the lake", "upgrade it"
+        return
+
+    if console.landlock_problem:
+        yield (
+            WEAK,
+            f"only checks of the SQL keep the console's queries from writing files: {console.landlock_problem}",
+            "use Linux 5.13 or newer with landlock in its lsm= list, and allow the three landlock_* system calls",
+        )
+    else:
+        yield OK, "Landlock keeps the SQL of the console's users from changing files on this machine", ""
+
+    if "://" in console.lake:
+        yield (
+            UNCHECKED,
+            f"Landlock does not apply to {console.lake}: queries read it with the console's keys, which may also write",
+            "turn on versioning for the bucket, so that an overwritten file can be restored",
+        )
 
 
 def _grade_updates(evidence: SecurityEvidence) -> Iterator[tuple[str, str, str]]:

@@ -21,6 +21,7 @@ from edgewater_server.doctor.effective_settings import (
 )
 from edgewater_server.doctor.evidence import (
     CertificateEvidence,
+    ConsoleEvidence,
     DataFolderEvidence,
     ProcessEvidence,
     SecurityEvidence,
@@ -54,6 +55,13 @@ def test_secure_deployment_is_weak_only_for_unsigned_functions() -> None:
     assert grades(GOOD) == {number: WEAK if number == 4 else OK for number in range(1, 11)}
 
 
+@pytest.mark.parametrize("lake", ["/data/lake", "s3://plant/lake"])
+def test_landlock_is_reported_not_to_apply_only_to_an_object_store(lake: str) -> None:
+    findings = grade_deployment(replace(GOOD, consoles=(ConsoleEvidence(landlock_problem="", lake=lake),)))
+
+    assert (f"Landlock does not apply to {lake}" in str(findings)) == lake.startswith("s3:")
+
+
 @pytest.mark.parametrize(
     ("category", "expected", "change"),
     [
@@ -69,6 +77,9 @@ def test_secure_deployment_is_weak_only_for_unsigned_functions() -> None:
         (3, WEAK, {"ports": (replace(PORT, overhears=True, elsewhere=False),)}),
         (3, FAILED, {"ports": (replace(PORT, kind="http"),)}),
         (3, FAILED, {"identities": (replace(IDENTITY, overhears=True),)}),
+        (3, OK, {"consoles": (ConsoleEvidence(landlock_problem="", lake="lake"),)}),
+        (3, WEAK, {"consoles": (ConsoleEvidence(landlock_problem="only Linux has Landlock", lake="lake"),)}),
+        (3, WEAK, {"consoles": (ConsoleEvidence(landlock_problem=None, lake="lake"),)}),
         (4, FAILED, {"writable": ("boiler.py",)}),
         (5, FAILED, {"outside": ("msgspec 2.0 (made for <1,>=0.19)",)}),
         (5, FAILED, {"today": "2029-11"}),
