@@ -146,13 +146,16 @@ class InternalSnapshot(SnapshotFiles):
         batch_rows: int | None = None,
         timezone: str | None = None,
         cancel: Event | None = None,
+        is_confined: bool = False,
     ) -> AbstractContextManager[ResultStream]:
-        """See `lake.Snapshot.stream()`."""
+        """See `lake.Snapshot.stream()`. SQL from the network needs `is_confined`."""
         from lake.query.engine import BATCH_ROWS, stream_query
 
-        prepared = self.planner.prepare_query(
-            self, sql, parameters, self._make_limits(timeout_s, memory_bytes, timezone, cancel)
-        )
+        limits = self._make_limits(timeout_s, memory_bytes, timezone, cancel)
+        if is_confined:
+            limits = _confine(sql, limits)
+
+        prepared = self.planner.prepare_query(self, sql, parameters, limits)
         return stream_query(*prepared, batch_rows=batch_rows or BATCH_ROWS, keep=True)
 
     def describe(
@@ -164,14 +167,18 @@ class InternalSnapshot(SnapshotFiles):
         memory_bytes: int | None = None,
         timezone: str | None = None,
         cancel: Event | None = None,
+        is_confined: bool = False,
     ) -> pa.Schema:
-        """See `lake.Snapshot.describe()`."""
+        """See `lake.Snapshot.describe()`. SQL from the network needs `is_confined`."""
         from lake.query.engine import stream_query
         from lake.query.syntax_tree import name_macro_inputs
 
+        limits = self._make_limits(timeout_s, memory_bytes, timezone, cancel)
+        if is_confined:
+            limits = _confine(sql, limits)
+
         # The relations are those for UTC, which have the same columns and are never computed in advance.
         relations = self.planner.resolve_names(self, sql)
-        limits = self._make_limits(timeout_s, memory_bytes, timezone, cancel)
         with stream_query(relations, name_macro_inputs(sql), parameters, limits, keep=True, schema_only=True) as result:
             return pa.Table.from_batches(result, result.schema).schema
 
@@ -286,6 +293,14 @@ class Table:
         if self._snapshot.find_merged_tables(self.name):
             return self._snapshot.planner.prepare_query(self._snapshot, sql, parameters, limits)
         return [self._snapshot.relation(self.name, keys)], sql, parameters, limits
+
+
+def _confine(sql: str, limits: QueryLimits) -> QueryLimits:
+    """Return the limits for SQL from the network, after checking that the planner can afford to parse it."""
+    from lake.query.confined.client import check_tree_size
+
+    check_tree_size(sql, limits)
+    return replace(limits, is_confined=True)
 
 
 def _choose_time_column(times: list[str], table: str) -> str:

@@ -18,6 +18,7 @@ from edgewater.errors import EdgewaterError, LimitError
 from edgewater.system.time_zones import check_timezone
 from lake.api import Lake
 from lake.internal_snapshot import InternalSnapshot
+from lake.query.confined.client import check_tree_size
 from lake.query.engine import BatchStream, stream_query
 from lake.query.limits import QueryLimits
 from lake.query.name_resolution import prepare_query
@@ -69,10 +70,17 @@ def _start_query(
         advice = "pass long lists as parameters"
         raise LimitError("the query's length", len(command.sql), query_api.SQL_CHARACTERS_MAX, advice)
     parameters = decode_parameters(command.parameters)
+    check_tree_size(command.sql, limits)
+
     if not command.schema_only:
         return stream_query(*prepare_query(snapshot, command.sql, parameters, limits), batch_rows=BATCH_ROWS, keep=True)
     schema = snapshot.with_timezone(limits.timezone).describe(
-        command.sql, parameters, timeout_s=limits.timeout_s, memory_bytes=limits.memory_bytes, cancel=limits.cancel
+        command.sql,
+        parameters,
+        timeout_s=limits.timeout_s,
+        memory_bytes=limits.memory_bytes,
+        cancel=limits.cancel,
+        is_confined=True,
     )
     return nullcontext(pa.RecordBatchReader.from_batches(schema, []))
 
@@ -87,6 +95,7 @@ def choose_limits(command: messages.Command, cancel: Event) -> QueryLimits:
         memory_option=_FIXED_LIMIT,
         cancel=cancel,
         timezone=timezone,
+        is_confined=True,
     )
     if not isinstance(command, messages.Query):
         return limits

@@ -1,6 +1,6 @@
 """Write the result of a console query as an Excel workbook.
 
-Limits: those of `query_api.py` for the query, CELLS_MAX cells, and one workbook at a time.
+Limits: those of `query_api.py` for the query, CELLS_MAX cells, TEXT_BYTES_MAX, and one workbook at a time.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ import pyarrow as pa
 
 from edgewater.errors import RejectError, RetryError
 from lake.internal_snapshot import InternalSnapshot
+from lake.query.batch_sizes import estimate_text_bytes, split_for_text
 from lake.query.excel_output import write_excel
 
 from .query_api import stream_query
@@ -24,6 +25,8 @@ __all__ = ["MEDIA_TYPE", "query_to_excel"]
 MEDIA_TYPE = "application/vnd.openxmlformats-officedocument.spreadsheetml.sheet"
 CELLS_MAX = 5_000_000
 """Writing this many takes a minute or two, during which the browser and any proxy wait for the first byte."""
+TEXT_BYTES_MAX = 4_000_000_000
+"""This estimate corresponds to 500 MB of text. The rows wait in the temporary folder, which may be in memory."""
 
 _excel_slot = threading.Lock()
 
@@ -41,7 +44,7 @@ def query_to_excel(snapshot: InternalSnapshot, sql: str) -> IO[bytes]:
         result = query.enter_context(stream_query(snapshot, sql))
 
         def read_batches() -> Iterator[pa.RecordBatch]:
-            yield from _enforce_cell_limit(result)
+            yield from _enforce_limits(result)
             query.close()  # Other queries can have the slot while the cells are written.
 
         write_excel(result.schema, read_batches(), output)
@@ -50,13 +53,16 @@ def query_to_excel(snapshot: InternalSnapshot, sql: str) -> IO[bytes]:
         return output
 
 
-def _enforce_cell_limit(result: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+def _enforce_limits(result: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+    advice = "select fewer rows or columns, download CSV, or use `edgewater query --output FILE.xlsx`"
     cells = 0
-    for batch in result:
+    text_bytes = 0
+    for batch in split_for_text(result):
         cells += batch.num_rows * batch.num_columns
         if cells > CELLS_MAX:
-            raise RejectError(
-                f"the result has more than {CELLS_MAX:,} cells, too many for an Excel download; select fewer "
-                "rows or columns, download CSV, or use `edgewater query --output FILE.xlsx`"
-            )
+            raise RejectError(f"the result has more than {CELLS_MAX:,} cells, too many for an Excel download; {advice}")
+
+        text_bytes += estimate_text_bytes(batch)
+        if text_bytes > TEXT_BYTES_MAX:
+            raise RejectError(f"the result has too much text for an Excel download; {advice}")
         yield batch

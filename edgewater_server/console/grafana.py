@@ -4,7 +4,8 @@ A dashboard's panels send their queries one after another while new rows arrive.
 the same snapshot, so the panels agree.
 
 Limits: SNAPSHOTS_MAX snapshots are cached for SNAPSHOT_TTL_S. A chart has at most DEVICES_MAX devices, and a query
-result RESULT_BYTES_MAX (in memory, before JSON encoding). The limits of the console's own pages also apply.
+result RESULT_BYTES_MAX (in memory, before JSON encoding) and JSON_CHARACTERS_MAX. The limits of the console's own
+pages also apply.
 """
 
 from __future__ import annotations
@@ -41,6 +42,8 @@ SNAPSHOT_TTL_S = 30.0
 SNAPSHOTS_MAX = 16
 DEVICES_MAX = 20
 RESULT_BYTES_MAX = 10_000_000
+JSON_CHARACTERS_MAX = 50_000_000
+_FEWER_ROWS = "select fewer rows: aggregate them, or add a LIMIT"
 _GAP_FACTOR = 3
 """Values more than this many median intervals apart are drawn with a gap, as in the console's charts."""
 
@@ -105,17 +108,28 @@ def query_as_json(snapshot: InternalSnapshot, sql: str) -> str:
     """Run a SELECT and return its rows as JSON. Raise RejectError if it is not allowed or the result is too large."""
     import pyarrow as pa
 
+    from lake.query.batch_sizes import split_for_text
     from lake.query.output_formats import write_json
 
     from .query_api import stream_query
 
-    lines = io.StringIO()
+    lines = _LimitedText()
     with stream_query(snapshot, sql) as result:
         schema = pa.schema(
             [field.with_type(pa.float64()) if pa.types.is_decimal(field.type) else field for field in result.schema]
         )
-        write_json(schema, _normalize_floats(result, schema), lines)
-    return f"[{','.join(lines.getvalue().splitlines())}]"
+        write_json(schema, _normalize_floats(split_for_text(result), schema), lines)
+    return "[" + lines.getvalue().rstrip().replace("\n", ",") + "]"
+
+
+class _LimitedText(io.StringIO):
+    """Holds the JSON of a result, which can be far larger than the result because each row repeats the names."""
+
+    def write(self, text: str) -> int:
+        size = self.tell() + len(text)
+        if size > JSON_CHARACTERS_MAX:
+            raise LimitError("the result's size as JSON", size, JSON_CHARACTERS_MAX, _FEWER_ROWS)
+        return super().write(text)
 
 
 def _normalize_floats(batches: Iterable[pa.RecordBatch], schema: pa.Schema) -> Iterator[pa.RecordBatch]:
@@ -128,8 +142,7 @@ def _normalize_floats(batches: Iterable[pa.RecordBatch], schema: pa.Schema) -> I
     for batch in batches:
         size += batch.nbytes
         if size > RESULT_BYTES_MAX:
-            remedy = "select fewer rows: aggregate them, or add a LIMIT"
-            raise LimitError("the result's size in bytes", size, RESULT_BYTES_MAX, remedy)
+            raise LimitError("the result's size in bytes", size, RESULT_BYTES_MAX, _FEWER_ROWS)
         columns = []
         for column, field in zip(batch.columns, schema, strict=True):
             if pa.types.is_floating(field.type):

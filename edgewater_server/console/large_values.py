@@ -8,6 +8,7 @@ Limits: the values of one query take VALUE_BYTES_MAX together. A device's page s
 from __future__ import annotations
 
 import base64
+import itertools
 import math
 from collections.abc import Iterator
 from typing import Any
@@ -21,7 +22,7 @@ from lake.tables.large_values import is_bytes_type, is_large_type
 from lake.tables.schema import arrow_schema
 from lake.tables.sql_quoting import quote_identifier
 
-__all__ = ["encode_result_values", "query_newest_values"]
+__all__ = ["ResultValues", "query_newest_values"]
 
 VALUE_BYTES_MAX = 8_000_000
 NEWEST_COLUMNS_MAX = 12
@@ -30,19 +31,33 @@ _SEARCHED_ROWS = (8, 64, 512, 4096, 32_768, None)
 """The newest value is looked for in this many of a device's newest rows in turn, so that few pictures are read."""
 
 
-def encode_result_values(rows: pa.Table) -> dict[str, Any]:
-    """Return the arrays and bytes of `rows` by "row:column", and the number of them that did not fit."""
-    columns = [index for index, kind in enumerate(rows.schema.types) if is_bytes_type(kind) or is_float_array(kind)]
-    cells = [(row, column) for row in range(rows.num_rows) for column in columns if rows[column][row].is_valid]
-    values = {}
-    size = 0
-    for row, column in cells:
-        kind, content = _to_bytes(rows[column][row])
-        size += len(content)
-        if size > VALUE_BYTES_MAX:
-            break
-        values[f"{row}:{column}"] = _encode_value(kind, content)
-    return {"large_values": values, "large_values_left_out": len(cells) - len(values)}
+class ResultValues:
+    """Collects the arrays and bytes of a result's rows, until they take VALUE_BYTES_MAX."""
+
+    def __init__(self, schema: pa.Schema) -> None:
+        self._columns = [
+            index for index, kind in enumerate(schema.types) if is_bytes_type(kind) or is_float_array(kind)
+        ]
+        self._values: dict[str, dict[str, str]] = {}
+        self._left_out = 0
+        self._size = 0
+
+    def add(self, rows: pa.Table, first_row: int) -> None:
+        for row, column in itertools.product(range(rows.num_rows), self._columns):
+            value = rows[column][row]
+            if not value.is_valid:
+                continue
+
+            kind, content = _to_bytes(value)
+            self._size += len(content)
+            if self._size > VALUE_BYTES_MAX:
+                self._left_out += 1
+            else:
+                self._values[f"{first_row + row}:{column}"] = _encode_value(kind, content)
+
+    def to_dict(self) -> dict[str, Any]:
+        """Return the values by "row:column", and the number of them that did not fit."""
+        return {"large_values": self._values, "large_values_left_out": self._left_out}
 
 
 def _to_bytes(value: pa.Scalar) -> tuple[str, bytes]:

@@ -1,8 +1,8 @@
-"""Run the SQL queries of the console with resource limits. The lake itself restricts what a query may read.
+"""Run the SQL queries of the console in query processes (see `lake/query/confined/`), with resource limits.
 
 Limits: CONCURRENT_QUERIES_MAX queries run at a time, each with TIMEOUT_S and MEMORY_BYTES. The page gets ROWS_SHOWN
-rows with cells of up to CELL_CHARACTERS_MAX, and rows are counted up to ROWS_COUNTED_MAX or BYTES_COUNTED_MAX. A
-download of more than CSV_ROWS_MAX rows is rejected.
+rows with cells of up to CELL_CHARACTERS_MAX, or fewer rows if they have SHOWN_CHARACTERS_MAX. Rows are counted up to
+ROWS_COUNTED_MAX or BYTES_COUNTED_MAX. A download of more than CSV_ROWS_MAX rows or CSV_BYTES_MAX is rejected.
 """
 
 from __future__ import annotations
@@ -18,9 +18,10 @@ import pyarrow as pa
 
 from edgewater.errors import LimitError, RejectError, RetryError
 from lake.internal_snapshot import InternalSnapshot
+from lake.query.batch_sizes import split_for_text
 from lake.query.output_formats import format_cells, is_number, write_csv
 
-from .large_values import encode_result_values
+from .large_values import ResultValues
 from .query_chart import ROWS_MAX, QueryChart
 
 if TYPE_CHECKING:
@@ -35,7 +36,9 @@ ROWS_SHOWN = 100
 ROWS_COUNTED_MAX = 100_000
 BYTES_COUNTED_MAX = 250_000_000
 CSV_ROWS_MAX = 1_000_000
+CSV_BYTES_MAX = 1_000_000_000
 CELL_CHARACTERS_MAX = 1000
+SHOWN_CHARACTERS_MAX = 5_000_000
 SQL_CHARACTERS_MAX = 100_000
 BATCH_ROWS = 2048
 
@@ -51,7 +54,9 @@ def stream_query(snapshot: InternalSnapshot, sql: str) -> Iterator[ResultStream]
     if not _query_slots.acquire(timeout=TIMEOUT_S):
         raise RetryError(f"{CONCURRENT_QUERIES_MAX} other queries are running; try again in a moment")
     try:
-        with snapshot.stream(sql, timeout_s=TIMEOUT_S, memory_bytes=MEMORY_BYTES, batch_rows=BATCH_ROWS) as result:
+        with snapshot.stream(
+            sql, timeout_s=TIMEOUT_S, memory_bytes=MEMORY_BYTES, batch_rows=BATCH_ROWS, is_confined=True
+        ) as result:
             yield result
     finally:
         _query_slots.release()
@@ -72,30 +77,40 @@ def preview_result(
 
     The strings only describe pictures and long arrays. `with_values` adds their contents.
     """
-    first_batches: list[pa.RecordBatch] = []
-    rows = 0
+    shown_rows: list[list[str]] = []
+    shown_characters = 0
+    values = ResultValues(result.schema)
     chart = QueryChart(result.schema, chart_rows_max)
+    rows = 0
     size = 0
     is_too_large = False
-    for batch in result:
+
+    for batch in split_for_text(result):
         is_too_large = size > BYTES_COUNTED_MAX
         if is_too_large:
             break
-        size += batch.nbytes
-        if rows < ROWS_SHOWN:
-            first_batches.append(batch.slice(0, ROWS_SHOWN - rows))
+
+        if rows < ROWS_SHOWN and shown_characters < SHOWN_CHARACTERS_MAX:
+            first_rows = pa.Table.from_batches([batch.slice(0, ROWS_SHOWN - rows)])
+            for cells in format_cells(first_rows):
+                shown_rows.append([_truncate(cell) for cell in cells])
+                shown_characters += sum(map(len, shown_rows[-1]))
+            if with_values:
+                values.add(first_rows, rows)
+
         chart.add(batch)
+        size += batch.nbytes
         rows += batch.num_rows
         if rows > ROWS_COUNTED_MAX:
             break
-    first_rows = pa.Table.from_batches(first_batches, result.schema)
+
     return {
-        "columns": [{"name": field.name, "number": is_number(field.type)} for field in first_rows.schema],
-        "rows": [[_truncate(cell) for cell in row] for row in format_cells(first_rows)],
+        "columns": [{"name": field.name, "number": is_number(field.type)} for field in result.schema],
+        "rows": shown_rows,
         "chart": chart.to_dict(),
         "count": min(rows, ROWS_COUNTED_MAX),
         "more": rows > ROWS_COUNTED_MAX or is_too_large,
-        **(encode_result_values(first_rows) if with_values else {}),
+        **(values.to_dict() if with_values else {}),
     }
 
 
@@ -107,7 +122,7 @@ def query_to_csv(snapshot: InternalSnapshot, sql: str) -> IO[str]:
     output = tempfile.TemporaryFile("w+", encoding="utf-8", newline="")  # noqa: SIM115 - the caller closes it
     try:
         with stream_query(snapshot, sql) as result:
-            write_csv(result.schema, _enforce_csv_limit(result), output, spreadsheet=True)
+            write_csv(result.schema, _enforce_csv_limits(result, output), output, spreadsheet=True)
         output.seek(0)
     except BaseException:
         output.close()
@@ -115,16 +130,18 @@ def query_to_csv(snapshot: InternalSnapshot, sql: str) -> IO[str]:
     return output
 
 
-def _enforce_csv_limit(result: ResultStream) -> Iterator[pa.RecordBatch]:
+def _enforce_csv_limits(result: ResultStream, output: IO[str]) -> Iterator[pa.RecordBatch]:
+    advice = "write it with `edgewater query --output FILE.csv`, which has no such limit"
     rows = 0
-    for batch in result:
+    for batch in split_for_text(result):
         rows += batch.num_rows
         if rows > CSV_ROWS_MAX:
-            raise RejectError(
-                f"the result has more than {CSV_ROWS_MAX:,} rows, too many for a download; write it with `edgewater "
-                "query --output FILE.csv`, which has no such limit"
-            )
+            raise RejectError(f"the result has more than {CSV_ROWS_MAX:,} rows, too many for a download; {advice}")
         yield batch
+
+        # The temporary folder may be in memory.
+        if output.tell() > CSV_BYTES_MAX:
+            raise LimitError("the download's size in bytes", output.tell(), CSV_BYTES_MAX, advice)
 
 
 def _truncate(cell: str) -> str:

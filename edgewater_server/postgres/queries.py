@@ -1,4 +1,4 @@
-"""Run a session's queries on the lake or on the catalog, through the lake's guard and within the console's limits.
+"""Run a session's queries on the lake or on the catalog, in query processes and within the console's limits.
 
 Limits: each query has the console's time and memory. The time includes the client's reading. A query holds one of the
 server's slots until its last batch has been computed, and that batch is sent or has at most SHORT_BYTES_MAX.
@@ -18,7 +18,10 @@ import pyarrow as pa
 
 from edgewater_server.console.query_api import MEMORY_BYTES, TIMEOUT_S
 from lake.internal_snapshot import InternalSnapshot
+from lake.query.batch_sizes import split_for_text
+from lake.query.confined.client import check_tree_size
 from lake.query.errors import QueryCancelledError, QueryTimeoutError
+from lake.query.limits import QueryLimits
 
 from .catalog import CatalogDatabase, is_catalog_query
 from .dialect import Context, infer_open_parameters, rewrite_query
@@ -117,8 +120,9 @@ class Query:
     def infer_parameter_types(self) -> dict[str, int]:
         """Return `parameter_types` with those of the missing ones that follow from their places in the query."""
         context = self._build_context()
-        if not is_catalog_query(self.sql):
-            with self._hold_slot(), _translate_interruptions(self._timeout_s):
+        with self._hold_slot(), _translate_interruptions(self._timeout_s):
+            self._check_tree_size()
+            if not is_catalog_query(self.sql):
                 infer_open_parameters(context)
         return context.parameter_types
 
@@ -135,16 +139,22 @@ class Query:
             source, sql, parameters = self._prepare()
             stream = source.stream(sql, parameters, batch_rows=BATCH_ROWS, **self._get_options())
             result = resources.enter_context(stream)
-            return Cursor(result.schema, result, resources.pop_all(), self._timeout_s)
+            return Cursor(result.schema, split_for_text(result), resources.pop_all(), self._timeout_s)
 
     def _prepare(self) -> tuple[InternalSnapshot | CatalogDatabase, str, Mapping[str, object]]:
         """Return what runs the query, and the SQL and the parameters to give it."""
+        self._check_tree_size()
+
         dialect = self.settings.dialect
         if not is_catalog_query(self.sql):
             return self.snapshot, *rewrite_query(self._build_context(), dialect)
         values = self.settings.values
         catalog = CatalogDatabase(self.snapshot, values["session_authorization"], values, dialect.schema)
         return catalog, self.sql, self.parameters
+
+    def _check_tree_size(self) -> None:
+        check_tree_size(self.sql, QueryLimits(self._timeout_s, cancel=self.cancel))
+        self._started_s = time.monotonic()  # The check may have had to start a query process.
 
     def _build_context(self) -> Context:
         def describe(sql: str, parameters: Mapping[str, object]) -> pa.Schema:
@@ -168,6 +178,7 @@ class Query:
             "memory_bytes": MEMORY_BYTES,
             "timezone": self.settings.timezone,
             "cancel": self.cancel,
+            "is_confined": True,
         }
 
     @contextmanager

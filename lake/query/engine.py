@@ -3,7 +3,8 @@
 Each query has an in-memory DuckDB instance to itself, in which every table is a view over exactly the snapshot's files.
 The instance may come from an earlier query (see `connection_cache.py`). It is locked down before the first query (see
 `instance_setup.py`): no other file can be opened, nothing can be loaded or attached, Python variables are not visible
-as tables, and settings cannot change. So any SQL can only read these tables.
+as tables, and settings cannot change. `hidden_writes.py` refuses SQL that could write to the tables' files.
+SQL from the network also runs in a process that the kernel confines (see `confined/`).
 
 SQL that can reach files only through those views (see `table_access.py`) gets an instance that may open all files of
 the lake's tables. After a commit, that instance needs only new views. `run_internal_query()` is for SQL that Edgewater
@@ -46,7 +47,7 @@ from lake.query.local_buckets import needs_local_buckets
 from lake.query.relations import Relation, build_view_definitions, list_view_names
 from lake.query.result import Result
 from lake.query.spill import spill_folder
-from lake.query.statement import BATCH_ROWS, FileStatement, QueryParameters, Statement
+from lake.query.statement import BATCH_ROWS, FileStatement, InternalStatement, QueryParameters, Statement
 from lake.query.table_access import reads_only_views
 from lake.tables.sql_quoting import quote_identifier
 
@@ -59,7 +60,6 @@ __all__ = [
     "Relation",
     "ResultStream",
     "build_select",
-    "make_fixed_interval",
     "open_in_memory_session",
     "read_all",
     "read_small_table",
@@ -110,20 +110,15 @@ class BatchStream(Protocol):
 class ResultStream:
     """The result of a query as a stream of record batches. It can be iterated only once."""
 
-    def __init__(self, query: Statement, reader: pa.RecordBatchReader) -> None:
-        self.schema: pa.Schema = reader.schema
+    def __init__(self, schema: pa.Schema, read_batch: Callable[[], pa.RecordBatch | None]) -> None:
+        self.schema: pa.Schema = schema
         self.is_exhausted = False
-        self._query = query
-        self._reader = reader
+        self._read_batch = read_batch
 
     def __iter__(self) -> Iterator[pa.RecordBatch]:
-        while True:
-            with self._query.translate_errors():
-                batch = next(self._reader, None)
-            if batch is None:
-                self.is_exhausted = True
-                return
+        while (batch := self._read_batch()) is not None:
             yield batch
+        self.is_exhausted = True
 
 
 @contextmanager
@@ -146,6 +141,15 @@ def stream_query(
 
     Raise RejectError with DuckDB's reason on failure, or RetryError if the object store is unavailable.
     """
+    if limits.is_confined:
+        from lake.query.confined.client import stream_confined_query  # Only the console needs it.
+
+        with stream_confined_query(
+            relations, sql, parameters, limits, batch_rows=batch_rows, keep=keep, schema_only=schema_only
+        ) as (schema, read_batch):
+            yield ResultStream(schema, read_batch)
+        return
+
     key: object = None
     if is_checked:
         key = _CheckedKey(list_table_roots(relations), limits.memory_bytes, limits.threads)
@@ -168,7 +172,7 @@ def stream_query(
                         create_views_and_lock_down(instance.connection, relations, spill, limits, windows=windows)
                     set_timezone(instance, sql, limits.timezone)
                     reader = query.start(batch_rows, schema_only=schema_only)
-                result = ResultStream(query, reader)
+                result = _stream_reader(query, reader)
                 yield result
                 instance.is_reusable = result.is_exhausted
             finally:
@@ -188,9 +192,17 @@ def stream_file_query(sql: str, limits: QueryLimits, batch_rows: int) -> Iterato
             try:
                 with query.translate_errors():
                     reader = query.start(batch_rows)
-                yield ResultStream(query, reader)
+                yield _stream_reader(query, reader)
             finally:
                 connection.interrupt()
+
+
+def _stream_reader(query: Statement, reader: pa.RecordBatchReader) -> ResultStream:
+    def read_batch() -> pa.RecordBatch | None:
+        with query.translate_errors():
+            return next(reader, None)
+
+    return ResultStream(reader.schema, read_batch)
 
 
 def _build_cache_key(relations: Sequence[Relation], limits: QueryLimits, sql: str) -> object:
@@ -243,7 +255,7 @@ def run_internal_query(relation: Relation, sql: str, parameters: QueryParameters
 
     name, rows = next(iter(build_view_definitions(relation).items()))
     with open_shared_cursor("open", connect) as connection:
-        query = Statement(
+        query = InternalStatement(
             connection,
             [relation],
             f"WITH {quote_identifier(name)} AS NOT MATERIALIZED ({rows}) {sql}",
@@ -254,7 +266,7 @@ def run_internal_query(relation: Relation, sql: str, parameters: QueryParameters
             with query.translate_errors():
                 register_arrow_sources(connection, [relation])
                 reader = query.start()
-            return Result(read_all(ResultStream(query, reader), limits))
+            return Result(read_all(_stream_reader(query, reader), limits))
 
 
 @contextmanager
@@ -280,14 +292,9 @@ def open_in_memory_session(
             with QueryDeadline(connection, None) as query.deadline:
                 with query.translate_errors():
                     reader = query.start()
-                return read_all(ResultStream(query, reader), _NO_LIMITS)
+                return read_all(_stream_reader(query, reader), _NO_LIMITS)
 
         yield run_select
-
-
-def make_fixed_interval(seconds: int) -> object:
-    """Return an INTERVAL parameter without days. With a `timedelta` of days, `time_bucket()` is five times slower."""
-    return duckdb.IntervalValue(f"{seconds} seconds")
 
 
 def read_small_table(relation: Relation) -> pa.Table:
@@ -295,11 +302,12 @@ def read_small_table(relation: Relation) -> pa.Table:
     if relation.filesystem is not None:
         return run_query([relation], f"FROM {quote_identifier(relation.name)}", is_checked=True).arrow()
     with open_shared_cursor("parser", lambda: duckdb.connect(":memory:")) as connection:
-        query = Statement(connection, [relation], build_view_definitions(relation)[relation.name], None, _NO_LIMITS)
+        select = build_view_definitions(relation)[relation.name]
+        query = InternalStatement(connection, [relation], select, None, _NO_LIMITS)
         with query.translate_errors():
             register_arrow_sources(connection, [relation])
             reader = query.start()
-        return read_all(ResultStream(query, reader), _NO_LIMITS)
+        return read_all(_stream_reader(query, reader), _NO_LIMITS)
 
 
 def read_all(result: BatchStream, limits: QueryLimits) -> pa.Table:

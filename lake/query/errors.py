@@ -14,6 +14,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from edgewater.errors import RejectError
 from edgewater.text.suggestions import find_closest_name
 from edgewater.text.tables import escape_text
+from lake.query.limits import QueryLimits
 from lake.tables.sql_quoting import quote_identifier, quote_literal
 
 __all__ = [
@@ -21,6 +22,7 @@ __all__ = [
     "QueryCancelledError",
     "QueryTimeoutError",
     "QueryTooLargeError",
+    "build_timeout_error",
     "explain_query_error",
     "is_out_of_memory",
 ]
@@ -37,6 +39,12 @@ _UNKNOWN_FUNCTION = re.compile(
 _MISSING_FILE = re.compile(r"No files found that match the pattern \"(.+?)\"")
 _MISSING_ALLOWED_FILE = re.compile(r"Permission Error: Cannot access file \"(.+\.parquet)/\*\*/\*\.parquet\"")
 """DuckDB tries a file that it cannot find as a folder, which a query may not read."""
+_DAMAGED_FILE = re.compile(
+    r"(?:Failed to read|Could not read enough bytes from|No magic bytes found at end of) (?:Parquet )?file"
+    r"|too small to be a Parquet file|Parquet file has|Parquet magic bytes|TProtocolException|don't know what type"
+    r"|Out of buffer|[Cc]orrupt(?:ed)? file|deserialize thrift|ZSTD decompression failed"
+)
+"""What DuckDB and pyarrow say about damaged files. Several of these messages do not name the file."""
 _UNSIGNED_OVERFLOW = re.compile(r"Type UINT128 with value (\d+) can't be cast .* type INT128")
 _ERROR_PREFIX = re.compile(r"(?:Catalog|Binder|Parser|Conversion|Invalid Input|Out of Range|Not implemented) Error: ")
 
@@ -53,9 +61,16 @@ class QueryTooLargeError(RejectError):
     """A query needs more memory or temporary disk space than it is allowed. Query less at once, or raise the limit."""
 
 
+def build_timeout_error(limits: QueryLimits) -> QueryTimeoutError:
+    return QueryTimeoutError(
+        f"the query took longer than {limits.timeout_s:g} s; filter by device and time, aggregate, "
+        f"or allow more ({limits.timeout_option})"
+    )
+
+
 def is_out_of_memory(reason: str) -> bool:
     """Return True if DuckDB's `reason` says that it ran out of memory or temporary disk space."""
-    return reason.lstrip().startswith("Out of Memory Error")
+    return reason.lstrip().startswith(("Out of Memory Error", "std::bad_alloc"))
 
 
 def explain_query_error(
@@ -121,6 +136,9 @@ def _explain_failure(
         return (
             f"there is no function {match[1]}" + (f"; did you mean {suggestion[1]}?" if suggestion else "") + position
         )
+    if _DAMAGED_FILE.search(reason):
+        cause = _ERROR_PREFIX.sub("", reason.splitlines()[0], count=1)
+        return f"{cause}; a file of the lake seems to be damaged, so run `edgewater lake repair`"
     return _ERROR_PREFIX.sub("", reason, count=1)
 
 

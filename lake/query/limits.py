@@ -19,7 +19,8 @@ class QueryLimits:
     """The resources that a query may use. None means no time limit, 80 % of the machine's memory, and one thread per
     CPU. Error messages name `timeout_option` and `memory_option` as the way to raise a limit. Queries share
     one time limit if `started_s` says when it began, on the monotonic clock. Setting the event `cancel` stops the
-    query. `timezone` is a name that `check_timezone()` has returned.
+    query. `timezone` is a name that `check_timezone()` has returned. `is_confined` runs the query in a query
+    process (see `confined/`), and must be set for SQL that arrives over the network.
     """
 
     timeout_s: float | None = None
@@ -30,6 +31,7 @@ class QueryLimits:
     started_s: float | None = None
     cancel: threading.Event | None = None
     timezone: str = "UTC"
+    is_confined: bool = False
 
     def __post_init__(self) -> None:
         if self.timeout_s is not None and not self.timeout_s > 0:

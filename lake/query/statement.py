@@ -12,13 +12,14 @@ from edgewater.errors import EdgewaterError, RejectError, RetryError, quote_valu
 from lake.query.deadline import QueryDeadline
 from lake.query.duckdb_library import duckdb
 from lake.query.exact_types import build_exact_projection
+from lake.query.fixed_interval import FixedInterval
 from lake.query.hidden_writes import reject_hidden_writes
 from lake.query.limits import QueryLimits
 from lake.query.relations import Relation, build_view_definitions
 from lake.stores.retries import pace_attempts, to_outage_error
 from lake.tables.large_values import READ_ROWS
 
-__all__ = ["BATCH_ROWS", "FileStatement", "QueryParameters", "Statement", "describe_statements"]
+__all__ = ["BATCH_ROWS", "FileStatement", "InternalStatement", "QueryParameters", "Statement", "describe_statements"]
 
 BATCH_ROWS = 1_000_000
 _LARGE_BATCH_BYTES = 8_000_000
@@ -46,8 +47,10 @@ class Statement:
         self._relations = relations
         self._sql = sql
         self._parameters: dict[str, object] | list[object] | None = None
-        if parameters:
-            self._parameters = dict(parameters) if isinstance(parameters, Mapping) else list(parameters)
+        if isinstance(parameters, Mapping):
+            self._parameters = {name: _convert_parameter(value) for name, value in parameters.items()} or None
+        elif parameters:
+            self._parameters = [_convert_parameter(value) for value in parameters]
         self._limits = limits
 
     def start(self, batch_rows: int = BATCH_ROWS, *, schema_only: bool = False) -> pa.RecordBatchReader:
@@ -70,7 +73,7 @@ class Statement:
             kind = describe_statements(statements)
             advice = _CHANGE_ADVICE if any(statement.type.name in _CHANGES for statement in statements) else ""
             raise RejectError(f"a query is one SELECT statement, this is {kind}: {quote_value(self._sql)}{advice}")
-        reject_hidden_writes(self._sql)
+        self._reject_writes()
         sql = _remove_semicolons(self._sql) if schema_only else self._sql
         relation: Any = self._connection.sql(sql, params=self._parameters)
         if projection := build_exact_projection(relation.columns, [str(sql_type) for sql_type in relation.types]):
@@ -83,6 +86,9 @@ class Statement:
         # LIMIT 0 renames columns that have the same name.
         fields = zip(relation.limit(0).to_arrow_table().schema, relation.columns, strict=True)
         return pa.RecordBatchReader.from_batches(pa.schema(field.with_name(name) for field, name in fields), [])
+
+    def _reject_writes(self) -> None:
+        reject_hidden_writes(self._sql)
 
     @contextmanager
     def translate_errors(self) -> Iterator[None]:
@@ -128,8 +134,8 @@ class Statement:
         # imported late, since most queries succeed
         from lake.query.errors import (
             QueryCancelledError,
-            QueryTimeoutError,
             QueryTooLargeError,
+            build_timeout_error,
             explain_query_error,
             is_out_of_memory,
         )
@@ -139,10 +145,7 @@ class Statement:
         if outage := self._find_outage(reason):
             return outage
         if self.deadline.timed_out:
-            return QueryTimeoutError(
-                f"the query took longer than {self._limits.timeout_s:g} s; filter by device and time, aggregate, "
-                f"or allow more ({self._limits.timeout_option})"
-            )
+            return build_timeout_error(self._limits)
         columns: dict[str, list[str]] = {}
         for relation in self._relations:
             columns |= {name: [column.name for column in relation.columns] for name in build_view_definitions(relation)}
@@ -156,6 +159,17 @@ class FileStatement(Statement):
 
     def _build_error(self, reason: str) -> RejectError:
         return RejectError(f"the query failed: {reason.strip()}")
+
+
+class InternalStatement(Statement):
+    """A SELECT that has no SQL of users."""
+
+    def _reject_writes(self) -> None:
+        """Do nothing, which saves parsing the list of files once more."""
+
+
+def _convert_parameter(value: object) -> object:
+    return duckdb.IntervalValue(f"{value.seconds} seconds") if isinstance(value, FixedInterval) else value
 
 
 def _remove_semicolons(statement: str) -> str:

@@ -20,6 +20,7 @@ from uuid import UUID
 import msgspec
 
 from edgewater.errors import RejectError, quote_value
+from lake.query.fixed_interval import FixedInterval
 
 __all__ = ["Parameter", "decode_parameters", "encode_parameters"]
 
@@ -36,6 +37,7 @@ _SCALARS: dict[str, tuple[Any, Callable[[Any], str], Callable[[str], object]]] =
     "date": (date, date.isoformat, date.fromisoformat),
     "time": (time, time.isoformat, time.fromisoformat),
     "timedelta": (timedelta, lambda value: str(value // _MICROSECOND), lambda text: int(text) * _MICROSECOND),
+    "seconds": (FixedInterval, lambda value: str(value.seconds), lambda text: FixedInterval(int(text))),
     "uuid": (UUID, str, UUID),
 }
 """The class, the encoder and the decoder of each type. A subclass comes before its base class."""

@@ -49,6 +49,7 @@ from lake.stores.object_store_url import (
 )
 from lake.stores.retries import pace_attempts
 from lake.stores.storage import OBJECT_BYTES_MAX
+from lake.stores.store_filesystem import StoreFileSystem
 
 if TYPE_CHECKING:
     from obstore.store import S3Config
@@ -63,8 +64,6 @@ PARTS_AT_ONCE = 4
 
 _CONFIG = {"aws_conditional_put": "etag", "aws_disable_bulk_delete": "true"}
 _DELTALAKE_RETRIES = 10
-_PYARROW_ATTEMPTS = 4
-"""pyarrow waits up to 1, 2 and 4 s between them. See `retries.py` for why they are few."""
 _DELETE_RETRY_S = 5
 """Deletes give up sooner than other operations, because they come in long runs and a missed file is deleted later."""
 _PROBES = 8
@@ -286,19 +285,7 @@ class ObjectStorage:
 
     @cached_property
     def _filesystem(self) -> pyarrow.fs.FileSystem:
-        address = self._address
-        scheme, _, host = (address.endpoint or "").partition("://")
-        return pyarrow.fs.S3FileSystem(
-            access_key=address.access_key_id,
-            secret_key=address.secret_access_key,
-            session_token=address.session_token,
-            region=address.region,
-            scheme=scheme or "https",
-            endpoint_override=host or None,
-            connect_timeout=CONNECT_TIMEOUT_S,
-            request_timeout=REQUEST_TIMEOUT_S,
-            retry_strategy=pyarrow.fs.AwsStandardS3RetryStrategy(max_attempts=_PYARROW_ATTEMPTS),
-        )
+        return StoreFileSystem(self._address)
 
     def _exists(self, path: str) -> bool:
         try:

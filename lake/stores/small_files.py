@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     import pyarrow as pa
     from pyarrow.fs import FileSystem
 
-__all__ = ["cache_small_files", "read_small_files"]
+__all__ = ["cache_small_files", "list_cached_lakes", "read_small_files"]
 
 CACHE_BYTES_MAX = 16 * MIB
 FILE_BYTES_MAX = 256 * KIB
@@ -40,6 +40,12 @@ def cache_small_files(lake: str) -> None:
     """From now on, let this process cache the files of the lake with this URL."""
     with _lock:
         _lakes.add(f"{lake}/")
+
+
+def list_cached_lakes() -> list[str]:
+    """Return the URLs that were given to `cache_small_files()`."""
+    with _lock:
+        return [prefix.removesuffix("/") for prefix in _lakes]
 
 
 def read_small_files(locations: Sequence[str], filesystem: FileSystem) -> dict[str, pa.Buffer]:

@@ -21,8 +21,10 @@ from edgewater_server.alarms.table import ALARMS
 from edgewater_server.console.device_history import choose_step, finite_or_none, query_lines, round_range
 from edgewater_server.console.query_api import BATCH_ROWS, MEMORY_BYTES, preview_result
 from lake.internal_snapshot import InternalSnapshot
-from lake.query.engine import QueryLimits, make_fixed_interval, run_query
+from lake.query.confined.client import check_tree_size
+from lake.query.engine import QueryLimits, run_query
 from lake.query.errors import QueryTimeoutError
+from lake.query.fixed_interval import FixedInterval
 from lake.query.future_rows import SEEN_AT_SQL
 from lake.query.latest_view import LATEST, build_latest_relations
 from lake.query.syntax_tree import list_parameters
@@ -197,28 +199,21 @@ class _PanelReader:
 
     def _read_sql(self, panel: SqlPanel) -> dict[str, Any]:
         self._sql_left_s = max(self._sql_left_s, 0) + SQL_RESERVED_S
-        # Only in UTC does every day have the same length.
-        step = make_fixed_interval(self.step) if self._snapshot.timezone == "UTC" else timedelta(seconds=self.step)
-        offered = {
-            "from": datetime.fromtimestamp(self._start, UTC),
-            "to": datetime.fromtimestamp(self._end, UTC),
-            "step": step,
-            "devices": self._devices,
-        }
-        try:
-            used = sorted(list_parameters(panel.sql))
-        except RecursionError:
-            raise RejectError("the query is nested too deeply; simplify it") from None
-        if unknown := [name for name in used if name not in offered]:
-            raise RejectError(f"there is no parameter ${unknown[0]}; a panel has $from, $to, $step and $devices")
         timeout_s = min(SQL_TIMEOUT_S, self._sql_left_s)
         started_s = time.monotonic()
-        parameters = {name: offered[name] for name in used}
+
         try:
+            check_tree_size(panel.sql, QueryLimits(timeout_s))
+            parameters = self._choose_parameters(panel.sql)
             with self._snapshot.stream(
-                panel.sql, parameters, timeout_s=timeout_s, memory_bytes=MEMORY_BYTES, batch_rows=BATCH_ROWS
+                panel.sql,
+                parameters,
+                timeout_s=timeout_s,
+                memory_bytes=MEMORY_BYTES,
+                batch_rows=BATCH_ROWS,
+                is_confined=True,
             ) as result:
-                return {**preview_result(result, SQL_CHART_ROWS_MAX), "parameters": used}
+                return {**preview_result(result, SQL_CHART_ROWS_MAX), "parameters": list(parameters)}
         except QueryTimeoutError:
             raise RejectError(
                 f"the query ran out of time: a panel has {SQL_TIMEOUT_S:g} s, and all SQL panels together "
@@ -226,6 +221,23 @@ class _PanelReader:
             ) from None
         finally:
             self._sql_left_s -= time.monotonic() - started_s
+
+    def _choose_parameters(self, sql: str) -> dict[str, object]:
+        # Only in UTC does every day have the same length.
+        step = FixedInterval(self.step) if self._snapshot.timezone == "UTC" else timedelta(seconds=self.step)
+        offered = {
+            "from": datetime.fromtimestamp(self._start, UTC),
+            "to": datetime.fromtimestamp(self._end, UTC),
+            "step": step,
+            "devices": self._devices,
+        }
+        try:
+            used = sorted(list_parameters(sql))
+        except RecursionError:
+            raise RejectError("the query is nested too deeply; simplify it") from None
+        if unknown := [name for name in used if name not in offered]:
+            raise RejectError(f"there is no parameter ${unknown[0]}; a panel has $from, $to, $step and $devices")
+        return {name: offered[name] for name in used}
 
     def _read_alarms(self) -> dict[str, Any]:
         if ALARMS not in self._snapshot.tables:

@@ -39,7 +39,7 @@ _NAMES_THAT_NEED_TABLES = ("pg_class", "pg_attribute", "pg_tables", "pg_views", 
 class CatalogDatabase:
     """The catalog of `snapshot`, as `user` sees it in a session with `settings`, which have lower-case names.
 
-    It lists the lake's tables in `schema`. Its methods take the same arguments as those of `Snapshot`.
+    It lists the lake's tables in `schema`. Its methods take the same arguments as those of `InternalSnapshot`.
     """
 
     snapshot: InternalSnapshot
@@ -57,9 +57,10 @@ class CatalogDatabase:
         batch_rows: int | None = None,
         timezone: str | None = None,
         cancel: Event | None = None,
+        is_confined: bool = True,
     ) -> AbstractContextManager[ResultStream]:
         """Run a catalog query, and provide its result as batches."""
-        limits = self._make_limits(timeout_s, memory_bytes, timezone, cancel)
+        limits = replace(self._make_limits(timeout_s, memory_bytes, timezone, cancel), is_confined=is_confined)
         relations, sql = self._prepare(sql, limits)
         return stream_query(relations, sql, parameters, limits, batch_rows=batch_rows or BATCH_ROWS, keep=True)
 
@@ -72,9 +73,10 @@ class CatalogDatabase:
         memory_bytes: int | None = None,
         timezone: str | None = None,
         cancel: Event | None = None,
+        is_confined: bool = True,
     ) -> pa.Schema:
         """Return the schema of a catalog query's result without running it."""
-        limits = self._make_limits(timeout_s, memory_bytes, timezone, cancel)
+        limits = replace(self._make_limits(timeout_s, memory_bytes, timezone, cancel), is_confined=is_confined)
         with stream_query(*self._prepare(sql, limits), parameters, limits, keep=True, schema_only=True) as result:
             return pa.Table.from_batches(result, result.schema).schema
 

@@ -13,6 +13,7 @@ from functools import lru_cache
 import pyarrow as pa
 
 from edgewater.errors import RejectError
+from edgewater_server.console.query_api import MEMORY_BYTES, TIMEOUT_S
 from edgewater_server.postgres.errors import PostgresError
 from edgewater_server.postgres.nodes import (
     build,
@@ -22,7 +23,7 @@ from edgewater_server.postgres.nodes import (
     read_spelling,
     replace_node,
 )
-from lake.query.engine import open_in_memory_session
+from lake.query.engine import QueryLimits, run_query
 from lake.query.sql_parser import name_sql_types
 from lake.query.syntax_tree import Node, format_query, parse_template, walk_syntax_tree
 
@@ -209,6 +210,7 @@ def _describe_expression(expression: Node, column_types: list[str]) -> str:
 
 @lru_cache(1000)
 def _describe_select(sql: str) -> str:
-    with open_in_memory_session([]) as run_select:
-        name = str(run_select(f"DESCRIBE {sql}", None)["column_type"][0])
+    # Binding evaluates some of the client's constants.
+    limits = QueryLimits(TIMEOUT_S, MEMORY_BYTES, is_confined=True)
+    name = str(run_query([], f"DESCRIBE {sql}", None, limits, keep=True).arrow()["column_type"][0])
     return UNKNOWN if name == '"NULL"' else name

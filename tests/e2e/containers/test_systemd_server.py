@@ -6,6 +6,7 @@ import json
 
 import pytest
 
+from lake.query.confined.landlock import explain_missing_landlock
 from tests.support.processes import ROOT
 from tests.support.services.container_images import server_image
 from tests.support.services.containers import Podman
@@ -68,6 +69,14 @@ def stop_cleanly(machine: SystemdMachine, *units: str) -> None:
         assert machine.show(unit)["ActiveState"] == "inactive"
 
 
+def assert_console_confines_sql(machine: SystemdMachine) -> None:
+    status = json.loads(machine.exec("cat", f"{DATA}/run/console.json"))
+    program = f"import edgewater; print(edgewater.open('http://127.0.0.1:{status['port']}').query('SELECT 6 * 7'))"
+
+    assert status["landlock_problem"] == explain_missing_landlock()
+    assert "42" in machine.exec("/opt/edgewater/bin/python", "-c", program)
+
+
 def test_up_survives_sigkill_and_stops_cleanly(machine: SystemdMachine) -> None:
     with machine:
         machine.write("/srv/edgewater/edgewater.toml", "")
@@ -77,6 +86,7 @@ def test_up_survives_sigkill_and_stops_cleanly(machine: SystemdMachine) -> None:
         kill_and_wait_for_restart(machine, "edgewater")
         wait_for_new_rows(machine, starts=2)
         assert json.loads(machine.exec(*EDGEWATER, "status", "--dir", DATA, "--json"))["problems"] == []
+        assert_console_confines_sql(machine)
         machine.exec(*EDGEWATER, "backup", "/srv/edgewater/backups", "--dir", DATA)
         stop_cleanly(machine, "edgewater")
         stopped_name, stopped_numbers = max(machine.read_ledger(LEDGER).items())

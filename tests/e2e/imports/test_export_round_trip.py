@@ -12,6 +12,7 @@ from edgewater.file_formats import FileOptions, Plan, plan_file, plan_to_argumen
 from edgewater_server.console.excel_download import query_to_excel
 from edgewater_server.console.query_api import query_to_csv, stream_query
 from lake.query.output_formats import write_csv, write_json, write_parquet
+from lake.snapshot import unwrap_snapshot
 from lake.tables.schema import READINGS, READINGS_TEXT
 from tests.support.seeds import current_seed
 
@@ -55,6 +56,7 @@ def snapshot(tmp_path_factory):
 
 
 def export(snapshot, sql, kind, path):
+    snapshot = unwrap_snapshot(snapshot)
     if kind == "console":
         with query_to_csv(snapshot, sql) as download:
             path.write_bytes(download.read().encode())

@@ -224,6 +224,7 @@ def test_commit_with_lost_response_is_recorded_once(proxy: FaultProxy, place: st
 
 def test_request_that_times_out_is_retried(proxy: FaultProxy, place: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("lake.stores.object_store.REQUEST_TIMEOUT_S", 0.5)
+    monkeypatch.setattr("lake.stores.store_filesystem.REQUEST_TIMEOUT_S", 0.5)
     storage = _storage(place)
     proxy.faults = Faults(1, slow=1.0, slow_s=20, times=1)
     assert not storage.create("transactions/x", b"mine", "test")

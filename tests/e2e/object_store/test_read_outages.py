@@ -33,7 +33,7 @@ def proxy(moto, monkeypatch):
 def here(request, moto, proxy, monkeypatch):
     """Yield a lake with one unread data file. Without a parameter, pyarrow does not retry, which saves its delays."""
     if not hasattr(request, "param"):
-        monkeypatch.setattr("lake.stores.object_store._PYARROW_ATTEMPTS", 1)
+        monkeypatch.setattr("lake.stores.store_filesystem._ATTEMPTS", 1)
     monkeypatch.setattr(small_files, "_lakes", set())
     bucket = f"outage-{uuid.uuid4().hex}"
     moto.make_bucket(bucket)

@@ -15,7 +15,9 @@ from edgewater_server.console.auth import Authenticator
 from edgewater_server.console.remote_access import RemoteAccess
 from edgewater_server.console.users import ConsoleUsers, set_password
 from edgewater_server.listener import open_listener
+from lake.internal_snapshot import InternalSnapshot
 from lake.location import locate_lake
+from lake.snapshot import unwrap_snapshot
 from tests.support.wait import DEADLINE_S
 
 __all__ = ["PostgresPort", "serve_postgres"]
@@ -50,9 +52,9 @@ def serve_postgres(directory: Path, dialect: str = "duckdb") -> Iterator[Postgre
         access = Authenticator(ConsoleUsers(directory))
         lock, ready, stop = threading.Lock(), threading.Event(), threading.Event()
 
-        def get_snapshot() -> lake.Snapshot:
+        def get_snapshot() -> InternalSnapshot:
             with lock:
-                return here.snapshot()
+                return unwrap_snapshot(here.snapshot())
 
         async def serve() -> None:
             async with postgres_port.serve_postgres(listener, tls, directory, access, get_snapshot, dialect):

@@ -16,6 +16,7 @@ from edgewater_server.console.auth import get_required_role
 from edgewater_server.console.status_poller import StatusPoller
 from lake.commits import open_commits
 from lake.query import excel_output
+from lake.snapshot import unwrap_snapshot
 from stream_jobs.engine.registration import register_job
 from tests.support.data.lake_rows import readings
 
@@ -78,7 +79,8 @@ def test_writing_a_workbook_blocks_another_workbook_but_no_query(directory, monk
     page, statuses = connect(directory), []
 
     def ask_meanwhile(*_):
-        with query_api.stream_query(lake.open(directory / "lake").snapshot(), "SELECT 1"):  # Takes the other slot.
+        snapshot = unwrap_snapshot(lake.open(directory / "lake").snapshot())
+        with query_api.stream_query(snapshot, "SELECT 1"):  # Takes the other slot.
             statuses.extend(page.post(path, json={"sql": "SELECT 1"}).status_code for path in ("/api/xlsx", "/api/ask"))
 
     monkeypatch.setattr(excel_output, "_write_sheet", ask_meanwhile)

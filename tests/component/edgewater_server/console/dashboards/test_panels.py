@@ -190,6 +190,7 @@ def test_slow_sql_panels_share_a_time_limit_and_leave_time_for_later_ones(
         return stream(*arguments, timeout_s=timeout_s if len(limits) < 3 else DEADLINE_S, **options)
 
     monkeypatch.setattr(InternalSnapshot, "stream", record_limit)
+    monkeypatch.setattr(panels, "check_tree_size", lambda *_: None)  # A busy machine may need more than 0.1 s for it.
     monkeypatch.setattr(panels, "SQL_TOTAL_S", 0.4)
     monkeypatch.setattr(panels, "SQL_RESERVED_S", 0.1)
     endless = {"kind": "sql", "sql": "SELECT sum(range) FROM range(1000000000000)"}

@@ -1,0 +1,34 @@
+"""Start a query process. Its standard input is a socket to the service, and TMPDIR is a folder of its own."""
+
+from __future__ import annotations
+
+import os
+import signal
+import socket
+import sys
+
+from lake.lazy_imports.without_numpy import hide_numpy
+
+from . import landlock, memory_limit
+
+__all__ = ["main"]
+
+
+def main() -> None:
+    """Confine this process, and then serve queries until the service closes the socket."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is meant for the service.
+    os.set_blocking(sys.stderr.fileno(), False)  # The service reads this pipe only after a crash.
+
+    memory_limit.limit_mappings()
+    if not landlock.explain_missing_landlock():
+        landlock.forbid_writes(os.environ["TMPDIR"])
+
+    # Importing pyarrow starts a thread, and Landlock would not apply to a thread that exists already.
+    hide_numpy()
+    from .server import QueryServer
+
+    QueryServer(socket.socket(fileno=sys.stdin.fileno())).run()
+
+
+if __name__ == "__main__":
+    main()

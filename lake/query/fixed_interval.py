@@ -1,0 +1,14 @@
+"""A type of query parameter that Python does not have."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+__all__ = ["FixedInterval"]
+
+
+@dataclass(frozen=True, slots=True)
+class FixedInterval:
+    """An INTERVAL without days. With a `timedelta` of days, `time_bucket()` is five times slower."""
+
+    seconds: int
