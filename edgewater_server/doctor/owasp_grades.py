@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 
+from edgewater.install_advice import advise_install
 from edgewater.text.doctor_findings import Finding
 from edgewater.text.plurals import count_of
 
@@ -182,7 +183,7 @@ def _grade_updates(evidence: SecurityEvidence) -> Iterator[tuple[str, str, str]]
 
 def _grade_components(evidence: SecurityEvidence) -> Iterator[tuple[str, str, str]]:
     for package in evidence.outside:
-        yield FAILED, f"installed: {package}", "pip install --upgrade 'edgewater[all]'"
+        yield FAILED, f"installed: {package}", advise_install("all")
     if not evidence.outside:
         yield OK, "installed packages are within the bounds of this release", ""
     if not evidence.python_ends:
