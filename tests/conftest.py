@@ -159,6 +159,14 @@ def _ignore_foreign_spill_folders(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr("lake.maintenance.file_deletion.delete_leftovers", lambda: 0)
 
 
+@pytest.fixture(scope="module", autouse=True)
+def _close_query_processes() -> Iterator[None]:
+    """End idle query processes now, rather than during a later test that counts threads or open files."""
+    yield
+    if pool := sys.modules.get("lake.query.confined.pool"):
+        pool.query_processes.close()
+
+
 @pytest.fixture(autouse=True)
 def _restore_log_levels() -> Iterator[None]:
     """Undo the levels that a command sets when it runs in the test's process; they would hide a later test's logs."""

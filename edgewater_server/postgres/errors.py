@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from edgewater.errors import EdgewaterError, LimitError, RejectError, RetryError
+from lake.query.errors import QueryTooLargeError
 
 __all__ = ["PostgresError", "add_sqlstate"]
 
@@ -21,7 +22,13 @@ _CODES_BY_TEXT = {
     "Invalid Input Error": "22023",
     "Not implemented Error": "0A000",
 }
-_CODES_BY_CLASS = {LimitError: "54000", RetryError: "53000", RejectError: "42000", EdgewaterError: "55000"}
+_CODES_BY_CLASS = {
+    QueryTooLargeError: "53200",
+    LimitError: "54000",
+    RetryError: "53000",
+    RejectError: "42000",
+    EdgewaterError: "55000",
+}
 
 
 class PostgresError(RejectError):

@@ -185,7 +185,11 @@ class _Exchange:
         """Record the end of the request, and return its error."""
         end = msgspec.msgpack.decode(payload, type=prepare_type(End))
         self._is_reusable = end.is_reusable
-        return decode_error(end.error) if end.error else None
+
+        error = decode_error(end.error) if end.error else None
+        if error is not None and end.cause:
+            error.__cause__ = RuntimeError(end.cause)
+        return error
 
     def _stop(self) -> None:
         """Ask the process to stop. Raise an error if it was asked more than `GRACE_S` ago."""

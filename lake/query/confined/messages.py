@@ -82,8 +82,10 @@ class Request(msgspec.Struct):
 class End(msgspec.Struct):
     """The outcome of a request. `error` comes from `encode_error()`, and is empty after success."""
 
-    error: bytes
-    is_reusable: bool
+    error: bytes = b""
+    cause: str = ""
+    """DuckDB's own words for the error, from which the PostgreSQL port chooses its code."""
+    is_reusable: bool = True
 
 
 def encode_limits(limits: QueryLimits) -> dict[str, Any]:

@@ -94,8 +94,7 @@ class QueryServer:
             # The signal ends the process, even if the service is waiting for a slow client or has been killed.
             signal.setitimer(signal.ITIMER_REAL, remaining_s + _OVERTIME_S)
 
-        encoded_error = b""
-        ran_out_of_memory = False
+        end = End()
         try:
             if request.query is None:
                 _check_tree_size(request.sql)
@@ -103,12 +102,14 @@ class QueryServer:
                 self._send_result(request.sql, request.query, limits)
         except EdgewaterError as error:
             error.args = (str(error)[:ERROR_CHARACTERS_MAX],)
-            encoded_error = encode_error(error)
-            ran_out_of_memory = isinstance(error, QueryTooLargeError)
+            cause = str(error.__cause__ or "")[:ERROR_CHARACTERS_MAX]
+            end = End(encode_error(error), cause, is_reusable=not isinstance(error, QueryTooLargeError))
         finally:
             signal.setitimer(signal.ITIMER_REAL, 0)
 
-        return End(encoded_error, is_reusable=not ran_out_of_memory and read_peak_bytes() <= REUSED_PEAK_BYTES_MAX)
+        if read_peak_bytes() > REUSED_PEAK_BYTES_MAX:
+            end.is_reusable = False
+        return end
 
     def _send_result(self, sql: str, query: Query, limits: QueryLimits) -> None:
         for location in query.cached_lakes:

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from unittest.mock import patch
 
 import psutil
 
 from lake.query.confined import pool
+from lake.query.engine import QueryLimits, stream_query
 
 __all__ = [
     "NO_LANDLOCK",
@@ -18,6 +19,7 @@ __all__ = [
     "NO_SQL_CHECKS",
     "altered_processes",
     "list_query_processes",
+    "start_query_processes",
 ]
 
 # A system call that does not exist fails as Landlock's do on an old kernel.
@@ -39,6 +41,12 @@ def altered_processes(*statements: str) -> Iterator[None]:
             yield
     finally:
         pool.query_processes.close()
+
+
+def start_query_processes(count: int) -> None:
+    with ExitStack() as queries:
+        for _ in range(count):
+            list(queries.enter_context(stream_query([], "SELECT 1", None, QueryLimits(is_confined=True))))
 
 
 def list_query_processes(parent_pid: int | None = None) -> list[psutil.Process]:

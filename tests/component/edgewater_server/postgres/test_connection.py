@@ -26,6 +26,7 @@ from tests.support.services.postgres_wire import (
     query,
     startup,
 )
+from tests.support.services.query_processes import start_query_processes
 from tests.support.wait import until
 
 THREE = "SELECT n FROM (VALUES (1), (2), (3)) t(n)"
@@ -236,6 +237,7 @@ def test_short_result_frees_its_slot_while_its_portal_stays_open(client):
 
 @pytest.mark.parametrize("sql", [LONG, "SELECT if(range = 0, '0', repeat('x', 1000000)) FROM range(3)"])
 def test_idle_cursors_hold_the_slots_only_until_their_time_is_up(port, client, monkeypatch, sql):
+    start_query_processes(server.QUERIES_MAX)  # Otherwise the first cursor could expire while the others start.
     monkeypatch.setattr(queries, "TIMEOUT_S", 4.0)
     client.ask(run("BEGIN"), parse(sql, "s"), SYNC)
     for name in map(str, range(server.QUERIES_MAX)):

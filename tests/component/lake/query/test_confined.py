@@ -5,7 +5,6 @@ from __future__ import annotations
 import signal
 import subprocess
 import sys
-from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 from threading import Event
@@ -37,13 +36,6 @@ ENDLESS_SUM = f"SELECT sum(hash(range)) {ENDLESS_ROWS}"
 LARGE_RESULT = "SELECT range, note FROM range(2000), (SELECT repeat(max(kwh)::TEXT, 200000) AS note FROM meters)"
 
 needs_landlock = pytest.mark.skipif(bool(landlock.explain_missing_landlock()), reason="the kernel has no Landlock")
-
-
-@pytest.fixture(scope="module", autouse=True)
-def _own_processes() -> Iterator[None]:
-    pool.query_processes.close()
-    yield
-    pool.query_processes.close()
 
 
 @pytest.fixture

@@ -106,8 +106,8 @@ def test_replaced_file_cannot_be_read_after_its_instance_has_read_it(here: lake.
 
 def test_plan_of_a_replaced_file_cannot_be_read(here: lake.Lake) -> None:
     file = _replace_file(here)
-    sql = "SELECT JSON_serialize_plan(?) AS plan FROM readings"
-    assert "disabled by configuration" in here.query(sql, [f"FROM '{file}'"]).dicts()[0]["plan"]
+    sql = f"SELECT JSON_serialize_plan($$FROM '{file}'$$) AS plan FROM readings"
+    assert "disabled by configuration" in here.query(sql).dicts()[0]["plan"]
 
 
 def test_view_of_a_job_cannot_read_a_replaced_file(here: lake.Lake) -> None:
