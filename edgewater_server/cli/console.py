@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 
 from edgewater.errors import SettingsError, StopError
+from edgewater.install_advice import advise_install
 from edgewater.settings.display import load_timezone
 from edgewater.settings.loading import add_options, flags_from, load_settings
 from edgewater.system.container import prepare_volume
@@ -40,7 +41,7 @@ def add_console_command(parser: argparse.ArgumentParser) -> None:
     parser.description = (
         "Serves the web console of a stack's directory until Ctrl-C: status, devices, charts and SQL. "
         "`edgewater up` includes the console, so use this when the stack is not running. `password NAME` adds a user "
-        "or changes a password, and `revoke NAME` removes a user. Needs: pip install 'edgewater[console]'."
+        f"or changes a password, and `revoke NAME` removes a user. Needs: {advise_install('console')}."
     )
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
     parser.epilog = _EXAMPLES
@@ -86,7 +87,7 @@ def _run(arguments: argparse.Namespace) -> int:
         raise StopError(f"the directory {arguments.dir} does not exist; choose another with --dir")
     missing = [name for name in ("starlette", "uvicorn") if importlib.util.find_spec(name) is None]
     if missing:
-        raise StopError(f"the console needs {', '.join(missing)}, not installed: pip install 'edgewater[console]'")
+        raise StopError(f"the console needs {', '.join(missing)}, not installed: {advise_install('console')}")
     from edgewater_server.console.addresses import (
         format_closed_line,
         format_postgres_line,

@@ -24,6 +24,7 @@ from edgewater.system.stop_signals import handle_stop_signals_in_loop
 from edgewater_server.listener import open_listener, take_inherited_listener
 from edgewater_server.web_server import WebServer
 from lake.lazy_imports.without_numpy import hide_numpy
+from lake.query.confined.landlock import explain_missing_landlock
 from lake.query.connection_cache import start_closing_idle_databases
 
 from .app import ConsoleApp
@@ -135,9 +136,10 @@ async def _serve(
         else f"http://{format_host_port(client_host(host), port)}"
     )
     lake_polls = asyncio.create_task(_poll_lake(poller, serving))
+    landlock_problem = explain_missing_landlock()
     async with postgres:
         while not serving.done():
-            status.write(host=host, port=port)
+            status.write(host=host, port=port, landlock_problem=landlock_problem)
             await asyncio.to_thread(poller.poll_services)
             if lake_polls.done():
                 lake_polls.result()  # An unexpected error stops the console.

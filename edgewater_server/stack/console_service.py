@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import asdict
 from pathlib import Path
 
+from edgewater.install_advice import advise_install
 from edgewater.settings.display import load_timezone
 from edgewater.settings.loading import load_settings
 from edgewater.system.allocators import get_allocator_variables
@@ -32,6 +33,7 @@ from edgewater_server.stack.configuration import as_environment
 from edgewater_server.stack.on_demand import start_on_demand
 from edgewater_server.stack.stack import Stack
 from edgewater_server.supervisor import Service
+from lake.query.confined.landlock import explain_missing_landlock
 
 __all__ = ["PORT", "format_console_line", "get_console_url", "start_console"]
 
@@ -70,7 +72,9 @@ def start_console(stack: Stack, saved_ports: Mapping[str, int], host: str, show:
         # Only a request to the web port would wake a console that waits for its first client.
         stack.supervisor.start(service)
     else:
-        start_on_demand(stack.supervisor, service, host, port, host=host, port=port)
+        start_on_demand(
+            stack.supervisor, service, host, port, host=host, port=port, landlock_problem=explain_missing_landlock()
+        )
     return port
 
 
@@ -84,7 +88,7 @@ def get_console_url(port: int, directory: Path, host: str, file: Path | None = N
 def format_console_line(port: int, directory: Path, host: str, file: Path | None = None) -> str:
     """Return the console's line in the startup banner, for a stack that listens on `host` with the settings `file`."""
     if not port:
-        return "console not installed: pip install 'edgewater[console]'"
+        return f"console not installed: {advise_install('console')}"
     settings = load_settings(ConsoleSettings, "console", file=file)
     url, note = _describe_address(port, directory, host, settings)
     if public_url := parse_proxy_config(settings).url:

@@ -315,7 +315,7 @@ def test_password_matches_in_composed_and_decomposed_unicode(tmp_path: Path) -> 
 
 def test_up_prints_a_remote_console_url_only_once_a_user_exists(tmp_path: Path) -> None:
     assert format_console_line(8088, tmp_path, "127.0.0.1") == "console http://127.0.0.1:8088"
-    assert format_console_line(0, tmp_path, "127.0.0.1").endswith("pip install 'edgewater[console]'")
+    assert format_console_line(0, tmp_path, "127.0.0.1").endswith("pip install '.[console]' in your clone of Edgewater")
     output = format_console_line(8088, tmp_path, HOST)
     assert output.startswith(
         "console http://127.0.0.1:8088   (this machine only; for others: edgewater console password"
