@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 
 from edgewater.errors import EdgewaterError, LimitError, RetryError
 
-from .auth import Message, Receive, Send
+from .asgi_types import Message, Receive, Send
 from .kept_snapshots import KeptSnapshots
 
 if TYPE_CHECKING:

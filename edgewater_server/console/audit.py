@@ -13,12 +13,11 @@ import json
 import logging
 import time
 from collections import Counter
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from edgewater.text.escaping import escape_text
 
-if TYPE_CHECKING:
-    from .auth import App, Message, Receive, Send
+from .asgi_types import App, Message, Receive, Send
 
 __all__ = ["AuditLog"]
 

@@ -24,7 +24,6 @@ import json
 import secrets
 import time
 import zlib
-from collections.abc import Awaitable, Callable, MutableMapping
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -36,6 +35,7 @@ from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater_server.ca.rate_limit import FailureRateLimiter
 
+from .asgi_types import App, Message, Receive, Send
 from .audit import AuditLog
 from .pages import ASSETS_PREFIX
 from .proxy import ProxyConfig, looks_forwarded
@@ -43,11 +43,6 @@ from .sessions import LIFETIME_S, ConsoleSession, SessionStore
 from .users import NO_USERS_LEFT, ConsoleUser, ConsoleUsers, verify_password
 
 __all__ = ["Authenticator", "get_required_role"]
-
-Message = MutableMapping[str, Any]
-Receive = Callable[[], Awaitable[Message]]
-Send = Callable[[Message], Awaitable[None]]
-App = Callable[[Message, Receive, Send], Awaitable[None]]
 
 FAILURES_MAX = 10
 WAITING_MAX = 8

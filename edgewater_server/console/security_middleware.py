@@ -10,7 +10,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from urllib.parse import urlsplit
 
-from .auth import App, Authenticator, Message, Receive, Send
+from .asgi_types import App, Message, Receive, Send
+from .auth import Authenticator
 
 __all__ = ["HEADERS", "LOOPBACK_NAMES", "SecurityMiddleware", "check_request_origin"]
 
