@@ -154,6 +154,7 @@ def test_joined_machine_keeps_its_certificate_after_a_ca_rotation(place: TestedA
 
 def test_device_with_a_slow_clock_is_told_how_to_set_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     place = TestedAuthority(tmp_path, int(time.time()) + 3 * DAY_S)
+    monkeypatch.setattr(time, "time", lambda: place.now_s)  # OpenSSL still checks by the real clock.
     monkeypatch.setattr(client, "make_key", generate_key)
     monkeypatch.setattr(client, "make_request", lambda key: request_for(key.read_text()))
     server = CaServer(place.authority, CaServerCertificate(place.authority, lambda: ["127.0.0.1"]), CaSettings(port=0))
