@@ -79,7 +79,7 @@ def add_deploy_command(parser: argparse.ArgumentParser) -> None:
 def _run(arguments: argparse.Namespace) -> int:
     import tempfile
 
-    from edgewater.protocol.releases import decode_manifest, release_version
+    from edgewater.protocol.releases import release_version
     from edgewater_server.controller.api_types import DeployRequest
     from edgewater_server.releases.build import NoPlatformError, build_release, read_source
     from edgewater_server.releases.platforms import parse_platform
@@ -99,7 +99,7 @@ def _run(arguments: argparse.Namespace) -> int:
     if arguments.to is None and not releases:
         raise RejectError(f"{source.name} is not deployed anywhere; add --to with {TARGETS_HELP}")
     devices = client.list_targets(source.name, arguments.to)
-    manifests = {digest: decode_manifest(client.read_manifest(digest)) for digest in set(releases)}
+    manifests = _read_manifests(client, releases)
     # The pins are those that the targeted devices run, so that a trial of --upgrade elsewhere does not spread.
     in_use = [digest for digest in releases if any(device.release == digest for device in devices)] or releases
     with tempfile.TemporaryDirectory(prefix="edgewater-deploy-") as folder:
@@ -108,7 +108,7 @@ def _run(arguments: argparse.Namespace) -> int:
                 source,
                 [*filter(None, map(_get_platform, devices)), *extra_platforms],
                 Path(folder),
-                previous=manifests[in_use[-1]] if in_use and not arguments.upgrade else None,
+                previous=manifests.get(in_use[-1]) if in_use and not arguments.upgrade else None,
                 find_links=arguments.find_links,
                 on_fetch=lambda platform: print(escape_text(f"fetching the wheels for {platform}"), file=sys.stderr),
             )
@@ -129,6 +129,19 @@ def _run(arguments: argparse.Namespace) -> int:
     )
     _print_release(release, result.devices, manifests, dry_run=arguments.dry_run)
     return 0 if arguments.dry_run else follow_rollout(client, source.name, result)
+
+
+def _read_manifests(client: ControllerClient, releases: Sequence[str]) -> dict[str, Manifest]:
+    """Return the manifests by digest, without those that the controller has lost. Deploying is how they come back."""
+    from edgewater.protocol.releases import decode_manifest
+
+    manifests = {}
+    for digest in set(releases):
+        try:
+            manifests[digest] = decode_manifest(client.read_manifest(digest))
+        except RejectError as error:
+            print(f"edgewater: warning: the versions of packages are chosen anew, because {error}", file=sys.stderr)
+    return manifests
 
 
 def _deploy_bundle(arguments: argparse.Namespace) -> int:
