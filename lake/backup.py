@@ -17,13 +17,11 @@ from collections.abc import Callable, Container, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-import pyarrow as pa
-import pyarrow.parquet as pq
 from pyarrow.fs import FileSystem
 
 from edgewater.errors import RetryError, StopError
 from edgewater.system.durable_copies import PIECE_BYTES, Checksum, compute_checksum, copy_file
-from edgewater.text.plurals import count_of
+from lake.damage.inspection import LakeInspector
 from lake.devices.tombstone_position import HISTORY_DELETED, TOMBSTONES_POSITION
 from lake.doctor.table_checks import check_tables, get_expected_tables
 from lake.stores import paths
@@ -34,12 +32,11 @@ from lake.tables.delta_log_cleanup import parse_checkpoint_versions
 from lake.tables.staging import read_blob
 from lake.transaction_log.checkpoint import decode_checkpoint, encode_checkpoint
 from lake.transaction_log.coordinator import Coordinator
+from lake.transaction_log.file_liveness import list_blobs
 from lake.transaction_log.log_state import LakeParameters, LogState
 from lake.transaction_log.records import Blob, Decision
 
 __all__ = ["CopiedFiles", "EarlierCopy", "FileGoneError", "PinnedLake", "find_damage"]
-
-_CHECK_BATCH_ROWS = 8192
 
 
 class FileGoneError(RetryError):
@@ -154,7 +151,7 @@ class PinnedLake:
             warn(f"{earlier.folder / path} is damaged or missing; copying it from the lake again")
         elif self._has_changed(path, expected):
             if self._storage.size(path) is not None or self._is_live(path):
-                warn(f"{source} is damaged or missing; replace it with {target.name}/{path} of the new backup")
+                warn(f"{source} is damaged or missing; give the new backup to `edgewater lake repair --backup`")
             if _link(earlier.folder / path, target / path):
                 return expected, True
             copy_file(earlier.folder / path, target / path)
@@ -164,8 +161,8 @@ class PinnedLake:
         self._copy(path, target)
         if compute_checksum(target / path) != expected:
             raise StopError(
-                f"{source} is damaged, and so is its copy in {earlier.folder}; replace it with the file of an older "
-                "backup that passes `edgewater backup --verify`"
+                f"{source} is damaged, and so is its copy in {earlier.folder}; run `edgewater lake repair`, "
+                "with --backup if you have an older one"
             )
         return expected, False
 
@@ -205,7 +202,7 @@ def _download(filesystem: FileSystem, location: str, target: Path) -> None:
 def find_damage(folder: Path, only: Container[str] | None = None) -> Iterator[str]:
     """Yield a message for each problem in a copy that `PinnedLake` has made. Nothing is written.
 
-    The Delta logs, file sizes and state files are compared with the transaction log. Every data file is decoded, or
+    The Delta logs, file sizes and state files are compared with the transaction log. Every data file is verified, or
     those in `only` if it is given.
     """
     storage = DirectoryStorage(folder)
@@ -223,30 +220,16 @@ def find_damage(folder: Path, only: Container[str] | None = None) -> Iterator[st
             read_blob(storage, blob)
         except StopError as error:
             yield _strip_advice(error)
-    yield from (finding.evidence for finding in check_tables(storage, get_expected_tables(state), deep=False))
-    for name, table in sorted(state.tables.items()):
-        for path in (f"{paths.table_folder(name)}/{file}" for file in sorted(table.files)):
-            if (only is None or path in only) and storage.size(path) is not None:
-                try:
-                    _verify_parquet_file(storage.location(path))
-                except (pa.ArrowException, OSError, UnicodeDecodeError) as error:
-                    yield f"{path} cannot be read: {' '.join(str(error).split())}"
+    yield from (finding.evidence for finding in check_tables(storage, get_expected_tables(state)))
+
+    inspector = LakeInspector(storage, lambda read: read(state))
+    data_files = [path for path in inspector.list_parquet_files() if only is None or path in only]
+    for path, problem in inspector.find_damage(path for path in data_files if storage.size(path) is not None).items():
+        yield f"{path} {problem}"
 
 
 def _strip_advice(error: StopError) -> str:
     return str(error).partition("; ")[0]
-
-
-def _verify_parquet_file(location: str) -> None:
-    with pq.ParquetFile(location, page_checksum_verification=True) as file:
-        # A batch of several row groups could hold gigabytes of pictures.
-        rows = sum(
-            batch.num_rows
-            for group in range(file.num_row_groups)
-            for batch in file.iter_batches(_CHECK_BATCH_ROWS, [group], use_threads=False)
-        )
-        if rows != file.metadata.num_rows:
-            raise pa.ArrowInvalid(f"it has {rows:,} of {count_of(file.metadata.num_rows, 'row')}")
 
 
 def _has_checksum(path: Path, expected: Checksum) -> bool:
@@ -271,8 +254,7 @@ def _link(source: Path, target: Path) -> bool:
 
 def _iter_state_blobs(state: LogState) -> Iterator[Blob]:
     for chain in state.chains.values():
-        blobs = chain.state.base, *chain.state.deltas, chain.outbox.content if chain.outbox else None
-        yield from (blob for blob in blobs if blob is not None)
+        yield from list_blobs(chain)
 
 
 def _pin_log_state(storage: Storage, coordinator: Coordinator, identity: bytes, log_state: LogState) -> PinnedLake:

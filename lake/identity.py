@@ -9,7 +9,9 @@ from pathlib import Path
 import msgspec
 
 from edgewater.errors import StopError
+from edgewater.install_advice import advise_install
 from edgewater.system.clock import Clock
+from lake.damage.log_files import find_missing_record
 from lake.location import LAKE_SUBFOLDER, find_lake_of, is_console_url
 from lake.stores import paths
 from lake.stores.object_store_url import StoreAddress, is_url
@@ -17,7 +19,7 @@ from lake.stores.storage import DirectoryStorage, Storage
 from lake.transaction_log.log_state import LakeParameters
 from lake.transaction_log.records import VERSION, decode_checksummed, encode_checksummed
 
-__all__ = ["find_lake", "open_storage", "read_identity"]
+__all__ = ["encode_identity", "find_lake", "has_transactions", "open_storage", "read_identity", "resolve_location"]
 
 _IDENTITY_FORMAT = "edgewater-lake"
 
@@ -35,6 +37,30 @@ class _Identity(msgspec.Struct, frozen=True):
 
 def find_lake(path: str | os.PathLike[str], clock: Clock, *, create: bool) -> tuple[Storage, str, LakeParameters]:
     """Return the storage, the id and the parameters of the lake at `path`. The errors are those of `lake.open()`."""
+    location = resolve_location(path)
+    storage = open_storage(location)
+    if create:
+        _create_lake_if_absent(storage, clock)
+    identity = read_identity(storage)
+    if identity is None and has_transactions(storage):
+        raise StopError(f"the lake in {location} has lost its {paths.IDENTITY}; run `edgewater lake repair`")
+    if identity is None:
+        raise StopError(
+            f"there is no lake in {location} (no {paths.IDENTITY}); `edgewater worker run --lake {location}` makes one"
+            if is_url(location)
+            else f"there is no lake in {location} ({_explain_missing_lake(Path(location))}); "
+            f"`edgewater up --dir {shlex.quote(location)}` starts one there, --dir names another place"
+        )
+    if missing := find_missing_record(storage):
+        # Readers would show an old state, and the next writer would fill the gap with another record.
+        raise StopError(f"the lake in {location} has lost {missing}; run `edgewater lake repair`")
+
+    parameters = LakeParameters(identity.staging_expires_after, identity.snapshots_kept_s)
+    return storage, identity.lake_id, parameters
+
+
+def resolve_location(path: str | os.PathLike[str]) -> str:
+    """Return the folder or URL of the lake that `path` stands for."""
     location = os.fspath(path)
     if is_console_url(location):
         # The URL is not quoted, because it may contain a password.
@@ -44,19 +70,12 @@ def find_lake(path: str | os.PathLike[str], clock: Clock, *, create: bool) -> tu
         )
     if not is_url(location):
         location = find_lake_of(Path(path)) or location
-    storage = open_storage(location)
-    if create:
-        _create_lake_if_absent(storage, clock)
-    identity = read_identity(storage)
-    if identity is None:
-        raise StopError(
-            f"there is no lake in {location} (no {paths.IDENTITY}); `edgewater worker run --lake {location}` makes one"
-            if is_url(location)
-            else f"there is no lake in {location} ({_explain_missing_lake(Path(location))}); "
-            f"`edgewater up --dir {shlex.quote(location)}` starts one there, --dir names another place"
-        )
-    parameters = LakeParameters(identity.staging_expires_after, identity.snapshots_kept_s)
-    return storage, identity.lake_id, parameters
+    return location
+
+
+def has_transactions(storage: Storage) -> bool:
+    """Return True if there are records or checkpoints, which only a lake has."""
+    return any(paths.parse_record_numbers(storage.list(folder)) for folder in (paths.TRANSACTIONS, paths.CHECKPOINTS))
 
 
 def read_identity(storage: Storage) -> _Identity | None:
@@ -88,7 +107,7 @@ def _open_object_storage(url: str, retry_s: float | None) -> Storage:
     try:
         from lake.stores.object_store import ObjectStorage
     except ModuleNotFoundError as error:
-        raise StopError(f"a lake at {address} needs {error.name}; install it: pip install 'edgewater[s3]'") from None
+        raise StopError(f"a lake at {address} needs {error.name}; install it: {advise_install('s3')}") from None
     return ObjectStorage(address, retry_s)
 
 
@@ -104,13 +123,19 @@ def _create_lake_if_absent(storage: Storage, clock: Clock) -> None:
     if storage.read(paths.IDENTITY) is not None:
         return
     storage.make_folders()
+    if not has_transactions(storage):
+        storage.create(paths.IDENTITY, encode_identity(paths.new_id(), clock), "lake.create")
+
+
+def encode_identity(lake_id: str, clock: Clock) -> bytes:
+    """Return the content of a new `lake.json`."""
     parameters = LakeParameters()
     identity = _Identity(
         _IDENTITY_FORMAT,
         VERSION,
-        paths.new_id(),
+        lake_id,
         clock.time_us(),
         parameters.staging_expires_after,
         parameters.snapshots_kept_s,
     )
-    storage.create(paths.IDENTITY, encode_checksummed(identity), "lake.create")
+    return encode_checksummed(identity)

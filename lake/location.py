@@ -8,7 +8,7 @@ from pathlib import Path
 from edgewater.system.process_state import is_alive
 from edgewater.system.status_file import read_status
 from lake.stores.object_store_url import is_url
-from lake.stores.paths import IDENTITY
+from lake.stores.paths import CHECKPOINTS, IDENTITY, TRANSACTIONS
 
 __all__ = ["LAKE_SUBFOLDER", "LAKE_VARIABLE", "find_lake_of", "is_console_url", "locate_lake"]
 
@@ -27,9 +27,9 @@ def find_lake_of(directory: Path) -> str | None:
 
     The location that `up` reported counts, unless `up` has ended and the directory has a lake of its own.
     """
-    if (directory / IDENTITY).exists():
+    if _is_lake(directory):
         return str(directory)
-    own = str(directory / LAKE_SUBFOLDER) if (directory / LAKE_SUBFOLDER / IDENTITY).exists() else None
+    own = str(directory / LAKE_SUBFOLDER) if _is_lake(directory / LAKE_SUBFOLDER) else None
     try:
         status = read_status(directory / "run", "up") or {}
     except OSError:
@@ -44,6 +44,13 @@ def find_lake_of(directory: Path) -> str | None:
         return own
     is_running = type(pid) is int and pid > 0 and isinstance(at, float) and is_alive(pid, at)
     return reported if is_running or own is None else own
+
+
+def _is_lake(folder: Path) -> bool:
+    """Return True if the folder is a lake, even one that has lost its identity file."""
+    if (folder / IDENTITY).exists():
+        return True
+    return (folder / CHECKPOINTS).is_dir() and any((folder / TRANSACTIONS).rglob("*.json"))
 
 
 def locate_lake(directory: Path) -> str | None:

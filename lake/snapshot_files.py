@@ -6,7 +6,7 @@ lives. No file stays open between calls.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from functools import reduce
@@ -121,6 +121,15 @@ class SnapshotFiles:
             return False
         is_written = any(number > mark.transaction for number, _ in self._tracking.journal.tables.get(name, ()))
         return not is_written and all(name not in batch.tables for batch in self._uncommitted)
+
+    def leave_out_files(self, file_paths: Collection[str]) -> None:
+        """Make this snapshot read its tables without some data files, whose paths are relative to the lake."""
+        for name, table in self._tables.items():
+            if self.get_source(name) == name:
+                files = self._file_list(name)
+                is_kept = [paths.table_file(name, file) not in file_paths for file in files["path"].to_pylist()]
+                kept = files.filter(pa.array(is_kept, pa.bool_()))
+                self._version_caches[name] = TableVersionCache(table.version, self._locations(name, kept), kept)
 
     def get_source(self, table: str) -> str:
         """Return the table whose files are read for `table`."""
@@ -289,6 +298,14 @@ class SnapshotFiles:
         """
         return self._file_list(table)
 
+    def verify_files(self, table: str, files: pa.Table) -> None:
+        """Raise DamagedFileError if one of `files` (rows of `file_list()`) is damaged. Call this before a rewrite."""
+        from lake.tables.file_checksums import verify_file
+
+        for index, name in enumerate(files["path"].to_pylist()):
+            path = paths.table_file(self.get_source(table), name)
+            verify_file(self._storage, path, files["size_bytes"][index].as_py())
+
     def stored_relation(self, table: str, files: pa.Table, file_column: str | None = None) -> Relation:
         """Return a relation over `files` (rows of `file_list()`) and the uncommitted rows, with the stored columns.
 
@@ -352,7 +369,13 @@ class SnapshotFiles:
             )
 
             listed = read_file_list(self._storage, paths.table_folder(table), cache.version)
-            names = pa.array(paths.sort_data_files(listed["path"].to_pylist()), pa.string())
+            expected = self._tables[table].files
+            listed_names = listed["path"].to_pylist()
+            if expected is not None and set(listed_names) != set(expected):
+                raise RejectError(
+                    f"the Delta log of {table} lists other files than the transaction log; run `edgewater lake doctor`"
+                )
+            names = pa.array(paths.sort_data_files(listed_names), pa.string())
             cache.file_list = listed.take(pc.index_in(names, listed["path"]))
         return cache.file_list
 

@@ -34,7 +34,7 @@ __all__ = ["NewBackup", "back_up", "delete_older_backups"]
 
 COPY_ATTEMPTS = 5
 _EXCLUDED_NAMES = frozenset(
-    {"lake", "log", "run", "uploads", "console-sessions", "up.lock", "alarms.lock", "lost+found", MANIFEST}
+    {"damaged", "lake", "log", "run", "uploads", "console-sessions", "up.lock", "alarms.lock", "lost+found", MANIFEST}
 )
 _SQLITE_SUFFIXES = frozenset({"wal", "shm", "journal"})
 

@@ -82,6 +82,7 @@ def _delete_readings(arguments: argparse.Namespace) -> int:
 
 def _erase(arguments: argparse.Namespace) -> int:
     from edgewater.system.clock import SystemClock
+    from lake.damage.file_moves import list_set_aside_files
     from stream_jobs.engine.erasure import count_device_rows, erase_device
 
     device = check_device_or_child(arguments.device)
@@ -100,7 +101,9 @@ def _erase(arguments: argparse.Namespace) -> int:
         for folder in find_import_folders(arguments.dir):
             _erase_from_imports(folder, device)
         print(f"Erased {device} in transaction {number}. Rows that it sends from now on are stored. What remains:")
-        print("\n".join(f"  - {line}" for line in _list_remains(lake.snapshot(merged=False), device, arguments.dir)))
+        remains = _list_remains(lake.snapshot(merged=False), device, arguments.dir)
+        remains += [f"{file}, which a repair has set aside; delete it" for file in list_set_aside_files(lake.storage)]
+        print("\n".join(f"  - {line}" for line in remains))
     return 0
 
 
@@ -135,6 +138,8 @@ def _list_remains(snapshot: InternalSnapshot, device: str, directory: Path) -> l
     ]
     if (directory / "uploads").is_dir():
         remains.append(f"the files of unfinished imports in {directory / 'uploads'}")
+    if (directory / "damaged").is_dir():
+        remains.append(f"what repairs have set aside in {directory / 'damaged'}")
     if (directory / "import").is_dir():
         remains.append("the names, columns and periods of imported files (`edgewater imports list`)")
     if letters := snapshot.query("SELECT count(*) AS n FROM dead_letters WHERE device IS NULL").dicts()[0]["n"]:

@@ -21,6 +21,7 @@ from lake.cli.load import add_load_command
 from lake.cli.maintain import add_maintain_command
 from lake.cli.minutes import add_minutes_command
 from lake.cli.query import add_query_command
+from lake.cli.repair import add_repair_command
 from lake.cli.shared_options import (
     add_command,
     add_json_option,
@@ -90,6 +91,7 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
     add_json_option(log)
     add_show_command(commands)
     add_doctor_command(commands)
+    add_repair_command(commands)
 
 
 def _run_tables(arguments: argparse.Namespace) -> None:

@@ -21,8 +21,8 @@ files and job states that are missing or have the wrong size, leftovers of trans
 files, and a lease held by a dead process. It is safe to run alongside writers, which get 10 s to publish.
 
 --repair publishes committed transactions, releases a dead process's lease, and deletes leftovers. It deletes staged
-files only if their transaction can never commit, and aborts transactions that were staged over an hour ago. It cannot
-restore lost data.
+files only if their transaction can never commit, and aborts transactions that were staged over an hour ago. For damaged
+or missing files, use `edgewater lake repair`.
 
 If there are no problems, it recommends `edgewater lake minutes view` where that is safe and saves much space.
 
@@ -48,10 +48,12 @@ def add_doctor_command(commands: argparse._SubParsersAction[argparse.ArgumentPar
 
 def _run_doctor(arguments: argparse.Namespace) -> int:
     from edgewater.text.doctor_findings import format_findings
+    from lake.damage.reports import update_reports
     from lake.doctor.minute_advice import advise_on_minutes
 
     with open_selected_commits(arguments) as commits:
         examination = commits.examine(mend=arguments.repair, deep=arguments.deep)
+        update_reports(commits.storage, examination.damage)
     if arguments.json:
         print_json(
             {
@@ -74,6 +76,9 @@ def _run_doctor(arguments: argparse.Namespace) -> int:
     )
     if not examination.findings and (advice := advise_on_minutes(commits.snapshot(), time.time_ns() // 1000)):
         print(f"advice: {advice}")
+    if examination.unverified_count:
+        unverified = count_of(examination.unverified_count, "file")
+        print(f"note: {unverified} of earlier releases could be read but not verified, for lack of checksums")
     problems = count_of(len(examination.findings), "problem")
     print(f"{problems} in {scope}" if examination.findings else f"all is well: {scope}")
     return int(bool(examination.findings))

@@ -29,6 +29,7 @@ __all__ = [
     "add_command",
     "add_json_option",
     "configure_command",
+    "find_selected_lake",
     "get_binary_stdout",
     "get_ellipsis",
     "get_terminal_width",
@@ -115,10 +116,11 @@ def open_selected_commits(arguments: argparse.Namespace) -> Commits:
     from lake.lazy_imports.deferred_pandas import defer_pandas_import
 
     defer_pandas_import()
-    return open_commits(_find_selected_lake(arguments.dir))
+    return open_commits(find_selected_lake(arguments.dir))
 
 
-def _find_selected_lake(selected: str | None) -> str:
+def find_selected_lake(selected: str | None) -> str:
+    """Return the place that the value of `--dir` stands for."""
     from lake.location import locate_lake
 
     if not selected:

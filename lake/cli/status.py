@@ -6,12 +6,14 @@ Limits: the table shows GAPS_SHOWN_MAX gaps, and `--json` includes more.
 from __future__ import annotations
 
 import argparse
+import sys
 import time
 from dataclasses import fields
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
 from edgewater.protocol.names import get_gateway
+from edgewater.text.escaping import escape_text
 from edgewater.text.suggestions import find_closest_name
 from edgewater.text.units import format_duration
 from lake.cli.shared_options import add_command, open_selected_commits, print_json, print_table
@@ -49,9 +51,14 @@ def add_status_command(commands: argparse._SubParsersAction[argparse.ArgumentPar
 
 
 def _run_status(arguments: argparse.Namespace) -> None:
+    from lake.damage.reports import build_damage_notices, read_reports
     from lake.devices.completeness import read_lake_status
 
-    status = read_lake_status(open_selected_commits(arguments))
+    lake = open_selected_commits(arguments)
+    for notice in build_damage_notices(read_reports(lake.storage, {})):
+        print(f"warning: {escape_text(notice['text'])}", file=sys.stderr)
+
+    status = read_lake_status(lake)
     devices = status.devices
     gaps = status.gaps
     if arguments.device is not None:

@@ -2,7 +2,7 @@
 
 Each finding has its evidence and a suggested fix. The automatic repairs are actions that
 docs/internals/transaction-log.md allows any writer or cleaner: publish committed transactions, release a dead process's
-lease, abort and delete stale staged transactions, and delete temporary files. Lost data cannot be restored.
+lease, abort and delete stale staged transactions, and delete temporary files. Damaged files are left to `lake.damage`.
 
 Guarantees: without `mend`, nothing is written. The checks can run alongside writers. Work in progress is checked a
 second time before it is reported, and a staged transaction is aborted only STALE_STAGING_S after it was written.
@@ -23,15 +23,24 @@ from edgewater.errors import EdgewaterError, RetryError
 from edgewater.system.clock import Clock
 from edgewater.text.doctor_findings import Finding
 from edgewater.text.plurals import count_of
-from lake.doctor.table_checks import abbreviate_names, build_problem, check_tables, get_expected_tables
+from lake.damage.inspection import LakeInspector
+from lake.damage.reports import list_reported_paths
+from lake.doctor.table_checks import (
+    RESTORE_ADVICE,
+    abbreviate_names,
+    build_problem,
+    check_tables,
+    describe_damage,
+    get_expected_tables,
+)
 from lake.stores import paths as layout
 from lake.stores.storage import LEFTOVER_S, Storage
 from lake.tables.staging import read_blob
 from lake.time_travel import format_record_time
 from lake.transaction_log.coordinator import Coordinator
-from lake.transaction_log.file_liveness import FileClassifier, FileState
+from lake.transaction_log.file_liveness import FileClassifier, FileState, list_blobs
 from lake.transaction_log.lease import process_is_gone
-from lake.transaction_log.log_state import LogState, PositionState
+from lake.transaction_log.log_state import LogState
 from lake.transaction_log.records import Blob
 
 __all__ = ["PUBLISH_TIMEOUT_S", "STALE_STAGING_S", "DoctorReport", "examine_lake"]
@@ -50,6 +59,10 @@ class DoctorReport:
     findings: list[Finding] = field(default_factory=list)
     mended: list[Finding] = field(default_factory=list)
     checked: dict[str, int] = field(default_factory=dict)
+    damage: dict[str, str] = field(default_factory=dict)
+    """The problems of the files that were read, by path."""
+    unverified_count: int = 0
+    """The number of data files that were read and have no checksum."""
 
 
 def examine_lake(
@@ -64,16 +77,15 @@ def examine_lake(
     doctor = _LakeChecker(storage, coordinator, clock, deep, patience_s)
     findings, counts = doctor.run_checks()
     if not mend or not findings:
-        return DoctorReport(findings, [], counts)
+        return DoctorReport(findings, [], counts, doctor.damage, doctor.unverified_count)
     for finding in findings:
         if finding.act is not None:
             with suppress(RetryError):  # The second pass reports a failed repair.
                 finding.act()
     remaining, counts = doctor.run_checks()
     remaining_keys = {(finding.check, finding.subject) for finding in remaining}
-    return DoctorReport(
-        remaining, [problem for problem in findings if (problem.check, problem.subject) not in remaining_keys], counts
-    )
+    mended = [problem for problem in findings if (problem.check, problem.subject) not in remaining_keys]
+    return DoctorReport(remaining, mended, counts, doctor.damage, doctor.unverified_count)
 
 
 class _LakeChecker:
@@ -85,12 +97,14 @@ class _LakeChecker:
         self._clock = clock
         self._deep = deep
         self._patience_s = patience_s
+        self.damage: dict[str, str] = {}
+        self.unverified_count = 0
 
     def run_checks(self) -> tuple[list[Finding], dict[str, int]]:
         """Return the current problems, and counts of what was checked."""
         findings = [*self._check_unpublished(), *self._check_lease()]
         expected = self._coordinator.read_state(get_expected_tables)
-        table_problems = list(check_tables(self._storage, expected, deep=self._deep))
+        table_problems = list(check_tables(self._storage, expected))
         if table_problems:
             # A writer may have been active during either pass, so report only the problems that both passes found.
             expected_now = self._coordinator.read_state(get_expected_tables)
@@ -98,11 +112,13 @@ class _LakeChecker:
                 before = {(finding.subject, finding.evidence) for finding in table_problems}
                 table_problems = [
                     finding
-                    for finding in check_tables(self._storage, expected_now, deep=self._deep)
+                    for finding in check_tables(self._storage, expected_now)
                     if (finding.subject, finding.evidence) in before
                 ]
         findings += table_problems
         findings += self._check_job_states()
+        self._inspect_files()
+        findings += [*describe_damage(self.damage, findings)]
         findings += [*self._check_staged_files(), *self._check_temporary_files()]
         counts = {
             "tables": len(expected.tables),
@@ -110,6 +126,18 @@ class _LakeChecker:
             "transaction": expected.transaction,
         }
         return findings, counts
+
+    def _inspect_files(self) -> None:
+        """Read the logs and the files that were reported as damaged. With `deep`, read all files."""
+        inspector = LakeInspector(self._storage, self._coordinator.read_state)
+        file_paths = inspector.list_metadata()
+        if self._deep:
+            file_paths += inspector.list_parquet_files()
+        else:
+            file_paths = [path for path in file_paths if not path.startswith(layout.STATES)]
+
+        self.damage = inspector.find_damage(sorted({*file_paths, *list_reported_paths(self._storage)}))
+        self.unverified_count = len(inspector.unverified)
 
     def _check_unpublished(self) -> Iterator[Finding]:
         """Report committed transactions that no writer publishes."""
@@ -170,7 +198,7 @@ class _LakeChecker:
         """Report missing or damaged state and outbox files that the consumer positions refer to."""
         positions = self._coordinator.read_state(lambda log_state: dict(log_state.chains))
         for (job, partition), position in sorted(positions.items()):
-            for blob in _list_blobs(position):
+            for blob in list_blobs(position):
                 problem = self._check_blob(blob)
                 # The position may have advanced in the meantime, and its old state may have been deleted.
                 if problem and self._coordinator.read_state(lambda now: now.chains.get((job, partition))) == position:  # noqa: B023
@@ -178,7 +206,7 @@ class _LakeChecker:
                         "states",
                         f"{job}/{partition} {blob.path}",
                         f"{blob.path}, the state of {job}/{partition} at transaction {position.transaction}, {problem}",
-                        "restore it from a copy of the lake; without it this partition of the job cannot continue",
+                        RESTORE_ADVICE,
                     )
 
     def _check_blob(self, blob: Blob) -> str | None:
@@ -272,11 +300,6 @@ def _describe_lease_holder(log_state: LogState, now_us: int) -> str:
     age_s = max(0.0, (now_us - current.sign_us) / 1e6)
     process = current.lease.process.partition(" ")[0]
     return f"lease {current.number} of process {process}, last sign of life {age_s:.0f} s ago"
-
-
-def _list_blobs(position: PositionState) -> list[Blob]:
-    blobs = [position.state.base, *position.state.deltas, position.outbox.content if position.outbox else None]
-    return [blob for blob in blobs if blob is not None]
 
 
 def _find_orphans(log_state: LogState, paths: Sequence[str]) -> list[str]:

@@ -1,35 +1,43 @@
 """Check each table's Delta log against the published snapshot, and its data files against both.
 
-Limits: there is one finding per table and kind of problem, which names at most NAMES_MAX files. `deep` reads one file
-at a time.
+Limits: there is one finding per table and kind of problem, which names at most NAMES_MAX files.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 from edgewater.errors import RejectError
 from edgewater.text.doctor_findings import Finding
 from edgewater.text.plurals import count_of
-from lake.internal_snapshot import InternalSnapshot
-from lake.query.engine import run_query
-from lake.query.raw_rows import raw_rows_source
-from lake.query.snapshot_planner import SnapshotPlanner
+from lake.damage.data_files import WRONG_ENTRY
 from lake.snapshot_files import TableVersion
 from lake.stores import paths
 from lake.stores.storage import Storage
+from lake.tables.delta import read_file_list
+from lake.tables.file_checksums import MISSING
 from lake.time_travel import resolve_snapshot
 from lake.transaction_log.log_state import LogState
 from lake.transaction_log.records import Decision
 
-__all__ = ["ExpectedTables", "abbreviate_names", "build_problem", "check_tables", "get_expected_tables"]
+__all__ = [
+    "REBUILD_ADVICE",
+    "RESTORE_ADVICE",
+    "ExpectedTables",
+    "abbreviate_names",
+    "build_problem",
+    "check_tables",
+    "describe_damage",
+    "get_expected_tables",
+]
 
 NAMES_MAX = 3
 
-_RESTORE_HINT = "restore from a copy of the lake"
+REBUILD_ADVICE = "`edgewater lake repair` rebuilds it"
+RESTORE_ADVICE = "`edgewater lake repair` takes such files from a backup (--backup COPY), or gives them up (--yes)"
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,9 +73,8 @@ def get_expected_tables(log_state: LogState) -> ExpectedTables:
     return ExpectedTables(transaction, tables, live, unpublished)
 
 
-def check_tables(storage: Storage, expected: ExpectedTables, *, deep: bool) -> Iterator[Finding]:
+def check_tables(storage: Storage, expected: ExpectedTables) -> Iterator[Finding]:
     """Yield the problems of all tables that the transaction log knows."""
-    snapshot = InternalSnapshot(storage, expected.transaction, expected.tables, planner=SnapshotPlanner())
     for name in sorted({*expected.live, *expected.tables}):
         yield from _check_file_sizes(storage, name, expected.waiting.get(name, {}))
         table = expected.tables.get(name)
@@ -75,35 +82,29 @@ def check_tables(storage: Storage, expected: ExpectedTables, *, deep: bool) -> I
             continue
         yield from _check_delta_version(storage, name, table.version, name in expected.waiting)
         try:
-            files = snapshot.file_list(name)
+            files = read_file_list(storage, paths.table_folder(name), table.version)
         except RejectError as error:
             yield build_problem(
                 "tables",
                 f"{name} log",
                 f"the Delta log of {name} is damaged: {error}",
-                f"{_RESTORE_HINT}: {_get_delta_log_path(name)}",
+                REBUILD_ADVICE,
             )
             continue
         sizes = dict(zip(files["path"].to_pylist(), files["size_bytes"].to_pylist(), strict=True)) if len(files) else {}
         yield from _check_file_list(name, table.version, set(sizes), set(expected.live.get(name, ())))
         yield from _check_file_sizes(storage, name, sizes)
-        if deep:
-            yield from _check_file_contents(storage, snapshot, name)
-
-
-def _get_delta_log_path(name: str) -> str:
-    return f"{paths.table_folder(name)}/_delta_log"
 
 
 def _check_delta_version(storage: Storage, name: str, published: int, has_unpublished: bool) -> Iterator[Finding]:
     """Check that the Delta log ends at the published version."""
-    last = max(paths.parse_record_numbers(storage.list(_get_delta_log_path(name))), default=-1)
+    last = max(paths.parse_record_numbers(storage.list(paths.delta_log_folder(name))), default=-1)
     if last < published:
         yield build_problem(
             "tables",
             f"{name} behind",
             f"the Delta log of {name} ends with version {last}, published is {published}",
-            f"{_RESTORE_HINT}: {_get_delta_log_path(name)}",
+            REBUILD_ADVICE,
         )
     if last > published and not has_unpublished:
         yield build_problem(
@@ -119,7 +120,7 @@ def _describe_delta_commits(storage: Storage, name: str, first: int, last: int) 
     """Return the operation and the engine that each of the first few Delta commits records."""
     descriptions = []
     for number in range(first, min(last, first + NAMES_MAX - 1) + 1):
-        content = storage.read(f"{_get_delta_log_path(name)}/{number:020d}.json") or b""
+        content = storage.read(f"{paths.delta_log_folder(name)}/{number:020d}.json") or b""
         actions: list[Any] = []
         try:
             actions = [json.loads(line) for line in content.splitlines() if line.strip()]
@@ -149,7 +150,7 @@ def _check_file_list(name: str, version: int, delta: set[str], log: set[str]) ->
         "tables",
         f"{name} content",
         f"version {version} of {name} {' and '.join(parts)}",
-        f"{_RESTORE_HINT}: {_get_delta_log_path(name)}; the transaction log is authoritative",
+        REBUILD_ADVICE,
     )
 
 
@@ -169,32 +170,29 @@ def _check_file_sizes(storage: Storage, name: str, sizes: dict[str, int]) -> Ite
         yield _build_file_problem(name, "size", wrong_size, "with the wrong size")
 
 
-def _check_file_contents(storage: Storage, snapshot: InternalSnapshot, name: str) -> Iterator[Finding]:
-    """Check that every value in the files can be read, and that the row counts match their statistics."""
-    files = snapshot.file_list(name)
-    damaged = []
-    for index in range(len(files)):
-        path = str(files["path"][index].as_py())
-        rows = files["num_records"][index].as_py()
-        if storage.size(f"{paths.table_folder(name)}/{path}") is None:
-            continue  # The size check reports this file.
-        relation = snapshot.stored_relation(name, files.slice(index, 1))
-        # Hashing each row forces every value to be read without keeping any in memory.
-        sql = f'SELECT count(*) AS rows, bit_xor(hash("{name}")) AS hash FROM {raw_rows_source(relation)}'  # noqa: S608
-        try:
-            actual_rows = run_query([relation], sql).arrow()["rows"][0].as_py()
-        except RejectError as error:
-            damaged.append(f"{path} ({str(error).splitlines()[0]})")
-            continue
-        if actual_rows != rows:
-            damaged.append(f"{path} ({count_of(actual_rows, 'row')}, not {rows:,})")
-    if damaged:
-        yield _build_file_problem(name, "content", damaged, "with damaged content")
+def describe_damage(damage: Mapping[str, str], findings: Sequence[Finding]) -> Iterator[Finding]:
+    """Yield findings for the result of `LakeInspector.find_damage()`, apart from what `findings` already say."""
+    evidence = " ".join(finding.evidence for finding in findings)
+    tables_with_bad_log = {finding.subject.split()[0] for finding in findings if finding.check == "tables"}
+    files_by_table: dict[str, list[str]] = {}
+    for path, problem in damage.items():
+        match path.split("/"):
+            case [paths.TABLES, table, paths.DELTA_LOG]:
+                if table not in tables_with_bad_log:
+                    yield build_problem("tables", f"{table} log", f"{path} {problem}", REBUILD_ADVICE)
+            case [paths.TABLES, table, name] if problem != WRONG_ENTRY:
+                if problem != MISSING and name not in evidence:
+                    files_by_table.setdefault(table, []).append(f"{name} ({problem})")
+            case _ if path not in evidence:
+                yield build_problem("files", path, f"{path} {problem}", REBUILD_ADVICE)
+
+    for table, files in files_by_table.items():
+        yield _build_file_problem(table, "content", files, "with damaged content")
 
 
 def _build_file_problem(table: str, kind: str, files: Sequence[str], description: str) -> Finding:
     evidence = f"{count_of(len(files), 'live file')} of {table} {description}: {abbreviate_names(files)}"
-    return build_problem("files", f"{table} {kind}", evidence, f"{_RESTORE_HINT}: into {paths.table_folder(table)}")
+    return build_problem("files", f"{table} {kind}", evidence, RESTORE_ADVICE)
 
 
 def abbreviate_names(names: Sequence[str] | set[str]) -> str:

@@ -76,7 +76,12 @@ def read_stored_batches(path: str, names: Collection[str]) -> Generator[pa.Recor
             array_bytes = sum(column.total_uncompressed_size for column in columns if _is_array(column))
             rows = max(1, min(rows, BATCH_BYTES * group.num_rows // (sum(texts.values()) + array_bytes + 1)))
             reader = pq.ParquetFile(
-                file, metadata=metadata, read_dictionary=dictionaries, buffer_size=_BUFFER_BYTES, pre_buffer=False
+                file,
+                metadata=metadata,
+                read_dictionary=dictionaries,
+                buffer_size=_BUFFER_BYTES,
+                pre_buffer=False,
+                page_checksum_verification=True,
             )
             for batch in reader.iter_batches(rows, [index], [c.path_in_schema for c in columns], use_threads=False):
                 for name in texts:
@@ -160,4 +165,4 @@ def _translate_errors(path: str) -> Iterator[None]:
         # pyarrow reports damage as an OSError without a number.
         if isinstance(error, OSError) and error.errno and not isinstance(error, FileNotFoundError):
             raise to_retry_error(error, f"reading {path}") from error
-        raise RejectError(f"{path} cannot be read: {error}; run `edgewater lake doctor`") from error
+        raise RejectError(f"{path} cannot be read: {error}; run `edgewater lake doctor --deep`") from error

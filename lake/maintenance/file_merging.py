@@ -36,12 +36,13 @@ from lake.query.spill import spill_folder
 from lake.stores import paths
 from lake.stores.storage import Storage
 from lake.tables.aggregate import is_mergeable
+from lake.tables.file_checksums import build_missing_error, verify_local_file
 from lake.tables.large_values import has_large_values
 from lake.tables.parquet_writer import PARTIAL_GROUP_ROWS, ROW_GROUP_ROWS, ROW_GROUP_VALUE_BYTES, write_parts
 from lake.tables.schema import arrow_schema
 from lake.transaction_log.records import Column, File
 
-__all__ = ["PART_BYTES", "MergeInput", "count_expired_rows", "get_sort_columns", "write_merged_file"]
+__all__ = ["PART_BYTES", "MergeInput", "count_expired_rows", "fetch_file", "get_sort_columns", "write_merged_file"]
 
 PART_BYTES = 32 * MIB
 """Limits the size of row groups with long strings: 262,144 names of 2,500 characters would take 655 MB."""
@@ -85,7 +86,7 @@ def count_expired_rows(storage: Storage, source: MergeInput, cutoff_us: int) -> 
         return sum(
             _find_expired_rows(batch, source.columns, cutoff_us).true_count
             for file in source.files
-            for batch in read_batches(_fetch_file(storage, source, file, folder), schema)
+            for batch in read_batches(_fetch_verified_file(storage, source, file, folder), schema)
         )
 
 
@@ -142,21 +143,30 @@ def _translate_errors(source: MergeInput) -> Iterator[None]:
         ) from error
 
 
-def _fetch_file(storage: Storage, source: MergeInput, file: FileStats, folder: Path) -> str:
-    """Return a local path of `file`. One download is much faster than a request for each page."""
-    path = f"{paths.table_folder(source.table)}/{file.path}"
+def _fetch_verified_file(storage: Storage, source: MergeInput, file: FileStats, folder: Path) -> str:
+    """Return a local path of `file`. Without the check, a rewrite would give damaged rows a valid checksum."""
+    path = paths.table_file(source.table, file.path)
+    local_path = fetch_file(storage, path, file.size, folder)
+    verify_local_file(storage, path, local_path)
+    return local_path
+
+
+def fetch_file(storage: Storage, path: str, size: int, folder: Path) -> str:
+    """Return a local path of the lake's file `path`. One download is much faster than a request for each page."""
     location = storage.location(path)
     filesystem = storage.filesystem()
     if filesystem is None:
         return location
-    copy = folder / Path(file.path).name
+    copy = folder / Path(path).name
     try:
         # A small file takes one request this way, and two through the file system.
-        if file.size <= _DOWNLOAD_BYTES and (content := storage.read(path)) is not None:
+        if size <= _DOWNLOAD_BYTES and (content := storage.read(path)) is not None:
             copy.write_bytes(content)
             return str(copy)
         with filesystem.open_input_file(location.partition("://")[2]) as stored, copy.open("wb") as output:
             shutil.copyfileobj(stored, output, _DOWNLOAD_BYTES)
+    except FileNotFoundError:
+        raise build_missing_error(storage, path) from None
     except OSError as error:
         raise RetryError(f"copying {location} to a temporary file failed: {error}") from error
     return str(copy)
@@ -167,7 +177,7 @@ def _read_sorted(
 ) -> Generator[pa.RecordBatch, None, None]:
     schema = arrow_schema(source.columns)
     keys = get_sort_columns(source.columns)
-    files = ((_fetch_file(storage, source, file, folder), file.rows) for file in source.files)
+    files = ((_fetch_verified_file(storage, source, file, folder), file.rows) for file in source.files)
     # Without this, `write_parts()` would blame the lake's disk.
     with _translate_errors(source):
         if keys and len(source.files) > 1:

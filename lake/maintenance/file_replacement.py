@@ -16,6 +16,7 @@ from edgewater.limits import MIB
 from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock
 from edgewater.system.crash_points import crash_point
+from lake.damage.reports import report_damage
 from lake.derived.progress import ProgressStore
 from lake.maintenance.compaction_plan import FileStats
 from lake.maintenance.file_merging import MergeInput, write_merged_file
@@ -23,6 +24,7 @@ from lake.maintenance.report import MaintenanceReport
 from lake.maintenance.table_cache import CachedTable, TableCache
 from lake.stores import paths
 from lake.stores.storage import Storage
+from lake.tables.file_checksums import DamagedFileError
 from lake.tables.staging import PositionUpdate, stage
 from lake.transaction_log.coordinator import Coordinator
 from lake.transaction_log.records import Decision, File, RemovedFile, TableChange
@@ -71,6 +73,7 @@ class MaintenanceContext:
         self.policy = policy
         self.report = report
         self.tables = TableCache(storage, coordinator, clock)
+        self.unstored_damage: set[str] = set()
         self._suspensions: dict[str, _Suspension] = {}
 
     def is_suspended(self, view: CachedTable) -> bool:
@@ -83,12 +86,21 @@ class MaintenanceContext:
         """Suspend maintenance of the table if reading or writing its rows fails inside the context."""
         try:
             yield
+        except DamagedFileError as error:
+            self.note_damage(error)  # Maintenance continues with the table's other files.
+            raise
         except (RejectError, RetryError):
             suspension = self._suspensions.setdefault(view.name, _Suspension())
             suspension.until_s = self.clock.monotonic_s() + suspension.backoff.next_s()
             raise
         if view.name in self._suspensions:
             self._suspensions[view.name].backoff.reset()
+
+    def note_damage(self, error: DamagedFileError) -> None:
+        """Report a damaged file, and leave it out of compaction until it is repaired."""
+        self.report.damage = {**self.report.damage, error.path: error.problem}
+        if not report_damage(self.storage, error.path, error.problem):
+            self.unstored_damage.add(error.path)
 
     def read_progress(self) -> ProgressStore:
         """Return the current progress of derived tables and of retention."""

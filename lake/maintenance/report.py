@@ -5,6 +5,7 @@ They are not persisted. There is one entry per table, and only the last error is
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -43,6 +44,8 @@ class MaintenanceReport:
     last_error: str = ""
     notices: list[Notice] = field(default_factory=list)
     """The jobs for which retention waits."""
+    damage: Mapping[str, str] = field(default_factory=dict)
+    """The problem of each damaged file, by its path. It is replaced, never changed, because other threads read it."""
 
     @property
     def bytes_moved(self) -> int:

@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING
 from edgewater.limits import MIB
 from edgewater.system.crash_points import crash_point
 from edgewater.text.plurals import count_of
+from lake.damage.background_check import BackgroundCheck
 from lake.maintenance.compaction_plan import FileStats, MergeLimits, choose_files_to_merge
 from lake.maintenance.erased_history import ErasedHistoryCleaner
 from lake.maintenance.file_deletion import Vacuum
@@ -34,6 +35,7 @@ from lake.maintenance.report import MaintenanceReport
 from lake.maintenance.row_expiry import RetentionEnforcer
 from lake.maintenance.summary_writer import SummaryWriter
 from lake.maintenance.table_cache import CachedTable
+from lake.stores import paths
 
 if TYPE_CHECKING:
     from lake.commits import Commits
@@ -52,11 +54,16 @@ class Maintenance:
     """Schedules one process's maintenance of one lake. It is not thread-safe.
 
     `retention_s` maps table names to the maximum age of their rows in seconds; see `Commits.check_retention()`.
-    No row expires while `may_expire` returns False.
+    No row expires while `may_expire` returns False. With `verifies`, the lake is also checked for damage.
     """
 
     def __init__(
-        self, lake: Commits, retention_s: Mapping[str, int] | None = None, may_expire: Callable[[], bool] = lambda: True
+        self,
+        lake: Commits,
+        retention_s: Mapping[str, int] | None = None,
+        may_expire: Callable[[], bool] = lambda: True,
+        *,
+        verifies: bool = False,
     ) -> None:
         lake.check_retention(retention_s or {})
         policy = MaintenancePolicy(retention_s=retention_s or {}, may_expire=may_expire)
@@ -70,6 +77,7 @@ class Maintenance:
         self._vacuum = Vacuum(self._context)
         self._erased_history = ErasedHistoryCleaner(self._context)
         self._summaries = SummaryWriter(self._context)
+        self._damage_check = BackgroundCheck(self._context, is_enabled=verifies)
         self._upgraded: set[str] = set()
 
     def step(self, rest: Callable[[], None] = _no_throttle) -> str | None:
@@ -82,6 +90,7 @@ class Maintenance:
             RejectError: A table's files cannot be read. That table is skipped for a while, and other steps continue.
         """
         self.report.elected = self._coordinator.may_lead()
+        self._damage_check.step(rest)  # This comes first, because damage can make the other steps fail.
         if not self.report.elected:
             return None
         self._context.tables.refresh(rest)
@@ -147,7 +156,10 @@ class Maintenance:
                 file_bytes = context.policy.file_bytes
                 if view.name in derived:
                     file_bytes = min(file_bytes, DERIVED_FILE_BYTES_MAX)
-                files = choose_files_to_merge(view.files, MergeLimits(file_bytes, context.policy.file_rows))
+                intact = [
+                    file for file in view.files if paths.table_file(view.name, file.path) not in self.report.damage
+                ]
+                files = choose_files_to_merge(intact, MergeLimits(file_bytes, context.policy.file_rows))
                 if len(files) > len(best[1]):
                     best = view, files
         return best

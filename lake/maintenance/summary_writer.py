@@ -21,6 +21,7 @@ from lake.query.file_summaries import SUMMARIZED_TABLES, encode_summary, has_row
 from lake.query.latest_view import build_summary_sql
 from lake.query.relations import Relation
 from lake.stores import paths
+from lake.tables.file_checksums import DamagedFileError, verify_file
 from lake.tables.schema import add_builtin_columns
 
 __all__ = ["ROWS_MIN", "SHRINKAGE_MIN", "SummaryWriter"]
@@ -51,6 +52,8 @@ class SummaryWriter:
             try:
                 description = self._summarize(table, file)
             except (RejectError, OSError, pa.ArrowException) as error:
+                if isinstance(error, DamagedFileError):
+                    context.note_damage(error)
                 # Queries do not depend on the summary, so this must not stop other maintenance.
                 return f"{table.name}: cannot summarize {file.path}: {error}"
             self._due_s[table.name][file.path] = math.inf
@@ -80,7 +83,10 @@ class SummaryWriter:
             storage.create(path, old, "lake.summary")
             self._context.report.bytes_written += len(old)
             return f"took over the summary of a file of {file.rows:,} rows"
-        files = [storage.location(f"{paths.table_folder(table.name)}/{file.path}")]
+
+        data_path = paths.table_file(table.name, file.path)
+        verify_file(storage, data_path, file.size)
+        files = [storage.location(data_path)]
         columns = add_builtin_columns(table.columns, table.name)
         relation = Relation(table.name, columns, files, evolved=True, filesystem=storage.filesystem())
         rows_max = file.rows // SHRINKAGE_MIN
@@ -89,7 +95,8 @@ class SummaryWriter:
         self._context.report.bytes_read += file.size
         if rows.num_rows > rows_max:
             return f"a file of {file.rows:,} rows has too many different readings for a summary"
-        content = encode_summary(rows, *read_time_ranges(files, storage.filesystem()))
+        (time_range,) = read_time_ranges(files, storage.filesystem())
+        content = encode_summary(rows, time_range, path)
         storage.create(path, content, "lake.summary")
         self._context.report.bytes_written += len(content)
         return f"summarized the {count_of(rows.num_rows, 'reading')} in a file of {file.rows:,} rows"

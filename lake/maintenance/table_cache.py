@@ -116,6 +116,9 @@ def _build_file_stats(listed: pa.Table, columns: tuple[Column, ...], live: set[s
 
     time = find_time_column(columns)
     lows, highs, nulls = (column(f"{statistic}.{time}") for statistic in ("min", "max", "null_count"))
+    for index, (low, high) in enumerate(zip(lows, highs, strict=True)):
+        if low is not None and high is not None and high < low:
+            highs[index] = None  # The Delta log is damaged, so retention must not remove the file unread.
     if has_unset_clock_column(columns):
         # The maximum `ts` says nothing about the age of rows with an unset clock, so a file that has any is never
         # removed unread.

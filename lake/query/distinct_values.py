@@ -18,8 +18,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
-from edgewater.errors import RejectError
-from lake.stores.retries import retry_read
+from lake.stores.retries import read_parquet
 from lake.tables.parquet_writer import EXACT_DICTIONARIES
 
 if TYPE_CHECKING:
@@ -53,10 +52,7 @@ def distinct_values(
     new = [file for file, values in cached.items() if values is None]
 
     def read_file(file: str) -> tuple[str, ...]:
-        try:
-            return retry_read(lambda: _read_values(file, filesystem, column))
-        except pa.ArrowInvalid as error:
-            raise RejectError(f"the file {file} is damaged: {error}") from error
+        return read_parquet(file, lambda: _read_values(file, filesystem, column))
 
     with ThreadPoolExecutor(min(_THREADS, (os.cpu_count() or 1) * 2)) as pool:
         read = dict(zip(new, pool.map(read_file, new), strict=True))

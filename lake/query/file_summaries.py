@@ -28,7 +28,8 @@ from edgewater.errors import RejectError
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from lake.query.future_rows import AHEAD_US
 from lake.stores.paths import SUMMARY_PREFIX
-from lake.stores.retries import retry_read
+from lake.stores.retries import read_parquet
+from lake.tables.file_checksums import open_parquet_writer
 
 if TYPE_CHECKING:
     from pyarrow.fs import FileSystem
@@ -96,18 +97,16 @@ def has_row_ahead(summary: str, filesystem: FileSystem | None) -> bool:
         ) as file:
             times, arrivals = (column.cast(pa.int64()) for column in file.read(["ts", "received_at"]).columns)
     except pa.ArrowInvalid as error:
-        raise RejectError(f"the file {summary} is damaged: {error}") from error
+        raise RejectError(f"the file {summary} is damaged: {error}; run `edgewater lake repair`") from error
     return bool(pc.any(pc.greater(times, pc.add(arrivals, AHEAD_US))).as_py())
 
 
-def encode_summary(rows: pa.Table, time_range: TimeRange) -> bytes:
-    """Return the content of a summary. `rows` are the result of `build_summary_sql()`."""
-    import pyarrow.parquet as pq
-
+def encode_summary(rows: pa.Table, time_range: TimeRange, path: str) -> bytes:
+    """Return the content of the summary `path`. `rows` are the result of `build_summary_sql()`."""
     buffer = pa.BufferOutputStream()
     # Values get no statistics, because those would omit NaN.
     options = {"compression": "zstd", "store_schema": False, "write_statistics": ["device", "name"]}
-    with pq.ParquetWriter(buffer, rows.schema, **options) as writer:
+    with open_parquet_writer(buffer, path, rows.schema, **options) as writer:
         writer.write_table(rows, _GROUP_ROWS)
         writer.add_key_value_metadata({_TIME_RANGE_KEY: json.dumps(time_range._asdict())})
     return bytes(buffer.getvalue())
@@ -126,7 +125,7 @@ def read_time_ranges(files: Sequence[str], filesystem: FileSystem | None, column
     # Threads pay off only while they wait for an object store.
     with ThreadPoolExecutor(1 if filesystem is None else _THREADS) as pool:
         reads = [partial(_read_time_range, file, filesystem, column) for file in new]
-        read = dict(zip(new, pool.map(retry_read, reads), strict=True))
+        read = dict(zip(new, pool.map(read_parquet, new, reads), strict=True))
     if len(_cache) + len(read) > FILES_CACHED:
         _cache.clear()
     _cache.update({(file, column): time_range for file, time_range in read.items()})

@@ -9,6 +9,8 @@
     tables/<table>/<staging id>-<n>.parquet     data
     tables/<table>/_delta_log/                  the table's own Delta log
     summaries/<table>/v2-<data file's name>     a data file's summary (see `query/file_summaries.py`)
+    damaged/reports/<path with + for />         a report that a file is damaged (see `damage/reports.py`)
+    damaged/files/<path with + for />           a file that a repair has set aside; only the user deletes it
 
 A staging id is `<base, 16 hex>-<random, 32 hex>`. The base is the last record number that its writer had seen, so a
 file's name shows how long ago it was staged.
@@ -28,8 +30,11 @@ from edgewater.protocol.streams import PARTIALS_SUFFIX
 
 __all__ = [
     "CHECKPOINTS",
+    "DAMAGE_REPORTS",
+    "DELTA_LOG",
     "HELD",
     "IDENTITY",
+    "SET_ASIDE",
     "STAGING",
     "STATES",
     "SUMMARIES",
@@ -39,6 +44,7 @@ __all__ = [
     "check_table_name",
     "checkpoint_path",
     "data_path",
+    "delta_log_folder",
     "new_id",
     "new_staging",
     "parse_record_numbers",
@@ -46,6 +52,7 @@ __all__ = [
     "staging_base",
     "state_path",
     "summary_folder",
+    "table_file",
     "table_folder",
     "transaction_path",
 ]
@@ -57,6 +64,9 @@ STAGING = "transactions/staging"
 STATES = "states"
 HELD = "held"
 TABLES = "tables"
+DELTA_LOG = "_delta_log"
+DAMAGE_REPORTS = "damaged/reports"
+SET_ASIDE = "damaged/files"
 SUMMARIES = "summaries"
 SUMMARY_PREFIX = "v2-"
 """Precedes the name of the data file in that of its summary. Version 0.2 wrote summaries without it."""
@@ -105,6 +115,15 @@ def parse_record_numbers(names: Iterable[str]) -> list[int]:
 def table_folder(table: str) -> str:
     """Return the folder that holds a table's data files and Delta log."""
     return f"{TABLES}/{table}"
+
+
+def table_file(table: str, name: str) -> str:
+    """Return the path of the data file `name` of a table."""
+    return f"{TABLES}/{table}/{name}"
+
+
+def delta_log_folder(table: str) -> str:
+    return f"{TABLES}/{table}/{DELTA_LOG}"
 
 
 def summary_folder(table: str) -> str:

@@ -14,12 +14,14 @@ import time
 from collections.abc import Callable, Iterator
 from typing import TypeVar
 
-from edgewater.errors import RetryError
+import pyarrow as pa
+
+from edgewater.errors import RejectError, RetryError
 from edgewater.system.backoff import Backoff
 from edgewater.system.health import process_health
 from lake.stores.object_store_url import BACKOFF_FIRST_S, BACKOFF_MAX_S, RETRY_S
 
-__all__ = ["pace_attempts", "retry_read", "to_outage_error"]
+__all__ = ["pace_attempts", "read_parquet", "retry_read", "to_outage_error"]
 
 _OUTAGE = re.compile(
     r"AWS Error (?:NETWORK_CONNECTION|INTERNAL_FAILURE|SERVICE_UNAVAILABLE|SLOW_DOWN|THROTTLING|REQUEST_TIMEOUT"
@@ -60,3 +62,18 @@ def retry_read(read: Callable[[], T]) -> T:
                 raise
     assert outage is not None, "there is at least one attempt"
     raise outage
+
+
+def read_parquet(location: str, read: Callable[[], T]) -> T:
+    """Like `retry_read()`, but raise RejectError with the way out if the file at `location` is missing or damaged."""
+    try:
+        return retry_read(read)
+    except FileNotFoundError:
+        raise RejectError(
+            f"the file {location} is not there any more; take a newer snapshot, or see `edgewater lake doctor`"
+        ) from None
+    except (OSError, pa.ArrowInvalid, UnicodeDecodeError) as error:
+        # pyarrow reports damage as an OSError without a number, as it does the refusals of a store.
+        if isinstance(error, OSError) and (error.errno or "AWS Error" in str(error)):
+            raise
+        raise RejectError(f"the file {location} is damaged: {error}; run `edgewater lake repair`") from error

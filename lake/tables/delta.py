@@ -27,7 +27,9 @@ store). Each checkpoint deletes at most `_DELETIONS_PER_COMMIT_MAX` old log file
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -68,7 +70,9 @@ __all__ = [
     "COMMITS_BETWEEN_CHECKPOINTS",
     "COMMITS_BETWEEN_CHECKPOINTS_REMOTE",
     "DeltaLog",
+    "PublishedTable",
     "delete_versions_before",
+    "find_log_problem",
     "has_skipping_columns",
     "net_changes",
     "read_file_list",
@@ -423,6 +427,29 @@ class DeltaLog:
             self._table = None
         return True
 
+    def encode_start(
+        self, schema: tuple[Column, ...], files: Sequence[File], version: int, through: int, at_ms: int
+    ) -> dict[str, bytes]:
+        """Return the files of a Delta log that begins at `version` with `files`, by name, in writing order."""
+        skipping = data_skipping.bounded_in_files(data_skipping.eligible_columns(schema), files)
+        configuration = {**self._configuration, data_skipping.PROPERTY: ",".join(skipping)}
+        moved = {file.path for file in files}
+        commit = encode_delta_commit(files, (), moved, application=self._application, through=through, at_ms=at_ms)
+
+        # A checkpoint does not contain its version, so that of a new table can be given any.
+        with tempfile.TemporaryDirectory(prefix="edgewater-delta-") as folder:
+            DeltaTable.create(folder, arrow_schema(schema), configuration=configuration)
+            first_version = Path(folder, "_delta_log", f"{0:020d}.json")
+            definition = [
+                line for line in first_version.read_bytes().splitlines() if "commitInfo" not in json.loads(line)
+            ]
+            commit = b"\n".join([commit, *definition])
+            first_version.write_bytes(commit)
+            DeltaTable(folder).create_checkpoint()
+            checkpoint = first_version.with_name(checkpoint_name(0)).read_bytes()
+            hint = json.loads(first_version.with_name(HINT).read_bytes()) | {"version": version}
+        return {checkpoint_name(version): checkpoint, f"{version:020d}.json": commit, HINT: json.dumps(hint).encode()}
+
     def _commits_between_checkpoints(self) -> int:
         return COMMITS_BETWEEN_CHECKPOINTS if self._options is None else COMMITS_BETWEEN_CHECKPOINTS_REMOTE
 
@@ -487,6 +514,17 @@ def _is_complete_log_file(content: bytes) -> bool:
     return bool(lines) and not content.endswith(b"\n")
 
 
+@contextmanager
+def _translate_panics() -> Iterator[None]:
+    """Raise DeltaError where deltalake panics, as on some damaged checkpoints. That class cannot be imported."""
+    try:
+        yield
+    except BaseException as error:
+        if type(error).__name__ != "PanicException":
+            raise
+        raise DeltaError(str(error)) from error
+
+
 def read_file_list(storage: Storage, folder: str, version: int) -> pa.Table:
     """Return a row for each file in a table's version, with the table's properties in the schema's metadata.
 
@@ -497,7 +535,7 @@ def read_file_list(storage: Storage, folder: str, version: int) -> pa.Table:
         RetryError, StopError: The storage failed.
     """
     try:
-        with copy_delta_log(storage, folder, version) as copy:
+        with copy_delta_log(storage, folder, version) as copy, _translate_panics():
             options = None if copy else storage.options()
             table = DeltaTable(copy or storage.location(folder), version=version, storage_options=options)
             actions: Any = table.get_add_actions(flatten=True)
@@ -505,9 +543,47 @@ def read_file_list(storage: Storage, folder: str, version: int) -> pa.Table:
         storage.size(IDENTITY)  # If the store is unreachable, this raises the right error.
         raise RejectError(
             f"version {version} of {folder} cannot be read any more ({summarize_store_error(error)}); "
-            "take a newer snapshot"
+            "take a newer snapshot, or see `edgewater lake doctor`"
         ) from error
     return pa.table(actions).replace_schema_metadata(table.metadata().configuration)
+
+
+@dataclass(frozen=True, slots=True)
+class PublishedTable:
+    """A table's Delta version according to the transaction log. `columns` is None while a commit is being applied."""
+
+    version: int
+    through: int
+    columns: tuple[Column, ...] | None
+    files: Sequence[str]
+
+
+def find_log_problem(storage: Storage, folder: str, lake_id: str, published: PublishedTable) -> str | None:
+    """Return how a Delta log contradicts the transaction log, or None. Raise RetryError if the storage fails."""
+    versions = parse_record_numbers(storage.list(f"{folder}/_delta_log"))
+    if published.version not in versions:
+        return f"lacks version {published.version}"
+
+    try:
+        with copy_delta_log(storage, folder, published.version) as copy, _translate_panics():
+            location = copy or storage.location(folder)
+            table = DeltaTable(location, version=published.version, storage_options=None if copy else storage.options())
+            files = pa.table(table.get_add_actions(flatten=True))
+            transaction = table.transaction_version(f"edgewater/{lake_id}") or 0
+            columns = {field.name: _format_delta_type(field.type) for field in table.schema().fields}
+        if storage.options() is None and versions[-1] == published.version:
+            DeltaTable(location)  # Writers open the newest version, for which they follow `_last_checkpoint`.
+    except (DeltaError, OSError) as error:
+        storage.size(IDENTITY)  # If the store is unreachable, this raises the right error.
+        return f"cannot be read ({summarize_store_error(error)})"
+
+    if sorted(files["path"].to_pylist()) != sorted(published.files):
+        return "lists other files than the transaction log"
+    if transaction > published.through:
+        return f"claims to have transaction {transaction}, which is not published"
+    if published.columns is not None and columns != {column.name: column.type for column in published.columns}:
+        return "has other columns than the transaction log"
+    return None
 
 
 def has_skipping_columns(files: pa.Table) -> bool:

@@ -31,6 +31,7 @@ from edgewater.limits import MIB
 from edgewater.protocol.time_units import us_to_datetime
 from lake.stores import paths
 from lake.stores.storage import Storage, to_retry_error
+from lake.tables.file_checksums import open_parquet_writer
 from lake.tables.large_values import is_bytes_type, is_large_type, is_list_type, split_by_value_bytes
 from lake.tables.schema import MERGE_RULE_KEY
 from lake.transaction_log.records import File
@@ -44,6 +45,7 @@ __all__ = [
     "ROW_GROUP_ROWS",
     "ROW_GROUP_VALUE_BYTES",
     "STATISTIC_CHARACTERS_MAX",
+    "StatisticsCollector",
     "write_file",
     "write_parts",
 ]
@@ -102,11 +104,11 @@ def write_file(storage: Storage, rows: pa.Table, table: str, staging: str, index
     """
     if rows.nbytes > _BUFFERED_BYTES:
         return write_parts(storage, rows.schema, [rows], table, staging, index, is_whole=True)
-    # Buffer the file, because Parquet makes many small writes and each would go through Python.
-    buffer = pa.BufferOutputStream()
-    statistics = _write_parquet(buffer, rows.schema, [rows], is_whole=True)
-    content = buffer.getvalue()
     path = paths.data_path(table, staging, index)
+    # Buffer the file, because Parquet makes many small writes.
+    buffer = pa.BufferOutputStream()
+    statistics = _write_parquet(buffer, path, rows.schema, [rows], is_whole=True)
+    content = buffer.getvalue()
     try:
         with storage.open_output(path) as output:
             output.write(content)
@@ -133,7 +135,7 @@ def write_parts(
     path = paths.data_path(table, staging, index)
     try:
         with storage.open_output(path) as output:
-            statistics = _write_parquet(output, schema, parts, is_whole=is_whole)
+            statistics = _write_parquet(output, path, schema, parts, is_whole=is_whole)
             size = output.tell()
     except OSError as error:
         raise to_retry_error(error, f"writing {path}") from error
@@ -141,20 +143,19 @@ def write_parts(
 
 
 def _write_parquet(
-    output: BinaryIO | pa.BufferOutputStream, schema: pa.Schema, parts: Iterable[pa.Table], *, is_whole: bool
+    output: BinaryIO | pa.BufferOutputStream, path: str, schema: pa.Schema, parts: Iterable[pa.Table], *, is_whole: bool
 ) -> dict[str, Any]:
     """Write the Parquet file to `output`, and return its Delta statistics."""
-    import pyarrow.parquet as pq  # Readers do not need this import.
-
     collected: list[Any] = []
     parts = iter(parts)
     part = next(parts, schema.empty_table())
     is_mergeable = any(MERGE_RULE_KEY in (field.metadata or {}) for field in schema)
     group_rows = min(PARTIAL_GROUP_ROWS, ROW_GROUP_ROWS) if is_mergeable else ROW_GROUP_ROWS
-    collector = _StatisticsCollector(schema)
+    collector = StatisticsCollector(schema)
     collector.add(part)
-    with pq.ParquetWriter(
+    with open_parquet_writer(
         output,
+        path,
         schema,
         compression="zstd",
         store_schema=False,
@@ -191,7 +192,7 @@ def _choose_encodings(rows: pa.Table, *, is_whole: bool) -> dict[str, Any]:
     return {"use_dictionary": dictionaries, "column_encoding": delta, "compression_level": levels}
 
 
-class _StatisticsCollector:
+class StatisticsCollector:
     """Collects the statistics that Parquet's row groups lack: row and null counts, and the bounds of floats."""
 
     def __init__(self, schema: pa.Schema) -> None:

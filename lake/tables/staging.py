@@ -47,6 +47,7 @@ __all__ = [
     "PreparedTransaction",
     "Removal",
     "is_new_schema",
+    "matches_blob",
     "read_blob",
     "stage",
     "staged_paths",
@@ -295,11 +296,14 @@ def read_blob(storage: Storage, blob: Blob | None) -> bytes:
     if blob.inline is not None:
         return blob.inline
     content = storage.read(blob.path) if blob.path else None
-    if content is None or len(content) != blob.size or f"{zlib.crc32(content):08x}" != blob.crc32:
-        raise StopError(
-            f"state file {quote_value(blob.path)} is missing or damaged; restore it from a copy of the lake"
-        )
+    if content is None or not matches_blob(content, blob):
+        raise StopError(f"state file {quote_value(blob.path)} is missing or damaged; run `edgewater lake repair`")
     return content
+
+
+def matches_blob(content: bytes, blob: Blob) -> bool:
+    """Return True if `content` has the size and checksum of a blob's file."""
+    return len(content) == blob.size and f"{zlib.crc32(content):08x}" == blob.crc32
 
 
 def _to_stored_update(link: PositionUpdate, state: JobState) -> records.StoredPositionUpdate:

@@ -22,10 +22,10 @@ from __future__ import annotations
 from enum import Enum, auto
 
 from lake.stores import paths
-from lake.transaction_log.log_state import LogState
-from lake.transaction_log.records import Decision
+from lake.transaction_log.log_state import LogState, PositionState
+from lake.transaction_log.records import Blob, Decision
 
-__all__ = ["FileClassifier", "FileState", "may_be_decided"]
+__all__ = ["FileClassifier", "FileState", "list_blobs", "may_be_decided"]
 
 
 class FileState(Enum):
@@ -87,6 +87,11 @@ def _find_referenced_paths(log_state: LogState) -> set[str]:
         for name, change in record.body.changes.items():
             referenced.update(f"{paths.table_folder(name)}/{file.path}" for file in change.removes)
     for chain in log_state.chains.values():
-        blobs = [chain.state.base, *chain.state.deltas, chain.outbox.content if chain.outbox else None]
-        referenced.update(blob.path for blob in blobs if blob is not None and blob.path is not None)
+        referenced.update(blob.path for blob in list_blobs(chain) if blob.path is not None)
     return referenced
+
+
+def list_blobs(position: PositionState) -> list[Blob]:
+    """Return the parts of a consumer position's state and outbox."""
+    blobs = [position.state.base, *position.state.deltas, position.outbox.content if position.outbox else None]
+    return [blob for blob in blobs if blob is not None]

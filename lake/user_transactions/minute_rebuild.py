@@ -39,6 +39,7 @@ from lake.user_transactions.table_migration import (
     describe_files,
     get_live_tables,
     group_files,
+    locate_verified_files,
 )
 
 __all__ = ["MinuteRebuild"]
@@ -120,7 +121,7 @@ class MinuteRebuild(PreparedTransaction):
         return file
 
     def _aggregate(self, readings: LiveTable, group: Sequence[SourceFile]) -> Iterator[pa.Table]:
-        locations = [self._storage.location(f"{paths.table_folder(READINGS)}/{source.path}") for source in group]
+        locations = locate_verified_files(self._storage, READINGS, group)
         columns = add_builtin_columns(readings.columns, READINGS)
         evolved = readings.evolved or columns != readings.columns
         relation = Relation(READINGS, columns, locations, evolved, self._storage.filesystem())

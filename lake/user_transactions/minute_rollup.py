@@ -102,6 +102,7 @@ def _select_readings(snapshot: InternalSnapshot, conditions: Sequence[RowPredica
             path for match in conditions for path in find_candidate_files(match, columns, files)["path"].to_pylist()
         }
         files = files.filter(pc.is_in(files["path"].cast(pa.string()), pa.array(sorted(paths), pa.string())))
+    snapshot.verify_files(READINGS, files)
     return snapshot.stored_relation(READINGS, files)
 
 
@@ -114,8 +115,9 @@ def _find_affected_minutes(snapshot: InternalSnapshot, conditions: Sequence[RowP
     """Return the device `d`, name `n` and minute number `m` of the matching readings, and their count `deleted`."""
     where, parameters = _match_any(conditions)
     sql = f"SELECT device, name, {_minute_number_sql('ts')}, count(*) FROM {READINGS} WHERE {where} GROUP BY ALL"  # noqa: S608 - checked conditions
+    readings = _select_readings(snapshot, conditions)
     try:
-        keys = run_query([_select_readings(snapshot, conditions)], sql, parameters).arrow()
+        keys = run_query([readings], sql, parameters).arrow()
     except RejectError as error:
         raise conditions[0].wrap_error(error) from error
     return keys.rename_columns(["d", "n", "m", "deleted"])

@@ -65,7 +65,7 @@ def plan_deletion(
     """Plan the deletion of the rows that match any of `conditions` (None means all rows). Return None if no row
     matches.
 
-    Raise RejectError if a condition fails on a value in the table, or if the snapshot has expired.
+    Raise RejectError if a condition fails on a value in the table, a file is damaged, or the snapshot has expired.
     """
     if table not in snapshot.tables:
         return None
@@ -124,6 +124,9 @@ def _count_matches(
     candidates = files.filter(pc.is_in(files["path"].cast(pa.string()), pa.array(sorted(paths), pa.string())))
     if not candidates.num_rows:
         return {}
+
+    # Damage could hide a matching row, and a rewrite would give the other rows a valid checksum.
+    snapshot.verify_files(table, candidates)
     where = " OR ".join(f"(\n{predicate.sql}\n)" for predicate in conditions)
     if any("://" in file for file in snapshot.files(table)[:1]):
         return _count_matches_per_file(snapshot, table, candidates, where, conditions)

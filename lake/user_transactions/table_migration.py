@@ -26,6 +26,7 @@ from lake.query.raw_rows import raw_rows_source, rechunk_batches
 from lake.stores import paths
 from lake.stores.storage import Storage
 from lake.tables.delta import read_file_list
+from lake.tables.file_checksums import verify_file
 from lake.tables.parquet_writer import write_file
 from lake.tables.schema import conform_rows
 from lake.tables.sql_quoting import quote_identifier
@@ -43,6 +44,7 @@ __all__ = [
     "describe_files",
     "get_live_tables",
     "group_files",
+    "locate_verified_files",
 ]
 
 ROUNDS_MAX = 100
@@ -185,9 +187,8 @@ class WideningTransaction(PreparedTransaction):
         self, name: str, sources: tuple[SourceFile, ...], live: LiveTable, columns: tuple[Column, ...]
     ) -> Iterator[File]:
         """Write the rows of `sources` with the types of `columns`, and yield the new files."""
-        folder = paths.table_folder(name)
         staging = self.decision.staging
-        locations = [self._storage.location(f"{folder}/{source.path}") for source in sources]
+        locations = locate_verified_files(self._storage, name, sources)
         relation = Relation(name, live.columns, locations, live.evolved, self._storage.filesystem())
         names = ", ".join(quote_identifier(column.name) for column in live.columns)
         sql = f"SELECT {names} FROM {raw_rows_source(relation)}"  # noqa: S608 - quoted
@@ -206,6 +207,16 @@ class WideningTransaction(PreparedTransaction):
             raise RetryError(
                 f"table {name}: {row_count} rows were read of {len(sources)} files, {expected_count} are there"
             )
+
+
+def locate_verified_files(storage: Storage, table: str, sources: Iterable[SourceFile]) -> list[str]:
+    """Return the locations of files that are about to be rewritten. Raise DamagedFileError if one is damaged."""
+    locations = []
+    for source in sources:
+        path = paths.table_file(table, source.path)
+        verify_file(storage, path, source.size)
+        locations.append(storage.location(path))
+    return locations
 
 
 def describe_files(

@@ -41,9 +41,11 @@ from .open_transaction import OpenTransaction
 from .record_buffer import ConsumedRecord
 from .resume_position import (
     AssignedPartition,
+    CommittedPosition,
     LogView,
     fetch_partition_info,
     read_bridge_checkpoint,
+    rebuild_lost_state,
     restore_assigned_partition,
 )
 from .shard_handover import HandoverTracker, PendingHandover
@@ -233,12 +235,31 @@ class LakeWriter:
         restored = {}
         for number in numbers:
             head = self._lake.read_position(self._job.name, number)
+            if head is not None and head.offset and not head.state:
+                self._store_rebuilt_state(log, number, head, first_table)
+                head = self._lake.read_position(self._job.name, number)
             others = partial(self._get_other_positions, log, number)
             later = partial(read_bridge_checkpoint, log, number)
             restored[number] = restore_assigned_partition(
                 number, head, fetch_partition_info(log, number, head), first_table, others, later
             )
         return restored
+
+    def _store_rebuilt_state(
+        self, log: LogView, number: int, head: CommittedPosition, first_table: Sequence[int]
+    ) -> None:
+        """Commit the state at once, because a shard that moves away from this partition waits for it."""
+        link = self._link(
+            job=self._job.name,
+            partition=number,
+            origin_transaction=head.transaction,
+            offset=head.offset,
+            topic_id=head.topic_id,
+            last_record_crc=head.last_record_crc,
+            state=rebuild_lost_state(log, number, head, first_table),
+        )
+        self._lake.commit(self._lake.prepare({}, [link]))
+        self._lake.publish()
 
     def _get_other_positions(self, log: LogView, number: int) -> list[Any]:
         count = log.partition_count(LOG_BATCHES)

@@ -21,6 +21,7 @@ from edgewater.errors import EdgewaterError
 from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock
 from edgewater.system.notices import NOTICES_MAX, Notice
+from lake.damage.reports import build_damage_notices
 from lake.maintenance.report import MaintenanceReport
 from lake.maintenance.throttle import MaintenanceThrottle
 
@@ -87,12 +88,14 @@ class MaintenanceThread:
         }
 
     def list_notices(self) -> list[Notice]:
-        """Return why maintenance keeps failing, or else the waits of retention, which only the leader follows."""
+        """Return the damaged files, and why maintenance keeps failing or else the leader's waits of retention."""
+        report = self._maintenance.report if self._maintenance else MaintenanceReport()
+        notices = build_damage_notices(report.damage)
         if failure := self._failure:
-            return [{"level": "warning", "kind": "maintenance", "name": "lake", "text": failure}]
-        if self._maintenance is None or not self._maintenance.report.elected:
-            return []
-        return self._maintenance.report.notices[:NOTICES_MAX]
+            notices.insert(0, {"level": "warning", "kind": "maintenance", "name": "lake", "text": failure})
+        elif report.elected:
+            notices = [*report.notices, *notices]
+        return notices[:NOTICES_MAX]
 
     def _wait(self, seconds: float) -> None:
         if self._stopping.wait(seconds):

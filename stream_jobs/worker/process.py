@@ -374,7 +374,13 @@ class _WorkerProcess:
         sink = _ErrorRecordingSink(service)
         source.attach(sink)
         if settings.upkeep:
-            trimmer = LogTrimmer(open_log, list_current_positions, settings.log_kept_s, SystemClock())
+            trimmer = LogTrimmer(
+                open_log,
+                list_current_positions,
+                settings.log_kept_s,
+                SystemClock(),
+                commits.coordinator.find_trusted_time,
+            )
             maintenance = MaintenanceThread(
                 lambda: self._create_maintenance(commits),
                 settings.upkeep_share,
@@ -399,4 +405,5 @@ class _WorkerProcess:
     def _create_maintenance(self, commits: Commits) -> Maintenance:
         from lake.maintenance.scheduler import Maintenance  # Loading it must not delay the worker's start.
 
-        return Maintenance(commits, self._retention_s, self._stack_start.is_complete)
+        verifies = commits.storage.options() is None or self._settings.verify_bucket
+        return Maintenance(commits, self._retention_s, self._stack_start.is_complete, verifies=verifies)

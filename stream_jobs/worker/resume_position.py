@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol
 
+from edgewater.errors import RetryError
 from edgewater.protocol.dedup import PartitionDedup
 from edgewater.protocol.shard_tables import ShardTable
 from edgewater.protocol.topics import LOG_BATCHES
@@ -33,6 +34,7 @@ __all__ = [
     "choose_resume_offset",
     "fetch_partition_info",
     "read_bridge_checkpoint",
+    "rebuild_lost_state",
     "restore_assigned_partition",
 ]
 
@@ -163,6 +165,30 @@ def read_bridge_checkpoint(log: Any, partition: int, start: int) -> BridgeCheckp
         if (header := try_decode_header(record.value)[0]) is not None:
             headers.append(header)
     return BridgeCheckpointState(PartitionDedup.from_bytes(usable.checkpoint.state), headers, start_ms)
+
+
+def rebuild_lost_state(log: LogView, partition: int, head: CommittedPosition, first_table: Sequence[int]) -> bytes:
+    """Compute the deduplication state at `head` from the log, after `lake repair` has given up the state's file.
+
+    The records are read as a new job would read them, but none is written. Raise RetryError if the log's beginning is
+    deleted and no bridge has a checkpoint for it yet.
+    """
+    start, end = log.offsets(LOG_BATCHES, partition)
+    dedup = PartitionDedup(partition, first_table)
+    if head.topic_id != log.topic_id(LOG_BATCHES) or head.offset < start:
+        return dedup.to_bytes()  # The lake has none of the log's records, which `choose_resume_offset()` reports.
+
+    if start:
+        bridge_state = read_bridge_checkpoint(log, partition, start)
+        if bridge_state is None:
+            raise RetryError(f"the lost state of partition {partition} needs a bridge's checkpoint; start a bridge")
+        dedup.skip_deleted_records(bridge_state.dedup, start, bridge_state.headers, bridge_state.start_ms)
+    dedup.next_offset = start
+
+    for record in log.read(LOG_BATCHES, partition, start, min(head.offset, end)):
+        header, body = try_decode_header(record.value)
+        dedup.apply(record.offset, record.append_time_ms, header, bytes(body) if header and not header.device else b"")
+    return dedup.to_bytes()
 
 
 def choose_resume_offset(partition: int, head: CommittedPosition | None, facts: PartitionLogInfo) -> tuple[int, str]:

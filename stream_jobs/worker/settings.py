@@ -107,6 +107,9 @@ class WorkerSettings:
         minimum=0,
         was=("upkeep_bytes_per_second",),
     )
+    verify_bucket: bool = setting(
+        False, help="check a lake in an object store for damage, as one in a folder is; downloads up to 86 GB a day"
+    )
     trim_log: bool = setting(True, help="delete records of the log that every job and group has consumed")
     log_kept_s: float = setting(
         86_400.0, name="log_retention_s", help="how long the log keeps records that were consumed", minimum=0

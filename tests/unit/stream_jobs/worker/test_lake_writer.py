@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Iterator
 from concurrent.futures import wait
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -16,9 +17,11 @@ import lake
 from edgewater.errors import FencedError, RejectError, RetryError, StopError
 from edgewater.protocol import wire
 from edgewater.protocol.columns import Column, float_column, integer_column, string_column, timestamp_column
+from edgewater.protocol.topics import LOG_CHECKPOINTS
 from edgewater.protocol.wire import GapReason
 from edgewater.system.clock import ManualClock
 from lake.tables import staging
+from stream_jobs.checkpoints.records import encode_checkpoint
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.jobs.job import Job
 from stream_jobs.worker.lake_writer import REJECTIONS_MAX, LakeWriter
@@ -77,6 +80,21 @@ def test_rejected_commit_is_retried_and_stops_the_worker_only_if_it_persists(wor
             world.step(readings_message("pi", 2))
     with pytest.raises(StopError, match="the lake rejects rows that passed its schema check: no; please report it"):
         world.step(readings_message("pi", 2))
+
+
+@pytest.mark.parametrize("log_start", [0, 2, 3])
+def test_state_that_a_repair_has_cleared_is_rebuilt_from_the_log(world: World, log_start: int) -> None:
+    world.step(*(readings_message("pi", seq) for seq in (1, 2, 3)))
+    checkpoint = encode_checkpoint(world.log.id, world.log.log.deduplicate(0, 3), world.log.records(0)[2].crc32)
+    world.log.log.append(LOG_CHECKPOINTS, 0, None, checkpoint)
+    world.log.delete_before(0, log_start)
+    key = default_job.name, 0
+    world.lake.heads[key] = replace(world.lake.heads[key], state=b"")
+
+    assert world.writer.restore_partitions([0], lambda: False)[0].offset == 3
+    world.step(*(readings_message("pi", seq) for seq in (2, 3, 4)))
+    assert world.lake.row_count("readings") == 4 * 3
+    assert world.alarms == []
 
 
 def test_unavailable_schema_check_is_retried_without_dead_letters() -> None:

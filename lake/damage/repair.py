@@ -1,0 +1,235 @@
+"""Repair a lake: recover what can be recovered, and give up the rest once the user has confirmed that.
+
+1. Make the transaction log readable (`log_repair.py`).
+2. Check every file, and take the damaged ones from the backup where its copy is intact.
+3. Delete damaged summaries, and rebuild damaged Delta logs from the data files.
+4. Give up the files that are still damaged (`write_off.py`).
+
+Guarantees: without confirmation no row is removed. A repair that was interrupted can be run again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from io import BytesIO
+from pathlib import Path
+
+from edgewater.errors import RetryError, StopError
+from edgewater.system.clock import Clock
+from lake.commits import Commits, open_commits
+from lake.damage.data_files import WRONG_ENTRY, compare_with_entry, measure_file
+from lake.damage.file_moves import replace_file
+from lake.damage.inspection import LakeInspector, find_state_files
+from lake.damage.log_files import supersede_log_files
+from lake.damage.log_repair import recover_identity, recover_log, roll_back
+from lake.damage.losses import LOSSES, Loss, build_loss_rows, describe_data_file
+from lake.damage.lost_minutes import find_lost_devices
+from lake.damage.reports import update_reports
+from lake.damage.write_off import explain_consequence, write_off_data_files, write_off_states
+from lake.identity import has_transactions, open_storage, read_identity
+from lake.location import LAKE_SUBFOLDER
+from lake.stores import paths
+from lake.stores.storage import DirectoryStorage, Storage
+from lake.tables.delta import DeltaLog
+from lake.tables.delta_log_cleanup import find_log_files_before
+from lake.tables.file_checksums import DamagedFileError
+from lake.tables.staging import matches_blob
+from lake.time_travel import format_record_time, resolve_snapshot
+from lake.transaction_log.coordinator import AbortedError
+from lake.transaction_log.records import Decision, File, TableChange
+from lake.transaction_log.regions import AFTER_ALL, Span
+from lake.user_transactions.commit import back_off, publish_all
+
+__all__ = ["repair_lake"]
+
+_ATTEMPTS_MAX = 10
+
+
+def repair_lake(
+    location: str, backup_folder: Path | None, clock: Clock, announce: Callable[[str], None], *, is_confirmed: bool
+) -> bool:
+    """Repair the lake at `location`, and describe each step to `announce`. Return True if damage remains.
+
+    Raises:
+        StopError: There is no lake, the backup is not one of it, or nothing of the transaction log is left.
+        RetryError: The storage failed, or other writers kept interfering.
+    """
+    storage = open_storage(location)
+    if storage.size(paths.IDENTITY) is None and not has_transactions(storage):
+        raise StopError(f"there is no lake in {location}; --dir names another place")
+    recover_identity(storage, clock, announce)
+    backup = None if backup_folder is None else _open_backup(storage, backup_folder)
+
+    if (state := recover_log(storage, backup, announce)) is not None:
+        path = paths.transaction_path(state.number + 1)
+        rollback = Loss(path, "is damaged or missing", times=Span(state.clock_us, AFTER_ALL))
+        announce(str(rollback))
+        announce(
+            f"  -> the lake goes back to {format_record_time(state.clock_us)}, so stop its services first. Workers "
+            "then read later rows from the message log again; repeat later erasures, deletions and loads yourself"
+        )
+        if not is_confirmed:
+            return True
+        roll_back(storage, state, build_loss_rows([rollback], clock.time_us()))
+
+    with open_commits(location, clock=clock) as lake:
+        repair = _FileRepair(lake, announce)
+        repair.recover(backup, is_confirmed=is_confirmed)
+
+    # The first handle may have cached a damaged Delta log.
+    with open_commits(location, clock=clock) as lake:
+        if any(path.endswith(paths.DELTA_LOG) for path in repair.damage):
+            for path, problem in repair.damage.items():
+                announce(f"{path} {problem}")
+        else:
+            publish_all(lake)
+            _write_off(lake, repair.list_losses(), announce, is_confirmed=is_confirmed)
+        remaining = LakeInspector(lake.storage, lake.coordinator.read_state).find_damage(repair.affected_paths)
+        update_reports(lake.storage, remaining)
+    return bool(remaining)
+
+
+def _open_backup(storage: Storage, folder: Path) -> Storage:
+    backup = DirectoryStorage(folder / LAKE_SUBFOLDER if (folder / LAKE_SUBFOLDER).is_dir() else folder)
+    try:
+        backup_identity = read_identity(backup)
+    except StopError:
+        raise StopError(f"the {paths.IDENTITY} of the backup {folder} cannot be read; give another backup") from None
+    if backup_identity is None:
+        raise StopError(f"{folder} is not a backup; give one of the folders that `edgewater backup` has made")
+
+    identity = read_identity(storage)
+    if identity is None or identity.lake_id != backup_identity.lake_id:
+        raise StopError(f"{folder} is a backup of another lake; give one of {storage.location('')}")
+    return backup
+
+
+class _FileRepair:
+    """Checks all files of an open lake, and makes the repairs that lose nothing. `damage` has what is left."""
+
+    def __init__(self, lake: Commits, announce: Callable[[str], None]) -> None:
+        self._lake = lake
+        self._storage = lake.storage
+        self._announce = announce
+        self._inspector = inspector = LakeInspector(lake.storage, lake.coordinator.read_state)
+        self.damage = inspector.find_damage([*inspector.list_metadata(), *inspector.list_parquet_files()])
+        self.affected_paths = [*self.damage]
+
+    def recover(self, backup: Storage | None, *, is_confirmed: bool) -> None:
+        if any(path.startswith(paths.TRANSACTIONS) for path in self.damage):
+            supersede_log_files(self._lake.coordinator)
+
+        tables_to_rebuild = set()
+        for path, problem in [*self.damage.items()]:
+            if path.startswith(paths.TRANSACTIONS):
+                self._announce(f"replaced {path} by a new checkpoint")
+            elif path.startswith(paths.SUMMARIES):
+                self._storage.delete(path)
+                self._announce(f"deleted {path}, which maintenance writes again")
+            elif path.endswith(paths.DELTA_LOG) or problem == WRONG_ENTRY:
+                tables_to_rebuild.add(path.split("/")[1])
+            elif backup is None or not self._restore(backup, path):
+                continue
+            del self.damage[path]
+
+        for table in sorted(tables_to_rebuild):
+            self._rebuild_delta_log(table, is_confirmed=is_confirmed)
+
+    def list_losses(self) -> list[Loss]:
+        return [self._describe(path) for path in sorted(self.damage)]
+
+    def _describe(self, path: str) -> Loss:
+        if path.startswith(paths.STATES):
+            return Loss(path, self.damage[path])
+        columns = self._lake.coordinator.read_state(lambda log_state: log_state.tables[path.split("/")[1]].schema)
+        entry = self._inspector.find_entry(path)
+        if entry is None:  # The file may have been published since the check.
+            entry = LakeInspector(self._storage, self._lake.coordinator.read_state).find_entry(path)
+        return describe_data_file(path, self.damage[path], columns, entry)
+
+    def _restore(self, backup: Storage, path: str) -> bool:
+        if not self._has_intact_copy(backup, path):
+            self._announce(f"the backup has no intact copy of {path}")
+            return False
+        with open(backup.location(path), "rb") as source:
+            replace_file(self._storage, path, source)
+        self._announce(f"restored {path} from the backup")
+
+        # Jobs may have computed results from the damaged values.
+        loss = self._describe(path)
+        if loss.table:
+            coordinator = self._lake.coordinator
+            staging = coordinator.read_state(lambda log_state: paths.new_staging(log_state.number))
+            coordinator.commit(Decision(staging, {loss.table: TableChange(invalidates=(loss.times,))}, note="repair"))
+        return True
+
+    def _has_intact_copy(self, backup: Storage, path: str) -> bool:
+        if path.startswith(paths.STATES):
+            blob = self._lake.coordinator.read_state(find_state_files).get(path)
+            return blob is not None and matches_blob(backup.read(path) or b"", blob)
+        try:
+            measured = measure_file(backup, path)
+        except DamagedFileError:
+            return False
+        return measured.has_checksum or compare_with_entry(measured, self._inspector.find_entry(path)) is None
+
+    def _rebuild_delta_log(self, table: str, *, is_confirmed: bool) -> None:
+        """Replace the table's Delta log by one that begins at the published version."""
+        folder = paths.delta_log_folder(table)
+        lost_paths = [path for path in self.damage if path.startswith(paths.table_file(table, ""))]
+        losses = [self._describe(path) for path in lost_paths]  # This reads their entries while the log has them.
+        if losses and not is_confirmed:
+            self.damage[folder] = "cannot be rebuilt until the table's damaged files are restored or given up"
+            return
+
+        # Writers continue while the files are read, so catch up until the list of files is the current one.
+        files = {Path(loss.path).name: File(Path(loss.path).name, loss.size, {"numRecords": 0}) for loss in losses}
+        for _ in range(_ATTEMPTS_MAX):
+            through, tables = self._lake.coordinator.read_state(lambda state: resolve_snapshot(state, None, 0))
+            names = tables[table].files or []
+            if not (unread := set(names) - files.keys()):
+                break
+            for name in unread:
+                files[name] = measure_file(self._storage, paths.table_file(table, name)).file
+
+        kept_s = self._lake.coordinator.read_state(lambda log_state: log_state.parameters.snapshots_kept_s)
+        delta_log = DeltaLog(self._storage, paths.table_folder(table), self._lake.lake_id, kept_s)
+        version = tables[table].version
+        now_ms = self._lake.clock.time_us() // 1000
+        contents = delta_log.encode_start(
+            tables[table].schema, [files[name] for name in names], version, through, now_ms
+        )
+        for name, content in contents.items():
+            replace_file(self._storage, f"{folder}/{name}", BytesIO(content))
+        for name in find_log_files_before(self._storage.list(folder), version):
+            self._storage.delete(f"{folder}/{name}")
+        self._announce(f"rebuilt {folder}")
+
+
+def _write_off(lake: Commits, losses: Sequence[Loss], announce: Callable[[str], None], *, is_confirmed: bool) -> None:
+    snapshot = lake.snapshot(held=False)
+    snapshot.leave_out_files({loss.path for loss in losses})
+    losses = [replace(loss, devices=loss.devices or find_lost_devices(snapshot, loss)) for loss in losses]
+    for loss in losses:
+        announce(str(loss))
+        announce(f"  -> {explain_consequence(snapshot, loss)}")
+    if not losses or not is_confirmed:
+        return
+
+    # The states come first, because the progress of derived tables is among them.
+    if states := [loss for loss in losses if not loss.table]:
+        _retry_conflicts(lake, lambda: write_off_states(lake, states))
+    if data_files := [loss for loss in losses if loss.table]:
+        _retry_conflicts(lake, lambda: write_off_data_files(lake, data_files))
+    announce(f"recorded in the table {LOSSES}; what was left is in {lake.storage.location(paths.SET_ASIDE)}")
+
+
+def _retry_conflicts(lake: Commits, commit: Callable[[], None]) -> None:
+    for attempt in range(1, _ATTEMPTS_MAX + 1):
+        try:
+            return commit()
+        except AbortedError:
+            back_off(attempt)
+            publish_all(lake)
+    raise RetryError("other writers kept changing the damaged tables; run the repair again, or stop them first")

@@ -1,0 +1,139 @@
+"""Give up files that cannot be recovered: set them aside, remove them from the lake, and record the loss.
+
+Lost rows count as deleted, so the tables that are derived from them follow. A derived table that has lost a file of its
+own is computed again, and its frozen results are marked as incomplete.
+
+Guarantees: the removal, the record and the changes to `readings_1m` and to the jobs' progress are one transaction.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from msgspec import structs
+
+from lake.commits import Commits
+from lake.damage.file_moves import set_aside
+from lake.damage.losses import LOSSES, Loss, build_loss_rows
+from lake.damage.lost_minutes import plan_minute_repair
+from lake.derived.catalog import find_owners
+from lake.derived.progress import CARRY, REFRESH, Progress
+from lake.devices.tombstone_position import TOMBSTONES_POSITION
+from lake.internal_snapshot import InternalSnapshot
+from lake.stores import paths
+from lake.tables.minute_view import MINUTES, forbid_switch_after
+from lake.tables.schema import JOB_CATALOG, JOB_MEMORY, JOB_TABLES, STORED_HOURS
+from lake.tables.staging import PositionUpdate, Removal
+from lake.transaction_log.file_liveness import list_blobs
+from lake.transaction_log.records import RemovedFile
+from lake.transaction_log.regions import BEFORE_ALL, EVERYTHING, Region, clip_region, merge_spans
+from lake.user_transactions.commit import commit_and_publish
+
+__all__ = ["explain_consequence", "write_off_data_files", "write_off_states"]
+
+
+def write_off_states(lake: Commits, losses: Sequence[Loss]) -> None:
+    """Clear the states that have lost a file. Their offsets stay. Raise AbortedError after a conflict."""
+    lost_paths = {loss.path for loss in losses}
+    for path in lost_paths:
+        set_aside(lake.storage, path)
+
+    snapshot = lake.snapshot(held=False)
+    links = []
+    for (name, slot), position in snapshot.positions.items():
+        if any(blob.path in lost_paths for blob in list_blobs(position)):
+            link = snapshot.progress.update_state(name, slot, b"")
+            links.append(
+                replace(
+                    link, offset=position.offset, topic_id=position.topic_id, last_record_crc=position.last_record_crc
+                )
+            )
+    commit_and_publish(lake, lake.prepare({LOSSES: build_loss_rows(losses, lake.clock.time_us())}, links))
+
+
+def write_off_data_files(lake: Commits, losses: Sequence[Loss]) -> None:
+    """Remove data files from their tables. Raise AbortedError after a conflict."""
+    snapshot = lake.snapshot(held=False)
+    snapshot.leave_out_files({loss.path for loss in losses})
+    removals: dict[str, Removal] = {}
+    if minutes := plan_minute_repair(snapshot, losses):
+        removals[MINUTES] = minutes
+    for loss in losses:
+        removal = removals.get(loss.table, Removal((), deleted=()))
+        file = RemovedFile(loss.path.rpartition("/")[2], loss.size)
+        removals[loss.table] = Removal(
+            (*removal.files, file), removal.rest, merge_spans((*removal.deleted, loss.times))
+        )
+
+    # This includes the former minutes, which are all that is left of lost readings.
+    for table, removal in removals.items():
+        for file in removal.files:
+            set_aside(lake.storage, paths.table_file(table, file.path))
+
+    links = _invalidate_results(snapshot, {table: removal.deleted for table, removal in removals.items()})
+    prepared = lake.prepare({LOSSES: build_loss_rows(losses, lake.clock.time_us())}, links, removals=removals)
+    prepared.find_conflict = forbid_switch_after(snapshot.transaction)
+    commit_and_publish(lake, prepared)
+
+
+def _invalidate_results(snapshot: InternalSnapshot, lost_times: dict[str, Region]) -> list[PositionUpdate]:
+    """Return the updates that make engines compute lost results again. They also fence those engines."""
+    store = snapshot.progress
+    owners = find_owners(snapshot.catalog)
+    lost_times = dict(lost_times)
+    for table, owner in owners.items():
+        if owner.kind == "keyed" and (table in lost_times or JOB_MEMORY in lost_times):
+            lost_times[owner.options["step"]] = EVERYTHING
+
+    links = []
+    for table, times in lost_times.items():
+        kind = owners[table].kind if table in owners else "stored"  # The stored hours are not in the catalog.
+        for slot in store.list_slots(table + REFRESH):
+            progress = store.read_progress(table, slot)
+            if progress is not None:
+                links.append(store.update_progress(table, _invalidate_progress(progress, kind, times), slot))
+    return links
+
+
+def _invalidate_progress(progress: Progress, kind: str, times: Region) -> Progress:
+    if kind == "keyed" and progress.horizon == BEFORE_ALL:
+        return structs.replace(progress, definition="")  # The step starts again at its first row.
+
+    if kind == "stored":
+        progress = structs.replace(progress, invalid=clip_region(EVERYTHING, progress.horizon))
+    if kind != "keyed":
+        times = clip_region(times, end=progress.horizon)
+    return structs.replace(progress, incomplete=merge_spans((*progress.incomplete, *times)))
+
+
+def explain_consequence(snapshot: InternalSnapshot, loss: Loss) -> str:
+    """Return what follows from giving up a file, and what the user then has to do."""
+    if not loss.table:
+        return _explain_lost_state(snapshot, loss.path)
+    if loss.table in (JOB_CATALOG, JOB_TABLES):
+        return "start each job again; it names the tables that you must drop so that it can compute them anew"
+
+    owner = find_owners(snapshot.catalog).get(loss.table)
+    steps = "key= steps compute their results again; if their input has a retention, run `edgewater jobs rerun FILE.py`"
+    if loss.table == JOB_MEMORY:
+        return f"alarms may be sent again, and {steps}"
+    if owner is not None and owner.kind == "keyed":
+        return steps
+    if loss.table in (MINUTES, STORED_HOURS) or (owner is not None and owner.kind == "stored"):
+        return "these rows are computed again, except where retention has deleted their input"
+    return "these rows are lost, and aggregates and the tables of jobs change as if they had been deleted"
+
+
+def _explain_lost_state(snapshot: InternalSnapshot, path: str) -> str:
+    for key, position in snapshot.positions.items():
+        if all(blob.path != path for blob in list_blobs(position)):
+            continue
+        if key == TOMBSTONES_POSITION:
+            return "the list of erased devices is lost; erase those again whose rows the message log still has"
+        if position.topic_id:
+            return f"the worker of job {key[0]} computes this state from the message log; it needs version 0.4 or later"
+        if key[0].endswith(CARRY):
+            return f"the oldest results of {key[0].removesuffix(CARRY)} that are not frozen lose their preceding rows"
+        return f"the state {key[0]} starts empty"
+    return "the state has been replaced meanwhile"
