@@ -205,9 +205,16 @@ class _Refresh:
             return
 
         horizon = max(allowed.start, find_frozen_end(self._slice(plan), self._entry.name, self.progress.horizon))
-        if horizon <= allowed.end:
-            progress = lower_horizon(plan, self.progress, retentions, horizon)
-            self.progress = replace(progress, invalid=clip_region(EVERYTHING, horizon))
+        if horizon > allowed.end:
+            return
+
+        # New rows may belong to a window that stays frozen.
+        without_carry = Slicer(self._snapshot, self._entry.name, plan, Progress(), self._context.limits)
+        self.progress = replace(
+            lower_horizon(plan, self.progress, retentions, horizon),
+            invalid=clip_region(EVERYTHING, horizon),
+            excluded_before=find_excluded_before(without_carry, horizon, retentions),
+        )
 
     def _refresh_rows_without_zone(self, plan: Plan, cuts: list[int]) -> None:
         """Change to a full refresh, which such rows need. That is possible while no input has a retention."""

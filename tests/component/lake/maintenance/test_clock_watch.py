@@ -160,7 +160,7 @@ class TestFutureTimes:
         assert world.column("SELECT sum FROM readings_1h ORDER BY hour") == [1, 2, 9]
 
     def test_stored_tables_and_steps_continue_from_their_frozen_results(self, world) -> None:
-        jobs = build_job(hourly=HOURLY, changes=CHANGES), Totals().job
+        jobs = build_job(hourly=HOURLY, daily=HOURLY.replace("1 hour", "1 day"), changes=CHANGES), Totals().job
         world.send_now(1)
         with world.trust_wrong_clock():
             for job in jobs:
@@ -177,6 +177,8 @@ class TestFutureTimes:
         assert world.column(HOURLY_TOTALS) == [1, 5]
         assert world.column("SELECT change FROM changes ORDER BY ts") == [None, 4]
         assert world.column(TOTALS) == [1, 6]
+        assert world.column("SELECT total FROM daily") == [1]
+        assert world.list_remarks().count("older rows are excluded") == 1
         assert "2027" not in world.list_remarks()
 
     def test_final_table_continues_and_writes_no_window_twice(self, world) -> None:
