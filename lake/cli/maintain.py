@@ -73,6 +73,7 @@ def _run_maintain(arguments: argparse.Namespace) -> None:
     # pyarrow reads its variable when it is imported. With its own allocator, a large merge takes about 30 MB more.
     if "pyarrow" not in sys.modules:
         os.environ.update(get_allocator_variables())
+    from lake.damage.reports import build_damage_notices
     from lake.maintenance.retention_policy import parse_retention
     from lake.maintenance.scheduler import Maintenance
     from lake.maintenance.throttle import MaintenanceThrottle
@@ -102,7 +103,8 @@ def _run_maintain(arguments: argparse.Namespace) -> None:
                 _report_or_raise(error, once=arguments.once)
                 time.sleep(_IDLE_S)
                 continue
-            notices = {(notice["level"], notice["name"]): notice["text"] for notice in maintenance.report.notices}
+            all_notices = [*maintenance.report.notices, *build_damage_notices(maintenance.report.damage)]
+            notices = {(notice["level"], notice["name"]): notice["text"] for notice in all_notices}
             for level, name in sorted(notices.keys() - reported):
                 print(f"{level}: {escape_text(notices[level, name])}", file=sys.stderr, flush=True)
             reported = {*notices}

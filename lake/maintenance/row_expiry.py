@@ -30,7 +30,7 @@ from edgewater.system.notices import Notice
 from edgewater.text.plurals import count_of
 from lake.derived.catalog import CATALOG_POSITION
 from lake.derived.retention_waits import describe_waits, limit_cutoff
-from lake.maintenance.clock_watch import ClockWatch
+from lake.maintenance.clock_watch import ClockWatch, describe_jumps
 from lake.maintenance.compaction_plan import FileStats
 from lake.maintenance.file_merging import MergeInput, count_expired_rows
 from lake.maintenance.file_replacement import MaintenanceContext
@@ -112,6 +112,12 @@ class RetentionEnforcer:
             if description:
                 return description
         return None
+
+    def report_as_follower(self) -> None:
+        """Report only the clock while another process leads. That may be one which runs no maintenance."""
+        context = self._context
+        history = context.coordinator.assess_clock(context.clock.time_us())
+        context.report.notices = describe_jumps(self._lake, history, has_retention=bool(context.policy.retention_s))
 
     def _follow_clock(self) -> None:
         if self._clock_watch.step():
