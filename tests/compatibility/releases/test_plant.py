@@ -161,6 +161,7 @@ def assert_jobs_continued(here: Lake) -> None:
 
 def test_jobs_continue_from_their_stored_state(plant: Path, here: Lake) -> None:
     add_reading(plant, "boiler-1", 98, hour=13)
+    run(plant, "lake", "maintain", "--confirm-clock")  # The final table waits after such a long shutdown.
     with (
         EmbeddedLog(plant / "data" / "log", plant / "run") as log,
         running(plant, "jobs", "run", "totals.py", "--bootstrap-servers", log.bootstrap_servers),
@@ -272,6 +273,7 @@ def test_up_continues_everything_in_the_folder_of_a_killed_release(plant: Path, 
         run(plant, "import", "plant.csv", "--device-column", "boiler")
         assert "all 2 rows are already imported" in run(plant, "import", "valve.csv")
         wait_for_rows(here, TEMPERATURES, [*HELD[:2], ("boiler-1", 98), HELD[2]])
+        run(plant, "lake", "maintain", "--confirm-clock")
         assert_jobs_continued(here)
         until(lambda: len(received(plant / "erp.jsonl")) >= 2, what="the second day's bills")
         wait_for_rows(here, HOT, [*STORED_HOT, ("boiler-1", 98)])
