@@ -22,10 +22,20 @@ from edgewater.errors import DecodeError
 from .batches import DELETE_HORIZON, HEADER_BYTES, BatchHeader, pack_header
 from .compression import MissingCodecError, compress_records, decompress_records
 
-__all__ = ["FilteredBatch", "Record", "build_empty_batch", "count_missing_keys", "filter_batch", "iter_records"]
+__all__ = [
+    "FilteredBatch",
+    "Record",
+    "build_batch",
+    "build_empty_batch",
+    "count_missing_keys",
+    "filter_batch",
+    "iter_records",
+    "iter_values",
+]
 
 RECORDS_BYTES_MAX = 64 * 1024 * 1024
 _COMPRESSION = 0x07
+_LOG_APPEND_TIME = 0x08
 _CRC_FROM = 21
 
 
@@ -90,6 +100,16 @@ def iter_records(count: int, payload: bytes) -> Iterator[Record]:
 
 def decompress_payload(header: BatchHeader, batch: bytes) -> bytes:
     return decompress_records(header.compression, batch[HEADER_BYTES : header.size], RECORDS_BYTES_MAX)
+
+
+def iter_values(header: BatchHeader, batch: bytes) -> Iterator[tuple[int, bytes]]:
+    """Yield the offset and the value of each record. The value of a tombstone is empty."""
+    payload = decompress_payload(header, batch)
+    for record in iter_records(header.records, payload):
+        _, cursor = _read_varint(payload, record.after_timestamp)
+        key_length, cursor = _read_varint(payload, cursor)
+        value_length, cursor = _read_varint(payload, cursor + max(0, key_length))
+        yield header.base_offset + record.offset_delta, payload[cursor : cursor + max(0, value_length)]
 
 
 def count_missing_keys(header: BatchHeader, batch: bytes) -> int:
@@ -173,6 +193,32 @@ def build_empty_batch(header: BatchHeader) -> bytes:
     attributes = header.attributes & ~(_COMPRESSION | DELETE_HORIZON)
     base = header.max_timestamp if header.attributes & DELETE_HORIZON else header.base_timestamp
     return _assemble_batch(header._replace(records=0, attributes=attributes, base_timestamp=base), b"")
+
+
+def build_batch(offsets: range, append_time_ms: int, value: bytes | None) -> bytes:
+    """Return a batch without a producer that occupies `offsets`. It has one record with `value`, or else none."""
+    records = b""
+    if value is not None:
+        # The attributes and both deltas are 0, and there is neither a key nor a header.
+        body = bytes(3) + _encode_varint(-1) + _encode_varint(len(value)) + value + _encode_varint(0)
+        records = _encode_varint(len(body)) + body
+
+    header = BatchHeader(
+        base_offset=offsets.start,
+        length=0,
+        leader_epoch=0,
+        magic=2,
+        crc=0,
+        attributes=_LOG_APPEND_TIME,
+        last_offset_delta=len(offsets) - 1,
+        base_timestamp=append_time_ms,
+        max_timestamp=append_time_ms,
+        producer_id=-1,
+        producer_epoch=-1,
+        base_sequence=-1,
+        records=int(value is not None),
+    )
+    return _assemble_batch(header, records)
 
 
 def _assemble_batch(header: BatchHeader, records: bytes) -> bytes:

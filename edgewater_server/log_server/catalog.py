@@ -23,7 +23,9 @@ from pathlib import Path
 from edgewater.errors import StopError
 from edgewater.system.crash_points import crash_point
 
-__all__ = ["CommittedOffset", "OffsetStore", "TopicCatalog", "TopicRow"]
+from .damage import format_repair_advice
+
+__all__ = ["CommittedOffset", "OffsetStore", "TopicCatalog", "TopicRow", "is_catalog_lost"]
 
 _PRODUCER_ID_BLOCK = 1000
 _VERSION = 2
@@ -81,6 +83,9 @@ def _open_database(path: Path, schema: str, *, journal: str, synchronous: str) -
         connection.execute(f"PRAGMA synchronous = {synchronous}")
         connection.execute("PRAGMA cache_size = -256")
         (version,) = connection.execute("PRAGMA user_version").fetchone()
+        (integrity,) = connection.execute("PRAGMA integrity_check(1)").fetchone()
+        if integrity != "ok":
+            raise StopError(f"{path} is damaged; {format_repair_advice(path.parent)}")
         if version not in (0, _VERSION):  # 0: a new file
             raise StopError(
                 f"{path} has version {version}, this program knows {_VERSION}; use the program that wrote it"
@@ -91,8 +96,15 @@ def _open_database(path: Path, schema: str, *, journal: str, synchronous: str) -
     except sqlite3.OperationalError as error:
         raise StopError(f"{path} cannot be opened: {error}; free some space or check the disk, then start") from None
     except sqlite3.DatabaseError as error:
-        raise StopError(f"{path} cannot be opened: {error}; restore it or move the whole log directory aside") from None
+        raise StopError(f"{path} cannot be opened: {error}; {format_repair_advice(path.parent)}") from None
     return connection
+
+
+def is_catalog_lost(directory: Path) -> bool:
+    """Return True if the log has segments, but no catalog. A new catalog would hide their records."""
+    path = directory / "catalog.sqlite"
+    has_catalog = path.exists() and path.stat().st_size > 0
+    return not has_catalog and any(directory.glob(f"*-*/{'[0-9]' * 20}.*"))
 
 
 class _Database:
@@ -132,6 +144,8 @@ class TopicCatalog(_Database):
     """
 
     def __init__(self, directory: Path) -> None:
+        if is_catalog_lost(directory):
+            raise StopError(f"{directory / 'catalog.sqlite'} is missing or empty; {format_repair_advice(directory)}")
         super().__init__(directory / "catalog.sqlite", _CATALOG, journal="PERSIST", synchronous="FULL")
         self.cluster_id = str(self._get_or_create_fact("cluster_id", uuid.uuid4().hex[:22]))
         self._next_producer_id = self._reserved = int(str(self._get_or_create_fact("next_producer_id", 1)))
@@ -152,6 +166,11 @@ class TopicCatalog(_Database):
         producer_id = self._next_producer_id
         self._next_producer_id += 1
         return producer_id
+
+    def skip_producer_ids(self, first_unused: int) -> None:
+        """Allocate no id below `first_unused`, because a lost catalog may have done so."""
+        self._next_producer_id = self._reserved = first_unused
+        self.allocate_producer_id()
 
     def load_topics(self) -> list[TopicRow]:
         """Return all topics, sorted by name."""
@@ -177,9 +196,11 @@ class TopicCatalog(_Database):
             for name, topic_id, partitions in rows
         ]
 
-    def create_topic(self, name: str, partitions: int, configs: Mapping[str, str]) -> TopicRow:
-        """Store a new topic under a random id."""
-        row = TopicRow(name, uuid.uuid4(), partitions, dict(configs), {}, {})
+    def create_topic(
+        self, name: str, partitions: int, configs: Mapping[str, str], topic_id: uuid.UUID | None = None
+    ) -> TopicRow:
+        """Store a new topic, by default under a random id."""
+        row = TopicRow(name, topic_id or uuid.uuid4(), partitions, dict(configs), {}, {})
         with self._transaction() as connection:
             connection.execute("INSERT INTO topics VALUES (?, ?, ?)", (name, row.id.bytes, partitions))
             connection.executemany("INSERT INTO configs VALUES (?, ?, ?)", [(name, *item) for item in configs.items()])

@@ -47,6 +47,11 @@ class SparseIndex:
         entry = bisect_right(self._offsets, offset) - 1
         return self._positions[entry] if entry >= 0 else 0
 
+    def offset_before(self, offset: int) -> int:
+        """Return the base offset of the batch at `position_before(offset)`, or 0 if that is not indexed."""
+        entry = bisect_right(self._offsets, offset) - 1
+        return self._offsets[entry] if entry >= 0 else 0
+
     def position_before_time(self, timestamp_ms: int) -> int:
         """Return the position of a batch whose predecessors are all older than `timestamp_ms`."""
         entry = bisect_left(self._largest_before, timestamp_ms) - 1

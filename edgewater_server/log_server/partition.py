@@ -7,7 +7,7 @@ they never act on a record that a power loss could remove.
 
 Guarantees: an append whose waiter was called with NONE survives a crash of the process or the machine. After a failed
 sync, the page cache may differ from the disk, so the partition accepts and acknowledges nothing until a restart.
-Records that were synced earlier are still served.
+Records that were synced earlier are still served. Damage fails only the reads of the damaged offsets.
 
 Limits: the connections' in-flight limits bound the number of waiters. The indexes of MAX_CACHED_INDEXES closed segments
 stay in memory.
@@ -24,14 +24,17 @@ from dataclasses import dataclass
 from itertools import takewhile
 from pathlib import Path
 
+from edgewater.errors import DecodeError
 from edgewater.system.crash_points import crash_point
 
 from .batches import BatchHeader, Buffer, stamp_header
+from .damage import describe_damage
 from .error_codes import ErrorCode, ProtocolError
 from .producers import AppendedBatch
 from .recovery import recover_partition
-from .segment import LogSegment
+from .segment import LogSegment, list_damaged_offsets
 from .segment_summary import SegmentSummary, store_summary
+from .synced_offset import store_synced_offset
 
 __all__ = ["LogPartition", "SegmentUsage", "SyncJob", "Waiter"]
 
@@ -124,6 +127,11 @@ class LogPartition:
     @property
     def bytes_stored(self) -> int:
         return sum(segment.size for segment in self.segments)
+
+    @property
+    def damaged_offsets(self) -> list[range]:
+        """The offsets that were found to be damaged or missing, apart from deleted ones."""
+        return list_damaged_offsets(self.segments, self.log_start_offset)
 
     def is_closed(self) -> bool:
         return self._closed
@@ -262,6 +270,7 @@ class LogPartition:
         for segment, size in job.sizes:
             segment.synced_size = size
         self.synced_offset = job.next_offset
+        store_synced_offset(self.directory, self.synced_offset)
         self._finish_segments()
         self._delete_segments()
         crash_point("log.acknowledge.before")
@@ -287,6 +296,8 @@ class LogPartition:
     @staticmethod
     def _write_summary(segment: LogSegment, summary: SegmentSummary) -> None:
         """Write a summary, ignoring disk errors, because a summary only makes startup faster."""
+        if segment.damage:
+            return  # The next start must scan the segment, and so find the damage again.
         with contextlib.suppress(OSError):
             store_summary(segment.summary_path, summary)
 
@@ -317,8 +328,8 @@ class LogPartition:
         """Return complete, synced batches, starting with the one that contains `offset`.
 
         Return b"" if there is none yet or none fits into `bytes_max`. Raise ProtocolError (OFFSET_OUT_OF_RANGE) if
-        `offset` is below the log start offset or above `next_offset`. Raise OSError or DecodeError if the file cannot
-        be read.
+        `offset` is below the log start offset or above `next_offset`, and KAFKA_STORAGE_ERROR if its batch is damaged.
+        Raise OSError or DecodeError if the file cannot be read for another reason.
         """
         if not self.log_start_offset <= offset <= self.next_offset:
             span = f"{self.log_start_offset} to {self.next_offset}"
@@ -327,18 +338,29 @@ class LogPartition:
             )
         if offset >= self.synced_offset:
             return b""
-        segment, position = self._locate(offset)
-        data = segment.read(position, bytes_max, whole_first=whole_first)
+        try:
+            return self._read_intact(offset, bytes_max, whole_first=whole_first)
+        except (OSError, DecodeError):
+            self._find_segment(offset).examine()
+            return self._read_intact(offset, bytes_max, whole_first=whole_first)
+
+    def _read_intact(self, offset: int, bytes_max: int, *, whole_first: bool) -> bytes:
+        for damaged in self._find_segment(offset).damage:
+            if offset in damaged.offsets:
+                raise ProtocolError(ErrorCode.KAFKA_STORAGE_ERROR, describe_damage(self.directory, damaged.offsets))
+
+        segment, position, base_offset = self._locate(offset)
+        data = segment.read(base_offset, position, bytes_max, whole_first=whole_first)
         self._cache_index(segment)
         self._update_read_hint(offset, segment, position, data)
         return data
 
-    def _locate(self, offset: int) -> tuple[LogSegment, int]:
+    def _locate(self, offset: int) -> tuple[LogSegment, int, int]:
         hint = self._read_hints.get(offset)
         if hint is not None and hint[0].next_offset > offset:
-            return hint
+            return *hint, offset
         segment = self._find_segment(offset)
-        return segment, segment.locate(offset)
+        return segment, *segment.locate(offset)
 
     def _update_read_hint(self, offset: int, segment: LogSegment, position: int, data: bytes) -> None:
         """Cache the file position of a consumer's next read, if it has reached the synced end of the active segment."""
@@ -361,7 +383,11 @@ class LogPartition:
         """
         for segment in self.segments:
             if segment.max_timestamp >= timestamp_ms and segment.next_offset > self.log_start_offset:
-                match = segment.find_record_by_time(timestamp_ms)
+                try:
+                    match = segment.find_record_by_time(timestamp_ms)
+                except (OSError, DecodeError):
+                    segment.examine()
+                    match = segment.find_record_by_time(timestamp_ms)
                 if match is not None:
                     return max(match[0], self.log_start_offset), match[1]
         return None

@@ -1,11 +1,13 @@
-"""Crash recovery for a partition's directory: keep every intact batch and truncate the rest.
+"""Crash recovery for a partition's directory: truncate a torn tail, and keep everything that was synced.
 
 Segments are processed in order. A valid summary is trusted for the bytes that it covers. The remaining bytes are
-scanned with checksums, and the file is truncated at the first batch that is torn, corrupt or out of sequence.
+scanned with checksums. A bad or missing batch below the synced offset (`synced_offset.py`) is damage: its bytes stay
+for `edgewater repair`, later batches keep their offsets, and appends go to a new segment. Above the synced offset, the
+file is truncated at the first bad batch.
 
-Sync rounds proceed in offset order, so segments after a truncation were never acknowledged, unless the disk lost synced
-data. They are therefore not deleted, but renamed to `.cut` and reported. The same happens if the segments end below the
-log start offset, because an offset must never be assigned twice. If a gap ends at or below the log start offset, the
+Sync rounds proceed in offset order, so segments after a truncation were never acknowledged, unless the synced offset is
+outdated. They are therefore not deleted, but renamed to `.cut` and reported. The same happens if the segments end below
+the log start offset, because no offset may be assigned twice. If a gap ends at or below the log start offset, the
 files before it had been deleted and reappeared after a power loss; they are deleted again.
 
 Compaction replaces segments with one rename: a file of a higher generation supersedes all files whose base offsets lie
@@ -14,7 +16,7 @@ within it. Recovery deletes superseded files and unfinished compaction output.
 Guarantees: every batch that was acknowledged with acks=all or served to a consumer is recovered. Batches that were
 written but not synced may be recovered too; they are synced before anything is served.
 
-Limits: memory holds one summary and one scan buffer at a time.
+Limits: memory holds one summary and one scan buffer, or one damaged segment, at a time.
 """
 
 from __future__ import annotations
@@ -29,8 +31,9 @@ from edgewater.system.durable_folders import sync_folder
 
 from .index import SparseIndex
 from .producers import ProducerTable
-from .segment import CLEANED_SUFFIX, PREALLOCATE_BYTES, LogSegment, parse_segment_name
+from .segment import CLEANED_SUFFIX, PREALLOCATE_BYTES, LogSegment, parse_segment_name, segment_path
 from .segment_summary import load_summary, store_summary
+from .synced_offset import load_synced_offset, store_synced_offset
 
 __all__ = ["RecoveredPartition", "recover_partition"]
 
@@ -56,8 +59,36 @@ def recover_partition(directory: Path, log_start_offset: int) -> RecoveredPartit
     sync round.
     """
     directory.mkdir(parents=True, exist_ok=True)
+    synced_offset = load_synced_offset(directory)
     names = _list_current_segments(directory)
     recovered = RecoveredPartition([], ProducerTable())
+    if not names or names[0][0] > log_start_offset:
+        # The partition is new, or its first segment is lost. An empty one is then recovered like a truncated one.
+        segment_path(directory, log_start_offset).touch(0o640)
+        names.insert(0, (log_start_offset, 0))
+
+    _recover_segments(recovered, directory, names, range(log_start_offset, synced_offset))
+    next_offset = _get_next_offset(recovered)
+    if next_offset < log_start_offset:
+        recovered.segments[-1].close()
+        _set_aside(recovered, directory, [(segment.base_offset, segment.generation) for segment in recovered.segments])
+        recovered.segments.clear()
+        _start_segment(recovered, directory, log_start_offset)
+    elif recovered.segments[-1].damage:
+        _close_last_segment(recovered)
+        _start_segment(recovered, directory, next_offset)
+    if next_offset:
+        store_synced_offset(directory, next_offset)
+
+    # Count the `.cut` files of earlier runs too, because a run may have been killed before it reported them.
+    recovered.set_aside = sum(name.endswith(SET_ASIDE) for name in os.listdir(directory))
+    return recovered
+
+
+def _recover_segments(
+    recovered: RecoveredPartition, directory: Path, names: list[tuple[int, int]], required: range
+) -> None:
+    """Recover the named segments. The `required` offsets were synced and have not been deleted."""
     superseded: list[tuple[int, int]] = []
     for number, (base, generation) in enumerate(names):
         if recovered.segments:
@@ -66,27 +97,32 @@ def recover_partition(directory: Path, log_start_offset: int) -> RecoveredPartit
                 superseded.append((base, generation))
                 continue
             _close_last_segment(recovered)
-        intact = _recover_segment(recovered, directory, base, generation)
-        later = [name for name in names[number + 1 :] if not (generation and name[0] < _get_next_offset(recovered))]
-        if later and not (intact and _get_next_offset(recovered) == later[0][0]):
-            if later[0][0] <= log_start_offset:
+        segment = _open_segment(recovered, directory, base, generation)
+        later = [name for name in names[number + 1 :] if not (generation and name[0] < segment.next_offset)]
+        required_end = min(required.stop, later[0][0]) if later else required.stop
+        if required_end > max(segment.next_offset, required.start):
+            segment.next_offset = required_end
+            segment.size = segment.examine()
+            # The producers' last sequence numbers may be lost. A producer that is unknown may continue with any.
+            recovered.producers = ProducerTable()
+            _scan_rest(recovered, segment)
+        _truncate_tail(recovered, segment)
+
+        if later and segment.next_offset != later[0][0]:
+            if later[0][0] <= required.start:
                 _delete_reappeared_segments(recovered)
                 continue
             _set_aside(recovered, directory, later)
             break
     crash_point("log.recover.read")
     _remove(directory, superseded)
-    if recovered.segments and _get_next_offset(recovered) < log_start_offset:
-        recovered.segments[-1].close()
-        _set_aside(recovered, directory, [(segment.base_offset, segment.generation) for segment in recovered.segments])
-        recovered.segments.clear()
-    if not recovered.segments:
-        segment = LogSegment(directory, log_start_offset)
-        segment.open(create=True)
-        recovered.segments.append(segment)
-    # Count the `.cut` files of earlier runs too, because a run may have been killed before it reported them.
-    recovered.set_aside = sum(name.endswith(SET_ASIDE) for name in os.listdir(directory))
-    return recovered
+
+
+def _start_segment(recovered: RecoveredPartition, directory: Path, base_offset: int) -> None:
+    segment = LogSegment(directory, base_offset)
+    segment.open(create=True)
+    recovered.segments.append(segment)
+    recovered.sealed_size = 0
 
 
 def _list_current_segments(directory: Path) -> list[tuple[int, int]]:
@@ -129,7 +165,7 @@ def _remove(directory: Path, names: list[tuple[int, int]]) -> None:
 def _close_last_segment(recovered: RecoveredPartition) -> None:
     """Close the segment that was recovered last, first writing its summary if that is missing or incomplete."""
     segment = recovered.segments[-1]
-    if recovered.sealed_size < segment.size:
+    if recovered.sealed_size < segment.size and not segment.damage:
         # A summary only makes the next start faster, so a full disk must not prevent this one.
         with contextlib.suppress(OSError):
             store_summary(segment.summary_path, segment.build_summary(recovered.producers.to_bytes()))
@@ -152,8 +188,8 @@ def _get_next_offset(recovered: RecoveredPartition) -> int:
     return recovered.segments[-1].next_offset
 
 
-def _recover_segment(recovered: RecoveredPartition, directory: Path, base: int, generation: int) -> bool:
-    """Recover the segment at `base` and add it to `recovered`. Return False if damaged bytes had to be truncated."""
+def _open_segment(recovered: RecoveredPartition, directory: Path, base: int, generation: int) -> LogSegment:
+    """Open the segment at `base`, read it up to its first bad batch, and add it to `recovered`."""
     segment = LogSegment(directory, base, SparseIndex(), generation=generation)
     size = segment.path.stat().st_size
     summary = load_summary(segment.summary_path, base, size)
@@ -170,21 +206,32 @@ def _recover_segment(recovered: RecoveredPartition, directory: Path, base: int, 
         recovered.bytes_scanned += size - segment.size
         # After a failed sync the page cache can hold what the disk does not: drop it, so that the scan reads the disk.
         os.posix_fadvise(segment.descriptor, segment.size, 0, os.POSIX_FADV_DONTNEED)
-        for _, header in segment.scan(segment.descriptor, segment.size, size, segment.next_offset):
-            segment.register_batch(header)
-            recovered.producers.record(header)
-        if _is_zeros(segment.descriptor, segment.size, size):
-            os.ftruncate(segment.descriptor, segment.size)
-            size = segment.size
-        if segment.size < size:
-            crash_point("log.recover.before_cut")
-            os.ftruncate(segment.descriptor, segment.size)
-            crash_point("log.recover.cut")
-            recovered.bytes_cut += size - segment.size
+        _scan_rest(recovered, segment)
+    return segment
+
+
+def _scan_rest(recovered: RecoveredPartition, segment: LogSegment) -> None:
+    size = os.fstat(segment.descriptor).st_size
+    for _, header in segment.scan(segment.descriptor, segment.size, size, segment.next_offset):
+        segment.register_batch(header)
+        recovered.producers.record(header)
+
+
+def _truncate_tail(recovered: RecoveredPartition, segment: LogSegment) -> None:
+    """Remove what follows the segment's last batch, and sync what no summary covers."""
+    size = os.fstat(segment.descriptor).st_size
+    if not _is_zeros(segment.descriptor, segment.size, size):
+        crash_point("log.recover.before_cut")
+        os.ftruncate(segment.descriptor, segment.size)
+        crash_point("log.recover.cut")
+        recovered.bytes_cut += size - segment.size
+    elif segment.size < size:
+        os.ftruncate(segment.descriptor, segment.size)
+
+    if recovered.sealed_size < size:
         os.fsync(segment.descriptor)
-        sync_folder(directory)
+        sync_folder(segment.path.parent)
     segment.synced_size = segment.size
-    return segment.size == size
 
 
 def _is_zeros(descriptor: int, start: int, end: int) -> bool:

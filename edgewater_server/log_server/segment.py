@@ -8,7 +8,7 @@ The active segment ends in up to PREALLOCATE_BYTES of zeros. A sync that does no
 the data block, and not the file system's journal.
 
 Guarantees: bytes are only appended. The first `synced_size` bytes have been through fdatasync. After a crash the file
-may end in zeros or a torn batch, which `recovery.py` truncates.
+may end in zeros or a torn batch, which `recovery.py` truncates. A read returns only batches whose checksums match.
 
 Limits: a read returns at most the requested bytes, or one batch. A scan holds SCAN_BYTES or one batch at a time.
 """
@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
@@ -25,10 +25,19 @@ from edgewater.errors import DecodeError
 from edgewater.system.crash_points import crash_point
 
 from .batches import HEADER_BYTES, BatchHeader, compute_checksum, find_record_by_time, parse_header
+from .damage import DamagedRange, parse_intact_batch, read_segment_file, split_segment
 from .index import SparseIndex
 from .segment_summary import SegmentSummary, load_summary
 
-__all__ = ["CLEANED_SUFFIX", "PREALLOCATE_BYTES", "LogSegment", "parse_segment_name", "scan_batches", "segment_path"]
+__all__ = [
+    "CLEANED_SUFFIX",
+    "PREALLOCATE_BYTES",
+    "LogSegment",
+    "list_damaged_offsets",
+    "parse_segment_name",
+    "scan_batches",
+    "segment_path",
+]
 
 SCAN_BYTES = 1 << 20
 PREALLOCATE_BYTES = 64 * 1024
@@ -102,6 +111,8 @@ class LogSegment:
         """The length of the file including preallocated zeros, as far as this process has written it."""
         self.max_timestamp = -1
         self.descriptor = -1
+        self.damage: list[DamagedRange] = []
+        """The damaged ranges that `examine()` has found. Reads go around them."""
         self._index = index
         self._first_timestamp: int | None = None
 
@@ -149,7 +160,7 @@ class LogSegment:
 
     def drop_index(self) -> None:
         """Free the index of a closed segment. The next read loads it again."""
-        if self.descriptor < 0:
+        if self.descriptor < 0 and not self.damage:
             self._index = None
 
     def _load_index(self) -> SparseIndex:
@@ -171,6 +182,31 @@ class LogSegment:
         """Run `scan_batches` on this segment, expecting `next_offset` (by default the base offset) at `start`."""
         first = self.base_offset if next_offset is None else next_offset
         return scan_batches(descriptor, start, end, first, gaps=self.generation > 0)
+
+    def examine(self) -> int:
+        """Verify the whole file, set `damage` and rebuild the index. Return the position after the last offset."""
+        data = read_segment_file(self.path)
+        index = SparseIndex()
+        damage = []
+        end = 0
+        for part in split_segment(data, range(self.base_offset, self.next_offset), is_compacted=self.generation > 0):
+            if isinstance(part, DamagedRange):
+                is_last = part.offsets.stop == self.next_offset
+                # If the file changed under a running server, the next append still goes to `size`.
+                end = self.size if is_last and self.synced_size else part.end
+                damage.append(part._replace(end=end))
+            else:
+                index.add(part.header.base_offset, part.position, part.header.max_timestamp)
+                end = part.position + part.header.size
+
+        if damage:
+            # Without a summary, the next start scans the file and reports the damage again. A read would, too.
+            with suppress(OSError):
+                self.summary_path.unlink()
+        self._index = index
+        self.damage = damage
+        self.max_timestamp = max(self.max_timestamp, index.max_timestamp)
+        return end
 
     def first_timestamp(self) -> int:
         """Return the first batch's maximum timestamp (cached), or -1 if there is no batch or its header is corrupt."""
@@ -231,7 +267,8 @@ class LogSegment:
         """Yield (position, header) for the synced batches from `position` on, without verifying checksums."""
         window = b""
         window_start = position
-        while position < self.synced_size:
+        damage_ends = {damaged.start: damaged.end for damaged in self.damage}
+        while (position := damage_ends.get(position, position)) < self.synced_size:
             offset = position - window_start
             if len(window) - offset < HEADER_BYTES:
                 window = self.read_at(position, _WALK_BYTES)
@@ -241,18 +278,48 @@ class LogSegment:
             yield position, header
             position += header.size
 
-    def locate(self, offset: int) -> int:
-        """Return the position of the batch that contains `offset`, or the synced size if `offset` is beyond it."""
+    def locate(self, offset: int) -> tuple[int, int]:
+        """Return the position and base offset of the batch with the synced `offset`. Raise DecodeError at damage."""
+        expected = max(self.base_offset, self.index.offset_before(offset))
+        resumed_offsets = {damaged.end: damaged.offsets.stop for damaged in self.damage}
         for position, header in self._iter_headers(self.index.position_before(offset)):
+            if not self._continues(header, resumed_offsets.get(position, expected)):
+                break
             if header.next_offset > offset:
-                return position
-        return self.synced_size
+                return position, header.base_offset
+            expected = header.next_offset
+        raise DecodeError(f"{self.path} is damaged at or before offset {offset}")
 
-    def read(self, position: int, bytes_max: int, *, whole_first: bool) -> bytes:
-        """Read complete batches from `position`, up to `bytes_max`. With `whole_first`, the first may be larger."""
+    def read(self, offset: int, position: int, bytes_max: int, *, whole_first: bool) -> bytes:
+        """Read complete batches from `position`, where `offset` starts, up to `bytes_max` or the next damaged range.
+
+        With `whole_first`, the first batch may be larger. Raise DecodeError if a batch is not intact.
+        """
+        for damaged in self.damage:
+            if damaged.start > position:
+                bytes_max = min(bytes_max, damaged.start - position)
+        length = self._find_read_end(position, bytes_max, whole_first=whole_first) - position
+        data = self.read_at(position, length)
+
+        verified = 0
+        while verified < length:
+            header = parse_intact_batch(data, verified)
+            if header is None or not self._continues(header, offset):
+                raise DecodeError(f"{self.path} is damaged at byte {position + verified}")
+            verified += header.size
+            offset = header.next_offset
+        return data
+
+    def _continues(self, header: BatchHeader, offset: int) -> bool:
+        """Return True if the batch can follow one that ends at `offset`. No checksum covers its base offset."""
+        if self.generation:
+            return offset <= header.base_offset and header.next_offset <= self.next_offset
+        return header.base_offset == offset
+
+    def _find_read_end(self, position: int, bytes_max: int, *, whole_first: bool) -> int:
         limit = position + bytes_max
         if limit >= self.synced_size:
-            return self.read_at(position, bytes_max)
+            return self.synced_size
         end = self.index.boundary_at_or_before(limit)
         if end <= position:
             end = position
@@ -262,7 +329,7 @@ class LogSegment:
                 end = start + header.size
                 if end >= limit:
                     break
-        return self.read_at(position, end - position)
+        return end
 
     def find_record_by_time(self, timestamp_ms: int) -> tuple[int, int] | None:
         """Return the offset and timestamp of the first synced record at or after `timestamp_ms`, or None."""
@@ -270,3 +337,9 @@ class LogSegment:
             if header.records and header.max_timestamp >= timestamp_ms:
                 return find_record_by_time(header, self.read_at(position, header.size), timestamp_ms)
         return None
+
+
+def list_damaged_offsets(segments: Iterable[LogSegment], log_start_offset: int) -> list[range]:
+    """Return the offsets of the known damage that reaches beyond `log_start_offset`."""
+    ranges = [damaged.offsets for segment in segments for damaged in segment.damage]
+    return [offsets for offsets in ranges if offsets.stop > log_start_offset]

@@ -250,6 +250,7 @@ def _build_status(
         "sync_failures": counters.failures,
         "sync_seconds_total": round(counters.seconds_total, 6),
         "sync_seconds_max": round(counters.seconds_max, 6),
+        "damage": store.describe_damage(),
         "alarms": _collect_alerts(broker, committer, maintenance, listener),
     }
 
@@ -262,7 +263,7 @@ def _collect_alerts(
     client_alert = listener.connections.violations.format_alert(broker.loop.time())
     certificate_alert = listener.gate.alert if listener.gate is not None else ""
     listener_alerts = [alert for alert in (listener.too_few_files, certificate_alert, client_alert) if alert]
-    alerts = [*store.failures[:10], *maintenance.alerts[:10], *listener_alerts]
+    alerts = [*store.describe_damage(), *store.failures[:10], *maintenance.alerts[:10], *listener_alerts]
     if store.full:
         limit = broker.settings.bytes_max
         alerts.append(

@@ -31,6 +31,7 @@ from edgewater.text.plurals import count_of
 from .batch_records import count_missing_keys
 from .batches import BatchHeader, Buffer, validate_batch
 from .catalog import OffsetStore, TopicCatalog, TopicRow
+from .damage import describe_damage, format_repair_advice
 from .error_codes import ErrorCode, ProtocolError
 from .group_commit import GroupCommitter
 from .partition import LogPartition, SegmentUsage
@@ -38,12 +39,13 @@ from .producers import AppendedBatch
 from .settings import LogSettings
 from .topic_config import TopicConfig, check_configs
 
-__all__ = ["LogStore", "LogTopic"]
+__all__ = ["LogStore", "LogTopic", "lock_directory"]
 
 _LOG = logging.getLogger(__name__)
 _ACTIVE_SEGMENTS_DIVISOR = 4
 """Active segments cannot be deleted, so together they are limited to bytes_max divided by this number."""
 _SEGMENT_BYTES_MIN = 4096
+_DAMAGE_SHOWN = 5
 _TOPIC_NAME = re.compile(r"[a-zA-Z0-9._-]{1,249}")
 
 
@@ -66,7 +68,7 @@ class LogStore:
         self._committer = durability
         self._directory = settings.dir
         make_folder(self._directory)
-        self._lock = _lock_directory(self._directory)
+        self._lock = lock_directory(self._directory)
         self.usage = SegmentUsage()
         self.topics: dict[str, LogTopic] = {}
         self.appends = 0
@@ -113,6 +115,16 @@ class LogStore:
         return partition_errors + [
             database.write_error for database in (self.catalog, self.offsets) if database.write_error
         ]
+
+    def describe_damage(self) -> list[str]:
+        """Return a message with the way out for each of the first damaged ranges that recovery or reads have found."""
+        problems = [
+            describe_damage(partition.directory, offsets)
+            for topic in self.topics.values()
+            for partition in topic.partitions
+            for offsets in partition.damaged_offsets
+        ]
+        return [f"{problem}; {format_repair_advice(self._directory)}" for problem in problems[:_DAMAGE_SHOWN]]
 
     @property
     def full(self) -> bool:
@@ -347,7 +359,7 @@ def _check_keys(topic: str, header: BatchHeader, batch: Buffer) -> None:
         raise ProtocolError(ErrorCode.INVALID_RECORD, message)
 
 
-def _lock_directory(directory: Path) -> int:
+def lock_directory(directory: Path) -> int:
     """Lock the directory and return the lock's descriptor. The lock is released however the process exits."""
     descriptor = os.open(directory / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o640)
     try:

@@ -166,7 +166,9 @@ def deleted(folder: Path, before: Path) -> int:
 
 
 def aside(folder: Path, _: Path) -> int:
-    """Truncate the second segment, as if the disk had lost synced data. Return the expected end offset."""
+    """Truncate the second segment, and remove all evidence that it was synced. Return the expected end offset."""
+    for path in [folder / "synced", *folder.glob("*.seal")]:
+        path.unlink()
     segments = sorted(folder.glob("*.log"))
     with segments[1].open("r+b") as file:
         file.truncate(segments[1].stat().st_size - 1)
@@ -220,10 +222,10 @@ def test_log_killed_during_recovery_keeps_intact_records_and_reports_lost_data(
         assert values_of(log, "t") == {number: b"%d " % number + FILL for number in range(first, end)}
         assert append(log, "t", [b"next"]) == end
         alarms = log.status()["alarms"]
-    names = {path.suffix for path in folder.iterdir()}
+    names = {path.suffix or path.name for path in folder.iterdir()}
     if left is aside:
         assert ".cut" in names
         assert [text for text in alarms if "the disk lost synced data" in text], alarms
     else:
-        assert names <= {".log", ".seal"}
+        assert names <= {".log", ".seal", "synced"}
         assert not alarms

@@ -220,9 +220,9 @@ def _read_partition(
 def _is_fetch_ready(broker: BrokerContext, body: Any, reads: list[_PartitionRead]) -> bool:
     """Return True if there are enough bytes to respond, or an error that the client should see."""
     min_bytes = min(body.min_bytes, body.max_bytes, broker.settings.fetch_bytes_max)
-    return sum(len(read.records) for read in reads) >= min_bytes or any(
-        read.code is not ErrorCode.NONE for read in reads
-    )
+    # A storage error lasts, and clients retry it at once. Without the wait, both sides would spin.
+    has_error = any(read.code not in (ErrorCode.NONE, ErrorCode.KAFKA_STORAGE_ERROR) for read in reads)
+    return has_error or sum(len(read.records) for read in reads) >= min_bytes
 
 
 def _build_fetch_response(reads: list[_PartitionRead]) -> Any:

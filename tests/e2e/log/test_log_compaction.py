@@ -107,7 +107,7 @@ def test_log_killed_during_compaction_keeps_the_last_value_of_each_key_at_its_of
         assert set(last.values()) <= found.keys()
         directory = tmp_path / "log" / "t-0"
         until(
-            lambda: {path.suffix for path in directory.iterdir()} <= {".log", ".seal"},
+            lambda: {path.suffix or path.name for path in directory.iterdir()} <= {".log", ".seal", "synced"},
             what="nothing unfinished is left",
         )
 

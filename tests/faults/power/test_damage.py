@@ -13,11 +13,13 @@ from pathlib import Path
 import pytest
 
 from edge_agent.spool_file import FILE_NAME
-from edgewater.errors import DecodeError, EdgewaterError, StopError
+from edgewater.errors import EdgewaterError, StopError
 from edgewater.protocol import wire
 from edgewater.protocol.wire import GapReason, Kind
 from edgewater.system.clock import ManualClock
 from edgewater_server.log_server.batches import compute_checksum, parse_header, validate_batch
+from edgewater_server.log_server.error_codes import ProtocolError
+from edgewater_server.log_server.synced_offset import store_synced_offset
 from lake.stores import paths
 from lake.stores.storage import DirectoryStorage
 from lake.transaction_log.checkpoint import encode_checkpoint
@@ -241,7 +243,7 @@ def _read(directory: Path) -> tuple[list[bytes], str]:
                 position += header.size
             if not data:
                 return found, "refused: nothing is there"
-    except DecodeError:
+    except ProtocolError:
         return found, "refused by the log"
     finally:
         partition.close()
@@ -275,6 +277,7 @@ def test_segment_torn_at_any_byte_of_its_last_batch_keeps_earlier_batches(disks:
     last = max(path for path in (disks / "t-0").glob("*.log") if path.stat().st_size)
     for seal in (disks / "t-0").glob("*.seal"):
         seal.unlink()
+    store_synced_offset(disks / "t-0", 29)
     generator = random.Random(seed)
     data = last.read_bytes()
     size = len(batches[-1])

@@ -13,12 +13,13 @@ from edgewater_server.log_server.segment import PREALLOCATE_BYTES, segment_path
 from .log_records import make_batch, make_partition, sync
 
 
-def fill(partition: LogPartition, count: int, *, size: int = 100) -> None:
-    """Append and sync `count` batches of one record."""
+def fill(partition: LogPartition, count: int, *, size: int = 100, synced: bool = True) -> None:
+    """Append `count` batches of one record."""
     for _ in range(count):
         batch = make_batch([b"x" * size], producer=1, epoch=0, sequence=partition.next_offset)
         partition.append(validate_batch(batch), batch, None)
-    sync(partition)
+    if synced:
+        sync(partition)
 
 
 def crash(partition: LogPartition) -> None:
@@ -28,7 +29,8 @@ def crash(partition: LogPartition) -> None:
 
 def test_last_batch_torn_at_any_byte_is_truncated(tmp_path: Path) -> None:
     partition = make_partition(tmp_path / "t-0")
-    fill(partition, 3)
+    fill(partition, 2)
+    fill(partition, 1, synced=False)
     crash(partition)
     path = segment_path(tmp_path / "t-0", 0)
     whole = path.read_bytes()[: partition.segments[-1].size]
@@ -43,9 +45,10 @@ def test_last_batch_torn_at_any_byte_is_truncated(tmp_path: Path) -> None:
         crash(again)
 
 
-def test_last_batch_with_a_flipped_bit_is_truncated(tmp_path: Path) -> None:
+def test_unsynced_batch_with_a_flipped_bit_is_truncated(tmp_path: Path) -> None:
     partition = make_partition(tmp_path / "t-0")
-    fill(partition, 2, size=20)
+    fill(partition, 1, size=20)
+    fill(partition, 1, size=20, synced=False)
     crash(partition)
     path = segment_path(tmp_path / "t-0", 0)
     whole = path.read_bytes()
@@ -103,7 +106,7 @@ def test_checkpoint_spares_the_next_start_its_scan(tmp_path: Path, monkeypatch: 
     assert make_partition(tmp_path / "t-0").next_offset == 11
 
 
-def test_corrupt_or_oversized_summary_is_ignored(tmp_path: Path) -> None:
+def test_corrupt_summary_is_ignored_and_an_oversized_one_proves_damage(tmp_path: Path) -> None:
     partition = make_partition(tmp_path / "t-0")
     fill(partition, 10)
     partition.checkpoint()
@@ -118,16 +121,16 @@ def test_corrupt_or_oversized_summary_is_ignored(tmp_path: Path) -> None:
     seal.write_bytes(data)
     path = segment_path(tmp_path / "t-0", 0)
     path.write_bytes(path.read_bytes()[:-1])
-    assert make_partition(tmp_path / "t-0").next_offset == 9
+    (tmp_path / "t-0" / "synced").unlink()  # as in the log of an earlier release
+    again = make_partition(tmp_path / "t-0")
+    assert (again.next_offset, again.damaged_offsets) == (10, [range(9, 10)])
 
 
-def test_segments_after_a_corrupt_one_are_renamed_to_cut(tmp_path: Path) -> None:
+def test_unsynced_segments_after_a_torn_one_are_renamed_to_cut(tmp_path: Path) -> None:
     partition = make_partition(tmp_path / "t-0", segment_bytes=4096)
-    fill(partition, 30, size=500)
+    fill(partition, 30, size=500, synced=False)
     bases = [segment.base_offset for segment in partition.segments]
     crash(partition)
-    for path in (tmp_path / "t-0").glob("*.seal"):
-        path.unlink()
     damaged = segment_path(tmp_path / "t-0", bases[1])
     data = damaged.read_bytes()
     damaged.write_bytes(data[:-1] + b"?")

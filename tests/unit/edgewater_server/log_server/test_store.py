@@ -295,7 +295,7 @@ def test_append_on_a_full_disk_alerts_until_the_next_success(tmp_path: Path, mon
 
 def test_corrupt_or_newer_catalog_raises_stop_error(tmp_path: Path) -> None:
     (tmp_path / "catalog.sqlite").write_bytes(b"not a database" * 100)
-    with pytest.raises(StopError, match="restore it"):
+    with pytest.raises(StopError, match="run `edgewater repair"):
         TopicCatalog(tmp_path)
 
 
