@@ -209,17 +209,23 @@ class Supervisor:
         return False
 
     def wait_ready(
-        self, name: str, timeout_s: float = 30.0, ready: Callable[[dict[str, Any]], object] = lambda _status: True
+        self,
+        name: str,
+        timeout_s: float = 30.0,
+        ready: Callable[[dict[str, Any]], object] = lambda _status: True,
+        unless: Callable[[], bool] = lambda: False,
     ) -> dict[str, Any]:
         """Wait until the child has a status for which `ready` is true, and return that status.
 
         A slow start is reported to `on_event`, with what the child is waiting for. On timeout, raise StopError with the
-        end of the child's log.
+        end of the child's log. As soon as `unless()` is true, return an empty status instead.
         """
         deadline = time.monotonic() + timeout_s
         notice_at_s = time.monotonic() + SLOW_START_NOTICE_S
         while (status := self.status(name)) is None or not ready(status):
             self.check()
+            if unless():
+                return {}
             if time.monotonic() >= notice_at_s:
                 notice_at_s = time.monotonic() + 3 * SLOW_START_NOTICE_S
                 reason = "" if status is None else status.get("waiting_for") or status.get("last_error") or ""

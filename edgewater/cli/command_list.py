@@ -31,6 +31,7 @@ COMMANDS = {
         "back up the data folder, even while the services run",
     ),
     "restore": ("edgewater_server.cli.backup:add_restore_command", "restore a backup"),
+    "repair": ("edgewater_server.cli.repair:add_repair_command", "find and repair damaged files in the data folder"),
     "demo": (
         "edgewater_server.cli.demo:add_demo_command",
         "try it out: a simulated plant (--plant), or a one-minute check",
@@ -104,7 +105,7 @@ GROUPS = {
     "monitor and troubleshoot": ("status", "devices", "alarms", "logs", "doctor", "dead-letters"),
     "connect devices": ("functions", "agent", "enroll", "mapping", "gateway", "trace"),
     "deploy functions": ("deploy", "deployments", "config", "secrets", "login"),
-    "process and store data": ("jobs", "lake", "imports", "backup", "restore"),
+    "process and store data": ("jobs", "lake", "imports", "backup", "restore", "repair"),
     "configure": ("settings", "ca", "completion"),
     "run services separately, or in a cluster": (
         "mqtt",

@@ -30,6 +30,7 @@ from edgewater.protocol.mqtt_url import MqttAddress
 from edgewater.system.allocators import get_allocator_variables
 from edgewater.system.listen_addresses import client_host, format_host_port, is_loopback
 from edgewater.system.own_command import edgewater_command
+from edgewater_server.repair.file_checks import check_before_start, record_after_stop
 from edgewater_server.stack.port_reservations import PortReservations
 from edgewater_server.status.data_directory import DirectoryLock, clean_up_previous_run
 from edgewater_server.supervisor import FAILURES_MAX, Service, Supervisor
@@ -77,6 +78,9 @@ class Stack:
         self.addresses: StackAddresses | None = None
         self.lock: DirectoryLock | None = None
         self.ports = PortReservations()
+        self.damage: list[str] = []
+        """A message for each damaged file that does not prevent a start."""
+        self._is_checked = False
         self._partitions = partitions
         self._on_event = on_event or (lambda _text: None)
 
@@ -95,11 +99,28 @@ class Stack:
     ) -> None:
         try:
             self.supervisor.stop_all()
+            if self._is_checked:
+                record_after_stop(self.directory, self._on_event)
         finally:
             self.ports.release()
             if self.lock is not None:
                 with contextlib.closing(self.lock), contextlib.suppress(OSError):  # The next start tries again.
                     self._remove_copies()
+
+    def check_files(self) -> None:
+        """Check the directory's files before anything uses them. Raise StopError if damage prevents a start."""
+        self.damage = check_before_start(self.directory, self._on_event)
+        self._is_checked = True
+        for text in self.damage:
+            self._on_event(f"warning: {text}")
+
+    def wait_for_log_client(self, name: str, ready: Callable[[dict[str, Any]], object] = lambda _status: True) -> None:
+        """Wait for a service, unless the log is damaged. It may then never be ready, but the others can still work."""
+        self.supervisor.wait_ready(name, START_TIMEOUT_S, ready, self._is_log_damaged)
+
+    def _is_log_damaged(self) -> bool:
+        status = self.supervisor.status("log") if "log" in self.supervisor.services else None
+        return bool(status and status.get("damage"))
 
     def _remove_copies(self) -> None:
         """Remove the copies of the user's files. They may contain passwords, and must not outlive their run."""
@@ -162,7 +183,7 @@ class Stack:
             environment=as_environment("bridge", {"mqtt": ",".join([mqtt_url, *self.configuration.extra_brokers])}),
         )
         self._start_worker("worker", ())
-        supervisor.wait_ready("bridge", START_TIMEOUT_S, lambda status: status.get("ready"))
+        self.wait_for_log_client("bridge", lambda status: status.get("ready"))
         if await_worker:
             supervisor.wait_ready("worker", START_TIMEOUT_S)
         return self.addresses

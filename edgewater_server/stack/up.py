@@ -4,8 +4,8 @@ It locks the directory and starts the broker, log, bridge and worker, then a wor
 service and the agent. It prints the endpoints, and from then on prints events such as restarts, alerts and failing
 functions. A later run on the same directory resumes where this one stopped.
 
-Guarantees: `up` itself stores only the ports and the file copies of `auto_reload.py`. Any service may be killed at any
-time, and so may `up`; the kernel then signals its children to stop.
+Guarantees: `up` itself stores only the ports, checksums and the file copies of `auto_reload.py`. Any service may be
+killed at any time, and so may `up`; the kernel then signals its children to stop.
 
 Limits: see `loaded_items.py` for the time to load function files, and `supervisor.py` for the restart limits.
 """
@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import TextIO
 
 from edgewater.errors import EdgewaterError, StopError, quote_value
+from edgewater.install_advice import advise_install
 from edgewater.protocol.mqtt_url import MQTT_PORT
 from edgewater.protocol.names import check_device, sanitize_device_name
 from edgewater.system.container import get_stable_hostname, is_container, prepare_volume
@@ -81,7 +82,7 @@ class UpCommand:
             name for name in _REQUIRED_PACKAGES if not sys.modules.get(name) and importlib.util.find_spec(name) is None
         ]
         if missing:
-            raise StopError(f"`edgewater up` needs {', '.join(missing)}, not installed: pip install 'edgewater[all]'")
+            raise StopError(f"`edgewater up` needs {', '.join(missing)}, not installed: {advise_install('all')}")
         self.options = options = classify_files(options)
         self._out = out or sys.stdout
         self._configuration = StackConfig(options.config)
@@ -208,6 +209,7 @@ class UpCommand:
         options = self.options
         stack = self._stack
         assert stack.lock is not None, "entered"
+        stack.check_files()
         saved_ports = stack.lock.load_ports()
         for line in self._settings_warnings:
             self._print(line)
@@ -272,7 +274,7 @@ class UpCommand:
             self._start_agents(self._choose_http_port(saved_ports))
             if urls := self._get_http_urls():
                 stack.lock.save_ports({**self._ports, "http": min(int(url.rpartition(":")[2]) for url in urls)})
-        stack.supervisor.wait_ready("worker", START_TIMEOUT_S)
+        stack.wait_for_log_client("worker")
         wait_for_controller(stack.supervisor)
         return addresses
 
@@ -280,7 +282,7 @@ class UpCommand:
         options = self.options
         stack = self._stack
         if options.jobs or self._needs_alarms():
-            stack.supervisor.wait_ready("worker", START_TIMEOUT_S)  # The default worker creates the lake.
+            stack.wait_for_log_client("worker")  # The default worker creates the lake.
         names = name_job_workers(options.jobs)
         for name, file in zip(names, options.jobs, strict=True):
             self._reloader.watch(JobFile(file, stack.supervisor, [name]))
@@ -291,7 +293,7 @@ class UpCommand:
                 # Do not wait for an external broker, which may be down; `status` reports that.
                 stack.supervisor.wait_ready(name, START_TIMEOUT_S)
             else:
-                stack.supervisor.wait_ready(name, START_TIMEOUT_S, lambda status: status.get("ready", True))
+                stack.wait_for_log_client(name, lambda status: status.get("ready", True))
 
     def _choose_http_port(self, saved_ports: Mapping[str, int]) -> int:
         """Return the port of the first HTTP function. Further functions use the ports after it."""
@@ -411,6 +413,7 @@ class UpCommand:
         self._status.write(
             state=self._state,
             failure=self._failure,
+            damage=self._stack.damage,
             directory=str(self.options.directory.absolute()),
             lake=self._stack.lake if "://" in self._stack.lake else str(Path(self._stack.lake).absolute()),
             mqtt_url="" if addresses is None else addresses.mqtt_url,

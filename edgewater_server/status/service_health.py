@@ -8,7 +8,7 @@ from edgewater.system.status_file import STATUS_BYTES_MAX
 from edgewater.text.units import format_duration
 
 from .problems import StackProblem
-from .raw_values import StackObservation, StatusFields, as_int, as_mappings, as_number, as_string
+from .raw_values import StackObservation, StatusFields, as_int, as_mappings, as_number, as_string, as_strings
 from .report_types import ProcessStatus
 
 __all__ = ["describe_agent_problem", "describe_process", "find_process_problems", "is_disk_full"]
@@ -120,6 +120,8 @@ def find_process_problems(
             problems.append(StackProblem(name, name, f"keeps failing and is being retried: it {failures[name]}"))
         elif text := _describe_bad_state(process, observation, is_expected=name in expected):
             problems.append(StackProblem(name, name, text))
+        damage = as_strings(observation.files.get(name, {}).get("damage"))
+        problems += [StackProblem(name, name, f"reports that {message}") for message in damage]
     if stack is not None and stack.get("state") == "stopping":
         problems.append(StackProblem("up", "the stack", "is stopping"))
     return problems + _find_missing_services(observation)

@@ -30,6 +30,7 @@ COMMANDS_BY_FEATURE = {
     "manual": ["settings"],
     "mappings": ["mapping"],
     "mqtt_broker": ["mqtt"],
+    "repair": ["repair"],
     "shell_completion": ["completion"],
     "stack": ["up", "status"],
     "worker": ["worker"],

@@ -66,6 +66,7 @@ WRITERS = {
     "open alarm": ["edgewater_server.alarms.service:AlarmService._describe_open_alarms"],
     "controller": ["edgewater_server.controller.health:DeploymentHealth.get_status_fields"],
     "up": [_FILE, "edgewater_server.stack.up:UpCommand._write_status"],
+    "log": ["edgewater_server.log_server.server:_build_status"],
     "alerts": [_FILE, "stream_jobs.service_alerts:ServiceAlertLog.get_status_fields"],
     "any": [_FILE],
 }
@@ -112,7 +113,7 @@ READERS = {
     "service_health:_derive_state": {"file": "agent & bridge & mapping & worker"},
     "service_health:_describe_blocker": {"file": "agent | bridge | worker"},
     "service_health:describe_agent_problem": {"file": "agent", "function": "function", "failing": "function"},
-    "service_health:find_process_problems": {"stack": "up", "service": "up"},
+    "service_health:find_process_problems": {"stack": "up", "service": "up", "observation": "up & log"},
     "throughput:_compute_rate": {"new": "any", "old": "any"},
     "throughput:get_bridge_stats": {
         "file": "bridge",

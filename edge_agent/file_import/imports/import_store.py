@@ -182,6 +182,9 @@ class ImportStore:
             self.execute("UPDATE imports SET rows = ?, file_id = ? WHERE id = ?", (file.rows, file_id, import_id))
 
     def _to_stop_error(self, error: sqlite3.Error) -> StopError:
+        if type(error) is sqlite3.DatabaseError:  # Its subclasses stand for a full disk, a lock and the like.
+            advice = "on the server, stop it and run `edgewater repair`; elsewhere, move the file's folder away"
+            return StopError(f"{self.path}: {error}; {advice}")
         return StopError(f"{self.path}: {error}; check the disk, then run the same command again")
 
     @contextlib.contextmanager

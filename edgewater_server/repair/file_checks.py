@@ -1,0 +1,189 @@
+"""Notice damage to the files in `file_kinds.py`.
+
+`edgewater up` records their checksums and modification times in `run/checksums` when it starts and when it stops. A
+program that writes a file also changes its modification time, and a bad disk does not. So commands, editors and earlier
+releases can change the files without knowing about the record.
+
+Limits: if a program writes to a file after the damage and before the next check, only malformed content is noticed.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import hashlib
+import shlex
+import time
+from collections.abc import Callable
+from fnmatch import fnmatchcase
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+
+from edgewater.errors import StopError
+from edgewater.system.atomic_files import Sync, open_replacement
+from edgewater.system.durable_copies import compute_checksum
+
+from .file_kinds import FILE_KINDS, FileKind, Response
+from .set_aside import SetAsideFolder
+
+__all__ = ["MISSING", "DamagedFile", "FileChecks", "check_before_start", "record_after_stop"]
+
+MISSING = "is missing"
+_CHANGED = "is damaged (it has changed, although nothing wrote to it)"
+_MALFORMED = "is damaged (its content is malformed)"
+_UNREADABLE = "is damaged (the disk cannot read it)"
+_DIGEST_BYTES = 32
+_COARSE_TIME_S = 2
+
+
+class _Entry(NamedTuple):
+    modified_ns: int = 0
+    sha256: str = ""
+    problem: str = ""
+    """Stays until a repair, because a service may meanwhile write to the file or create a new one."""
+
+
+class DamagedFile(NamedTuple):
+    path: Path
+    kind: FileKind
+    problem: str
+
+    def __str__(self) -> str:
+        return f"{self.path} {self.problem}"
+
+
+class FileChecks:
+    """The recorded checksums of the data folder `directory`, which the caller has locked."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self._file = directory / "run" / "checksums"
+        self._entries: dict[str, _Entry] = {}
+        with contextlib.suppress(OSError):  # Without the record, the checks start anew.
+            content = self._file.read_bytes()
+            digest, body = content[:_DIGEST_BYTES], content[_DIGEST_BYTES:]
+            if hashlib.sha256(body).digest() == digest:  # A damaged record must not accuse intact files.
+                self._entries = {name: _Entry(*fields) for name, fields in msgspec.msgpack.decode(body).items()}
+
+    def find_damage(self, *, is_thorough: bool = False) -> list[DamagedFile]:
+        """Return the damaged and missing files, and note the checksums of the others. A repair `is_thorough`."""
+        damaged = []
+        for kind in FILE_KINDS:
+            if kind.response is Response.REISSUE and not (self._directory / "ca").is_dir():
+                continue  # The certificates come from elsewhere.
+            present = {str(path.relative_to(self._directory)) for path in self._directory.glob(kind.pattern)}
+            recorded = {name for name in self._entries if fnmatchcase(name, kind.pattern)}
+            for name in sorted(present | recorded):
+                path = self._directory / name
+                if not path.parent.is_dir():
+                    self.forget(path)  # Moving a whole folder away is how users start afresh.
+                    continue
+
+                try:
+                    problem = self._check(name, kind, reads_content=is_thorough or not kind.is_large)
+                except (OSError, StopError) as error:
+                    # A file that is locked or not permitted is not damaged, and the service that needs it says so.
+                    is_bad_disk = isinstance(error, OSError) and error.errno == errno.EIO
+                    if is_thorough and not is_bad_disk:
+                        raise
+                    problem = _UNREADABLE if is_bad_disk else ""
+                if problem:
+                    damaged.append(DamagedFile(path, kind, problem))
+        return damaged
+
+    def _check(self, name: str, kind: FileKind, *, reads_content: bool) -> str:
+        """Return the file's problem, or ""."""
+        path = self._directory / name
+        if path.suffix == ".sqlite" and path.exists() and not path.stat().st_size:
+            # SQLite takes this for a new database, which it is if a first start was interrupted.
+            if name not in self._entries:
+                return ""
+            self._entries[name] = _Entry(problem=MISSING)
+        else:
+            self._entries[name] = _compare(path, kind, self._entries.get(name))
+
+        problem = self._entries[name].problem
+        if not problem and reads_content and not kind.is_well_formed(path):
+            return _MALFORMED
+        return problem
+
+    def forget(self, path: Path) -> None:
+        """Accept whatever is at `path` now."""
+        self._entries.pop(str(path.relative_to(self._directory)), None)
+
+    def save(self) -> None:
+        body = msgspec.msgpack.encode(self._entries)
+        self._file.parent.mkdir(exist_ok=True)
+        with open_replacement(self._file, Sync.FILE, mode=0o600) as file:
+            file.write(hashlib.sha256(body).digest() + body)
+
+
+def _compare(path: Path, kind: FileKind, recorded: _Entry | None) -> _Entry:
+    """Return the file's new entry."""
+    if not path.exists():
+        return _Entry(problem=MISSING)
+    # No service has used a file that stops the start, so a new modification time means that the user has replaced it.
+    if recorded is not None and recorded.problem and kind.response is Response.REPORT:
+        return recorded
+    if kind.is_large:
+        return _Entry()
+
+    status = path.stat()
+    sha256 = compute_checksum(path).sha256
+    # Some file systems count whole seconds, so that another write could still get the same time.
+    is_time_coarse = status.st_mtime.is_integer() and abs(time.time() - status.st_mtime) <= _COARSE_TIME_S
+    if is_time_coarse or path.stat().st_mtime_ns != status.st_mtime_ns:
+        return _Entry()
+    if recorded is not None and recorded.modified_ns == status.st_mtime_ns and recorded.sha256 not in ("", sha256):
+        return recorded._replace(problem=_CHANGED)
+    return _Entry(status.st_mtime_ns, sha256)
+
+
+def check_before_start(directory: Path, warn: Callable[[str], None]) -> list[str]:
+    """Set aside the damaged files that a start creates again, and return a message for each other damaged file.
+
+    Raise StopError if the stack must not start.
+    """
+    checks = FileChecks(directory)
+    damaged_files = checks.find_damage()
+    command = f"`edgewater repair --dir {shlex.quote(str(directory))}`"
+    aside = SetAsideFolder(directory)
+    problems = []
+    for damaged in damaged_files:
+        path, kind, problem = damaged
+        if problem == MISSING and kind.may_be_deleted:
+            checks.forget(path)
+            warn(f"warning: {damaged}: {kind.loss}")
+        elif kind.response is Response.STOP:
+            raise StopError(f"{damaged}; run {command}")
+        elif kind.response is Response.REPORT:
+            problems.append(f"{damaged}; stop the server and run {command}")
+        else:
+            aside.move(path.parent if kind.response is Response.REISSUE else path)
+            checks.forget(path)
+            warn(f"warning: {damaged}: {kind.loss}")
+
+    if damaged_files:
+        checks.find_damage()  # This forgets the other files of the folders that were set aside.
+    _save_if_possible(checks, warn)
+    return problems
+
+
+def record_after_stop(directory: Path, warn: Callable[[str], None]) -> None:
+    """Record the checksums of the files as the services have left them. The next start acts on any damage."""
+    try:
+        checks = FileChecks(directory)
+        checks.find_damage()
+    except OSError as error:
+        warn(f"warning: the files in {directory} were not checked: {error}")
+    else:
+        _save_if_possible(checks, warn)
+
+
+def _save_if_possible(checks: FileChecks, warn: Callable[[str], None]) -> None:
+    try:
+        checks.save()
+    except OSError as error:
+        warn(f"warning: the files' checksums were not recorded: {error}")
