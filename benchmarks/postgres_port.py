@@ -30,7 +30,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import lake
 from benchmarks.support.fleet import INTERVAL_S, START_S, Fleet, make_fleet
-from benchmarks.support.measure import median, row, usage
+from benchmarks.support.measure import group_usage, median, row
 from edgewater_server.console.users import set_password
 from tests.support.ports import free_port
 from tests.support.services.postgres import Postgres
@@ -132,11 +132,11 @@ def compare(directory: Path, fleet: Fleet, runs: int, dialect: str) -> bool:
                 print(f"WRONG: {name}")
                 is_right = False
             del answer
-            cpu_s = usage(pid).cpu_s
+            cpu_s = group_usage(pid).cpu_s
             pairs = [(time_ms(ours[client], sql), time_ms(theirs[client], sql)) for _ in range(runs)]
-            cpu_ms = (usage(pid).cpu_s - cpu_s) * 1000 / runs
+            cpu_ms = (group_usage(pid).cpu_s - cpu_s) * 1000 / runs
             print(row(name, *map(median, zip(*pairs, strict=True)), median(a / b for a, b in pairs), cpu_ms))
-        print(f"\nThe console used at most {usage(pid).peak_mb:.0f} MB.")
+        print(f"\nThe console and its query processes used at most {group_usage(pid).peak_mb:.0f} MB.")
     return is_right
 
 

@@ -92,7 +92,7 @@ def preview_result(
 
         if rows < ROWS_SHOWN and shown_characters < SHOWN_CHARACTERS_MAX:
             first_rows = pa.Table.from_batches([batch.slice(0, ROWS_SHOWN - rows)])
-            for cells in format_cells(first_rows):
+            for cells in format_cells(first_rows, CELL_CHARACTERS_MAX + 1):
                 shown_rows.append([_truncate(cell) for cell in cells])
                 shown_characters += sum(map(len, shown_rows[-1]))
             if with_values:

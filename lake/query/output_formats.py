@@ -142,8 +142,11 @@ class _CountingWriter(io.RawIOBase):
         self._output.flush()
 
 
-def format_cells(table: pa.Table) -> Iterator[list[str]]:
-    """Yield each row of `table` as strings for a terminal. Pictures and long arrays are only described."""
+def format_cells(table: pa.Table, characters_max: int | None = None) -> Iterator[list[str]]:
+    """Yield each row of `table` as strings for a terminal. Pictures and long arrays are only described.
+
+    Only the first `characters_max` characters of a text are used, because escaping a long one takes much memory.
+    """
     for index, field in enumerate(table.schema):
         if pa.types.is_interval(field.type):
             texts = [None if interval is None else format_interval(*interval) for interval in table[index].to_pylist()]
@@ -151,7 +154,7 @@ def format_cells(table: pa.Table) -> Iterator[list[str]]:
         elif (summaries := summarize_column(table[index])) is not None:
             table = table.set_column(index, field.name, pa.array(summaries, pa.string()))
     for row in _iter_json_rows(table):
-        yield [_format_cell(value) for value in row]
+        yield [_format_cell(value, characters_max) for value in row]
 
 
 def format_interval(months: int, days: int, nanoseconds: int) -> str:
@@ -309,11 +312,10 @@ def _to_json_value(value: Any) -> Any:
     return value
 
 
-def _format_cell(value: Any) -> str:
+def _format_cell(value: Any, characters_max: int | None) -> str:
     if value is None:
         return ""
     if isinstance(value, float):
         return f"{value:.{_DIGITS}g}"
-    if isinstance(value, str):
-        return escape_text(value)
-    return escape_text(json.dumps(value, default=str) if isinstance(value, list | dict | bool) else str(value))
+    text = json.dumps(value, default=str) if isinstance(value, list | dict | bool) else str(value)
+    return escape_text(text[:characters_max])

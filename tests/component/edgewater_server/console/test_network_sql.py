@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from unittest.mock import Mock
 
 import psycopg
 import pytest
@@ -12,7 +13,7 @@ import lake
 from edgewater.errors import RejectError
 from edgewater_server.console import excel_download, grafana, query_api
 from edgewater_server.console.dashboards import pacing
-from lake.query import sql_parser, wide_range
+from lake.query import output_formats, sql_parser, wide_range
 from lake.query.statement import Statement
 from tests.support.data.lake_rows import readings
 from tests.support.services.postgres_port import serve_postgres
@@ -154,6 +155,14 @@ def test_few_rows_with_too_much_text_are_refused(clients, interface, module, lim
 
     with pytest.raises(RejectError, match=message):
         clients[interface]("SELECT repeat('x', 1000) FROM range(10)")
+
+
+def test_page_cuts_a_long_text_before_escaping_it(clients: Clients, monkeypatch) -> None:
+    escape = Mock(wraps=output_formats.escape_text)
+    monkeypatch.setattr(output_formats, "escape_text", escape)
+
+    assert clients["page"]("SELECT repeat('x', 5000)")["rows"] == [["x" * 1000 + "…"]]
+    escape.assert_called_once_with("x" * 1001)
 
 
 def test_page_numbers_rows_and_values_across_batches(clients: Clients, monkeypatch) -> None:
