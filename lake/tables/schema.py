@@ -303,19 +303,23 @@ def find_wider_types(columns: tuple[Column, ...], schema: pa.Schema, table: str)
     return wider
 
 
+_builtin_columns: dict[str, tuple[pa.Schema, tuple[Column, ...]]] = {}
+
+
 def get_builtin_columns(table: str) -> tuple[Column, ...]:
     """Return the columns that the built-in `table` is defined to have."""
-    return _cached_builtin_columns(BUILTIN_TABLES[table], table)
-
-
-@lru_cache(_CACHED_SCHEMAS_MAX)
-def _cached_builtin_columns(schema: pa.Schema, table: str) -> tuple[Column, ...]:
-    return columns_from_schema(schema, table)
+    schema = BUILTIN_TABLES[table]
+    # Every query asks for every table, and the hash of a schema, which lru_cache would need, is slow.
+    cached_schema, columns = _builtin_columns.get(table, (None, ()))
+    if cached_schema is not schema:
+        columns = columns_from_schema(schema, table)
+        _builtin_columns[table] = schema, columns
+    return columns
 
 
 def add_builtin_columns(columns: tuple[Column, ...], table: str) -> tuple[Column, ...]:
     """Return `columns`, plus any that were added to the definition of `table` since, if it is a built-in table."""
-    if table not in BUILTIN_TABLES:
+    if table not in BUILTIN_TABLES or columns == get_builtin_columns(table):
         return columns
     evolved = evolve_schema(columns, get_builtin_columns(table))
     return columns if evolved is None or widens(columns, evolved) else evolved
