@@ -71,7 +71,11 @@ def _estimate_column(column: pa.Array) -> int:
         name_bytes = sum(len(field.name) for field in kind) * _TEXT_BYTES_PER_BYTE
         field_bytes = sum(_estimate_column(column.field(index)) for index in range(kind.num_fields))
         return rows * (_CONTAINER_BYTES + name_bytes) + field_bytes
-    return rows * _CONTAINER_BYTES + _estimate_column(_get_elements(column))
+
+    element_bytes = _estimate_column(_get_elements(column))
+    if pa.types.is_map(kind) and pa.types.is_nested(kind.key_type):
+        element_bytes *= 2  # A key's JSON is quoted again, which doubles its backslashes at each level.
+    return rows * _CONTAINER_BYTES + element_bytes
 
 
 def _get_elements(lists: pa.Array) -> pa.Array:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import duckdb
+import pyarrow as pa
 import pytest
 
 from lake.query import batch_sizes
@@ -37,3 +38,12 @@ def test_text_of_each_piece_fits_and_a_row_that_cannot_is_refused(expression: st
     monkeypatch.setattr(batch_sizes, "TEXT_ROW_BYTES_MAX", 500)
     with pytest.raises(QueryTooLargeError, match="one row of the result"):
         list(batch_sizes.split_for_text(rows.slice(50, 1).to_batches()))
+
+
+def test_maps_that_are_keys_of_maps_are_refused_when_their_quotes_would_take_gigabytes() -> None:
+    column = pa.array(['"'])
+    for _ in range(30):
+        column = pa.MapArray.from_arrays([0, 1], column, pa.array([1]))
+
+    with pytest.raises(QueryTooLargeError):
+        list(batch_sizes.split_for_text([pa.record_batch({"value": column})]))
