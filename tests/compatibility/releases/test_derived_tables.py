@@ -8,6 +8,8 @@ import httpx2
 import pytest
 
 import edgewater
+from lake.commits import open_commits
+from lake.maintenance.clock_watch import confirm_clock
 from tests.compatibility.releases.samples import releases_with, rows_of, unpacked, wait_for_rows
 from tests.compatibility.releases.test_plant import running
 from tests.compatibility.releases.write_derived_sample import DASHBOARD, RESULTS, append_readings
@@ -39,6 +41,8 @@ def test_frozen_results_are_read_although_their_readings_are_gone(release, folde
 
 def test_jobs_read_waiting_rows_before_retention_deletes_them_and_keep_frozen_results(folder):
     """All readings of the sample have passed the retention age by now, including the one that no job has read."""
+    with open_commits(folder / "data" / "lake") as commits:
+        confirm_clock(commits)  # The time since the sample was taken looks like a jump.
     with edgewater.open(folder / "data") as lake:
         append_readings(lake, range(1))
         with running(folder, "up", "energy.py", "--config", "edgewater.toml", "--mqtt-port", "0", "--http-port", "0"):
