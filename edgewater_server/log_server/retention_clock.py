@@ -11,6 +11,7 @@ from pathlib import Path
 import msgspec
 
 from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater.protocol.decoding_types import prepare_type
 from edgewater.system.atomic_files import Sync, open_replacement
 from edgewater.system.clock import Clock, format_utc_minute
 from lake.transaction_log.clock_jumps import ClockHistory, Uptime
@@ -46,7 +47,7 @@ class RetentionClock:
 
     def _load(self) -> ClockHistory:
         try:
-            return msgspec.json.decode(self._path.read_bytes(), type=ClockHistory)
+            return msgspec.json.decode(self._path.read_bytes(), type=prepare_type(ClockHistory))
         except FileNotFoundError:
             return ClockHistory()
         except DECODE_ERRORS as error:
