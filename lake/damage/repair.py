@@ -29,6 +29,7 @@ from lake.damage.reports import update_reports
 from lake.damage.write_off import explain_consequence, write_off_data_files, write_off_states
 from lake.identity import has_transactions, open_storage, read_identity
 from lake.location import LAKE_SUBFOLDER
+from lake.snapshot_files import TableVersion
 from lake.stores import paths
 from lake.stores.storage import DirectoryStorage, Storage
 from lake.tables.delta import DeltaLog
@@ -183,28 +184,29 @@ class _FileRepair:
             self.damage[folder] = "cannot be rebuilt until the table's damaged files are restored or given up"
             return
 
-        # Writers continue while the files are read, so catch up until the list of files is the current one.
+        # The lost files are listed without statistics, until the next step removes them.
         files = {Path(loss.path).name: File(Path(loss.path).name, loss.size, {"numRecords": 0}) for loss in losses}
-        for _ in range(_ATTEMPTS_MAX):
-            through, tables = self._lake.coordinator.read_state(lambda state: resolve_snapshot(state, None, 0))
-            names = tables[table].files or []
-            if not (unread := set(names) - files.keys()):
-                break
-            for name in unread:
-                files[name] = measure_file(self._storage, paths.table_file(table, name)).file
+        self._measure_published_files(table, files)
+        through, published = self._measure_published_files(table, files)  # Writers have continued meanwhile.
 
         kept_s = self._lake.coordinator.read_state(lambda log_state: log_state.parameters.snapshots_kept_s)
         delta_log = DeltaLog(self._storage, paths.table_folder(table), self._lake.lake_id, kept_s)
-        version = tables[table].version
+        live_files = [files[name] for name in published.files or ()]
         now_ms = self._lake.clock.time_us() // 1000
-        contents = delta_log.encode_start(
-            tables[table].schema, [files[name] for name in names], version, through, now_ms
-        )
+        contents = delta_log.encode_start(published.schema, live_files, published.version, through, now_ms)
+
         for name, content in contents.items():
             replace_file(self._storage, f"{folder}/{name}", BytesIO(content))
-        for name in find_log_files_before(self._storage.list(folder), version):
+        for name in find_log_files_before(self._storage.list(folder), published.version):
             self._storage.delete(f"{folder}/{name}")
         self._announce(f"rebuilt {folder}")
+
+    def _measure_published_files(self, table: str, files: dict[str, File]) -> tuple[int, TableVersion]:
+        """Add the published files that `files` lacks. Return the last published transaction, and the table at it."""
+        through, tables = self._lake.coordinator.read_state(lambda log_state: resolve_snapshot(log_state, None, 0))
+        for name in set(tables[table].files or ()) - files.keys():
+            files[name] = measure_file(self._storage, paths.table_file(table, name)).file
+        return through, tables[table]
 
 
 def _write_off(lake: Commits, losses: Sequence[Loss], announce: Callable[[str], None], *, is_confirmed: bool) -> None:
