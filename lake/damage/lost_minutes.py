@@ -17,16 +17,19 @@ from lake.internal_snapshot import InternalSnapshot
 from lake.query.raw_rows import rechunk_batches
 from lake.tables.aggregate import partials_from
 from lake.tables.minute_view import MINUTE_US, MINUTES
-from lake.tables.row_regions import span_condition
+from lake.tables.row_regions import region_condition, span_condition
 from lake.tables.schema import conform_rows
 from lake.tables.sql_quoting import quote_literal
 from lake.tables.staging import Removal
-from lake.transaction_log.regions import BEFORE_ALL, Span, merge_spans
+from lake.transaction_log.regions import BEFORE_ALL, Region, Span, merge_spans
 from lake.user_transactions.minute_rollup import read_readings_cutoff
 from lake.user_transactions.predicates import parse_predicate
 from lake.user_transactions.row_deletion import BYTES_MAX, ROWS_MAX, get_filterable_columns, plan_deletion
 
 __all__ = ["find_lost_devices", "plan_minute_repair"]
+
+_RANGES_MAX = 32
+"""More losses are merged into this many ranges of time, for all devices, because a condition has a maximum length."""
 
 
 def _has_stored_minutes(snapshot: InternalSnapshot) -> bool:
@@ -40,7 +43,15 @@ def _find_minutes(snapshot: InternalSnapshot, loss: Loss) -> Span:
     return Span(start, loss.times.end + -loss.times.end % MINUTE_US)
 
 
+def _find_region(snapshot: InternalSnapshot, losses: Sequence[Loss]) -> Region:
+    spans = [_find_minutes(snapshot, loss) for loss in losses]
+    return merge_spans((span.clamp() for span in spans if span.start < span.end), _RANGES_MAX)
+
+
 def _build_condition(snapshot: InternalSnapshot, losses: Sequence[Loss], time_column: str) -> str:
+    if len(losses) > _RANGES_MAX:
+        return region_condition(_find_region(snapshot, losses), time_column, None)
+
     conditions = set()
     for loss in losses:
         condition = span_condition(_find_minutes(snapshot, loss), time_column, None)
@@ -72,8 +83,7 @@ def find_lost_devices(snapshot: InternalSnapshot, loss: Loss) -> tuple[str, ...]
 def plan_minute_repair(snapshot: InternalSnapshot, losses: Sequence[Loss]) -> Removal | None:
     """Return the change that computes the minutes of `losses` from the remaining readings, if they have any."""
     losses = [loss for loss in losses if loss.table in (READINGS, MINUTES)]
-    spans = [_find_minutes(snapshot, loss) for loss in losses]
-    region = merge_spans(span.clamp() for span in spans if span.start < span.end)
+    region = _find_region(snapshot, losses)
     if not region or not _has_stored_minutes(snapshot):
         return None
 

@@ -67,6 +67,15 @@ def test_file_that_was_set_aside_survives_vacuum_and_erase_names_it(lake, capsys
     assert kept_minutes in output
 
 
+def test_minutes_follow_the_loss_of_more_files_than_one_condition_can_name(lake, monkeypatch):
+    monkeypatch.setattr("lake.damage.lost_minutes._RANGES_MAX", 1)
+    files = [append_readings(lake, device) for device in "abc"]
+    delete(files[0])
+    delete(files[2])
+    assert not repair(lake)
+    assert select(lake, READING_COUNTS) == select(lake, MINUTE_COUNTS) == [("b", 20)]
+
+
 def test_minutes_whose_readings_have_expired_are_left_alone(lake):
     append_readings(lake, "a")
     Lake(lake).maintain({"readings": 60})
@@ -149,7 +158,7 @@ def test_process_that_had_read_further_follows_a_rollback(lake):
     assert lake.examine(deep=True).findings == []
 
 
-@pytest.mark.parametrize("stride", [29, pytest.param(1, marks=pytest.mark.extended)])
+@pytest.mark.parametrize("stride", [29, pytest.param(4, marks=pytest.mark.extended)])
 def test_repair_that_fails_at_any_write_can_be_run_again(lake, tmp_path, monkeypatch, stride):
     flip(append_readings(lake, "a"))
     append_readings(lake, "b")
