@@ -92,6 +92,7 @@ class Maintenance:
         self.report.elected = self._coordinator.may_lead()
         self._damage_check.step(rest)  # This comes first, because damage can make the other steps fail.
         if not self.report.elected:
+            self._retention.report_as_follower()
             return None
         self._context.tables.refresh(rest)
         self.report.tables = self._context.tables.sizes()

@@ -88,12 +88,12 @@ class MaintenanceThread:
         }
 
     def list_notices(self) -> list[Notice]:
-        """Return the damaged files, and why maintenance keeps failing or else the leader's waits of retention."""
+        """Return the damaged files, and why maintenance keeps failing or else what retention waits for."""
         report = self._maintenance.report if self._maintenance else MaintenanceReport()
         notices = build_damage_notices(report.damage)
         if failure := self._failure:
             notices.insert(0, {"level": "warning", "kind": "maintenance", "name": "lake", "text": failure})
-        elif report.elected:
+        else:
             notices = [*report.notices, *notices]
         return notices[:NOTICES_MAX]
 

@@ -19,6 +19,7 @@ from edgewater_server.console.prometheus import format_metrics
 from edgewater_server.status.raw_values import StackObservation
 from edgewater_server.status.report import build_status_report
 from edgewater_server.status.report_text import StatusRenderer
+from lake.maintenance.report import MaintenanceReport
 from stream_jobs.worker import maintenance_thread
 from tests.component.edgewater_server.alarms.test_service import HOT, AlarmSetup, readings
 from tests.support.wait import DEADLINE_S, until
@@ -97,7 +98,7 @@ def test_devices_with_a_problem_are_counted_beyond_the_listed_ones() -> None:
 
 def test_maintenance_that_keeps_failing_is_a_warning_until_it_works(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(maintenance_thread, "_IDLE_S", 0.001)
-    runner = Mock(report=Mock(elected=False, bytes_moved=0))
+    runner = Mock(report=MaintenanceReport())
     runner.step = Mock(side_effect=RetryError("access denied"), return_value=None)
     thread = maintenance_thread.MaintenanceThread(lambda: runner, 1.0, SystemClock(), Mock())
     thread.start()
