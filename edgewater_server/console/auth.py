@@ -156,8 +156,9 @@ class Authenticator:
     def _get_token(self, scope: Message) -> str:
         """Return the request's session token: its cookie, or an HMAC of its basic authentication header."""
         if _has_basic_auth(scope):
-            credentials = _get_header(scope, b"authorization")
-            return hmac.new(self._secret, credentials.encode("latin-1"), hashlib.sha256).hexdigest()
+            # An address that is locked out must not be able to go on guessing against the sessions of others.
+            credentials = f"{self.proxy.find_client(scope)} {_get_header(scope, b'authorization')}"
+            return hmac.new(self._secret, credentials.encode(), hashlib.sha256).hexdigest()
         cookies = (cookie.strip().partition("=") for cookie in _get_header(scope, b"cookie").split(";"))
         cookie_name = self._get_cookie_name(scope)
         return next((value for name, _, value in cookies if name == cookie_name), "")

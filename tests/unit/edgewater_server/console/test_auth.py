@@ -168,6 +168,16 @@ def test_basic_auth_works_only_for_metrics_and_grafana_and_is_hashed_once(
     assert sign_in(page, "guest").status_code == 200
 
 
+def test_locked_out_address_cannot_guess_against_the_session_of_another(page: TestClient) -> None:
+    assert page.get("/grafana/alerts.yml", auth=("guest", WORDS)).status_code == 200
+    other = TestClient(page.app, base_url=str(page.base_url), client=("127.0.0.2", 50000))
+    for _ in range(access.FAILURES_MAX):
+        assert other.get("/grafana/alerts.yml", auth=("guest", "wrong")).status_code == 401
+
+    assert other.get("/grafana/alerts.yml", auth=("guest", WORDS)).status_code == 429
+    assert page.get("/grafana/alerts.yml", auth=("guest", WORDS)).status_code == 200
+
+
 def test_new_password_new_role_or_removal_ends_only_that_users_sessions(page: TestClient, tmp_path: Path) -> None:
     sign_in(page, "anna")
     set_password(tmp_path, "guest", "another password")
