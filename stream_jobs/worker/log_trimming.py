@@ -186,10 +186,10 @@ class LogTrimmer:
                 for key, position in positions.items()
             }
             checkpoints = [stored.checkpoint for stored in read_checkpoints(log, partition)[0]]
-            oldest = min(
-                (checkpoint.offset for checkpoint in checkpoints if _matches_log(log, partition, topic_id, checkpoint)),
-                default=None,
-            )
+            checkpoints.sort(key=lambda checkpoint: checkpoint.offset)
+            # Each comparison reads from the log, so stop at the first match.
+            valid = (checkpoint for checkpoint in checkpoints if _matches_log(log, partition, topic_id, checkpoint))
+            oldest = next((checkpoint.offset for checkpoint in valid), None)
             bound = self._bounds[partition] = find_retention_bound(partition, written, committed, oldest, first_recent)
             if bound.offset - 1 > start:
                 crash_point("worker.trim.before")
