@@ -24,10 +24,10 @@ from lake.tables.file_checksums import DamagedFileError, build_missing_error, ve
 from lake.tables.parquet_writer import StatisticsCollector
 from lake.transaction_log.records import File
 
-__all__ = ["WRONG_ENTRY", "DeltaEntry", "MeasuredFile", "compare_with_entry", "measure_file"]
+__all__ = ["WRONG_ENTRY", "DeltaEntry", "MeasuredFile", "compare_with_entry", "has_rows_from", "measure_file"]
 
 WRONG_ENTRY = "has a wrong entry in its table's Delta log"
-"""The problem of a file that is intact itself. Delta logs have no checksums, yet retention trusts their times."""
+"""The problem of a file that is intact itself. Delta logs have no checksums."""
 
 DeltaEntry = Mapping[str, Any]
 """A row of `read_file_list()`."""
@@ -84,6 +84,24 @@ def _compute_statistics(local_path: str, rest: Callable[[], None]) -> dict[str, 
     if statistics["numRecords"] != metadata.num_rows:
         raise RejectError(f"{statistics['numRecords']:,} of {metadata.num_rows:,} rows were read")
     return statistics
+
+
+def has_rows_from(local_path: str, time_column: str, start_us: int) -> bool:
+    """Return True if the file's footer says that it has a row at `start_us` or later."""
+    import pyarrow.parquet as pq
+
+    try:
+        with pa.OSFile(local_path) as file:
+            metadata = pq.read_metadata(file)
+    except (OSError, pa.ArrowException, UnicodeDecodeError):
+        return False  # A damaged file is no evidence against its entry, and may expire like any other.
+
+    for group in map(metadata.row_group, range(metadata.num_row_groups)):
+        for chunk in map(group.column, range(group.num_columns)):
+            statistics = chunk.statistics if chunk.path_in_schema == time_column else None
+            if statistics is not None and statistics.has_min_max and statistics.max_raw >= start_us:
+                return True
+    return False
 
 
 def compare_with_entry(measured: MeasuredFile, entry: DeltaEntry | None) -> str | None:

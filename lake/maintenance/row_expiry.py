@@ -28,6 +28,7 @@ from edgewater.protocol.streams import READINGS
 from edgewater.system.crash_points import crash_point
 from edgewater.system.notices import Notice
 from edgewater.text.plurals import count_of
+from lake.damage.data_files import WRONG_ENTRY, has_rows_from
 from lake.derived.catalog import CATALOG_POSITION
 from lake.derived.retention_waits import describe_waits, limit_cutoff
 from lake.maintenance.clock_watch import ClockWatch, describe_jumps
@@ -37,6 +38,8 @@ from lake.maintenance.file_replacement import MaintenanceContext
 from lake.maintenance.hourly_rollup import HourlyRollup
 from lake.maintenance.retention_policy import check_view_retention, find_expired_files, find_time_column
 from lake.maintenance.table_cache import CachedTable
+from lake.stores import paths
+from lake.tables.file_checksums import DamagedFileError
 from lake.tables.minute_view import is_view
 from lake.tables.schema import HOURS, STORED_HOURS
 from lake.tables.staging import PositionUpdate, stage
@@ -100,8 +103,8 @@ class RetentionEnforcer:
             if (permit := self._request_permit(view.name)) is None:
                 continue
             expired = find_expired_files(view.files, permit.cutoff_us)
-            if expired.whole:
-                return self._remove_expired_files(view, expired.whole[:REMOVES_MAX], permit)
+            if files := self._confirm_expiry(view, expired.whole[:REMOVES_MAX], permit.cutoff_us):
+                return self._remove_expired_files(view, files, permit)
             if permit.is_waiting:  # These checks are too frequent to count the rows of straddling files.
                 self._due_s[view.name] = now_s + _WAITING_INTERVAL_S
                 continue
@@ -216,6 +219,23 @@ class RetentionEnforcer:
         return context.commit_replacement(
             staging, table, files, rest, data_change=True, note=RETENTION_NOTE, links=[link, permit.fence]
         )
+
+    def _confirm_expiry(self, view: CachedTable, files: tuple[FileStats, ...], cutoff_us: int) -> tuple[FileStats, ...]:
+        """Return `files` without those whose footer contradicts the Delta log, which has no checksums."""
+        context = self._context
+        column = find_time_column(view.columns)
+        # An object store verifies what it keeps, and bills each request.
+        if column is None or context.storage.filesystem() is not None:
+            return files
+
+        confirmed = []
+        for file in files:
+            path = paths.table_file(view.name, file.path)
+            if has_rows_from(context.storage.location(path), column, cutoff_us):
+                context.note_damage(DamagedFileError(path, WRONG_ENTRY))
+            else:
+                confirmed.append(file)
+        return tuple(confirmed)
 
     def _remove_expired_files(self, view: CachedTable, files: tuple[FileStats, ...], permit: _Permit) -> str | None:
         context = self._context

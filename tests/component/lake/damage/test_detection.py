@@ -121,10 +121,11 @@ def test_background_check_replaces_a_record_that_it_has_read_before(lake, damage
     assert select(open_commits(lake.location), "SELECT count(*) FROM readings") == [(20,)]
 
 
-def test_wrong_time_in_a_delta_log_expires_nothing_and_is_repaired(lake):
+@pytest.mark.parametrize("bounds", ["max", "(?:min|max)"], ids=["inverted", "plausible"])
+def test_wrong_time_in_a_delta_log_expires_nothing_and_is_repaired(lake, bounds):
     path = append_readings(lake, "a")
     commit = max(path.parent.glob("_delta_log/*.json"))
-    commit.write_text(re.sub(r'(maxValues.*?ts\\": ?\\")202', r"\g<1>200", commit.read_text()))
+    commit.write_text(re.sub(rf'({bounds}Values.*?ts\\": ?\\")202', r"\g<1>200", commit.read_text()))
 
     assert run_background_check(lake, Maintenance(lake, {"readings": 86_400}, verifies=True)) == {
         path.name: WRONG_ENTRY
