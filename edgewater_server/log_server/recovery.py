@@ -78,7 +78,7 @@ def recover_partition(directory: Path, log_start_offset: int) -> RecoveredPartit
         _close_last_segment(recovered)
         _start_segment(recovered, directory, next_offset)
     if next_offset:
-        store_synced_offset(directory, next_offset)
+        store_synced_offset(directory, next_offset, sync=next_offset != synced_offset)
 
     # Count the `.cut` files of earlier runs too, because a run may have been killed before it reported them.
     recovered.set_aside = sum(name.endswith(SET_ASIDE) for name in os.listdir(directory))

@@ -3,7 +3,7 @@
 A bad batch above that offset is a torn write, which recovery truncates. Below it, the disk has lost acknowledged data.
 The batches themselves cannot tell the two apart, because a power loss may keep any of the unsynced sectors.
 
-Guarantees: the offset is never too high. The file is not synced, so after a power loss the offset may be as old as the
+Guarantees: the offset is never too high. Only recovery syncs the file, so after a power loss it may be as old as the
 kernel's last writeback. It has 8 bytes and a CRC-32, both little-endian, and is ignored if they do not match.
 """
 
@@ -13,6 +13,8 @@ import contextlib
 import os
 import zlib
 from pathlib import Path
+
+from edgewater.system.durable_folders import sync_folder
 
 from .segment_summary import load_summary
 
@@ -28,12 +30,15 @@ def _encode(offset: int) -> bytes:
     return data + zlib.crc32(data).to_bytes(4, "little")
 
 
-def store_synced_offset(directory: Path, offset: int) -> None:
+def store_synced_offset(directory: Path, offset: int, *, sync: bool = False) -> None:
     """Overwrite the file in place. A full disk leaves the previous offset, which is still true."""
     with contextlib.suppress(OSError):
         descriptor = os.open(os.path.join(directory, SYNCED_FILE), os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o640)
         try:
             os.pwrite(descriptor, _encode(offset), 0)
+            if sync:
+                os.fsync(descriptor)
+                sync_folder(directory)
         finally:
             os.close(descriptor)
 
