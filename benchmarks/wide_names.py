@@ -27,8 +27,7 @@ def fill_lake(opened: lake.Lake, names: int, rows: int) -> None:
     readings = []
     for second in range(rows):
         ts = START + timedelta(seconds=second)
-        for tag in range(names):
-            readings.append({"device": "plc", "ts": ts, "name": f"tag{tag}", "value": float(tag + second)})
+        readings += [{"device": "plc", "ts": ts, "name": f"tag{tag}", "value": tag + second} for tag in range(names)]
     with opened.transaction() as change:
         change.append("readings", readings)
 
