@@ -217,7 +217,7 @@ def added_and_widened_columns(mirror: MirroredLake, rows: RowGenerator, rng: ran
 
 def written_by_releases(mirror: MirroredLake, rows: RowGenerator, rng: random.Random) -> Iterator[Stage]:
     """Releases wrote Parquet bounds that leave NaN out, and let Delta readers skip by columns without bounds."""
-    with mock.patch.object(parquet_writer._StatisticsCollector, "bounded", lambda seen, is_whole: seen._schema.names):
+    with mock.patch.object(parquet_writer.StatisticsCollector, "bounded", lambda seen, is_whole: seen._schema.names):
         mirror.commit(rows.batch(Traits(odd_numbers=[math.nan], odd_texts=LONG_TEXTS)))
         mirror.commit(_with_added_columns(rows.batch()))
     mirror.lake.close()

@@ -93,7 +93,7 @@ def _rows(answer: pa.Table) -> str:
     return repr([tuple(row.values()) for row in answer.to_pylist()])
 
 
-def _bounds_of_all_columns(seen: parquet_writer._StatisticsCollector, *, is_whole: bool) -> list[str]:
+def _bounds_of_all_columns(seen: parquet_writer.StatisticsCollector, *, is_whole: bool) -> list[str]:
     return seen._schema.names
 
 
@@ -102,7 +102,7 @@ def snapshot(tmp_path_factory: pytest.TempPathFactory) -> Iterator[lake.Snapshot
     """The test tables, in files that have bounds for all columns."""
     with lake.open(tmp_path_factory.mktemp("nan"), create=True) as here:
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(parquet_writer._StatisticsCollector, "bounded", _bounds_of_all_columns)
+            patch.setattr(parquet_writer.StatisticsCollector, "bounded", _bounds_of_all_columns)
             for at in range(max(map(len, _FILES.values()))):
                 here.commit({table: parts[at] for table in _FILES if at < len(parts := _parts(table))})
         yield here.snapshot()
@@ -161,7 +161,7 @@ def test_nan_survives_deletes_compaction_and_widening(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: pa.DataType
 ) -> None:
     with lake.open(tmp_path / "lake", create=True) as here:
-        monkeypatch.setattr(parquet_writer._StatisticsCollector, "bounded", _bounds_of_all_columns)
+        monkeypatch.setattr(parquet_writer.StatisticsCollector, "bounded", _bounds_of_all_columns)
         for at in range(9):
             here.commit({"t": pa.table({"id": [3 * at, 3 * at + 1, 3 * at + 2], "v": pa.array([1.0, _NAN, at], kind)})})
         monkeypatch.undo()
