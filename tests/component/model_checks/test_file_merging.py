@@ -323,8 +323,17 @@ def test_full_temporary_folder_is_named_in_the_error(tmp_path: Path, monkeypatch
         files.merge()
 
 
-@pytest.mark.parametrize("damage", ["missing", "truncated", "page", "text"])
-def test_damaged_file_is_rejected_by_name(damage: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("damage", "problem"),
+    [
+        ("missing", "is missing"),
+        ("truncated", "does not end like a Parquet file"),
+        ("page", "has the wrong checksum"),
+        ("text", "cannot be read"),
+    ],
+)
+def test_damaged_file_is_rejected_by_name(damage: str, problem: str, tmp_path: Path) -> None:
+    (tmp_path / "lake.json").touch()  # Without it, a missing file looks like a disk that is not mounted.
     files = Files(tmp_path, READINGS)
     for _ in range(2):
         files.add(readings(range(100), "ab", "text"))
@@ -337,7 +346,7 @@ def test_damaged_file_is_rejected_by_name(damage: str, tmp_path: Path) -> None:
         pq.write_table(readings(range(100), "ab").set_column(3, "text", texts), path)
     else:
         path.write_bytes(content[:-20] if damage == "truncated" else content[:4] + bytes(60) + content[64:])
-    with pytest.raises(RejectError, match=f"{path.name} cannot be read"):
+    with pytest.raises(RejectError, match=f"{path.name} {problem}"):
         files.merge()
 
 
