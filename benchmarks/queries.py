@@ -30,7 +30,6 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 import lake
 from benchmarks.support.fleet import INTERVAL_S, START_S, Fleet, make_fleet
 from benchmarks.support.measure import median, row
-from lake.lazy_imports.deferred_pandas import defer_pandas_import
 
 DEVICES = 1000
 DAYS_BEFORE = 70
@@ -124,7 +123,6 @@ def main() -> int:
     if arguments.quick:
         fleet = Fleet(10, 360, 1)
         arguments.runs = 2
-    defer_pandas_import()
     directory = arguments.dir or Path(tempfile.mkdtemp(prefix="edgewater-bench-"))
     try:
         if not (directory / "lake.json").exists():

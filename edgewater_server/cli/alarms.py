@@ -17,7 +17,6 @@ from edgewater.text.plurals import count_of
 from edgewater_server.status.cluster_source import find_cluster, find_cluster_log, follow_cluster
 from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
 from edgewater_server.status.reader import open_stack_lake
-from lake.lazy_imports.without_numpy import hide_numpy
 from lake.query.connection_cache import start_closing_idle_databases
 from stream_jobs.shared_status.sharing import share_status
 
@@ -185,7 +184,6 @@ def _send_test_notification(arguments: argparse.Namespace) -> int:
 
 
 def _run(arguments: argparse.Namespace) -> int:
-    hide_numpy()
     start_closing_idle_databases()
     from edgewater_server.alarms.process import run_alarms
 

@@ -65,9 +65,8 @@ def add_devices_command(parser: Parser) -> None:
 def _run(arguments: argparse.Namespace) -> int:
     from edgewater_server.status.device_list import device_list
     from lake.cli.shared_options import print_json
-    from lake.lazy_imports.fast_startup import fast_imports
 
-    with follow_cluster(arguments.dir, resolve_cluster(arguments)), fast_imports():
+    with follow_cluster(arguments.dir, resolve_cluster(arguments)):
         devices, since = device_list(arguments.dir, None if arguments.json else DEVICES_SHOWN)
     if arguments.json:
         print_json(devices)

@@ -20,7 +20,6 @@ from edgewater_server.status.raw_values import StackObservation
 from edgewater_server.status.reader import LakeStatsReader, get_lake_location, observe_stack
 from edgewater_server.status.report import build_status_report
 from edgewater_server.status.report_types import StatusReport
-from lake.lazy_imports.fast_startup import fast_imports
 from stream_jobs.kafka_connection import KafkaConnection
 
 __all__ = ["add_status_command"]
@@ -59,8 +58,7 @@ def add_status_command(parser: argparse.ArgumentParser) -> None:
 def _run(arguments: argparse.Namespace) -> int:
     cluster = resolve_cluster(arguments)
     with follow_cluster(arguments.dir, cluster, reads_registry=arguments.forget is None):
-        with fast_imports():
-            before = observe_stack(arguments.dir)
+        before = observe_stack(arguments.dir)
         if arguments.forget is not None:
             return _forget_service(arguments.forget, before, cluster)
         return _show_status(arguments, before, 0.0 if cluster is None else CLUSTER_SAMPLE_S)
@@ -86,8 +84,7 @@ def _show_status(arguments: argparse.Namespace, before: StackObservation, interv
     if any(before.alive.values()):
         time.sleep(max(SAMPLE_S, interval_min_s))
     while True:
-        with fast_imports():
-            now = observe_stack(arguments.dir, lake)
+        now = observe_stack(arguments.dir, lake)
         document = build_status_report(now, before)
         _print_status(document, as_json=arguments.json, again=arguments.watch)
         if not arguments.watch:

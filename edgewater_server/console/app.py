@@ -155,7 +155,6 @@ class ConsoleApp:
     def _get_lake(self) -> Lake:
         from lake.api import Lake
         from lake.commits import open_commits
-        from lake.lazy_imports.deferred_pandas import defer_pandas_import
         from lake.location import locate_lake
 
         directory = self._poller.directory
@@ -165,7 +164,6 @@ class ConsoleApp:
                     location = get_lake_location(directory, observe_stack(directory))
                 except StopError:
                     location = locate_lake(directory) or str(directory)
-                defer_pandas_import()
                 self._lake = Lake(open_commits(location))
             return self._lake
 

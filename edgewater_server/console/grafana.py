@@ -135,8 +135,7 @@ class _LimitedText(io.StringIO):
 def _normalize_floats(batches: Iterable[pa.RecordBatch], schema: pa.Schema) -> Iterator[pa.RecordBatch]:
     """Replace NaN and infinities with null, because Infinity cannot mix numbers and strings in one column."""
     import pyarrow as pa
-
-    import lake.lazy_imports.pyarrow_compute as pc
+    import pyarrow.compute as pc
 
     size = 0
     for batch in batches:

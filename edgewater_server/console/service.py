@@ -23,7 +23,6 @@ from edgewater.system.status_file import StatusFile
 from edgewater.system.stop_signals import handle_stop_signals_in_loop
 from edgewater_server.listener import open_listener, take_inherited_listener
 from edgewater_server.web_server import WebServer
-from lake.lazy_imports.without_numpy import hide_numpy
 from lake.query.confined.landlock import explain_missing_landlock
 from lake.query.connection_cache import start_closing_idle_databases
 
@@ -62,7 +61,6 @@ def run_console(
     with contextlib.suppress(OSError):
         Path("/proc/self/oom_score_adj").write_text(_OOM_SCORE_ADJUSTMENT)
     _lower_cpu_priority()
-    hide_numpy()
     start_closing_idle_databases()
     if not has_users(directory) and not is_loopback(host):
         host = LOOPBACK_NAMES[0]

@@ -12,7 +12,6 @@ from lake.commits import open_commits
 from lake.devices.last_seen import list_seen_devices
 from lake.devices.registry import ALL_DEVICES, make_metadata_lookup, read_registry
 from lake.devices.tombstones import TOMBSTONES_POSITION, decode_tombstones
-from lake.lazy_imports.deferred_pandas import defer_pandas_import
 
 from .registry import Registry
 
@@ -24,7 +23,6 @@ def read_fleet_registry(location: str) -> Registry:
 
     Children are left out. They run no agent, so a rollout to `all` would wait for them forever.
     """
-    defer_pandas_import()
     with open_commits(location) as lake:
         snapshot = lake.snapshot(merged=False)
         entries = read_registry(snapshot)

@@ -60,11 +60,9 @@ class SiteDirectory:
     def _reload(self) -> None:
         from lake.commits import open_commits
         from lake.devices.registry import get_registry_version, read_registry
-        from lake.lazy_imports.deferred_pandas import defer_pandas_import
 
         try:
             if self._lake is None:
-                defer_pandas_import()
                 self._lake = open_commits(self._location)
             snapshot = self._lake.snapshot()
             if get_registry_version(snapshot) != self._version:

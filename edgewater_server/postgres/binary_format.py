@@ -7,8 +7,7 @@ import sys
 from array import array
 
 import pyarrow as pa
-
-import lake.lazy_imports.pyarrow_compute as pc
+import pyarrow.compute as pc
 
 from .errors import PostgresError
 from .text_format import format_column, map_values, unwrap_column

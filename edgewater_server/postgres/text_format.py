@@ -9,8 +9,7 @@ from itertools import islice
 from typing import Any
 
 import pyarrow as pa
-
-import lake.lazy_imports.pyarrow_compute as pc
+import pyarrow.compute as pc
 
 from .times import format_dates, format_interval, format_time, format_timestamps, to_microseconds
 from .types import find_type, get_value_type

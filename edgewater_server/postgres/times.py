@@ -12,8 +12,8 @@ from typing import Any
 from zoneinfo import ZoneInfo
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
-import lake.lazy_imports.pyarrow_compute as pc
 from edgewater.protocol.time_units import us_to_datetime
 
 __all__ = [

@@ -7,8 +7,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 import pyarrow as pa
-
-import lake.lazy_imports.pyarrow_compute as pc
+import pyarrow.compute as pc
 
 from .binary_format import pack_column, pack_numbers
 from .errors import PostgresError

@@ -45,7 +45,6 @@ def device_list(
     from lake.commits import open_commits
     from lake.devices.last_seen import SeenDevice, list_seen_devices
     from lake.devices.registry import ALL_DEVICES, make_metadata_lookup, read_registered_names, read_registry
-    from lake.lazy_imports.deferred_pandas import defer_pandas_import
     from lake.stores.paths import IDENTITY
 
     observation = observe_stack(directory)
@@ -58,7 +57,6 @@ def device_list(
     since = None
     snapshot = None
     if "://" in lake_location or (Path(lake_location) / IDENTITY).exists():
-        defer_pandas_import()
         snapshot = open_commits(lake_location).snapshot()
         stored_devices, since = list_seen_devices(snapshot)
         names = read_registered_names(snapshot)

@@ -148,9 +148,7 @@ def get_lake_location(directory: Path, observation: StackObservation) -> str:
 def open_stack_lake(directory: Path, *, create: bool = False, polls: bool = False) -> Commits:
     """Open the lake that `locate_lake()` finds for `directory`. See `open_commits()` for the arguments and errors."""
     from lake.commits import open_commits
-    from lake.lazy_imports.deferred_pandas import defer_pandas_import
 
-    defer_pandas_import()
     default = directory / "lake" if (directory / "run").is_dir() else directory
     return open_commits(locate_lake(directory) or default, create, polls=polls)
 

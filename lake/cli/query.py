@@ -15,7 +15,6 @@ import re
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
-from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
@@ -29,7 +28,6 @@ from lake.cli.shared_options import (
     get_terminal_width,
     is_stdout_utf8,
 )
-from lake.lazy_imports.fast_startup import fast_imports
 
 if TYPE_CHECKING:
     from lake.internal_snapshot import InternalSnapshot
@@ -111,9 +109,7 @@ def add_query_options(parser: argparse.ArgumentParser) -> None:
 def _run_query(arguments: argparse.Namespace) -> None:
     target = None if arguments.output is None else Path(arguments.output)
     output_format = _choose_format(arguments, target)
-    with fast_imports():
-        snapshot = take_selected_snapshot(arguments)
-        import_module("lake.query.engine")
+    snapshot = take_selected_snapshot(arguments)
     memory_bytes = None if arguments.memory is None else _parse_memory_size(arguments.memory)
     sql = _decode_sql_argument(arguments.sql)
     with snapshot.stream(

@@ -48,11 +48,9 @@ def take_selected_snapshot(arguments: argparse.Namespace) -> InternalSnapshot:
 
 
 def _take_remote_snapshot(arguments: argparse.Namespace) -> InternalSnapshot:
-    from lake.lazy_imports.deferred_pandas import defer_pandas_import
     from lake.remote.address import PASSWORD_VARIABLE, USER_VARIABLE, parse_address
     from lake.remote.api import RemoteLake
 
-    defer_pandas_import()
     user = arguments.user or os.environ.get(USER_VARIABLE)
     password = None
     if user and not os.environ.get(PASSWORD_VARIABLE) and sys.stdin.isatty():

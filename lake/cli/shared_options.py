@@ -113,9 +113,7 @@ def open_selected_lake(arguments: argparse.Namespace) -> Lake:
 def open_selected_commits(arguments: argparse.Namespace) -> Commits:
     """Open the same lake as `open_selected_lake()`, for commands that need its transaction log."""
     from lake.commits import open_commits
-    from lake.lazy_imports.deferred_pandas import defer_pandas_import
 
-    defer_pandas_import()
     return open_commits(find_selected_lake(arguments.dir))
 
 

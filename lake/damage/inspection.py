@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterable
 from typing import Protocol, TypeVar
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
-import lake.lazy_imports.pyarrow_compute as pc
 from edgewater.errors import RejectError, RetryError
 from lake.damage.data_files import DeltaEntry, compare_with_entry, measure_file
 from lake.damage.log_files import find_missing_record, is_intact, list_log_files

@@ -33,7 +33,6 @@ from lake.derived.hours_definition import find_expired_hours_end
 from lake.derived.plan import HOUR_US
 from lake.devices.completeness import DEFAULT_JOB
 from lake.devices.live_readings import LakeLiveReadings
-from lake.lazy_imports.deferred_pandas import defer_pandas_import
 from lake.location import locate_lake
 from lake.tables.minute_view import MINUTE_US
 from lake.tables.schema import BUILTIN_TABLES, STORED_HOURS
@@ -66,7 +65,6 @@ _DEAD_LETTER_ROW = "(hash(topic, reason, payload) >> 2)::BIGINT"
 def open_imported_rows(directory: Path | None, location: str) -> LakeImportedRows | None:
     """Open the lake of the stack in `directory`, or else the one at `location`. Return None if there is neither."""
     found = (locate_lake(directory) if directory else None) or location
-    defer_pandas_import()
     return LakeImportedRows(open_commits(found)) if found else None
 
 

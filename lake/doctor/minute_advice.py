@@ -6,8 +6,8 @@ The switch itself also compares the rows (see `user_transactions/minute_switch.p
 from __future__ import annotations
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
-import lake.lazy_imports.pyarrow_compute as pc
 from edgewater.protocol.streams import READINGS
 from edgewater.text.plurals import count_of
 from edgewater.text.units import format_size

@@ -15,8 +15,8 @@ from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
-import lake.lazy_imports.pyarrow_compute as pc
 from edgewater.errors import RejectError
 from edgewater.limits import KIB, MIB
 from lake.stores.storage import to_retry_error

@@ -22,8 +22,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
-import lake.lazy_imports.pyarrow_compute as pc
 from edgewater.errors import RetryError
 from edgewater.limits import MIB
 from edgewater.protocol.streams import UNSET_CLOCK

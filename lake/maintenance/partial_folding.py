@@ -12,8 +12,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
-import lake.lazy_imports.pyarrow_compute as pc
 from lake.maintenance.row_order import find_repeated_keys
 from lake.query.engine import QueryLimits, Relation, run_query
 from lake.query.raw_rows import raw_rows_source

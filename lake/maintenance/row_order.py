@@ -10,8 +10,7 @@ from collections.abc import Sequence
 from typing import Any
 
 import pyarrow as pa
-
-import lake.lazy_imports.pyarrow_compute as pc
+import pyarrow.compute as pc
 
 __all__ = ["RowKey", "find_repeated_keys", "get_row_key", "is_sorted", "sort_rows"]
 

@@ -24,12 +24,12 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import Protocol
 
+import duckdb
 import pyarrow as pa
 
 from edgewater.errors import LimitError
 from lake.query.connection_cache import borrow_database, is_stateless_query, open_shared_cursor
 from lake.query.deadline import QueryDeadline
-from lake.query.duckdb_library import duckdb
 from lake.query.instance_setup import (
     configure_instance,
     create_temporary_views,

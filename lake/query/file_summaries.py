@@ -22,8 +22,8 @@ from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
-import lake.lazy_imports.pyarrow_compute as pc
 from edgewater.errors import RejectError
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from lake.query.future_rows import AHEAD_US

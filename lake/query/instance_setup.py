@@ -6,10 +6,11 @@ import os
 from collections.abc import Sequence
 from dataclasses import replace
 
+import duckdb
+
 from edgewater.errors import RejectError
 from edgewater.limits import MIB
 from lake.query.connection_cache import BorrowedDatabase
-from lake.query.duckdb_library import duckdb
 from lake.query.hidden_writes import reject_hidden_writes
 from lake.query.limits import QueryLimits
 from lake.query.local_buckets import CREATE_LOCAL_BUCKETS, USE_LOCAL_BUCKETS, needs_local_buckets

@@ -20,8 +20,8 @@ from typing import Any, BinaryIO, TextIO
 from zoneinfo import ZoneInfo
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
-import lake.lazy_imports.pyarrow_compute as pc
 from edgewater.errors import RejectError, quote_value
 from edgewater.text.tables import escape_text
 from lake.query.value_summaries import summarize_column

@@ -15,8 +15,8 @@ from dataclasses import replace
 from threading import Lock
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
-import lake.lazy_imports.pyarrow_compute as pc
 from lake.query.engine import QueryLimits, run_internal_query
 from lake.query.raw_rows import raw_rows_source
 from lake.query.relations import Relation

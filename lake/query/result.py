@@ -12,8 +12,8 @@ from importlib import import_module
 from typing import Any, TextIO
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
-import lake.lazy_imports.pyarrow_compute as pc
 from edgewater.limits import TIME_US_MAX, TIME_US_MIN
 from edgewater.text.plurals import count_of
 from edgewater.text.tables import escape_text, format_table

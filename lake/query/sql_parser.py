@@ -6,9 +6,10 @@ import json
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
+import duckdb
+
 from edgewater.errors import RejectError
 from lake.query.connection_cache import open_shared_cursor
-from lake.query.duckdb_library import duckdb
 
 if TYPE_CHECKING:
     import pyarrow as pa

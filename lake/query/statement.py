@@ -6,11 +6,11 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any
 
+import duckdb
 import pyarrow as pa
 
 from edgewater.errors import EdgewaterError, RejectError, RetryError, quote_value
 from lake.query.deadline import QueryDeadline
-from lake.query.duckdb_library import duckdb
 from lake.query.exact_types import build_exact_projection
 from lake.query.fixed_interval import FixedInterval
 from lake.query.hidden_writes import reject_hidden_writes

@@ -25,8 +25,8 @@ import re
 from collections.abc import Iterable
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
-import lake.lazy_imports.pyarrow_compute as pc
 from edgewater.errors import RejectError, quote_value
 from lake.tables.minute_view import MINUTE_US
 from lake.tables.schema import READINGS_1M

@@ -15,8 +15,8 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
-import lake.lazy_imports.pyarrow_compute as pc
 from lake.transaction_log.records import ARRAY_TYPES, Column, File
 
 __all__ = ["PROPERTY", "bounded_in_file_list", "bounded_in_files", "eligible_columns", "parse_columns"]

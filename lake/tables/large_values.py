@@ -8,8 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pyarrow as pa
-
-import lake.lazy_imports.pyarrow_compute as pc
+import pyarrow.compute as pc
 
 __all__ = ["READ_ROWS", "has_large_values", "is_bytes_type", "is_large_type", "is_list_type", "split_by_value_bytes"]
 

@@ -18,8 +18,8 @@ from itertools import chain, groupby
 from typing import Any
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
-import lake.lazy_imports.pyarrow_compute as pc
 from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.reading_values import ABSENT_TYPES
 from lake.tables.large_values import is_list_type

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
-import lake.lazy_imports.pyarrow_compute as pc
 from edgewater.protocol.time_units import us_to_datetime
 from lake.tables.sql_quoting import quote_identifier, quote_literal
 from lake.transaction_log.invalidations import find_device_column, find_time_axis

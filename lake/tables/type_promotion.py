@@ -9,8 +9,7 @@ integer beyond 2^53 that has no exact double is rejected.
 from __future__ import annotations
 
 import pyarrow as pa
-
-import lake.lazy_imports.pyarrow_compute as pc
+import pyarrow.compute as pc
 
 __all__ = ["cast_exactly", "common_type"]
 

@@ -70,15 +70,10 @@ def run_worker_and_exit(
     for name in _REQUIRED_PACKAGES:
         if find_spec(name) is None:
             raise ModuleNotFoundError(f"No module named {name!r}", name=name)
-    from lake.lazy_imports.deferred_pandas import defer_pandas_import
-    from lake.lazy_imports.without_numpy import hide_numpy
     from lake.query.connection_cache import start_closing_idle_databases
 
     try:
         loaded = settings()
-        if not loaded.job:
-            hide_numpy()
-        defer_pandas_import()
         start_closing_idle_databases()
         with share_status(loaded.status_log, reports_stop=False):  # The worker reports a clean stop itself.
             status = run_worker(loaded, begins, stays=stays)

@@ -28,7 +28,12 @@ import logging
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Protocol
 
+import faust
 from aiokafka.errors import KafkaError  # type: ignore[import-untyped,unused-ignore]
+from faust.serializers import codecs
+from faust.tables import TableManager
+from faust.transport.drivers.aiokafka import AIOKafkaConsumerThread, Consumer, Transport
+from faust.types import TP
 from yarl import URL
 
 from edgewater import limits
@@ -40,14 +45,6 @@ from stream_jobs.kafka_connection import KafkaConnection
 from .log_trimming import get_consumer_group
 from .record_buffer import ConsumedRecord
 from .settings import WorkerSettings
-from .without_aiohttp import placeholder_for_aiohttp
-
-with placeholder_for_aiohttp():
-    import faust
-    from faust.serializers import codecs
-    from faust.tables import TableManager
-    from faust.transport.drivers.aiokafka import AIOKafkaConsumerThread, Consumer, Transport
-    from faust.types import TP
 
 __all__ = ["FaustMember", "FaustSource", "RecordSink", "get_step_group", "remove_pickle_codecs"]
 
@@ -408,7 +405,6 @@ def _create_app(settings: WorkerSettings, group: str, poll_interval_max_s: float
         topic_allow_declare=False,
         topic_disable_leader=True,
         web_enabled=False,
-        HttpClient=object,  # It is never used, and the default would import aiohttp.
         key_serializer="raw",
         value_serializer="raw",
     )

@@ -12,7 +12,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
-import lake.lazy_imports.pyarrow_compute as pc
+import pyarrow.compute as pc
+
 from edgewater.limits import KIB
 from edgewater.protocol.streams import READINGS
 from edgewater.protocol.wire import Kind

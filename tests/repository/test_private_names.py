@@ -90,8 +90,6 @@ KAFKA_PYTHON_NAMES = {
 }
 """The members that the adapter uses, by class. It reaches them through objects instead of inheriting them."""
 
-PYARROW_ADAPTER = "lake/lazy_imports/deferred_pandas.py"
-
 OTHER_SLF001_EXEMPTIONS = {
     "edge_agent/functions/call_location.py",  # sys._current_frames
     "edgewater/cli/parser.py",  # argparse
@@ -172,18 +170,19 @@ def test_only_listed_files_are_exempt_from_the_lint_rule_on_private_members() ->
     assert exempt <= {KAFKA_PYTHON_ADAPTER, *OTHER_SLF001_EXEMPTIONS}
 
 
-def test_only_the_pyarrow_adapter_imports_a_private_name_and_it_still_exists() -> None:
+def test_no_module_imports_a_private_name_of_a_library() -> None:
     imported = {
         (relative(path), name)
         for path in python_files(*PACKAGES)
         for name, _ in list_imports(path)
         if is_library(name) and any(map(is_private, name.split(".")))
     }
-    assert imported == {(PYARROW_ADAPTER, "pyarrow.lib._pandas_api")}
-    assert hasattr(type(pkgutil.resolve_name("pyarrow.lib:_pandas_api")), "pd")
+    assert imported == set()
 
 
-@pytest.mark.parametrize("distribution", ["amqtt", "faust-streaming", "kafka-python", "paho-mqtt"])
+@pytest.mark.parametrize(
+    "distribution", ["amqtt", "duckdb", "faust-streaming", "kafka-python", "paho-mqtt", "uvicorn", "waitress"]
+)
 def test_version_bound_admits_the_tested_version_and_no_later_minor_version(distribution: str) -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
     groups = [project["dependencies"], *project["optional-dependencies"].values()]

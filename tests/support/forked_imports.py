@@ -5,14 +5,11 @@ import importlib
 import importlib.machinery
 import pkgutil
 
-from lake.lazy_imports.deferred_pandas import defer_pandas_import
-
-defer_pandas_import()
 for _package in ("edgewater", "edge_agent", "stream_jobs", "lake", "edgewater_server"):
     for _module in pkgutil.walk_packages(importlib.import_module(_package).__path__, f"{_package}."):
         if not _module.name.endswith("__main__"):
             importlib.import_module(_module.name)
-importlib.import_module("duckdb")
+importlib.import_module("pandas")  # pyarrow imports it when it first converts a value.
 importlib.import_module("tests.support.forked")
 # Faust takes its module's place and has no spec, which is an error for whoever asks whether it is installed.
 importlib.import_module("faust").__spec__ = importlib.machinery.ModuleSpec("faust", None)

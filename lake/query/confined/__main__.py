@@ -7,8 +7,6 @@ import signal
 import socket
 import sys
 
-from lake.lazy_imports.without_numpy import hide_numpy
-
 from . import landlock, memory_limit
 
 __all__ = ["main"]
@@ -24,7 +22,6 @@ def main() -> None:
         landlock.forbid_writes(os.environ["TMPDIR"])
 
     # Importing pyarrow starts a thread, and Landlock would not apply to a thread that exists already.
-    hide_numpy()
     from .server import QueryServer
 
     QueryServer(socket.socket(fileno=sys.stdin.fileno())).run()

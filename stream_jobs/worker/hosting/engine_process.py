@@ -28,8 +28,6 @@ from edgewater.system.service_environment import apply_log_format
 from edgewater.system.status_file import StatusFile
 from edgewater.system.stop_signals import handle_stop_signals
 from edgewater.text.escaping import log_to_stderr
-from lake.lazy_imports.deferred_pandas import defer_pandas_import
-from lake.lazy_imports.without_numpy import hide_numpy
 from lake.query.connection_cache import start_closing_idle_databases
 from stream_jobs.kafka_connection import KafkaConnection
 from stream_jobs.shared_status.settings import StatusSettings
@@ -147,8 +145,6 @@ def _main(worker_pid: int) -> int:
     log_to_stderr(logging.INFO, "%(asctime)s %(levelname)s %(name)s %(message)s")
     apply_log_format("engine")
     quiet_library_loggers()
-    hide_numpy()
-    defer_pandas_import()
     start_closing_idle_databases()
     try:
         values = json.loads(sys.stdin.readline())

@@ -77,10 +77,8 @@ def _offer_steps(
     limits: tuple[float, int],
 ) -> None:
     from edgewater.text.escaping import log_to_stderr
-    from lake.lazy_imports.deferred_pandas import defer_pandas_import
 
     log_to_stderr(logging.INFO, "%(asctime)s %(levelname)s %(name)s %(message)s")
-    defer_pandas_import()
     from stream_jobs.engine.steps.local_runner import override_keys
     from stream_jobs.jobs.loader import load_job
     from stream_jobs.jobs.step_watchdog import start_step_watchdog

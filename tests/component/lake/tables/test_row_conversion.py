@@ -213,12 +213,11 @@ def test_rows_that_could_be_misread_are_refused_with_the_remedy(rows: Any, messa
         convert_rows(rows)
 
 
-def test_conversion_imports_no_library_of_frames() -> None:
+def test_conversion_needs_no_library_of_frames() -> None:
     code = """
 import sys
-from lake.lazy_imports.deferred_pandas import defer_pandas_import
-defer_pandas_import()
+sys.modules.update(numpy=None, polars=None)  # pandas cannot be imported without numpy.
 from lake.tables.row_conversion import convert_rows
-print(convert_rows([{"a": [1]}]).num_rows, {"pandas", "polars"} & {*sys.modules})
+print(convert_rows([{"a": [1]}]).num_rows)
 """
-    assert subprocess.run([sys.executable, "-c", code], capture_output=True, check=True).stdout == b"1 set()\n"
+    assert subprocess.run([sys.executable, "-c", code], capture_output=True, check=True).stdout == b"1\n"

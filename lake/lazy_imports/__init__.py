@@ -1,1 +1,0 @@
-"""Defer the imports of large libraries, so that commands start quickly."""
