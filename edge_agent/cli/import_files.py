@@ -13,8 +13,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from edge_agent.cli.file_options import FILE_OPTIONS, add_file_options, parse_file_options
-from edge_agent.cli.import_sources import check_source_options, open_file_source, open_query
+from edge_agent.cli.import_sources import check_source_options, open_file_source
 from edge_agent.cli.import_target import DIRECTORY_DEFAULT, find_import_target, open_importer
+from edge_agent.cli.server_features import open_query
 from edgewater.errors import RejectError, SettingsError, StopError, quote_value
 from edgewater.protocol.names import check_device, describe_name_hazard, sanitize_device_name
 from edgewater.system.clock import SystemClock

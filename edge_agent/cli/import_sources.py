@@ -1,31 +1,19 @@
-"""Open the sources of rows for `edgewater import --mapping`, `--sql` and line protocol.
-
-They live in the server's packages. Like a command, they are loaded by name, because a device need not have them.
-"""
+"""Choose the source of rows for `edgewater import --mapping`, `--sql` and line protocol."""
 
 from __future__ import annotations
 
 import argparse
-import importlib
 from pathlib import Path
-from types import ModuleType
 from typing import TYPE_CHECKING
 
 from edge_agent.cli.file_options import FILE_OPTIONS
+from edge_agent.cli.server_features import open_line_protocol, open_mapped_file
 from edgewater.errors import SettingsError
-from edgewater.import_guard import import_own_package
 
 if TYPE_CHECKING:
-    from edgewater.file_formats import FileOptions, FileSource, RowSource
+    from edgewater.file_formats import FileOptions, FileSource
 
-__all__ = ["check_source_options", "open_file_source", "open_query"]
-
-_MAPPED_FILE = "stream_jobs.mappings.history.mapped_file"
-
-
-def _load(module: str) -> ModuleType:
-    import_own_package(module.partition(".")[0])
-    return importlib.import_module(module)
+__all__ = ["check_source_options", "open_file_source"]
 
 
 def check_source_options(arguments: argparse.Namespace) -> None:
@@ -50,14 +38,8 @@ def open_file_source(arguments: argparse.Namespace, path: Path, options: FileOpt
     """Return the source that reads the file, or None if it is a table. Raise StopError if it cannot be opened."""
     from edgewater.file_formats import is_line_protocol_file
 
-    source: FileSource | None = None
     if arguments.mapping:
-        source = _load(_MAPPED_FILE).open_mapped_file(path, arguments.config, arguments.mapping, arguments.topic)
-    elif is_line_protocol_file(path, options):
-        source = _load(_MAPPED_FILE).open_line_protocol(path, options.device_column)
-    return source
-
-
-def open_query(sql: str) -> RowSource:
-    source: RowSource = _load("lake.query.file_rows").QueryRows(sql)
-    return source
+        return open_mapped_file(path, arguments.config, arguments.mapping, arguments.topic)
+    if is_line_protocol_file(path, options):
+        return open_line_protocol(path, options.device_column)
+    return None

@@ -4,36 +4,29 @@ from __future__ import annotations
 
 import argparse
 import functools
-import importlib
-import importlib.util
 import logging
-import os
 import shlex
 import time
 from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
+from edge_agent.cli.server_features import find_cluster_retention, open_imported_rows
 from edge_agent.settings import AgentSettings, validate_agent_settings
-from edgewater.cli.cluster_retention import find_cluster_retention
-from edgewater.import_guard import import_own_package
 from edgewater.protocol.mqtt_url import parse_mqtt_endpoints
 from edgewater.protocol.names import sanitize_device_name
-from edgewater.server_packages import is_left_out
 from edgewater.settings.loading import load_settings
 from edgewater.system.clock import SystemClock
 from edgewater.system.status_file import read_status
 
 if TYPE_CHECKING:
     from edge_agent.file_import.imports.import_run import Importer
-    from edgewater.protocol.imported_rows import ImportedRows
 
 __all__ = ["DIRECTORY_DEFAULT", "ImportTarget", "find_import_target", "open_importer"]
 
 DIRECTORY_DEFAULT = Path("edgewater-data")
 _STATUS_MAX_AGE_S = 15.0
 """A running stack updates its status file every second, but a loaded machine may take longer."""
-_LAKE_LIBRARIES = ("pyarrow", "duckdb", "deltalake")
 
 
 class ImportTarget(NamedTuple):
@@ -95,18 +88,5 @@ def open_importer(target: ImportTarget, arguments: argparse.Namespace) -> Import
     # The progress bar already reports connection problems.
     if not logging.getLogger().isEnabledFor(logging.DEBUG):
         logging.getLogger("edgewater.agent").setLevel(logging.ERROR)
-    open_lake = functools.partial(_open_lake, target.stack)
+    open_lake = functools.partial(open_imported_rows, target.stack)
     return Importer(target.state, settings, arguments.timeout_s, SystemClock(), open_lake=open_lake)
-
-
-def _open_lake(stack: Path | None) -> ImportedRows | None:
-    """Return the imported rows of the stack's lake, or None if it is unknown or its libraries are not installed."""
-    location = os.environ.get("EDGEWATER_WORKER__LAKE", "")
-    if not (stack or location) or is_left_out("lake") or not all(map(importlib.util.find_spec, _LAKE_LIBRARIES)):
-        return None
-    # Like a command, the module is loaded by name, because a device need not have it.
-    import_own_package("lake")
-    rows: ImportedRows | None = importlib.import_module("lake.devices.import_deletion").open_imported_rows(
-        stack, location
-    )
-    return rows

@@ -62,6 +62,12 @@ ALLOWED_IMPORTERS = {
 }
 """For some libraries, the only modules that may import them."""
 
+OPTIONAL_IMPORTS = {
+    "edge_agent/cli/server_features.py": {"edgewater_server", "lake", "stream_jobs"},
+    "edgewater/file_formats/reading/optional_libraries.py": {"pyarrow", "python_calamine"},
+}
+"""The device's modules that may import, inside functions, what a device need not have."""
+
 
 @pytest.mark.parametrize("library", sorted(IMPORTERS_MAX))
 def test_library_is_imported_only_by_its_adapter_modules(library: str) -> None:
@@ -82,16 +88,18 @@ def test_library_is_imported_only_by_its_adapter_modules(library: str) -> None:
 def test_shared_package_imports_only_stdlib_msgspec_paho_and_optional_opentelemetry() -> None:
     allowed = {*sys.stdlib_module_names, "msgspec", "paho", "opentelemetry"}
     for path in python_files("edgewater"):
+        optional = OPTIONAL_IMPORTS.get(relative(path), set())
         for name, line in list_imports(path):
             inside = name == "edgewater" or name.startswith("edgewater.")
-            assert inside or name.split(".")[0] in allowed, f"{relative(path)}:{line} imports {name}"
+            assert inside or name.split(".")[0] in allowed | optional, f"{relative(path)}:{line} imports {name}"
 
 
 def test_agent_imports_only_stdlib_msgspec_paho_and_optional_waitress() -> None:
     allowed = {*sys.stdlib_module_names, "msgspec", "paho", "edge_agent", "edgewater", "waitress"}
     for path in python_files("edge_agent"):
+        optional = OPTIONAL_IMPORTS.get(relative(path), set())
         for name, line in list_imports(path):
-            assert name.split(".")[0] in allowed, f"{relative(path)}:{line} imports {name}"
+            assert name.split(".")[0] in allowed | optional, f"{relative(path)}:{line} imports {name}"
 
 
 def test_server_packages_do_not_import_the_agent() -> None:
@@ -169,6 +177,12 @@ def loaded_by(statement: str) -> set[str]:
 def test_device_modules_load_no_server_library(module: str) -> None:
     others = {"stream_jobs", "lake", "edgewater_server", "flask", "opentelemetry", "waitress"}
     assert not loaded_by(f"import {module}") & {*SERVER_LIBRARIES, *others}
+
+
+@pytest.mark.parametrize("file", OPTIONAL_IMPORTS)
+def test_optional_imports_are_not_loaded_with_their_module(file: str) -> None:
+    module = file.removesuffix(".py").replace("/", ".")
+    assert not loaded_by(f"import {module}") & OPTIONAL_IMPORTS[file]
 
 
 def test_up_itself_loads_no_server_library() -> None:

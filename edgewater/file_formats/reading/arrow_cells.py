@@ -10,10 +10,11 @@ from __future__ import annotations
 
 import csv
 import functools
-import importlib
 from array import array
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any, overload
+
+from .optional_libraries import import_arrow_for_csv
 
 __all__ = ["ArrowCells", "find_small_remainders", "integer_range", "select_cells", "split_with_arrow"]
 
@@ -26,16 +27,7 @@ _SMALL_SELECTIONS_MAX = 8
 _TYPES = {"i": "int32", "q": "int64", "d": "double"}
 _DIGITS = bytes.maketrans(b"012345678", b"999999999")
 
-
-@functools.cache
-def _import_arrow() -> Any:
-    """Return pyarrow with the submodules that are used here, or None if it is not installed."""
-    try:
-        importlib.import_module("pyarrow.compute")
-        importlib.import_module("pyarrow.csv")
-    except ImportError:
-        return None
-    return importlib.import_module("pyarrow")
+_import_arrow = functools.cache(import_arrow_for_csv)
 
 
 def split_with_arrow(

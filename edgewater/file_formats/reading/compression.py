@@ -7,7 +7,6 @@ import codecs
 import contextlib
 import functools
 import gzip
-import importlib
 import io
 import lzma
 import stat
@@ -19,7 +18,8 @@ from typing import IO, Any, NamedTuple, cast
 
 from edgewater import limits
 from edgewater.errors import StopError
-from edgewater.install_advice import advise_install
+
+from .optional_libraries import open_with_arrow
 
 __all__ = ["DAMAGED_FILE_ERRORS", "FileType", "detect_file_type", "open_decompressed", "open_text", "report_damage"]
 
@@ -127,7 +127,7 @@ def open_decompressed(path: Path, content: FileType) -> Iterator[IO[bytes]]:
                 archive = stack.enter_context(zipfile.ZipFile(path))
                 file: IO[bytes] = stack.enter_context(archive.open(content.member))
             elif content.packed:
-                opener = _OPENERS.get(content.packed) or functools.partial(_open_with_arrow, content.packed)
+                opener = _OPENERS.get(content.packed) or functools.partial(open_with_arrow, content.packed)
                 file = stack.enter_context(opener(path))
             else:
                 file = stack.enter_context(path.open("rb"))
@@ -151,17 +151,6 @@ class _PrefixReader(io.RawIOBase):
         buffer[: len(data)] = data
         self._left -= len(data)
         return len(data)
-
-
-def _open_with_arrow(packed: str, path: Path) -> Any:
-    try:
-        arrow = importlib.import_module("pyarrow")
-    except ImportError:
-        raise StopError(
-            f"file {path} is compressed with {packed}, which needs another library: {advise_install('import')}; "
-            "or unpack it first"
-        ) from None
-    return arrow.input_stream(str(path), compression=packed)
 
 
 def _handle_decode_error(error: UnicodeError) -> tuple[str, int]:

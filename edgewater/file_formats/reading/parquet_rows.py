@@ -9,7 +9,7 @@ from typing import Any
 from edgewater.errors import StopError
 from edgewater.file_formats.plan import CHUNK_ROWS
 
-from .optional_libraries import import_optional
+from .optional_libraries import import_arrow_for_parquet
 
 __all__ = ["parquet_chunks", "parquet_types"]
 
@@ -19,10 +19,9 @@ def parquet_chunks(path: Path, after_row: int = 0, size: int = CHUNK_ROWS) -> It
 
     The first `after_row` rows are skipped. Structs are flattened into one column per field, and nulls become "".
     """
-    pa = import_optional("pyarrow", path, "Parquet")
-    pq = import_optional("pyarrow.parquet", path, "Parquet")
+    pa = import_arrow_for_parquet(path)
     try:
-        with pq.ParquetFile(path) as file:
+        with pa.parquet.ParquetFile(path) as file:
             yield -1, [[name] for name in _flat_names(file.schema_arrow, pa)]
             batch_start = 0
             for batch in file.iter_batches(batch_size=size):
@@ -39,8 +38,8 @@ def parquet_chunks(path: Path, after_row: int = 0, size: int = CHUNK_ROWS) -> It
 
 def parquet_types(path: Path) -> dict[str, str]:
     """Return Arrow's name for the type of each column, in a file that `parquet_chunks` can read."""
-    pq = import_optional("pyarrow.parquet", path, "Parquet")
-    return {field.name: str(field.type) for field in pq.read_schema(path)}
+    pa = import_arrow_for_parquet(path)
+    return {field.name: str(field.type) for field in pa.parquet.read_schema(path)}
 
 
 def _flat_names(schema: Any, pa: Any) -> list[str]:

@@ -12,7 +12,7 @@ from typing import Any
 from edgewater import limits
 from edgewater.errors import StopError
 
-from .optional_libraries import import_optional
+from .optional_libraries import import_calamine
 
 __all__ = ["excel_sheets"]
 
@@ -25,7 +25,7 @@ def excel_sheets(path: Path, *, typed: bool = False) -> dict[str, Callable[[], I
 
     A sheet is held in memory while it is read, so the workbook's size is limited to WORKBOOK_BYTES_MAX.
     """
-    library = import_optional("python_calamine", path, "a spreadsheet")
+    library = import_calamine(path)
     _check_size(path)
     try:
         book = library.CalamineWorkbook.from_path(str(path))
