@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import graphlib
 import itertools
+import re
 import subprocess
 import sys
 from collections import defaultdict
@@ -24,7 +25,7 @@ IMPORTERS_MAX = {
     # The extra `ca`: the CA, and the controller's signatures and encryption.
     "cryptography": {"edgewater_server": 2},
     "deltalake": {"lake": 1},
-    "duckdb": {"lake": 1, "stream_jobs": 1},
+    "duckdb": {"lake": 4},
     # The extra `s3`.
     "obstore": {"lake": 1},
     # The extra `telemetry`: every part may have it, a device too.
@@ -48,6 +49,12 @@ ALLOWED_IMPORTERS = {
     "aiokafka": {"stream_jobs/worker/faust_source.py", "stream_jobs/kafka_client/kafka_python_internals.py"},
     "amqtt": {"edgewater_server/mqtt_broker/amqtt_adapter.py", "edgewater_server/mqtt_broker/connection.py"},
     "cryptography": {"edgewater_server/ca/x509.py", "edgewater_server/controller/signing.py"},
+    "duckdb": {
+        "lake/query/engine.py",
+        "lake/query/instance_setup.py",
+        "lake/query/sql_parser.py",
+        "lake/query/statement.py",
+    },
     "faust": {"stream_jobs/worker/faust_source.py"},
     "mode": {"stream_jobs/worker/faust_source.py"},
     "kafka": {"stream_jobs/kafka_client/kafka_python.py", "edgewater_server/log_server/codec.py"},
@@ -195,3 +202,10 @@ def test_controller_loads_no_server_library_but_cryptography() -> None:
 
 def test_lake_loads_no_mqtt_or_kafka_client() -> None:
     assert not loaded_by("import lake") & {"amqtt", "aiokafka", "faust", "kafka", "paho"}
+
+
+def test_only_the_loaders_of_users_files_change_what_an_import_finds() -> None:
+    """A hook or a placeholder also applies to the receivers, steps and functions that run in the same process."""
+    changes_imports = re.compile(r"sys\.(meta_path|path_hooks|modules\[[^]]+\] =|modules\.(setdefault|update))")
+    files = {relative(path) for path in python_files(*PACKAGES) if changes_imports.search(path.read_text("utf-8"))}
+    assert files == {"edge_agent/functions/loader.py", "stream_jobs/jobs/loader.py"}
