@@ -23,7 +23,7 @@ from tests.support.processes import Product
 from tests.support.services.servers import EmbeddedLog, EmbeddedMqtt, Services
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["AT_START", "COVERED_BY", "PointsWorld", "covered_by", "points_world"]
+__all__ = ["AT_START", "COVERED_BY", "CrashPointHarness", "covered_by", "run_crash_point_harness"]
 
 DEVICES = ["dev-0", "dev-1", "dev-2"]
 
@@ -99,7 +99,7 @@ def owner_of(point: CrashPoint) -> str:
     return room
 
 
-class PointsWorld:
+class CrashPointHarness:
     """The pipeline, and a record of which rows have already been checked."""
 
     def __init__(self, chain: Chain) -> None:
@@ -246,7 +246,7 @@ def _write(path: Path, text: str) -> None:
 
 
 @contextlib.contextmanager
-def points_world(directory: Path) -> Iterator[PointsWorld]:
+def run_crash_point_harness(directory: Path) -> Iterator[CrashPointHarness]:
     """The started chain."""
     run_dir = directory / "run"
     log = EmbeddedLog(directory / "log", run_dir, *LOG_OPTIONS)
@@ -257,8 +257,8 @@ def points_world(directory: Path) -> Iterator[PointsWorld]:
         chain = Chain(services, directory, DEVICES, options=OPTIONS, environment=environment)
         try:
             chain.start()
-            world = PointsWorld(chain)
-            until(lambda: (chain.revive(), world.look(), world.watch.rows)[2], 2 * DEADLINE_S, "the first rows")
-            yield world
+            harness = CrashPointHarness(chain)
+            until(lambda: (chain.revive(), harness.look(), harness.watch.rows)[2], 2 * DEADLINE_S, "the first rows")
+            yield harness
         finally:
             chain.stop()

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.faults.crash_scenarios import COVERED_BY, PointsWorld, covered_by, points_world
+from tests.faults.crash_scenarios import COVERED_BY, CrashPointHarness, covered_by, run_crash_point_harness
 from tests.support.faults.chaos_points import CrashPoint, crash_points, points_in
 from tests.support.processes import ROOT
 from tools.run_suites import ALL_KILLS_VARIABLE
@@ -39,9 +39,9 @@ CORE_POINTS = {
 
 
 @pytest.fixture(scope="module")
-def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[PointsWorld]:
+def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[CrashPointHarness]:
     """Start one pipeline for all crash points, and print its statistics at the end."""
-    with points_world(tmp_path_factory.mktemp("points")) as started:
+    with run_crash_point_harness(tmp_path_factory.mktemp("points")) as started:
         yield started
         watch = started.watch
     print(
@@ -58,10 +58,10 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[PointsWorld]:
         for point in HERE
     ],
 )
-def test_each_row_lands_once_after_a_kill_at_the_crash_point(point: CrashPoint, world: PointsWorld) -> None:
-    world.die_at(point)
-    world.check()
-    world.tested.append(point.name)
+def test_each_row_lands_once_after_a_kill_at_the_crash_point(point: CrashPoint, harness: CrashPointHarness) -> None:
+    harness.die_at(point)
+    harness.check()
+    harness.tested.append(point.name)
     print("count: 1 crash points tested")
 
 

@@ -13,7 +13,7 @@ from edge_agent.uplink.spool_writer import SubmittedBatch
 from edgewater.protocol import wire
 from edgewater.protocol.wire import Kind
 from tests.support.data.spooled import batch, value_of
-from tests.support.fakes.uplink_world import World
+from tests.support.fakes.uplink_harness import UplinkHarness
 
 SEEDS = 12
 STEPS = 250
@@ -22,14 +22,14 @@ DAY_S = 86_400.0
 
 @pytest.mark.parametrize("round_", range(SEEDS))
 def test_uplink_delivers_every_accepted_batch_exactly_once_under_faults(tmp_path: Path, seed: int, round_: int) -> None:
-    world = World(tmp_path, seed + round_, SpoolSettings(ledger=True, compress=False))
+    harness = UplinkHarness(tmp_path, seed + round_, SpoolSettings(ledger=True, compress=False))
     for _ in range(STEPS):
-        world.step()
-    world.finish()
-    ledger, promised = world.ledgers()
-    world.close()
-    assert promised <= set(world.bridge.accepted)
-    assert world.bridge.accepted == {place: ledger[place] for place in world.bridge.accepted}
+        harness.step()
+    harness.finish()
+    ledger, promised = harness.ledgers()
+    harness.close()
+    assert promised <= set(harness.bridge.accepted)
+    assert harness.bridge.accepted == {place: ledger[place] for place in harness.bridge.accepted}
 
 
 @pytest.mark.parametrize("round_", range(SEEDS // 2))
@@ -38,13 +38,13 @@ def test_overflowing_spool_delivers_each_batch_or_covers_it_with_one_skip_record
     tmp_path: Path, seed: int, policy: str, round_: int
 ) -> None:
     settings = SpoolSettings(bytes_max=16_000, policy=policy, ledger=True, compress=False)
-    world = World(tmp_path, seed + round_, settings)
+    harness = UplinkHarness(tmp_path, seed + round_, settings)
     for _ in range(STEPS):
-        world.step()
-    world.finish()
-    ledger, promised = world.ledgers()
-    world.close()
-    deduplicated = world.bridge.accepted
+        harness.step()
+    harness.finish()
+    ledger, promised = harness.ledgers()
+    harness.close()
+    deduplicated = harness.bridge.accepted
     assert promised <= set(deduplicated) <= set(ledger)
     for place, message in deduplicated.items():
         header = wire.parse_message_header(message)
@@ -55,29 +55,29 @@ def test_overflowing_spool_delivers_each_batch_or_covers_it_with_one_skip_record
             assert not listed or listed[place[1]] == wire.parse_message_header(ledger[place]).rows
 
 
-def _deduplicated(world: World) -> None:
+def _deduplicated(harness: UplinkHarness) -> None:
     """Let everything settle; what the device accepted is deduplicated as it was, none of it a dead letter."""
-    world.finish()
-    ledger, _ = world.ledgers()
-    world.close()
-    assert world.bridge.accepted == ledger
+    harness.finish()
+    ledger, _ = harness.ledgers()
+    harness.close()
+    assert harness.bridge.accepted == ledger
 
 
 def test_low_priority_rows_arrive_after_months_behind_a_saturated_link(tmp_path: Path, seed: int) -> None:
-    world = World(tmp_path, seed, SpoolSettings(ledger=True), faults=0.0)
-    world.device.sender.run_once([SubmittedBatch(0, batch(0.5, priority=3))])
+    harness = UplinkHarness(tmp_path, seed, SpoolSettings(ledger=True), faults=0.0)
+    harness.device.sender.run_once([SubmittedBatch(0, batch(0.5, priority=3))])
     for day in range(33):
-        world.device.sender.run_once([SubmittedBatch(0, batch(float(day), priority=0))])
-        world.kill(world.device)
-        world.clock.advance(DAY_S)
+        harness.device.sender.run_once([SubmittedBatch(0, batch(float(day), priority=0))])
+        harness.kill(harness.device)
+        harness.clock.advance(DAY_S)
         for _ in range(3):
-            world.turn(world.device)
-            world.connect(world.device)
-            world.up = [(topic, payload) for topic, payload in world.up if not _is_low(topic, payload)]
-            for action in (world.arrive_up, world.flush, world.arrive_down):
-                action(world.device)
-    assert not any(_is_low("/batch/", payload) for payload in world.bridge.accepted.values())
-    _deduplicated(world)
+            harness.turn(harness.device)
+            harness.connect(harness.device)
+            harness.up = [(topic, payload) for topic, payload in harness.up if not _is_low(topic, payload)]
+            for action in (harness.arrive_up, harness.flush, harness.arrive_down):
+                action(harness.device)
+    assert not any(_is_low("/batch/", payload) for payload in harness.bridge.accepted.values())
+    _deduplicated(harness)
 
 
 def _is_low(topic: str, payload: bytes) -> bool:
@@ -104,15 +104,15 @@ def test_simulation_fails_when_the_trim_or_stall_rule_is_broken(
     monkeypatch.setattr(SendWindow, "_acknowledge", broken)
 
     def fails(seed: int) -> bool:
-        world = World(tmp_path / str(seed), seed, SpoolSettings(ledger=True, compress=False), faults=0.6)
+        harness = UplinkHarness(tmp_path / str(seed), seed, SpoolSettings(ledger=True, compress=False), faults=0.6)
         try:
             for _ in range(STEPS):
-                world.step()
-            world.finish(500)
+                harness.step()
+            harness.finish(500)
         except AssertionError:
             return True
         finally:
-            world.close()
+            harness.close()
         return False
 
     assert any(fails(seed) for seed in range(10))

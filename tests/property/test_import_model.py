@@ -27,8 +27,8 @@ from edge_agent.file_import.imports import (
 )
 from edge_agent.file_import.imports.live_overlap import LiveComparison, LiveOverlap
 from edgewater.file_formats import Question, read_batches
-from tests.support.fakes.import_world import ImportWorld, MemoryImportWorld, Row
-from tests.support.fakes.replay_world import Died
+from tests.support.fakes.import_harness import ImportHarness, MemoryImportHarness, Row
+from tests.support.fakes.replay_harness import Died
 
 START_US = 1_773_446_400_000_000
 """2026-03-14 00:00 UTC."""
@@ -90,8 +90,8 @@ class Model:
 
 
 class Scenario:
-    def __init__(self, world: ImportWorld, generator: random.Random, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.world, self.random, self.model = world, generator, Model()
+    def __init__(self, harness: ImportHarness, generator: random.Random, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.harness, self.random, self.model = harness, generator, Model()
         self.files: dict[Path, File] = {}
         self.done: Counter[str] = Counter()
         self._passes = 0
@@ -111,7 +111,10 @@ class Scenario:
         """Run a command again until it is not killed."""
         while True:
             self._passes = self.random.choice([0, 0, *range(1, 8)])
-            self.world.die_at, self.world.die_after = self.random.choice([0, 0, 0, 1, 2]), self.random.random() < 0.5
+            self.harness.die_at, self.harness.die_after = (
+                self.random.choice([0, 0, 0, 1, 2]),
+                self.random.random() < 0.5,
+            )
             try:
                 return command()
             except Died:
@@ -127,20 +130,20 @@ class Scenario:
         )
 
     def _find_import(self, path: Path) -> tuple[int, bool]:
-        (entry,) = (e for e in self.world.list_imports() if e.path == str(path) and e.state == "imported")
+        (entry,) = (e for e in self.harness.list_imports() if e.path == str(path) and e.state == "imported")
         return entry.id, entry.has_gaps
 
     def _import(self, file: File, must_ask: bool) -> None:
         def run(overlap: str) -> object:
             options = {"device_column": "unit", "timezone": file.zone, "accept": ("same-time",)}
-            return self._survive(lambda: self.world.run_import(file.path, overlap, "", **options))
+            return self._survive(lambda: self.harness.run_import(file.path, overlap, "", **options))
 
         self.files[file.path] = file
         file.write()
-        before = self.world.rows() if must_ask and self.random.random() < 0.3 else None
+        before = self.harness.rows() if must_ask and self.random.random() < 0.3 else None
         assert isinstance(run(""), Question) == must_ask
         if must_ask:
-            assert before is None or self.world.rows() == before
+            assert before is None or self.harness.rows() == before
             assert not isinstance(run("replace"), Question)
             self.done["replace"] += 1
 
@@ -149,7 +152,7 @@ class Scenario:
         self.random.choice([self.random.shuffle, list.reverse, len])(lines)
         # The last line is unique, so that no file is the beginning of another.
         last = ("c", len(self.files), "idle", "1.25")
-        file = File(self.world.directory / f"{len(self.files)}.csv", (*lines, last))
+        file = File(self.harness.directory / f"{len(self.files)}.csv", (*lines, last))
         self._import(file, self.model.add(file.path, file.rows()))
 
     def import_undone(self) -> None:
@@ -166,7 +169,7 @@ class Scenario:
                 self._import(file, True)
 
     def grow_log(self) -> None:
-        path = self.world.directory / "log.csv"
+        path = self.harness.directory / "log.csv"
         old = self.files.get(path, File(path, ()))
         if len(old.lines) > 80:
             return
@@ -181,12 +184,12 @@ class Scenario:
 
     def send_live(self) -> None:
         rows = File(Path(), self._draw_lines(self.random.randrange(2, 10), self.random.randrange(2, 8), True)).rows()
-        self.world.send_live(*rows.elements())
+        self.harness.send_live(*rows.elements())
         self.model.live += rows
 
     def delete_live_and_import_again(self) -> None:
         device = self.random.choice("ab")
-        self.world.delete_live(device)
+        self.harness.delete_live(device)
         self.model.live = Counter(row for row in self.model.live.elements() if row[0] != device)
         for path in sorted(self.model.contents):
             if self.model.skipped[path] - self.model.live:
@@ -198,7 +201,7 @@ class Scenario:
             import_id, _ = self._find_import(path)
             del self.model.contents[path]
             for _ in range(self.random.choice([1, 1, 2])):
-                self._survive(lambda: self.world.undo(import_id))
+                self._survive(lambda: self.harness.undo(import_id))
             self.done["undo"] += 1
 
     def run(self, steps: int) -> None:
@@ -208,25 +211,25 @@ class Scenario:
         for _ in range(steps):
             self.random.choices(actions, [4, 1, 1, 4, 3, 1, 1])[0]()
             if self.random.random() < 0.5:
-                assert self.world.rows() == +self.model.lake()
-        assert self.world.rows() == +self.model.lake()
+                assert self.harness.rows() == +self.model.lake()
+        assert self.harness.rows() == +self.model.lake()
         while self.model.contents:
             self.undo()
-        assert self.world.rows() == self.model.live
+        assert self.harness.rows() == self.model.live
 
 
 @pytest.mark.parametrize(
-    ("world", "steps"),
+    ("harness", "steps"),
     [
-        (MemoryImportWorld, 8),
-        pytest.param(MemoryImportWorld, 82, marks=pytest.mark.extended),
-        pytest.param(ImportWorld, 12, marks=pytest.mark.extended),
+        (MemoryImportHarness, 8),
+        pytest.param(MemoryImportHarness, 82, marks=pytest.mark.extended),
+        pytest.param(ImportHarness, 12, marks=pytest.mark.extended),
     ],
 )
 def test_lake_holds_the_union_of_the_imports_that_were_not_undone(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int, world: type[ImportWorld], steps: int
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int, harness: type[ImportHarness], steps: int
 ) -> None:
-    scenario = Scenario(world(tmp_path), random.Random(seed), monkeypatch)
+    scenario = Scenario(harness(tmp_path), random.Random(seed), monkeypatch)
     scenario.run(steps)
     assert steps < 50 or min(scenario.done[kind] for kind in ("kill", "replace", "undo")) > 3
 
@@ -243,18 +246,18 @@ COLUMNS = {
 }
 
 
-def grow_file_beyond_its_guesses(world: ImportWorld, generator: random.Random, guesses: list[str]) -> None:
+def grow_file_beyond_its_guesses(harness: ImportHarness, generator: random.Random, guesses: list[str]) -> None:
     """Import a file as it grows and gets a second table, always giving the first answer about earlier imports."""
-    path = world.directory / "log.csv"
+    path = harness.directory / "log.csv"
     names = [f"x{index}" for index in range(len(guesses))]
     lines = [";".join(["time", "level", *names])]
     expected: Counter[Row] = Counter()
 
     def run_import(**options: str) -> None:
         path.write_text("\n".join(lines) + generator.choice(["\n", ""]), "cp1252")
-        if isinstance(question := world.run_import(path, **options), Question):
+        if isinstance(question := harness.run_import(path, **options), Question):
             assert question.answers[0].value == "replace", question.text()
-            world.run_import(path, "replace", **options)
+            harness.run_import(path, "replace", **options)
 
     for stage, count in ((0, generator.randint(2, 4)), (1, generator.randint(5, 7)), (1, generator.randint(1, 3))):
         for _ in range(count):
@@ -265,13 +268,13 @@ def grow_file_beyond_its_guesses(world: ImportWorld, generator: random.Random, g
             for name, (_, value) in zip(["level", *names], cells, strict=True):
                 expected["pump", name, START_US + minute * 60_000_000, value] += value is not None
         run_import()
-    assert world.rows() == +expected, guesses
+    assert harness.rows() == +expected, guesses
     lines += ["time;volts", "14.03.2026 00:01;230", "14.03.2026 00:02;230"]
     expected.update(("pump", "volts", START_US + minute * 60_000_000, 230) for minute in (1, 2))
     for header_line in generator.sample([1, len(lines) - 2], 2):
         run_import(header_line=str(header_line))
-        assert {name for _, name, *_ in expected - world.rows()} <= {"volts"}, "the first table stays"
-    assert (world.rows(), world.dead_letters()) == (+expected, {}), guesses
+        assert {name for _, name, *_ in expected - harness.rows()} <= {"volts"}, "the first table stays"
+    assert (harness.rows(), harness.dead_letters()) == (+expected, {}), guesses
 
 
 @pytest.mark.parametrize("guess", COLUMNS)
@@ -280,7 +283,7 @@ def test_grown_file_ends_with_its_true_values_whatever_was_guessed_at_first(
 ) -> None:
     generator = random.Random(f"{seed} {guess}")
     others = generator.sample([*COLUMNS], generator.randrange(3))
-    grow_file_beyond_its_guesses(MemoryImportWorld(tmp_path), generator, [guess, *others])
+    grow_file_beyond_its_guesses(MemoryImportHarness(tmp_path), generator, [guess, *others])
 
 
 @pytest.mark.parametrize(
@@ -301,7 +304,7 @@ def test_grown_file_scenario_notices_sabotage(
 ) -> None:
     monkeypatch.setattr(owner, name, replacement)
     with pytest.raises(AssertionError):
-        grow_file_beyond_its_guesses(MemoryImportWorld(tmp_path), random.Random(0), ["decimal comma", "unit"])
+        grow_file_beyond_its_guesses(MemoryImportHarness(tmp_path), random.Random(0), ["decimal comma", "unit"])
 
 
 @pytest.mark.parametrize(("name", "result"), [("skip_live_rows", LiveOverlap()), ("has_lost_rows", False)])
@@ -310,4 +313,4 @@ def test_model_notices_sabotage_of_the_comparison_with_live_readings(
 ) -> None:
     monkeypatch.setattr(LiveComparison, name, lambda *_: result)
     with pytest.raises(AssertionError):
-        Scenario(MemoryImportWorld(tmp_path), random.Random(0), monkeypatch).run(30)
+        Scenario(MemoryImportHarness(tmp_path), random.Random(0), monkeypatch).run(30)

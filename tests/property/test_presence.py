@@ -20,7 +20,7 @@ from edgewater_server.status.report import build_status_report
 from stream_jobs.presence import tracker
 from stream_jobs.presence.expectations import Expectations
 from tests.simulation.lake_transaction.sabotages import Edit, edited
-from tests.support.fakes.presence_world import PresenceWorld
+from tests.support.fakes.presence_harness import PresenceHarness
 
 EVENTS = ("kill", "reboot", "move", "move", "import", "excuse")
 ROUNDS = 10
@@ -50,39 +50,39 @@ def change_device(device: Device, rng: random.Random) -> None:
         device.dropped += rng.randrange(2)
 
 
-def send(world: PresenceWorld, fleet: Fleet) -> None:
+def send(harness: PresenceHarness, fleet: Fleet) -> None:
     for _ in range(ROUNDS):
         for name, device in fleet.items():
             if device.sends and device.is_agent:
                 report = make_report(
-                    time_us=world.now_us,
+                    time_us=harness.now_us,
                     backlog_batches=device.backlog,
                     backlog_bytes=100 * device.backlog,
                     rows_dropped=device.dropped,
                     problem=device.problem,
                     stuck_call=device.stuck_call,
                 )
-                world.get_bridge(name).record_report(name, world.now_us, report)
+                harness.get_bridge(name).record_report(name, harness.now_us, report)
             elif device.sends:
-                world.services["mapping"].tracker.record_batch(name, world.now_us, 1, 1)
-        world.run(10)
+                harness.services["mapping"].tracker.record_batch(name, harness.now_us, 1, 1)
+        harness.run(10)
 
 
-def apply_event(event: str, world: PresenceWorld, fleet: Fleet, rng: random.Random) -> None:
+def apply_event(event: str, harness: PresenceHarness, fleet: Fleet, rng: random.Random) -> None:
     some = rng.sample(sorted(fleet), len(fleet) // 3)
     if event in ("kill", "reboot"):
-        world.restart(is_reboot=event == "reboot")
+        harness.restart(is_reboot=event == "reboot")
     elif event == "move":
         split = rng.randrange(257)
-        world.shards = {"bridge-1": frozenset(range(split)), "bridge-2": frozenset(range(split, 256))}
+        harness.shards = {"bridge-1": frozenset(range(split)), "bridge-2": frozenset(range(split, 256))}
     elif event == "import":
         for name in some:
-            world.get_bridge(name).record_indirect_rows(name, world.now_us, 5)
+            harness.get_bridge(name).record_indirect_rows(name, harness.now_us, 5)
     else:
         for name in some:
             fleet[name].expected = not fleet[name].expected
-        world.expect(Expectations(expected={name: device.expected for name, device in fleet.items()}))
-    world.run(2)
+        harness.expect(Expectations(expected={name: device.expected for name, device in fleet.items()}))
+    harness.run(2)
 
 
 def list_silent(fleet: Fleet) -> dict[str, bool]:
@@ -133,15 +133,15 @@ def check_console(directory: Path, fleet: Fleet) -> None:
 def run_model(directory: Path, monkeypatch: pytest.MonkeyPatch, mode: str, seed: int, size: int = 48) -> None:
     rng = random.Random(seed)
     monkeypatch.setattr(tracker, "SHOWN_MAX", min(tracker.SHOWN_MAX, size // 10))
-    world = PresenceWorld(directory, monkeypatch, is_cluster=mode == "cluster")
+    harness = PresenceHarness(directory, monkeypatch, is_cluster=mode == "cluster")
     fleet = {f"d{number}": Device(is_agent=rng.random() < 0.7) for number in range(size)}
-    send(world, fleet)
+    send(harness, fleet)
     for event in rng.sample(EVENTS, len(EVENTS)):
-        apply_event(event, world, fleet, rng)
+        apply_event(event, harness, fleet, rng)
         check_status(directory, fleet)
         for name in rng.sample(sorted(fleet), size // 2):
             change_device(fleet[name], rng)
-        send(world, fleet)
+        send(harness, fleet)
         check_status(directory, fleet)
     check_console(directory, fleet)
 

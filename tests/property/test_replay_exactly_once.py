@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from edge_agent.file_import import dispatcher
 from edge_agent.file_import.replay import replay_backlog, replay_run
-from tests.support.fakes.replay_world import Died, Reading, Site
+from tests.support.fakes.replay_harness import Died, Reading, Site
 
 ROWS = st.lists(
     st.one_of(

@@ -20,7 +20,7 @@ from edgewater.protocol import columns, wire
 from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.system.clock import Clock
 from tests.support.data.spooled import open_spool
-from tests.support.fakes.uplink_world import Device, World
+from tests.support.fakes.uplink_harness import Device, UplinkHarness
 from tests.support.faults.unset_clock import fates
 
 STEPS = 250
@@ -34,8 +34,8 @@ YEAR_S = 365 * DAY_S
 class Clocks:
     """A machine whose clock with every boot is wrong again, until its time service has set it."""
 
-    def __init__(self, world: ClockWorld) -> None:
-        self._world = world
+    def __init__(self, harness: ClockHarness) -> None:
+        self._harness = harness
         self._boots = 0
         self.reboot()
 
@@ -44,20 +44,20 @@ class Clocks:
         self._boots += 1
         self.boot = f"b{self._boots}"
         self.synchronised = False
-        self._began_us = self._world.clock.time_us()
-        self.off_us = -self._world.random.randrange(2_000_000, 10**15)
+        self._began_us = self._harness.clock.time_us()
+        self.off_us = -self._harness.random.randrange(2_000_000, 10**15)
 
     def time_us(self) -> int:
-        return self._world.clock.time_us() + self.off_us
+        return self._harness.clock.time_us() + self.off_us
 
     def monotonic_s(self) -> float:
-        return self._world.clock.monotonic_s()
+        return self._harness.clock.monotonic_s()
 
     def since_boot_us(self) -> int:
-        return self._world.clock.time_us() - self._began_us
+        return self._harness.clock.time_us() - self._began_us
 
     def offset_us(self) -> int:
-        return self._began_us + self.off_us + self._world.random.randrange(-JITTER_US, JITTER_US)
+        return self._began_us + self.off_us + self._harness.random.randrange(-JITTER_US, JITTER_US)
 
     def evidence(self, *, stepped: bool = False) -> ClockEvidence:
         return ClockEvidence(service=True, synchronised=self.synchronised, stepped=stepped)
@@ -67,8 +67,8 @@ class Clocks:
         self.synchronised, self.off_us = True, 0
 
 
-class ClockWorld(World):
-    """The uplink's world with such a machine, and functions that hold their rows back for a while."""
+class ClockHarness(UplinkHarness):
+    """The uplink's harness with such a machine, and functions that hold their rows back for a while."""
 
     def __init__(self, directory: Path, seed: int) -> None:
         self._clocks: Clocks | None = None
@@ -77,7 +77,7 @@ class ClockWorld(World):
 
     @property
     def clocks(self) -> Clocks:
-        """Made when it is first asked for, since the device opens its spool while the world is made."""
+        """Made when it is first asked for, since the device opens its spool while the harness is made."""
         if self._clocks is None:
             self.clock.jump((EARLIEST_US - self.clock.time_us()) / 1e6 + YEAR_S)
             self._clocks = Clocks(self)
@@ -138,8 +138,8 @@ class ClockWorld(World):
         device.open()
 
 
-def _fates(world: ClockWorld, known_boot: str = "") -> Counter[str]:
-    return fates(world.bridge.accepted.values(), 2 * JITTER_US, known_boot)
+def _fates(harness: ClockHarness, known_boot: str = "") -> Counter[str]:
+    return fates(harness.bridge.accepted.values(), 2 * JITTER_US, known_boot)
 
 
 @pytest.mark.parametrize("number", range(6))
@@ -147,120 +147,120 @@ def test_each_row_arrives_once_with_a_correct_or_flagged_timestamp_under_faults(
     tmp_path: Path, seed: int, number: int
 ) -> None:
     """Flagged rows must also get a correction if the clock was set later in the same boot."""
-    world = ClockWorld(tmp_path, seed + number)
+    harness = ClockHarness(tmp_path, seed + number)
     for _ in range(STEPS):
-        world.step()
-    world.clocks.set()
-    world.finish()
-    ledger, promised = world.ledgers()
-    assert {place: ledger[place] for place in promised} == world.bridge.accepted
-    assert _fates(world, world.clocks.boot).total()
-    world.close()
+        harness.step()
+    harness.clocks.set()
+    harness.finish()
+    ledger, promised = harness.ledgers()
+    assert {place: ledger[place] for place in promised} == harness.bridge.accepted
+    assert _fates(harness, harness.clocks.boot).total()
+    harness.close()
 
 
-def _world(tmp_path: Path, seed: int) -> ClockWorld:
+def _harness(tmp_path: Path, seed: int) -> ClockHarness:
     """A device that has measured twice with a wrong clock, and a bridge that answers."""
-    world = ClockWorld(tmp_path, seed)
-    world.faults = 0.0
+    harness = ClockHarness(tmp_path, seed)
+    harness.faults = 0.0
     for _ in range(2):
-        world.append(world.device)
-    world.hand_over(world.device)
-    return world
+        harness.append(harness.device)
+    harness.hand_over(harness.device)
+    return harness
 
 
-def _go_on(world: ClockWorld, seconds: float) -> None:
+def _go_on(harness: ClockHarness, seconds: float) -> None:
     for _ in range(round(seconds / 0.1)):
-        for action in (world.turn, world.connect, world.arrive_up, world.flush, world.arrive_down):
-            action(world.device)
-        world.clock.advance(0.1)
+        for action in (harness.turn, harness.connect, harness.arrive_up, harness.flush, harness.arrive_down):
+            action(harness.device)
+        harness.clock.advance(0.1)
 
 
 def test_rows_are_held_and_sent_with_correct_times_if_the_clock_is_set_in_time(tmp_path: Path, seed: int) -> None:
-    world = _world(tmp_path, seed)
-    _go_on(world, WAIT_S - 1)
-    assert not world.bridge.accepted
-    assert "is not set" in world.device.sender.status.last_error
-    world.clocks.set()
-    world.finish()
-    assert set(_fates(world)) == {"right"}
-    assert world.device.sender.status.last_error == ""
-    world.close()
+    harness = _harness(tmp_path, seed)
+    _go_on(harness, WAIT_S - 1)
+    assert not harness.bridge.accepted
+    assert "is not set" in harness.device.sender.status.last_error
+    harness.clocks.set()
+    harness.finish()
+    assert set(_fates(harness)) == {"right"}
+    assert harness.device.sender.status.last_error == ""
+    harness.close()
 
 
 def test_rows_are_sent_flagged_after_the_clock_wait_and_corrected_later(tmp_path: Path, seed: int) -> None:
-    world = _world(tmp_path, seed)
-    _go_on(world, WAIT_S + 1)
-    assert set(_fates(world)) == {"marked"}
-    world.clock.advance(7200)
-    world.clocks.set()
-    world.finish()
-    assert set(_fates(world)) == {"corrected"}
-    world.close()
+    harness = _harness(tmp_path, seed)
+    _go_on(harness, WAIT_S + 1)
+    assert set(_fates(harness)) == {"marked"}
+    harness.clock.advance(7200)
+    harness.clocks.set()
+    harness.finish()
+    assert set(_fates(harness)) == {"corrected"}
+    harness.close()
 
 
 def test_reimaged_device_with_an_early_clock_is_not_mistaken_for_an_old_copy(tmp_path: Path, seed: int) -> None:
     """Until a time server answers, its clock is earlier than the last epoch that the server has forgotten."""
-    world = ClockWorld(tmp_path, seed)
-    world.faults = 0.0
-    world.clocks.set()
+    harness = ClockHarness(tmp_path, seed)
+    harness.faults = 0.0
+    harness.clocks.set()
     for _ in range(2):
-        world.append(world.device)
-        world.hand_over(world.device)
-        world.finish()
-        world.kill(world.device)
-    world.clock.advance(31 * DAY_S)
-    world.device.kill()
-    world.device.directory = tmp_path / "new"
-    world.clocks.reboot()
-    world.clocks.off_us = -90 * DAY_S * 1_000_000
-    world.device.open()
-    world.append(world.device)
-    world.hand_over(world.device)
-    _go_on(world, WAIT_S - 1)
-    world.clocks.set()
-    _go_on(world, 1)
-    world.append(world.device)
-    world.hand_over(world.device)
-    world.finish()
-    ledger, _ = world.ledgers()
-    world.close()
-    assert world.bridge.accepted == ledger
+        harness.append(harness.device)
+        harness.hand_over(harness.device)
+        harness.finish()
+        harness.kill(harness.device)
+    harness.clock.advance(31 * DAY_S)
+    harness.device.kill()
+    harness.device.directory = tmp_path / "new"
+    harness.clocks.reboot()
+    harness.clocks.off_us = -90 * DAY_S * 1_000_000
+    harness.device.open()
+    harness.append(harness.device)
+    harness.hand_over(harness.device)
+    _go_on(harness, WAIT_S - 1)
+    harness.clocks.set()
+    _go_on(harness, 1)
+    harness.append(harness.device)
+    harness.hand_over(harness.device)
+    harness.finish()
+    ledger, _ = harness.ledgers()
+    harness.close()
+    assert harness.bridge.accepted == ledger
 
 
 def test_rows_stay_flagged_if_the_device_reboots_before_its_clock_is_set(tmp_path: Path, seed: int) -> None:
-    world = _world(tmp_path, seed)
-    boot = world.clocks.boot
-    world.reboot(world.device)
-    world.clocks.set()
-    world.device.kill()
-    world.device.open()
-    world.append(world.device)
-    world.hand_over(world.device)
-    world.finish()
-    assert set(_fates(world)) == {"right", "marked"}
-    sent = [wire.decode_header(payload) for payload in world.bridge.accepted.values()]
+    harness = _harness(tmp_path, seed)
+    boot = harness.clocks.boot
+    harness.reboot(harness.device)
+    harness.clocks.set()
+    harness.device.kill()
+    harness.device.open()
+    harness.append(harness.device)
+    harness.hand_over(harness.device)
+    harness.finish()
+    assert set(_fates(harness)) == {"right", "marked"}
+    sent = [wire.decode_header(payload) for payload in harness.bridge.accepted.values()]
     found = {
         row.get("unset_clock") for head, body in sent for row in decode_rows(wire.batch_body(head, body), head.rows)
     }
     assert {None if mark is None else mark.partition("/")[0] for mark in found} == {None, boot}
-    world.close()
+    harness.close()
 
 
 def test_clock_correction_is_inactive_when_the_clock_is_set_or_the_wait_is_zero(tmp_path: Path, seed: int) -> None:
-    world = ClockWorld(tmp_path, seed)
-    spool = world.device.spool
-    assert create_clock_corrector(spool, world.clocks, 0) is None
-    world.faults = 0.0
-    world.clocks.set()
-    world.finish()
-    assert world.device.sender.clock_corrector is not None
-    world.clock.advance(601)
-    world.turn(world.device)
-    assert world.device.sender.clock_corrector is None
-    assert create_clock_corrector(spool, world.clocks, WAIT_S) is None
-    world.clocks.synchronised = False  # the service has lost its servers since: a clock that was set goes on
-    assert create_clock_corrector(spool, world.clocks, WAIT_S) is None
-    world.close()
+    harness = ClockHarness(tmp_path, seed)
+    spool = harness.device.spool
+    assert create_clock_corrector(spool, harness.clocks, 0) is None
+    harness.faults = 0.0
+    harness.clocks.set()
+    harness.finish()
+    assert harness.device.sender.clock_corrector is not None
+    harness.clock.advance(601)
+    harness.turn(harness.device)
+    assert harness.device.sender.clock_corrector is None
+    assert create_clock_corrector(spool, harness.clocks, WAIT_S) is None
+    harness.clocks.synchronised = False  # the service has lost its servers since: a clock that was set goes on
+    assert create_clock_corrector(spool, harness.clocks, WAIT_S) is None
+    harness.close()
 
 
 def test_held_rows_are_sent_flagged_by_a_sender_without_clock_correction(tmp_path: Path) -> None:

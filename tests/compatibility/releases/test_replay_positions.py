@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.compatibility.releases.samples import releases_with, unpacked
-from tests.support.fakes.replay_world import Site
+from tests.support.fakes.replay_harness import Site
 
 
 @pytest.mark.parametrize("release", releases_with("replay.tar.xz"), ids=lambda release: release.name)

@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 from stream_jobs.jobs.loader import load_job
-from tests.support.data.keyed_steps import StepWorld, catch_up
+from tests.support.data.keyed_steps import StepHarness, catch_up
 from tests.support.services.released import released_environment, released_program
 
 JOB = """
@@ -68,22 +68,24 @@ def run_release(folder: Path) -> str:
 
 def test_states_of_the_release_continue_and_the_release_stops_at_a_counter(tmp_path: Path) -> None:
     (tmp_path / "old.py").write_text(JOB)
-    world = StepWorld(tmp_path / "lake", now=10)
-    with world.lake:
-        world.send(1, 2, name="t")
+    harness = StepHarness(tmp_path / "lake", now=10)
+    with harness.lake:
+        harness.send(1, 2, name="t")
         assert run_release(tmp_path) == ""
 
         # These steps fail if they get a row of the release again.
         guarded = JOB.replace("(row, state):\n", '(row, state):\n    assert row["name"] == "u"\n')
         (tmp_path / "new.py").write_text(guarded)
-        world.send(3, name="u")
-        engine = world.start(load_job(tmp_path / "new.py"))
+        harness.send(3, name="u")
+        engine = harness.start(load_job(tmp_path / "new.py"))
         catch_up(engine)
         engine.close()
         assert engine.fields()["failing"] == []
-        newest = [world.column(f"SELECT seen FROM {table} ORDER BY ts")[-1] for table in ("plain", "counted", "coded")]
+        newest = [
+            harness.column(f"SELECT seen FROM {table} ORDER BY ts")[-1] for table in ("plain", "counted", "coded")
+        ]
         assert newest == ["3 01 [1.0, {7: b'x'}] 900", "Counter({'t': 2, 'u': 1})", "ttu"]
 
-        world.send(4, name="u")
+        harness.send(4, name="u")
         assert run_release(tmp_path).startswith("step counted has stored its state in another form")
-        assert world.column("SELECT count(*) FROM counted") == [3]
+        assert harness.column("SELECT count(*) FROM counted") == [3]

@@ -21,7 +21,7 @@ from stream_jobs.engine.steps import feeding, step_share
 from stream_jobs.engine.steps.step_engine import StepEngine
 from tests.support.data.keyed_steps import (
     FIRST,
-    StepWorld,
+    StepHarness,
     catch_up,
     expected,
     made_job,
@@ -121,7 +121,7 @@ def loop_over(rows: list[dict[str, Any]], key: tuple[str, ...], watermark: datet
 def test_sessions_match_a_loop_despite_deletes_power_losses_kills_and_rebalances(
     tmp_path: Path, seed: int, case: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    chance, world = random.Random(f"{seed} {case}"), StepWorld(tmp_path)
+    chance, harness = random.Random(f"{seed} {case}"), StepHarness(tmp_path)
     key, job = [("device", "name"), ("name",)][case % 2], Job("sessions")
     job.sql("positive", "SELECT * FROM readings WHERE value > 0")
     job.step(
@@ -133,26 +133,26 @@ def test_sessions_match_a_loop_despite_deletes_power_losses_kills_and_rebalances
     now, owned = 0, [range(SLOTS), range(0)]
 
     def start(slots: range) -> StepEngine:
-        engine = world.start(job, watermark=lambda _: FIRST + timedelta(minutes=now))
+        engine = harness.start(job, watermark=lambda _: FIRST + timedelta(minutes=now))
         engine.slots = slots
         return engine
 
-    world.send(0)
+    harness.send(0)
     engines = [*map(start, owned)]
     for _ in range(25):
         now += (minutes := chance.choice([0, 0, 1, 3, 10]))
-        world.clock.advance(60 * minutes)
+        harness.clock.advance(60 * minutes)
         times = [now - chance.choice([0, 0, 0, 0, 1, 5, 30]) for _ in range(chance.randint(1, 3))]
         values = {"device": chance.choice("abc"), "name": chance.choice("tu"), "value": chance.choice([1.0, 2.0, 13.0])}
-        chance.choice([world.hold, world.hold, world.commit])(world.make_rows(*times, **values))
+        chance.choice([harness.hold, harness.hold, harness.commit])(harness.make_rows(*times, **values))
         for engine in engines:
             for _ in range(chance.choice([0, 1, 1, 3])):
                 engine.step()
         event = chance.random()
         if event < 0.15:
-            world.delete(f"seq % 7 = {chance.randrange(7)}")
+            harness.delete(f"seq % 7 = {chance.randrange(7)}")
         elif event < 0.3:
-            world.lose_held_rows()
+            harness.lose_held_rows()
         elif event < 0.4:
             border = chance.randrange(SLOTS)
             engines[0].slots, engines[1].slots = owned = [range(border), range(border, SLOTS)]
@@ -160,8 +160,8 @@ def test_sessions_match_a_loop_despite_deletes_power_losses_kills_and_rebalances
             engines = [*map(start, owned)]
     for engine in engines * 2:
         catch_up(engine)
-    rows = world.lake.snapshot().query("FROM readings").dicts()
-    found = sorted(world.query("SELECT row_ts, n, sum FROM sessions"))
+    rows = harness.lake.snapshot().query("FROM readings").dicts()
+    found = sorted(harness.query("SELECT row_ts, n, sum FROM sessions"))
     assert found == loop_over(rows, key, FIRST + timedelta(minutes=now))
-    letters = sorted(world.query("SELECT row_ts, device, seq FROM dead_letters"))
+    letters = sorted(harness.query("SELECT row_ts, device, seq FROM dead_letters"))
     assert letters == sorted((row["ts"], row["device"], row["seq"]) for row in rows if row["value"] == 13)

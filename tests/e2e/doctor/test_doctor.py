@@ -18,7 +18,7 @@ def test_doctor_fails_an_open_deployment_and_passes_a_secured_one(tmp_path: Path
     requires("mosquitto")
     requires("own-network")
     done = subprocess.run(
-        [*own_network(), sys.executable, "-m", "tests.support.services.guarded_world", tmp_path],
+        [*own_network(), sys.executable, "-m", "tests.support.services.audited_deployments", tmp_path],
         cwd=ROOT, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=4 * DEADLINE_S, check=False,
     )  # fmt: skip
     assert done.returncode == 0, done.stderr

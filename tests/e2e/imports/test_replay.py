@@ -22,7 +22,7 @@ from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.protocol.wire import decode_header
 from stream_jobs.kafka_client import LogClient
 from tests.support.fakes.acknowledger import Acknowledger
-from tests.support.fakes.replay_world import Reading, columns_of, readings_of
+from tests.support.fakes.replay_harness import Reading, columns_of, readings_of
 from tests.support.ports import free_port
 from tests.support.processes import ROOT, Product, edgewater
 from tests.support.services.servers import Services

@@ -34,7 +34,7 @@ def _small_and_fast(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bytecode, "compile_modules", lambda folder: compileall.compile_dir(folder, quiet=2))
 
 
-class World:
+class DeploymentWorkload:
     def __init__(self) -> None:
         self.files = ReleaseServer()
         self.passed = self.desired = 0
@@ -89,21 +89,21 @@ class World:
 
 
 def cut_power(disks: Path, seed: int, every: int, ignore: Callable[[Call], bool] = lambda _: False) -> int:
-    world, generator, root = World(), random.Random(seed), disks / "device"
+    workload, generator, root = DeploymentWorkload(), random.Random(seed), disks / "device"
     root.mkdir(parents=True)
     cuts: list[tuple[Call, int, int]] = []
 
     def cut(call: Call) -> None:
         if call.operation != "open" and generator.randrange(every) == 0:
             disk.cut(disks / str(len(cuts)), generator)
-            cuts.append((call, world.passed, world.desired))
+            cuts.append((call, workload.passed, workload.desired))
 
     with PowerDisk(root, ignore) as disk, watched(root, disk.hook):
         disk.before = cut
-        world.play(root / "deployments")
+        workload.play(root / "deployments")
     for number, (call, passed, desired) in enumerate(cuts):
         try:
-            world.check_restart(disks / str(number) / "deployments", passed, desired)
+            workload.check_restart(disks / str(number) / "deployments", passed, desired)
         except AssertionError as error:
             raise AssertionError(f"power lost before {call}, on the way from {passed} to {desired}") from error
         shutil.rmtree(disks / str(number))
@@ -135,7 +135,7 @@ def test_device_converges_whichever_call_finds_the_disk_full(disks: Path) -> Non
             return True
 
         with watched(disks, fail_once):
-            World().play(disks / "deployments")
+            DeploymentWorkload().play(disks / "deployments")
         shutil.rmtree(disks / "deployments")
         if next(calls) <= failing:
             break

@@ -26,9 +26,9 @@ from tests.support.faults.failing_run import Tally, check_text, fail_each_call, 
 from tests.support.faults.power_run import Violation
 
 from .failing_storage import VERBS, FailingStorage
-from .lake_world import LakeWorld
-from .log_world import LogWorld
-from .spool_world import SpoolWorld
+from .lake_workload import LakeWorkload
+from .log_workload import LogWorkload
+from .spool_workload import SpoolWorkload
 
 T = TypeVar("T")
 _STEPLESS = r"^\w+ing .* failed: |^cannot make a lake in "
@@ -45,7 +45,7 @@ def _say(what: str, tally: Tally) -> None:
 @pytest.mark.extended
 @pytest.mark.parametrize(("number", "once"), HOW)
 def test_spool_loses_nothing_when_any_disk_call_fails(disks: Path, number: int, *, once: bool) -> None:
-    tally = fail_each_call(SpoolWorld, 1, disks, number=number, once=once, steps=12, errors=(EdgewaterError,))
+    tally = fail_each_call(SpoolWorkload, 1, disks, number=number, once=once, steps=12, errors=(EdgewaterError,))
     _say("spool", tally)
 
 
@@ -54,7 +54,7 @@ def test_spool_loses_nothing_when_any_disk_call_fails(disks: Path, number: int, 
 def test_kafka_log_loses_nothing_when_any_disk_call_fails(disks: Path, number: int, *, once: bool) -> None:
     """The log's callers translate OSError, so this test sees the raw errors."""
     errors = (EdgewaterError, ProtocolError, OSError)
-    tally = fail_each_call(LogWorld, 36, disks, number=number, once=once, steps=16, errors=errors)
+    tally = fail_each_call(LogWorkload, 36, disks, number=number, once=once, steps=16, errors=errors)
     _say("log", tally)
 
 
@@ -62,7 +62,7 @@ def test_kafka_log_loses_nothing_when_any_disk_call_fails(disks: Path, number: i
 @pytest.mark.parametrize(("number", "once"), HOW)
 def test_lake_loses_nothing_when_any_disk_call_fails(disks: Path, number: int, *, once: bool) -> None:
     tally = fail_each_call(
-        LakeWorld, 1, disks, number=number, once=once, steps=3, errors=(EdgewaterError,), stepless=_STEPLESS
+        LakeWorkload, 1, disks, number=number, once=once, steps=3, errors=(EdgewaterError,), stepless=_STEPLESS
     )
     _say("lake", tally)
 

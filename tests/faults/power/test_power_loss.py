@@ -23,22 +23,24 @@ from lake.tables.schema import columns_from_schema
 from lake.transaction_log.records import File, TableChange
 from tests.support.faults.failing_files import Call, watched
 from tests.support.faults.power_disk import PowerDisk, mixed
-from tests.support.faults.power_run import Outcome, World, run, seeds_until_found
+from tests.support.faults.power_run import Outcome, Workload, run, seeds_until_found
 
-from .lake_world import LakeWorld
-from .log_world import LogWorld
-from .spool_world import SpoolWorld
+from .lake_workload import LakeWorkload
+from .log_workload import LogWorkload
+from .spool_workload import SpoolWorkload
 
-Make = Callable[[random.Random], World]
+Make = Callable[[random.Random], Workload]
 
 _NOT_PROMISED = "commits of consumer groups may be lost with the power, and the records are read again (catalog.py)"
-_BETWEEN = "needed only where the process died between two calls and then the power went: this world dies between steps"
+_BETWEEN = (
+    "needed only where the process died between two calls and then the power went: this workload dies between steps"
+)
 HARMLESS = {
     "sqlite spool.sqlite-journal (folder)": "the journal is needed for one sector of a file that is being made",
     "sqlite offsets.sqlite-journal (file)": _NOT_PROMISED,
     "sqlite offsets.sqlite-journal (folder)": _NOT_PROMISED,
     "sqlite offsets.sqlite-wal (folder)": _NOT_PROMISED,
-    # SQLite's own guarantee: it syncs the log before a checkpoint, which some runs of these worlds come to.
+    # SQLite's own guarantee: it syncs the log before a checkpoint, which some runs of these workloads come to.
     "sqlite offsets.sqlite-wal (file)": _NOT_PROMISED,
     "edgewater_server.log_server.segment_summary:store_summary (file)": (
         "a torn seal is found by its checksum; its producers are not modelled"
@@ -49,7 +51,7 @@ HARMLESS = {
     "edgewater_server.log_server.store:LogStore.__init__ (folder)": _BETWEEN,
     "edgewater_server.log_server.store:LogStore.remove_doomed (folder)": _BETWEEN,
 }
-"""Syncs whose absence breaks no promise that these worlds can see, and why."""
+"""Syncs whose absence breaks no promise that these workloads can see, and why."""
 
 
 def _runs(make: Make, first: int, seeds: int, directory: Path, lives: int, steps: int) -> str:
@@ -61,17 +63,17 @@ def _runs(make: Make, first: int, seeds: int, directory: Path, lives: int, steps
 
 
 def test_spool_keeps_accepted_batches_after_power_loss(disks: Path, seed: int) -> None:
-    total = _runs(SpoolWorld, seed, 8, disks, 4, 25)
+    total = _runs(SpoolWorkload, seed, 8, disks, 4, 25)
     print(f"figure: spool: {total}")
 
 
 def test_kafka_log_keeps_acknowledged_records_after_power_loss(disks: Path, seed: int) -> None:
-    total = _runs(LogWorld, seed, 6, disks, 4, 40)
+    total = _runs(LogWorkload, seed, 6, disks, 4, 40)
     print(f"figure: log: {total}")
 
 
 def test_lake_keeps_committed_transactions_after_power_loss(disks: Path, seed: int) -> None:
-    total = _runs(LakeWorld, seed, 3, disks, 3, 10)
+    total = _runs(LakeWorkload, seed, 3, disks, 3, 10)
     print(f"figure: lake: {total}")
 
 
@@ -152,12 +154,12 @@ def _each_is_needed(make: Make, directory: Path, seeds: int, seeds_max: int, liv
 
 @pytest.mark.extended
 def test_spool_loses_data_if_any_sync_is_removed(disks: Path) -> None:
-    print(f"figure: spool:\n{_each_is_needed(SpoolWorld, disks, 1, 20, 4, 25)}")
+    print(f"figure: spool:\n{_each_is_needed(SpoolWorkload, disks, 1, 20, 4, 25)}")
 
 
 @pytest.mark.extended
 def test_kafka_log_loses_or_tears_data_if_any_sync_is_removed(disks: Path) -> None:
-    print(f"figure: log:\n{_each_is_needed(LogWorld, disks, 3, 60, 4, 40)}")
+    print(f"figure: log:\n{_each_is_needed(LogWorkload, disks, 3, 60, 4, 40)}")
 
 
 def test_simulated_disk_guarantees_only_synced_bytes_and_names(tmp_path: Path) -> None:
@@ -200,6 +202,6 @@ def test_simulated_torn_write_mixes_old_and_new_bytes() -> None:
 
 def test_power_loss_failure_names_the_seed_run_and_call(disks: Path) -> None:
     _, text = seeds_until_found(
-        SpoolWorld, disks, first_seed=0, seeds_max=20, lives=3, steps=10, ignore=lambda call: True
+        SpoolWorkload, disks, first_seed=0, seeds_max=20, lives=3, steps=10, ignore=lambda call: True
     )
     assert re.match(r"seed \d+, life \d+, power lost before .*accepted .* is None", text), text

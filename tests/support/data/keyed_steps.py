@@ -124,7 +124,7 @@ def expire(lake: Commits, age: timedelta) -> None:
         pass
 
 
-class StepWorld:
+class StepHarness:
     """A lake with a manual clock, in which tests send, hold and delete readings. Times are minutes after FIRST."""
 
     def __init__(self, folder: Path, now: float = 0) -> None:
@@ -197,7 +197,7 @@ class Totals:
         self.job.step(**defaults | options)(total)
 
 
-def read_status(world: StepWorld) -> TableStatus:
+def read_status(harness: StepHarness) -> TableStatus:
     """Return the status of the table of `Totals`."""
-    snapshot = world.lake.snapshot()
+    snapshot = harness.lake.snapshot()
     return read_step_status(snapshot, next(entry for entry in snapshot.catalog if entry.name == "totals"))

@@ -1,4 +1,4 @@
-"""Write small files with a reading `level`, import them into an `ImportWorld`, and read the levels back."""
+"""Write small files with a reading `level`, import them into an `ImportHarness`, and read the levels back."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any
 
 from edge_agent.file_import.imports.import_run import ImportCounts
 from edgewater.file_formats import Question
-from tests.support.fakes.import_world import ImportWorld
+from tests.support.fakes.import_harness import ImportHarness
 
 __all__ = ["MINUTE_US", "START_US", "ask", "levels", "run", "write"]
 
@@ -16,25 +16,25 @@ START_US = 1_773_475_200_000_000
 MINUTE_US = 60_000_000
 
 
-def write(world: ImportWorld, name: str, levels: dict[int, object], end: str = "\n") -> Path:
+def write(harness: ImportHarness, name: str, levels: dict[int, object], end: str = "\n") -> Path:
     """Write a file with a level for some minutes after START_US."""
-    path = world.directory / name
+    path = harness.directory / name
     path.write_text("time,level\n" + "\n".join(f"2026-03-14 08:{at:02},{level}" for at, level in levels.items()) + end)
     return path
 
 
-def levels(world: ImportWorld) -> list[tuple[int, Any]]:
-    rows = world.rows().elements()
+def levels(harness: ImportHarness) -> list[tuple[int, Any]]:
+    rows = harness.rows().elements()
     return sorted(((ts_us - START_US) // MINUTE_US, value) for _, name, ts_us, value in rows if name == "level")
 
 
-def run(world: ImportWorld, path: Path, *arguments: Any, **options: Any) -> ImportCounts:
-    counts = world.run_import(path, *arguments, **options)
+def run(harness: ImportHarness, path: Path, *arguments: Any, **options: Any) -> ImportCounts:
+    counts = harness.run_import(path, *arguments, **options)
     assert isinstance(counts, ImportCounts), counts
     return counts
 
 
-def ask(world: ImportWorld, path: Path, **options: Any) -> tuple[str, list[str]]:
-    question = world.run_import(path, **options)
+def ask(harness: ImportHarness, path: Path, **options: Any) -> tuple[str, list[str]]:
+    question = harness.run_import(path, **options)
     assert isinstance(question, Question), question
     return question.subject, [answer.option for answer in question.answers]

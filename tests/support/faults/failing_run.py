@@ -17,7 +17,7 @@ from pathlib import Path
 
 from edgewater.cli.error_messages import explain_error
 from tests.support.faults.failing_files import Call, watched
-from tests.support.faults.power_run import Violation, World
+from tests.support.faults.power_run import Violation, Workload
 
 __all__ = ["Failing", "Tally", "check_text", "fail_each_call", "shown"]
 
@@ -56,7 +56,7 @@ class Failing:
 
 
 def fail_each_call(
-    make: Callable[[random.Random], World],
+    make: Callable[[random.Random], Workload],
     seed: int,
     directory: Path,
     *,
@@ -92,7 +92,7 @@ def fail_each_call(
 
 
 def _one(
-    make: Callable[[random.Random], World],
+    make: Callable[[random.Random], Workload],
     seed: int,
     directory: Path,
     failing: Failing,
@@ -101,7 +101,7 @@ def _one(
     stepless: str,
 ) -> Exception | None:
     """Run the component once, and return the error that it raised, if any."""
-    world = make(random.Random(seed))
+    workload = make(random.Random(seed))
     root = directory / "disk"
     root.mkdir(parents=True)
     told: Exception | None = None
@@ -112,39 +112,39 @@ def _one(
     try:
         with watched(root, failing.hook):
             try:
-                world.open(root)
+                workload.open(root)
                 for _ in range(steps):
-                    world.step()
+                    workload.step()
             except errors as error:
                 told = error
                 check(error)
             failing.healed = True
-            _check(world, root, directory / "killed")
-            if told is not None and world.is_open:
+            _check(workload, root, directory / "killed")
+            if told is not None and workload.is_open:
                 try:
                     for _ in range(STEPS_AFTER):
-                        world.step()
+                        workload.step()
                 except errors as error:
                     check(error)
-                _check(world, root, directory / "went-on")
+                _check(workload, root, directory / "went-on")
     finally:
-        world.abandon()
+        workload.abandon()
     again = directory / "again"
     shutil.copytree(root, again)
-    world.settle(again, world.promised())
+    workload.settle(again, workload.promised())
     try:
-        world.open(again)
+        workload.open(again)
         for _ in range(STEPS_AFTER):
-            world.step()
+            workload.step()
     finally:
-        world.abandon()
-    world.check(again, world.promised())
+        workload.abandon()
+    workload.check(again, workload.promised())
     return told
 
 
-def _check(world: World, root: Path, copy: Path) -> None:
+def _check(workload: Workload, root: Path, copy: Path) -> None:
     shutil.copytree(root, copy, ignore=shutil.ignore_patterns("*-shm"))
-    world.check(copy, world.promised())
+    workload.check(copy, workload.promised())
 
 
 def shown(error: Exception) -> str:

@@ -1,6 +1,6 @@
 """Run a component through repeated simulated power losses and check each recovery.
 
-A `World` drives the component and tracks what it has acknowledged. One run between two power losses is called a life.
+A `Workload` drives the component and tracks what it has acknowledged. One run between two power losses is a "life".
 Before up to CUTS_A_LIFE disk calls, chosen by the seed, a possible post-crash disk state is saved together with what
 had been acknowledged. Each saved state is then opened and checked. The next life starts from the last one, so recovery
 itself is interrupted too.
@@ -20,12 +20,12 @@ from typing import Any, Protocol
 from tests.support.faults.failing_files import Call, watched
 from tests.support.faults.power_disk import PowerDisk
 
-__all__ = ["Outcome", "Violation", "World", "run", "seeds_until_found"]
+__all__ = ["Outcome", "Violation", "Workload", "run", "seeds_until_found"]
 
 CUTS_A_LIFE = 12
 
 
-class World(Protocol):
+class Workload(Protocol):
     """A component and a model of its guarantees. Each run creates a new one."""
 
     @property
@@ -88,9 +88,9 @@ class _Cut:
 class _Life:
     """The progress of one life, and the disk states that were saved for checking."""
 
-    def __init__(self, root: Path, images: Path, world: World, generator: random.Random, disk: PowerDisk) -> None:
+    def __init__(self, root: Path, images: Path, workload: Workload, generator: random.Random, disk: PowerDisk) -> None:
         self.cuts: list[_Cut] = []
-        self._images, self._world, self._generator, self._disk = images, world, generator, disk
+        self._images, self._workload, self._generator, self._disk = images, workload, generator, disk
         self._rate = generator.choice((0.02, 0.05, 0.2))
         self._root = root
 
@@ -103,11 +103,11 @@ class _Life:
         """Save a state that a power loss could leave now."""
         target = self._images / str(len(self.cuts))
         self._disk.cut(target, self._generator)
-        self.cuts.append(_Cut(target, self._world.promised(), before))
+        self.cuts.append(_Cut(target, self._workload.promised(), before))
 
 
 def run(
-    make: Callable[[random.Random], World],
+    make: Callable[[random.Random], Workload],
     seed: int,
     directory: Path,
     *,
@@ -120,35 +120,35 @@ def run(
     `ignore` selects the syncs that are skipped.
     """
     generator = random.Random(seed)
-    world = make(generator)
+    workload = make(generator)
     outcome = Outcome()
     root = directory / "0"
     root.mkdir(parents=True)
     for number in range(lives):
         images = directory / f"{number}-cut"
         with PowerDisk(root, ignore) as disk:
-            life = _Life(root, images, world, generator, disk)
+            life = _Life(root, images, workload, generator, disk)
             disk.before = life.before
             where = f"seed {seed}, life {number}"
             try:
                 with watched(root, disk.hook):
-                    world.open(root)
+                    workload.open(root)
                     for _ in range(generator.randrange(1, steps + 1)):
-                        world.step()
+                        workload.step()
                 disk.before = lambda _: None
                 life.cut("the next step")
             except Exception as error:
                 raise Violation(f"{where}: {type(error).__name__}: {error}") from error
             finally:
-                world.abandon()
+                workload.abandon()
             outcome.add(Outcome(1, len(life.cuts), disk.calls, disk.sites))
         for cut in life.cuts:
             try:
                 copy = cut.root.with_suffix(".checked")
                 shutil.copytree(cut.root, copy)
-                world.check(copy, cut.promised)
+                workload.check(copy, cut.promised)
                 if cut is life.cuts[-1]:
-                    world.settle(copy, cut.promised)
+                    workload.settle(copy, cut.promised)
             except Exception as error:
                 raise Violation(f"{where}, power lost before {cut.before}: {type(error).__name__}: {error}") from error
         root = life.cuts[-1].root
@@ -157,7 +157,7 @@ def run(
 
 
 def seeds_until_found(
-    make: Callable[[random.Random], World],
+    make: Callable[[random.Random], Workload],
     directory: Path,
     *,
     first_seed: int,

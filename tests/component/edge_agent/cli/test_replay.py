@@ -14,7 +14,7 @@ from edge_agent.file_import.progress_bar import UNREADABLE_ROWS_PRINTED, Progres
 from edge_agent.file_import.replay.replay_speed import ReplayThrottle
 from edgewater.cli.main import main
 from edgewater.system.clock import ManualClock
-from tests.support.fakes.replay_world import Site
+from tests.support.fakes.replay_harness import Site
 
 
 @pytest.mark.parametrize(

@@ -33,7 +33,7 @@ from tests.component.edgewater_server.alarms.test_service import (
     make_no_data_evaluator,
     readings,
 )
-from tests.support.data.keyed_steps import StepWorld, table_of
+from tests.support.data.keyed_steps import StepHarness, table_of
 
 RULE = '[[alarms]]\nname = "rule"\nto = "me"\n'
 LIMIT = RULE + 'reading = "temperature"\n'
@@ -109,7 +109,7 @@ def test_each_condition_produces_the_expected_alarm_states(tmp_path, condition, 
 
 def test_uncommitted_rows_need_a_query_only_if_they_may_change_an_alarm(tmp_path) -> None:
     stack = AlarmSetup(tmp_path, LIMIT + "above = 80\n")
-    worker = StepWorld(Path(stack.lake.location))
+    worker = StepHarness(Path(stack.lake.location))
     now = datetime.now(UTC)
 
     def send(device: str, age_s: float, value: float) -> bool:

@@ -21,8 +21,8 @@ from edgewater.system.clock import ManualClock
 from edgewater_server.backup.create import back_up
 from lake.commits import Commits, open_commits
 from lake.maintenance.scheduler import Maintenance
-from tests.support.fakes.import_world import ImportWorld
-from tests.support.fakes.replay_world import Died
+from tests.support.fakes.import_harness import ImportHarness
+from tests.support.fakes.replay_harness import Died
 
 NUMBER = 987654.3125
 TEXT = "zzsecret"
@@ -45,17 +45,17 @@ def find_markers(folder: Path) -> list[str]:
     return sorted(name for name, content in contents.items() if any(marker in content for marker in MARKERS))
 
 
-def import_day(world: ImportWorld, device: str, day: int) -> None:
+def import_day(harness: ImportHarness, device: str, day: int) -> None:
     number, text = (NUMBER, TEXT) if device == "anna" else (1.5, "idle")
     lines = [f"2024-03-{day:02}T{minute // 60:02}:{minute % 60:02}:00Z,{number},{text}\n" for minute in range(900)]
-    file = world.directory.parent / f"{device}-{day}.csv"
+    file = harness.directory.parent / f"{device}-{day}.csv"
     file.write_text(f"Report on {text}\ntime,level,state\n{''.join(lines)}")
-    world.run_import(file, device=device)
-    world.run_worker()
+    harness.run_import(file, device=device)
+    harness.run_worker()
 
 
-def maintain(world: ImportWorld, later_s: int) -> str:
-    with open_commits(world.directory / "lake", clock=ManualClock(time.time_ns() // 1000 + later_s * 10**6)) as lake:
+def maintain(harness: ImportHarness, later_s: int) -> str:
+    with open_commits(harness.directory / "lake", clock=ManualClock(time.time_ns() // 1000 + later_s * 10**6)) as lake:
         return "\n".join(iter(Maintenance(lake).step, None))
 
 
@@ -64,13 +64,13 @@ def count_readings(lake: Commits, at: int | None = None) -> dict[str, int]:
     return {row["device"]: row["n"] for row in rows}
 
 
-def erase(world: ImportWorld) -> None:
-    world.lake.close()
-    assert main(["devices", "erase", "anna", "--yes", "--dir", str(world.directory)]) == 0
+def erase(harness: ImportHarness) -> None:
+    harness.lake.close()
+    assert main(["devices", "erase", "anna", "--yes", "--dir", str(harness.directory)]) == 0
 
 
 @pytest.fixture
-def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ImportWorld:
+def harness(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ImportHarness:
     connect = sqlite3.connect
 
     def connect_like_upstream(*arguments: Any, **options: Any) -> sqlite3.Connection:
@@ -83,20 +83,22 @@ def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ImportWorld:
     monkeypatch.setattr("lake.maintenance.summary_writer.ROWS_MIN", 1)
     monkeypatch.setattr("lake.transaction_log.log.CLOCK_AHEAD_S_MAX", 86_400)
     (tmp_path / "data" / "run").mkdir(parents=True)
-    world = ImportWorld(tmp_path / "data")
+    harness = ImportHarness(tmp_path / "data")
     for device, day in ("bob", 1), ("anna", 1), ("anna", 2):
-        import_day(world, device, day)
-    world.lake.close()
-    maintain(world, 0)
-    return world
+        import_day(harness, device, day)
+    harness.lake.close()
+    maintain(harness, 0)
+    return harness
 
 
-def test_backup_right_after_an_erasure_has_no_value_and_is_a_working_lake(world: ImportWorld, tmp_path: Path) -> None:
+def test_backup_right_after_an_erasure_has_no_value_and_is_a_working_lake(
+    harness: ImportHarness, tmp_path: Path
+) -> None:
     def make_backup() -> Path:
-        return back_up(world.directory, str(world.directory / "lake"), tmp_path / "backups", pytest.fail).path
+        return back_up(harness.directory, str(harness.directory / "lake"), tmp_path / "backups", pytest.fail).path
 
     assert "import/imports.sqlite" in find_markers(make_backup())
-    erase(world)
+    erase(harness)
     backup = make_backup()
     assert find_markers(backup) == []
     assert main(["restore", str(backup), "--dir", str(tmp_path / "restored")]) == 0
@@ -105,23 +107,23 @@ def test_backup_right_after_an_erasure_has_no_value_and_is_a_working_lake(world:
         assert count_readings(lake) == {"bob": 1800}
 
 
-def test_quiet_data_folder_has_no_value_an_hour_after_an_erasure(world: ImportWorld) -> None:
-    places = " ".join(find_markers(world.directory))
+def test_quiet_data_folder_has_no_value_an_hour_after_an_erasure(harness: ImportHarness) -> None:
+    places = " ".join(find_markers(harness.directory))
     for place in ("imports.sqlite", "summaries/", "transactions/", "_delta_log/", ".checkpoint.parquet"):
         assert place in places
-    before = world.lake.snapshot().transaction
-    erase(world)
+    before = harness.lake.snapshot().transaction
+    erase(harness)
     for day in (2, 3, 4):
-        import_day(world, "bob", day)
-    world.lake.close()
-    assert "history" not in maintain(world, 1800)
-    assert count_readings(world.lake, before) == {"anna": 1800, "bob": 900}
-    assert "deleted the history" in maintain(world, 3601)
-    assert find_markers(world.directory) == []
-    assert "history" not in maintain(world, 8000)
-    import_day(world, "bob", 5)
-    assert count_readings(world.lake) == {"bob": 4500}
-    assert DeltaTable(world.directory / "lake" / "tables" / "readings").to_pyarrow_table().num_rows == 4500
+        import_day(harness, "bob", day)
+    harness.lake.close()
+    assert "history" not in maintain(harness, 1800)
+    assert count_readings(harness.lake, before) == {"anna": 1800, "bob": 900}
+    assert "deleted the history" in maintain(harness, 3601)
+    assert find_markers(harness.directory) == []
+    assert "history" not in maintain(harness, 8000)
+    import_day(harness, "bob", 5)
+    assert count_readings(harness.lake) == {"bob": 4500}
+    assert DeltaTable(harness.directory / "lake" / "tables" / "readings").to_pyarrow_table().num_rows == 4500
 
 
 def test_erase_fails_if_the_import_store_cannot_be_cleaned(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -132,14 +134,14 @@ def test_erase_fails_if_the_import_store_cannot_be_cleaned(tmp_path: Path, capsy
     assert "erased from the tables, but not yet from" in capsys.readouterr().err
 
 
-def test_interrupted_import_does_not_bring_an_erased_device_back(world: ImportWorld) -> None:
-    world.die_at = 1
+def test_interrupted_import_does_not_bring_an_erased_device_back(harness: ImportHarness) -> None:
+    harness.die_at = 1
     with pytest.raises(Died):
-        import_day(world, "anna", 3)
-    world.die_at = 0
-    erase(world)
-    assert find_markers(world.directory / "import") == []
-    import_day(world, "bob", 2)
-    assert not (world.directory / "import" / "devices" / "anna").exists()
-    world.undo(2)
-    assert count_readings(world.lake) == {"bob": 1800}
+        import_day(harness, "anna", 3)
+    harness.die_at = 0
+    erase(harness)
+    assert find_markers(harness.directory / "import") == []
+    import_day(harness, "bob", 2)
+    assert not (harness.directory / "import" / "devices" / "anna").exists()
+    harness.undo(2)
+    assert count_readings(harness.lake) == {"bob": 1800}

@@ -11,7 +11,7 @@ from edgewater.errors import StopError
 from lake.derived import remedies
 from stream_jobs.engine.registration import register_job
 from tests.support.data.registered_jobs import build_job
-from tests.support.data.retention_world import DAY, RetentionWorld
+from tests.support.data.retention_harness import DAY, RetentionHarness
 
 PERIOD = "INTERVAL '1 day'"
 BUCKET = f"time_bucket({PERIOD}, ts)"
@@ -177,20 +177,20 @@ HELPERS = {"days": DAYS, "moving": f"SELECT ts, device, lag(value) OVER ({SERIES
 
 
 @pytest.fixture(scope="module")
-def worlds(tmp_path_factory):
+def harnesses(tmp_path_factory):
     """Return a lake whose rewrites have outlived old rows and got a late one, and a lake that has all rows."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("lake.transaction_log.log.CLOCK_AHEAD_S_MAX", float("inf"))
-        expiring, complete = (RetentionWorld(tmp_path_factory.mktemp("lake")) for _ in range(2))
+        expiring, complete = (RetentionHarness(tmp_path_factory.mktemp("lake")) for _ in range(2))
         queries = HELPERS | {name: case.rewrite for name, case in CASES.items()}
         job = build_job(**queries)
         register_job(complete.lake, build_job(kind="view", **queries))
         with expiring.lake, complete.lake:
             for days in ((1, 1.25, 1.5, 2), (71.5, 71.75, 72, 72.25, 99), (72.5, 73)):
-                for world in (expiring, complete):
+                for harness in (expiring, complete):
                     for day in days:
-                        world.send(day * DAY, value=4 * day % 5)
-                        world.send(day * DAY, device="b", value=4 * day % 3)
+                        harness.send(day * DAY, value=4 * day % 5)
+                        harness.send(day * DAY, device="b", value=4 * day % 3)
                 if 1 not in days:
                     expiring.run(job)
                     expiring.expire()
@@ -199,13 +199,13 @@ def worlds(tmp_path_factory):
             yield expiring, complete
 
 
-def count_rows(world, sql):
-    return Counter(tuple(row.values()) for row in world.lake.snapshot().query(sql).dicts())
+def count_rows(harness, sql):
+    return Counter(tuple(row.values()) for row in harness.lake.snapshot().query(sql).dicts())
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_refusal_names_a_rewrite_whose_results_outlive_their_rows(worlds, name):
-    expiring, complete = worlds
+def test_refusal_names_a_rewrite_whose_results_outlive_their_rows(harnesses, name):
+    expiring, complete = harnesses
     case = CASES[name]
     with pytest.raises(StopError) as refusal:
         register_job(expiring.lake, build_job("other", refused=case.refused), expiring.ages)
@@ -218,7 +218,7 @@ def test_refusal_names_a_rewrite_whose_results_outlive_their_rows(worlds, name):
 @pytest.mark.parametrize(("age_s", "period"), [(600, "1 minute"), (2 * 86_400, "1 hour"), (6 * 86_400, "1 day")])
 def test_remedy_names_a_period_that_a_short_retention_allows(tmp_path, age_s, period):
     query = "SELECT window_start FROM session(readings, INTERVAL 1 SECOND, device{})"
-    with RetentionWorld(tmp_path).lake as lake:
+    with RetentionHarness(tmp_path).lake as lake:
         with pytest.raises(StopError, match=f"split := INTERVAL '{period}'$"):
             register_job(lake, build_job(runs=query.format("")), {"readings": age_s})
         register_job(lake, build_job(runs=query.format(f", split := INTERVAL '{period}'")), {"readings": age_s})

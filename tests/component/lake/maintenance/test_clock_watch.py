@@ -23,7 +23,7 @@ from stream_jobs.engine.sql_engine import SqlEngine
 from stream_jobs.engine.watermark import WatermarkTracker
 from tests.support.data.keyed_steps import TOTALS, Totals, table_of
 from tests.support.data.registered_jobs import HOURLY, build_job
-from tests.support.data.retention_world import DAY_S, RetentionWorld
+from tests.support.data.retention_harness import DAY_S, RetentionHarness
 from tests.support.wait import DEADLINE_S
 
 HOUR_S = 3600
@@ -32,7 +32,7 @@ HOURLY_TOTALS = "SELECT total FROM hourly ORDER BY start"
 CHANGES = "SELECT ts, device, value - lag(value) OVER (PARTITION BY device ORDER BY ts) AS change FROM readings"
 
 
-class ClockWorld(RetentionWorld):
+class ClockHarness(RetentionHarness):
     def restart(self, after_s: float = 0) -> None:
         """Open the lake again, from a checkpoint."""
         self.lake.coordinator.write_checkpoint()
@@ -66,178 +66,180 @@ class ClockWorld(RetentionWorld):
 
 
 @pytest.fixture
-def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ClockWorld]:
+def harness(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ClockHarness]:
     monkeypatch.setattr("lake.transaction_log.log.CLOCK_AHEAD_S_MAX", math.inf)
     monkeypatch.setattr("lake.commits.NEAR", None)  # Its thread would release the lease when the clock moves.
-    world = ClockWorld(tmp_path)
-    yield world
-    world.lake.close()
+    harness = ClockHarness(tmp_path)
+    yield harness
+    harness.lake.close()
 
 
 class TestJump:
     @pytest.mark.parametrize("is_running", [True, False])
-    def test_retention_waits_across_writes_and_restarts_until_the_clock_is_confirmed(self, world, is_running) -> None:
-        world.send_days(1, 99)
-        jump = world.clock.jump if is_running else world.restart
+    def test_retention_waits_across_writes_and_restarts_until_the_clock_is_confirmed(self, harness, is_running) -> None:
+        harness.send_days(1, 99)
+        jump = harness.clock.jump if is_running else harness.restart
         jump(YEAR_S)
-        world.send_now()
-        world.restart()
+        harness.send_now()
+        harness.restart()
 
-        (notice,) = world.expire()
+        (notice,) = harness.expire()
         assert notice.startswith("warning: the clock jumped, or nothing ran, from 2026-04-11 12:00:00Z to 2027-04-11")
         assert notice.endswith("edgewater lake maintain --confirm-clock")
-        assert world.count("readings") == 2
+        assert harness.count("readings") == 2
 
-        confirm_clock(world.lake)
-        assert (world.expire(), world.count("readings")) == ([], 1)
+        confirm_clock(harness.lake)
+        assert (harness.expire(), harness.count("readings")) == ([], 1)
 
-    def test_jump_is_only_a_note_without_retention(self, world) -> None:
-        world.ages = {}
-        world.send_days(99)
-        world.restart(YEAR_S)
-        assert [notice[:5] for notice in world.expire()] == ["note:"]
+    def test_jump_is_only_a_note_without_retention(self, harness) -> None:
+        harness.ages = {}
+        harness.send_days(99)
+        harness.restart(YEAR_S)
+        assert [notice[:5] for notice in harness.expire()] == ["note:"]
 
-    def test_idle_lake_expires_rows_and_has_no_jump_after_a_restart(self, world) -> None:
-        world.send_days(70, 99)
+    def test_idle_lake_expires_rows_and_has_no_jump_after_a_restart(self, harness) -> None:
+        harness.send_days(70, 99)
         for _ in range(5):
-            world.expire(after_days=3)
+            harness.expire(after_days=3)
 
-        world.restart()
-        assert (world.expire(), world.count("readings")) == ([], 1)
+        harness.restart()
+        assert (harness.expire(), harness.count("readings")) == ([], 1)
 
-    def test_weekly_maintenance_expires_rows_a_week_late_and_deletes_their_files(self, world, tmp_path) -> None:
-        world.send_days(70, 99)
+    def test_weekly_maintenance_expires_rows_a_week_late_and_deletes_their_files(self, harness, tmp_path) -> None:
+        harness.send_days(70, 99)
         counts = []
         for _ in range(4):
-            world.restart(7 * DAY_S)
-            world.expire()
-            counts.append(world.count("readings"))
+            harness.restart(7 * DAY_S)
+            harness.expire()
+            counts.append(harness.count("readings"))
 
         assert counts == [2, 1, 1, 1]
         assert len([*tmp_path.glob("tables/readings/*.parquet")]) == 1
 
-    def test_snapshots_keep_their_hour_across_a_jump_and_its_return(self, world, tmp_path) -> None:
-        world.send_days(99)
-        before = world.lake.snapshot().transaction
-        world.delete("true")
+    def test_snapshots_keep_their_hour_across_a_jump_and_its_return(self, harness, tmp_path) -> None:
+        harness.send_days(99)
+        before = harness.lake.snapshot().transaction
+        harness.delete("true")
         for step_s in (YEAR_S, -YEAR_S):
-            world.restart(step_s)
-            world.send_days(99)
-            world.delete("true")
-            world.expire()
-            assert len(world.lake.snapshot(before).query("FROM readings").dicts()) == 1
+            harness.restart(step_s)
+            harness.send_days(99)
+            harness.delete("true")
+            harness.expire()
+            assert len(harness.lake.snapshot(before).query("FROM readings").dicts()) == 1
 
-        world.restart(2 * HOUR_S)
-        assert world.expire() == []
+        harness.restart(2 * HOUR_S)
+        assert harness.expire() == []
         assert not [*tmp_path.glob("tables/readings/*.parquet")]
         with pytest.raises(RejectError, match="not kept"):
-            world.lake.snapshot(before)
+            harness.lake.snapshot(before)
 
-    def test_final_window_stays_open(self, world) -> None:
-        register_job(world.lake, build_job(kind="final", hourly=HOURLY))
-        world.send_now()
-        world.clock.jump(YEAR_S)
-        world.close_windows()
+    def test_final_window_stays_open(self, harness) -> None:
+        register_job(harness.lake, build_job(kind="final", hourly=HOURLY))
+        harness.send_now()
+        harness.clock.jump(YEAR_S)
+        harness.close_windows()
 
-        world.clock.jump(-YEAR_S)
-        world.send_now()
-        world.clock.advance(2 * HOUR_S)
-        world.close_windows()
-        assert world.column(HOURLY_TOTALS) == [2]
+        harness.clock.jump(-YEAR_S)
+        harness.send_now()
+        harness.clock.advance(2 * HOUR_S)
+        harness.close_windows()
+        assert harness.column(HOURLY_TOTALS) == [2]
 
 
 class TestFutureTimes:
-    def test_hours_keep_their_results_and_count_new_rows(self, world) -> None:
-        world.ages = {"readings_1m": 90 * DAY_S, "readings_1h": 10 * YEAR_S}
-        world.send_now(1)
-        with world.trust_wrong_clock():
-            world.expire()
-            world.send_now(9)
+    def test_hours_keep_their_results_and_count_new_rows(self, harness) -> None:
+        harness.ages = {"readings_1m": 90 * DAY_S, "readings_1h": 10 * YEAR_S}
+        harness.send_now(1)
+        with harness.trust_wrong_clock():
+            harness.expire()
+            harness.send_now(9)
 
-        world.send_now(2)
-        world.clock.advance(DAY_S)
-        world.expire()
-        assert world.column("SELECT sum FROM readings_1h ORDER BY hour") == [1, 2, 9]
+        harness.send_now(2)
+        harness.clock.advance(DAY_S)
+        harness.expire()
+        assert harness.column("SELECT sum FROM readings_1h ORDER BY hour") == [1, 2, 9]
 
-    def test_stored_tables_and_steps_continue_from_their_frozen_results(self, world) -> None:
+    def test_stored_tables_and_steps_continue_from_their_frozen_results(self, harness) -> None:
         jobs = build_job(hourly=HOURLY, daily=HOURLY.replace("1 hour", "1 day"), changes=CHANGES), Totals().job
-        world.send_now(1)
-        with world.trust_wrong_clock():
+        harness.send_now(1)
+        with harness.trust_wrong_clock():
             for job in jobs:
-                world.run(job)
-            world.expire()
-        assert world.count("readings") == 0
+                harness.run(job)
+            harness.expire()
+        assert harness.count("readings") == 0
 
-        world.send_now(5)
+        harness.send_now(5)
         for _ in range(2):
             for job in jobs:
-                world.run(job)
-            world.expire()
+                harness.run(job)
+            harness.expire()
 
-        assert world.column(HOURLY_TOTALS) == [1, 5]
-        assert world.column("SELECT change FROM changes ORDER BY ts") == [None, 4]
-        assert world.column(TOTALS) == [1, 6]
-        assert world.column("SELECT total FROM daily") == [1]
-        assert world.list_remarks().count("older rows are excluded") == 1
-        assert "2027" not in world.list_remarks()
+        assert harness.column(HOURLY_TOTALS) == [1, 5]
+        assert harness.column("SELECT change FROM changes ORDER BY ts") == [None, 4]
+        assert harness.column(TOTALS) == [1, 6]
+        assert harness.column("SELECT total FROM daily") == [1]
+        assert harness.list_remarks().count("older rows are excluded") == 1
+        assert "2027" not in harness.list_remarks()
 
-    def test_final_table_continues_and_writes_no_window_twice(self, world) -> None:
-        register_job(world.lake, build_job(kind="final", hourly=HOURLY))
-        world.send_now(1)
-        with world.trust_wrong_clock():
-            world.send_now(9)
-            world.clock.advance(2 * HOUR_S)
-            world.close_windows()
-        world.close_windows()
+    def test_final_table_continues_and_writes_no_window_twice(self, harness) -> None:
+        register_job(harness.lake, build_job(kind="final", hourly=HOURLY))
+        harness.send_now(1)
+        with harness.trust_wrong_clock():
+            harness.send_now(9)
+            harness.clock.advance(2 * HOUR_S)
+            harness.close_windows()
+        harness.close_windows()
 
-        world.send_now(2)
+        harness.send_now(2)
         for wait_s in (2 * HOUR_S, 2 * YEAR_S):
-            world.clock.advance(wait_s)
-            confirm_clock(world.lake)
-            world.close_windows()
-            assert world.column(HOURLY_TOTALS) == [1, 2, 9]
+            harness.clock.advance(wait_s)
+            confirm_clock(harness.lake)
+            harness.close_windows()
+            assert harness.column(HOURLY_TOTALS) == [1, 2, 9]
 
-        world.send_now(3)
-        world.clock.advance(2 * HOUR_S)
-        world.close_windows()
-        assert world.column(HOURLY_TOTALS) == [1, 2, 9, 3]
+        harness.send_now(3)
+        harness.clock.advance(2 * HOUR_S)
+        harness.close_windows()
+        assert harness.column(HOURLY_TOTALS) == [1, 2, 9, 3]
 
-    def test_erasure_time_returns_with_the_clock(self, world) -> None:
-        world.send_days(99)
-        world.clock.jump(YEAR_S)
-        world.lake.write({}, [build_tombstone_update(world.lake, "b", world.clock.time_us())])
+    def test_erasure_time_returns_with_the_clock(self, harness) -> None:
+        harness.send_days(99)
+        harness.clock.jump(YEAR_S)
+        harness.lake.write({}, [build_tombstone_update(harness.lake, "b", harness.clock.time_us())])
 
-        world.clock.jump(-YEAR_S)
-        assert world.expire() == []
-        assert decode_tombstones(world.lake.read_position(*TOMBSTONES_POSITION).state) == {"b": world.clock.time_us()}
+        harness.clock.jump(-YEAR_S)
+        assert harness.expire() == []
+        assert decode_tombstones(harness.lake.read_position(*TOMBSTONES_POSITION).state) == {
+            "b": harness.clock.time_us()
+        }
 
     @pytest.mark.parametrize("behind_days", [30, 40, 20_000])
-    def test_clock_that_is_behind_lowers_nothing(self, world, behind_days) -> None:
+    def test_clock_that_is_behind_lowers_nothing(self, harness, behind_days) -> None:
         jobs = build_job(hourly=HOURLY), Totals().job
-        world.freeze(*jobs)
-        world.lake.write({}, [build_tombstone_update(world.lake, "b", world.clock.time_us())])
+        harness.freeze(*jobs)
+        harness.lake.write({}, [build_tombstone_update(harness.lake, "b", harness.clock.time_us())])
 
         def read_times() -> list[object]:
-            store = world.lake.snapshot().progress
+            store = harness.lake.snapshot().progress
             horizons = [progress.horizon for progress in store.list_progress().values()]
             return [store.read_retention("readings"), store.read_state(*TOMBSTONES_POSITION), *horizons]
 
         before = read_times()
-        world.restart(-behind_days * DAY_S)
-        assert "the clock went back" in world.expire()[0]
+        harness.restart(-behind_days * DAY_S)
+        assert "the clock went back" in harness.expire()[0]
         for job in jobs:
-            world.run(job)
+            harness.run(job)
         assert read_times() == before
 
-        world.restart(behind_days * DAY_S)
-        assert world.expire() == []
+        harness.restart(behind_days * DAY_S)
+        assert harness.expire() == []
 
-    def test_rows_keep_a_real_cutoff_even_if_a_clock_that_is_behind_is_confirmed(self, world) -> None:
-        world.send_days(1, 70)
-        world.expire()
-        before = world.lake.snapshot().progress.read_retention("readings")
+    def test_rows_keep_a_real_cutoff_even_if_a_clock_that_is_behind_is_confirmed(self, harness) -> None:
+        harness.send_days(1, 70)
+        harness.expire()
+        before = harness.lake.snapshot().progress.read_retention("readings")
 
-        world.restart(-YEAR_S)
-        confirm_clock(world.lake)
-        assert "readings has expired up to 2026-03-10 12:00:00Z, which is in the future" in world.expire()[0]
-        assert world.lake.snapshot().progress.read_retention("readings") == before
+        harness.restart(-YEAR_S)
+        confirm_clock(harness.lake)
+        assert "readings has expired up to 2026-03-10 12:00:00Z, which is in the future" in harness.expire()[0]
+        assert harness.lake.snapshot().progress.read_retention("readings") == before

@@ -12,67 +12,67 @@ from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import LOG_BATCHES, LOG_TABLES, ack_topic
 from stream_jobs.bridge.service import BridgeService
 from stream_jobs.shard_sets import parse_shards
-from tests.support.fakes.bridge_world import BridgeWorld
+from tests.support.fakes.bridge_harness import BridgeHarness
 
 ALL = parse_shards("0-255")
 CHECKPOINT_RECORDS = 5
-"""The setting of the bridges in `BridgeWorld`."""
+"""The setting of the bridges in `BridgeHarness`."""
 
 
 class Takeover:
     """One device, an active bridge, and a standby that started before the device did."""
 
     def __init__(self) -> None:
-        self.world = BridgeWorld(0, bridges=2, devices=1, partitions=2)
-        self.device = self.world.devices[0]
+        self.harness = BridgeHarness(0, bridges=2, devices=1, partitions=2)
+        self.device = self.harness.devices[0]
         self.shard = shard_of(self.device.name)
-        self.partition = self.world.log.tables()[0].partitions[self.shard]
-        self.world.turn(0)
-        self.world.turn(1)
+        self.partition = self.harness.log.tables()[0].partitions[self.shard]
+        self.harness.turn(0)
+        self.harness.turn(1)
         self.assign(1, frozenset())
 
     @property
     def standby(self) -> BridgeService:
-        bridge = self.world.bridges[1]
+        bridge = self.harness.bridges[1]
         assert bridge is not None
         return bridge
 
     def assign(self, index: int, shards: frozenset[int]) -> None:
-        bridge = self.world.bridges[index]
+        bridge = self.harness.bridges[index]
         assert bridge is not None
         bridge._assignment._fixed = shards
-        self.world.turn(index)
+        self.harness.turn(index)
 
     def send(self, batches: int) -> None:
         self.device.accepted += batches
-        self.world.settle()
+        self.harness.settle()
 
     def take_over(self, shards: frozenset[int] = ALL) -> None:
         self.assign(0, ALL - shards)
-        self.world.to_devices.clear()
+        self.harness.to_devices.clear()
         self.assign(1, shards)
 
     def move_shard(self) -> None:
         """Write a table that puts the device's shard in the other partition."""
-        last = self.world.log.tables()[-1]
+        last = self.harness.log.tables()[-1]
         partitions = list(last.partitions)
         partitions[self.shard] = 1 - partitions[self.shard]
-        self.world.log.append(LOG_TABLES, 0, None, encode_table(next_shard_table(last, partitions)))
-        self.world.clock.advance(1.0)
+        self.harness.log.append(LOG_TABLES, 0, None, encode_table(next_shard_table(last, partitions)))
+        self.harness.clock.advance(1.0)
 
     def trim_log(self) -> None:
         """Let the active bridge write a checkpoint, and delete all records but the last."""
-        self.world.clock.advance(1.0)
+        self.harness.clock.advance(1.0)
         self.send(0)
         self.send(0)
-        end = self.world.log.part(LOG_BATCHES, self.partition).synced
-        self.world.log.delete_before(LOG_BATCHES, self.partition, end - 1)
+        end = self.harness.log.part(LOG_BATCHES, self.partition).synced
+        self.harness.log.delete_before(LOG_BATCHES, self.partition, end - 1)
 
     def is_device_invited(self) -> bool:
         topic = ack_topic(self.device.name)
         return any(
             name == topic and decode_acknowledgement(payload).nonce == INVITATION
-            for name, payload in self.world.to_devices
+            for name, payload in self.harness.to_devices
         )
 
 
@@ -81,8 +81,8 @@ def takeover() -> Iterator[Takeover]:
     scenario = Takeover()
     yield scenario
     scenario.send(3)
-    scenario.world.check_now()
-    scenario.world.close()
+    scenario.harness.check_now()
+    scenario.harness.close()
     assert scenario.device.trimmed == scenario.device.accepted
 
 
@@ -94,11 +94,11 @@ def test_standby_invites_devices_that_came_after_its_start_and_reads_little(take
     assert takeover.standby.ready
     takeover.send(1)
     assert takeover.standby._counters.read_back <= CHECKPOINT_RECORDS
-    takeover.world.check_end()
+    takeover.harness.check_end()
 
 
 def test_bridge_with_a_quiet_shard_in_the_partition_catches_up_too(takeover: Takeover) -> None:
-    partitions = takeover.world.log.tables()[0].partitions
+    partitions = takeover.harness.log.tables()[0].partitions
     quiet = max(shard for shard in ALL - {takeover.shard} if partitions[shard] == takeover.partition)
     takeover.take_over(frozenset({quiet}))
     takeover.send(60)
@@ -111,24 +111,24 @@ def test_standby_does_not_repeat_a_move_that_was_made_after_its_start(takeover: 
     takeover.send(30)
     takeover.move_shard()
     takeover.send(30)
-    end = takeover.world.log.part(LOG_BATCHES, takeover.partition).synced
+    end = takeover.harness.log.part(LOG_BATCHES, takeover.partition).synced
     takeover.take_over(frozenset({takeover.shard}))
     takeover.send(1)
-    assert takeover.world.log.part(LOG_BATCHES, takeover.partition).synced == end
+    assert takeover.harness.log.part(LOG_BATCHES, takeover.partition).synced == end
     assert takeover.standby._counters.read_back <= CHECKPOINT_RECORDS
-    takeover.world.check_end()
+    takeover.harness.check_end()
 
 
 def test_bridge_restores_the_target_partition_before_it_moves_a_shard_there(takeover: Takeover) -> None:
     takeover.send(60)
-    partitions = list(takeover.world.log.tables()[0].partitions)
+    partitions = list(takeover.harness.log.tables()[0].partitions)
     moving = partitions.index(1 - takeover.partition)
     takeover.take_over(frozenset({moving}))
     takeover.shard = moving
     takeover.move_shard()
     takeover.send(0)
     takeover.send(1)
-    assert takeover.world.log.deduplicate(takeover.partition).owns_shard(moving)
+    assert takeover.harness.log.deduplicate(takeover.partition).owns_shard(moving)
     assert takeover.standby._counters.read_back < 30
 
 
@@ -137,8 +137,8 @@ def test_trimmed_log_raises_no_alert_at_a_reconnect_or_a_takeover(takeover: Take
     takeover.send(batches)
     takeover.trim_log()
     takeover.standby._bridge_log._suspect_truncation()
-    takeover.world.clock.advance(1.0)
-    takeover.world.turn(1)
+    takeover.harness.clock.advance(1.0)
+    takeover.harness.turn(1)
     takeover.take_over()
     assert takeover.is_device_invited()
     assert takeover.standby._counters.status_fields()["alarm_count"] == 0
@@ -149,6 +149,6 @@ def test_takeover_during_an_outage_catches_up_when_the_log_is_back(takeover: Tak
     takeover.standby._bridge_log._schedule_retry(OSError("the log is down"))
     takeover.take_over()
     assert not takeover.is_device_invited()
-    takeover.world.clock.advance(1.0)
-    takeover.world.turn(1)
+    takeover.harness.clock.advance(1.0)
+    takeover.harness.turn(1)
     assert takeover.is_device_invited()

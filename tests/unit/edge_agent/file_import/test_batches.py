@@ -18,7 +18,7 @@ from edgewater import limits
 from edgewater.file_formats import DeviceReadings, RejectedRow
 from edgewater.protocol.streams import DEAD_LETTER_CHARACTERS_MAX, IMPORTED
 from tests.support.data.spooled import accepted, open_spool
-from tests.support.fakes.replay_world import readings_of
+from tests.support.fakes.replay_harness import readings_of
 
 
 @pytest.mark.parametrize(

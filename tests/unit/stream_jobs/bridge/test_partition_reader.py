@@ -12,39 +12,39 @@ from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, batch_topic
 from stream_jobs.bridge.partition_reader import PartitionReader
 from stream_jobs.bridge.partition_state import BridgePartitionState
 from stream_jobs.kafka_client import AppendCallback
-from tests.support.fakes.bridge_world import BridgeWorld
+from tests.support.fakes.bridge_harness import BridgeHarness
 
 
-def send_with_faults(world: BridgeWorld) -> None:
+def send_with_faults(harness: BridgeHarness) -> None:
     """Let the devices send, and repeat, reorder or damage some of their messages."""
-    rng = world.random
-    for device in world.devices:
+    rng = harness.random
+    for device in harness.devices:
         device.accepted += rng.randrange(4)
     if rng.random() < 0.15:
-        world.send_hellos()
-    world.send_batches()
-    messages = world.to_bridges
+        harness.send_hellos()
+    harness.send_batches()
+    messages = harness.to_bridges
     if messages and rng.random() < 0.3:
         messages.insert(rng.randrange(len(messages)), rng.choice(messages))
     if rng.random() < 0.2:
-        device = rng.choice(world.devices)
+        device = rng.choice(harness.devices)
         messages.insert(rng.randint(0, len(messages)), (batch_topic(device.name), device.message(1)[1:]))
-    world.deliver_to_bridges()
+    harness.deliver_to_bridges()
 
 
 def without_time(done: Any, *, with_offset: bool) -> AppendCallback:
     return lambda offset, _, error: done(offset if with_offset else -1, -1, error)
 
 
-def answer_with_faults(world: BridgeWorld) -> None:
+def answer_with_faults(harness: BridgeHarness) -> None:
     """Complete the appends in flight, with foreign records, restarts and incomplete answers in between."""
-    rng, producer = world.random, world.producers[0]
+    rng, producer = harness.random, harness.producers[0]
     while producer is not None and producer.waiting and rng.random() < 0.98:
         chance = rng.random()
         if chance < 0.05:
-            world.log.append(LOG_BATCHES, rng.randrange(2), None, b"from another writer")
+            harness.log.append(LOG_BATCHES, rng.randrange(2), None, b"from another writer")
         elif chance < 0.06:
-            world.log.starts += 1
+            harness.log.starts += 1
         elif chance < 0.065:
             producer.lose(rng)
         elif chance < 0.09 and producer.waiting[0].done is not None:  # An abandoned append has no callback.
@@ -56,26 +56,26 @@ def answer_with_faults(world: BridgeWorld) -> None:
 
 def run_bridge(seed: int) -> tuple[list[Any], int]:
     """Return all that a bridge knows and sends after each iteration, and how many results it examined on their own."""
-    world = BridgeWorld(seed, bridges=1, devices=4, partitions=2)
+    harness = BridgeHarness(seed, bridges=1, devices=4, partitions=2)
     trace: list[Any] = []
     general = BridgePartitionState.read_back_target
     with mock.patch.object(BridgePartitionState, "read_back_target", autospec=True, side_effect=general) as examined:
         for _ in range(60):
-            world.clock.advance(0.1)
-            world.turn(0)
-            bridge = world.bridges[0]
+            harness.clock.advance(0.1)
+            harness.turn(0)
+            bridge = harness.bridges[0]
             assert bridge is not None
-            trace.append((list(world.to_devices), bridge._counters.status_fields()))
+            trace.append((list(harness.to_devices), bridge._counters.status_fields()))
             for reader in bridge._bridge_log._partitions:
                 state = reader.state and (reader.state.dedup.to_bytes(), repr(reader.state._ahead))
                 trace.append((state, reader.last_crc, reader._last_connection))
-            world.deliver_to_devices()
-            send_with_faults(world)
-            answer_with_faults(world)
-    trace += [world.log.records(topic, number) for topic in (LOG_BATCHES, LOG_CHECKPOINTS) for number in range(2)]
-    world.settle()
-    world.check_end()
-    world.close()
+            harness.deliver_to_devices()
+            send_with_faults(harness)
+            answer_with_faults(harness)
+    trace += [harness.log.records(topic, number) for topic in (LOG_BATCHES, LOG_CHECKPOINTS) for number in range(2)]
+    harness.settle()
+    harness.check_end()
+    harness.close()
     return trace, examined.call_count
 
 
@@ -94,21 +94,21 @@ def test_consecutive_results_have_the_same_effect_together_as_one_by_one(
     "fault", [{}, {"connection": (0, 0)}, {"offset": 9}, {"append_time_ms": -1}, {"error": OSError()}]
 )
 def test_only_the_results_before_an_unusual_one_are_applied_together(fault: dict[str, Any]) -> None:
-    world = BridgeWorld(1, bridges=1, devices=1)
-    world.turn(0)
-    world.turn(0)
-    bridge, producer, device = world.bridges[0], world.producers[0], world.devices[0]
+    harness = BridgeHarness(1, bridges=1, devices=1)
+    harness.turn(0)
+    harness.turn(0)
+    bridge, producer, device = harness.bridges[0], harness.producers[0], harness.devices[0]
     assert bridge is not None
     assert producer is not None
     for seq in range(1, 5):
         bridge.receive(batch_topic(device.name), device.message(seq))
         producer.complete_all()
         if seq == 1:
-            world.turn(0)
+            harness.turn(0)
     second, third, fourth = bridge._window.take_results()
     reader = bridge._bridge_log._partitions[0]
     reader.pending_results += [second, replace(third, **fault), fourth]
     assert reader.state is not None
     assert reader._apply_consecutive_batches(reader.state)
     assert reader.state.acknowledged_seq(device.name, device.epoch) == (2 if fault else 4)
-    world.close()
+    harness.close()

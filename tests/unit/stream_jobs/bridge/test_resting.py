@@ -8,23 +8,23 @@ from unittest import mock
 import pytest
 
 from edgewater.protocol.topics import hello_topic
-from tests.support.fakes.bridge_world import BridgeWorld
+from tests.support.fakes.bridge_harness import BridgeHarness
 
 Sleep = Callable[..., float]
 
 
 @pytest.fixture
-def world() -> Iterator[BridgeWorld]:
-    world = BridgeWorld(1, bridges=1, devices=1)
-    world.turn(0)
-    yield world
-    world.close()
+def harness() -> Iterator[BridgeHarness]:
+    harness = BridgeHarness(1, bridges=1, devices=1)
+    harness.turn(0)
+    yield harness
+    harness.close()
 
 
 @pytest.fixture
-def sleep(world: BridgeWorld, monkeypatch: pytest.MonkeyPatch) -> Sleep:
+def sleep(harness: BridgeHarness, monkeypatch: pytest.MonkeyPatch) -> Sleep:
     """Provide a function that runs one iteration of a ready bridge, and returns how long it asked to sleep."""
-    bridge, poll = world.bridges[0], mock.Mock()
+    bridge, poll = harness.bridges[0], mock.Mock()
     monkeypatch.setattr("stream_jobs.bridge.service.select", mock.Mock(poll=lambda: poll))
     monkeypatch.setattr(bridge._mqtt, "register", mock.Mock(), raising=False)
 
@@ -32,7 +32,7 @@ def sleep(world: BridgeWorld, monkeypatch: pytest.MonkeyPatch) -> Sleep:
         def wait(timeout_ms: float) -> list[tuple[int, int]]:
             if is_woken:
                 return [(bridge._window.fileno(), 1)]
-            world.clock.advance(timeout_ms / 1000 + 1e-6)
+            harness.clock.advance(timeout_ms / 1000 + 1e-6)
             return []
 
         poll.poll.side_effect = wait
@@ -51,14 +51,14 @@ def test_woken_bridge_ticks_and_writes_its_status_before_it_rests_again(sleep: S
     assert [sleep(is_woken=True), sleep(), sleep(), sleep()] == [2.0, 0.1, 0.4, 1.5]
 
 
-def test_bridge_keeps_ticking_while_a_broker_is_disconnected(world: BridgeWorld, sleep: Sleep) -> None:
-    world.bridges[0]._mqtt.state = "1 of 2 brokers connected"
+def test_bridge_keeps_ticking_while_a_broker_is_disconnected(harness: BridgeHarness, sleep: Sleep) -> None:
+    harness.bridges[0]._mqtt.state = "1 of 2 brokers connected"
     assert [sleep(), sleep()] == [0.1, 0.1]
 
 
-def test_bridge_keeps_ticking_until_a_hello_is_answered(world: BridgeWorld, sleep: Sleep) -> None:
-    device = world.devices[0]
-    world.bridges[0].receive(hello_topic(device.name), device.connect())
+def test_bridge_keeps_ticking_until_a_hello_is_answered(harness: BridgeHarness, sleep: Sleep) -> None:
+    device = harness.devices[0]
+    harness.bridges[0].receive(hello_topic(device.name), device.connect())
     assert sleep() <= 0.1
-    assert world.to_devices
+    assert harness.to_devices
     assert sleep() > 0.1

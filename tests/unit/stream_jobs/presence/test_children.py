@@ -16,7 +16,7 @@ from stream_jobs.bridge.service import BridgeService
 from stream_jobs.presence.expectations import Expectations
 from stream_jobs.presence.tracker import PresenceTracker
 from tests.support.data.child_batches import children_message
-from tests.support.fakes.bridge_world import BridgeWorld
+from tests.support.fakes.bridge_harness import BridgeHarness
 from tests.support.fakes.worker_world import epoch
 
 S = 1_000_000
@@ -116,11 +116,11 @@ def test_sleeping_device_that_woke_once_becomes_silent_also_after_a_restart_of_t
 
 @pytest.fixture
 def bridge() -> Iterator[BridgeService]:
-    with closing(BridgeWorld(1, bridges=1, devices=1)) as world:
-        world.turn(0)
-        world.turn(0)
-        assert world.bridges[0] is not None
-        yield world.bridges[0]
+    with closing(BridgeHarness(1, bridges=1, devices=1)) as harness:
+        harness.turn(0)
+        harness.turn(0)
+        assert harness.bridges[0] is not None
+        yield harness.bridges[0]
 
 
 def get_alerts(bridge: BridgeService) -> str:

@@ -26,7 +26,7 @@ from stream_jobs.mappings.settings import MappingSettings
 from stream_jobs.mqtt_client.persistent_session import SessionMessage
 from stream_jobs.presence.files import PresenceFiles
 from stream_jobs.presence.tracker import PresenceTracker
-from tests.support.fakes.bridge_world import BridgeWorld
+from tests.support.fakes.bridge_harness import BridgeHarness
 from tests.support.fakes.worker_world import readings_message
 
 
@@ -83,14 +83,14 @@ def test_availability_and_retained_messages_give_rows_but_are_no_sign_of_life(
 
 
 def test_import_under_the_name_of_a_silent_device_is_no_sign_of_life() -> None:
-    with closing(BridgeWorld(1, bridges=1, devices=1)) as world:
-        world.turn(0)
-        world.turn(0)
-        bridge, name = world.bridges[0], world.devices[0].name
+    with closing(BridgeHarness(1, bridges=1, devices=1)) as harness:
+        harness.turn(0)
+        harness.turn(0)
+        bridge, name = harness.bridges[0], harness.devices[0].name
         assert bridge is not None
-        bridge.receive(hello_topic(name), world.devices[0].connect())
-        seen_at = world.clock.time_us() / 1e6
-        world.clock.advance(100)
+        bridge.receive(hello_topic(name), harness.devices[0].connect())
+        seen_at = harness.clock.time_us() / 1e6
+        harness.clock.advance(100)
         bridge.receive(hello_topic(name), encode(make_hello(make_visitor_nonce(), ())))
         for _ in range(2):  # The second one is a duplicate.
             bridge.receive(batch_topic(name), readings_message(name, 1, function=IMPORTED))

@@ -11,7 +11,7 @@ from edgewater.protocol.topics import batch_topic, report_topic
 from edgewater.protocol.wire import parse_message_header
 from edgewater.system.status_file import STATUS_BYTES_MAX, StatusFile, read_status
 from stream_jobs.presence.tracker import SHOWN_MAX, PresenceTracker
-from tests.support.fakes.bridge_world import BridgeWorld
+from tests.support.fakes.bridge_harness import BridgeHarness
 
 
 def _report(*, batches: int = 0, size: int = 0, problem: str = "") -> HealthReport:
@@ -67,17 +67,17 @@ def test_status_of_a_thousand_devices_with_long_problems_fits_the_file(tmp_path:
 
 
 def test_report_is_recorded_and_an_undecodable_one_is_not_a_dead_letter() -> None:
-    world = BridgeWorld(1, bridges=1, devices=1)
-    world.turn(0)
-    world.turn(0)
-    bridge, device = world.bridges[0], world.devices[0]
+    harness = BridgeHarness(1, bridges=1, devices=1)
+    harness.turn(0)
+    harness.turn(0)
+    bridge, device = harness.bridges[0], harness.devices[0]
     assert bridge is not None
     bridge.receive(report_topic(device.name), encode_report(_report(batches=2, problem="no network")))
     bridge.receive(report_topic(device.name), b"of another version")
     for _ in range(2):
         bridge.receive(batch_topic(device.name), device.message(1))
     shown = bridge._devices.status_fields()["devices"]
-    world.close()
+    harness.close()
     assert [(one["device"], one["problem"], one["backlog_batches"]) for one in shown] == [
         (device.name, "no network", 2)
     ]

@@ -17,7 +17,7 @@ from stream_jobs.mappings.config import load_mappings
 from stream_jobs.mappings.decode import MessageDecoder
 from stream_jobs.mappings.history import messages
 from stream_jobs.mappings.history.mapped_file import open_line_protocol, open_mapped_file
-from tests.support.fakes.import_world import MemoryImportWorld
+from tests.support.fakes.import_harness import MemoryImportHarness
 
 AT_S = 1_767_225_600
 AT_US = AT_S * 10**6
@@ -26,21 +26,21 @@ JSON = 'topic = "r/+"\ndevice = "{1}"\ntime = "at"\n'
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> MemoryImportWorld:
-    return MemoryImportWorld(tmp_path)
+def harness(tmp_path: Path) -> MemoryImportHarness:
+    return MemoryImportHarness(tmp_path)
 
 
-def run(world, content, mapping=INFLUX, overlap="", name="m", topic="", **options):
-    path = world.directory / "history"
+def run(harness, content, mapping=INFLUX, overlap="", name="m", topic="", **options):
+    path = harness.directory / "history"
     path.write_bytes(content if isinstance(content, bytes) else content.encode())
-    config = world.directory / "edgewater.toml"
+    config = harness.directory / "edgewater.toml"
     config.write_text(f'[[mappings]]\nname = "{name}"\n{mapping}')
-    return world.run_import(path, overlap, "", open_mapped_file(path, config, name, topic), **options)
+    return harness.run_import(path, overlap, "", open_mapped_file(path, config, name, topic), **options)
 
 
-def list_rows(world):
+def list_rows(harness):
     """Return the sorted device, name, seconds after AT_S and value of each row."""
-    rows = [(device, name, (us - AT_US) // 10**6, value) for device, name, us, value in world.rows().elements()]
+    rows = [(device, name, (us - AT_US) // 10**6, value) for device, name, us, value in harness.rows().elements()]
     return sorted(rows, key=lambda row: (*row[:3], str(row[3])))
 
 
@@ -58,7 +58,7 @@ FIELDS = [
 
 @pytest.mark.parametrize("mapping", [INFLUX, 'format = "influx"\npreset = "telegraf"\n'])
 @pytest.mark.parametrize("kind", ["lines", "gzip", "utf-16", "csv", "pivot"])
-def test_export_gives_the_rows_of_the_live_messages(world, kind, mapping, seed, monkeypatch):
+def test_export_gives_the_rows_of_the_live_messages(harness, kind, mapping, seed, monkeypatch):
     monkeypatch.setattr(messages, "WINDOW_BYTES", 120)
     generator = random.Random(seed)
     lines = []
@@ -78,11 +78,11 @@ def test_export_gives_the_rows_of_the_live_messages(world, kind, mapping, seed, 
         )
     export = "# DDL\nCREATE DATABASE home WITH NAME autogen\n# DML\n" + "\n".join(lines)
     contents = {"lines": export, "gzip": gzip.compress(export.encode()), "utf-16": export.encode("utf-16")}
-    counts = run(world, contents.get(kind, "".join(tables)), mapping)
+    counts = run(harness, contents.get(kind, "".join(tables)), mapping)
 
-    (live,) = load_mappings(world.directory / "edgewater.toml")
+    (live,) = load_mappings(harness.directory / "edgewater.toml")
     items = MessageDecoder(live, 65_536).decode(live.topic.replace("#", "x"), "\n".join(lines).encode(), 0)
-    assert world.rows() == Counter(
+    assert harness.rows() == Counter(
         (item.device, name, item.time_us, value)
         for item in items
         for name, value in (*item.readings.items(), *item.texts.items())
@@ -98,51 +98,51 @@ def test_string_with_line_breaks_stays_whole_at_any_border_of_the_windows(monkey
         assert read == [(1, {"f": 1}), (2, {"s": "a\nb\nc"})] * 10
 
 
-def test_bad_and_untimed_lines_become_dead_letters_and_old_times_stay(world):
+def test_bad_and_untimed_lines_become_dead_letters_and_old_times_stay(harness):
     bad = ["m,host=a f=1", 'm,host=a s="open 1', "m f=1 5"]
-    counts = run(world, "\n".join(["# INFLUXDB EXPORT: all", *bad, "m,host=a f=2 0", "m,host=a f=3 -1000000000"]))
-    assert world.rows() == Counter([("a", "m.f", 0, 2), ("a", "m.f", -(10**6), 3)])
-    assert (counts.rejected, world.dead_letters()) == (3, Counter(bad))
-    world.undo(1)
-    assert not world.rows() + world.dead_letters()
+    counts = run(harness, "\n".join(["# INFLUXDB EXPORT: all", *bad, "m,host=a f=2 0", "m,host=a f=3 -1000000000"]))
+    assert harness.rows() == Counter([("a", "m.f", 0, 2), ("a", "m.f", -(10**6), 3)])
+    assert (counts.rejected, harness.dead_letters()) == (3, Counter(bad))
+    harness.undo(1)
+    assert not harness.rows() + harness.dead_letters()
 
 
-def test_timestamps_of_different_sizes_are_a_question(world):
+def test_timestamps_of_different_sizes_are_a_question(harness):
     content = f"m,host=a f=1 {AT_S}000000000\nm,host=a f=2 86400000000000\n"
-    assert "line 2 has 86400000000000" in run(world, content).subject
-    run(world, content, time_unit="ns")
-    assert sorted(us for _, _, us, _ in world.rows()) == [86_400 * 10**6, AT_US]
+    assert "line 2 has 86400000000000" in run(harness, content).subject
+    run(harness, content, time_unit="ns")
+    assert sorted(us for _, _, us, _ in harness.rows()) == [86_400 * 10**6, AT_US]
 
 
-def test_grown_file_adds_its_new_rows_and_replaces_a_half_written_line(world, monkeypatch):
+def test_grown_file_adds_its_new_rows_and_replaces_a_half_written_line(harness, monkeypatch):
     monkeypatch.setattr(row_source, "_BATCH_BYTES", 50)
     content = "".join(f"m,host=a f={second} {AT_S + second}\n" for second in range(10))
-    run(world, content[:-15])
-    assert world.dead_letters().total() == 1
-    assert run(world, content).readings == 1
-    assert run(world, content).readings == 0
-    assert list_rows(world) == [("a", "m.f", second, second) for second in range(10)]
-    assert (len(world.list_imports()), world.dead_letters().total()) == (1, 0)
+    run(harness, content[:-15])
+    assert harness.dead_letters().total() == 1
+    assert run(harness, content).readings == 1
+    assert run(harness, content).readings == 0
+    assert list_rows(harness) == [("a", "m.f", second, second) for second in range(10)]
+    assert (len(harness.list_imports()), harness.dead_letters().total()) == (1, 0)
 
 
-def test_edited_mapping_asks_and_replaces_the_earlier_import_but_no_live_row(world):
+def test_edited_mapping_asks_and_replaces_the_earlier_import_but_no_live_row(harness):
     content = f"m,host=a f=1 {AT_S}\nm,host=a f=2 {AT_S + 1}\n"
-    world.send_live(("a", "m.f", AT_US, 1.0))
-    assert run(world, content).live.skipped == 1
+    harness.send_live(("a", "m.f", AT_US, 1.0))
+    assert run(harness, content).live.skipped == 1
     renaming = INFLUX + 'names = { "m.f" = "flow" }\n'
-    assert "imported before with other options" in run(world, content, renaming).subject
-    run(world, content, renaming, "replace")
-    assert list_rows(world) == [("a", "flow", 0, 1), ("a", "flow", 1, 2), ("a", "m.f", 0, 1)]
+    assert "imported before with other options" in run(harness, content, renaming).subject
+    run(harness, content, renaming, "replace")
+    assert list_rows(harness) == [("a", "flow", 0, 1), ("a", "flow", 1, 2), ("a", "m.f", 0, 1)]
 
 
-def test_device_is_the_live_one_even_if_a_table_has_taken_its_name(world):
-    table = world.directory / "table.csv"
+def test_device_is_the_live_one_even_if_a_table_has_taken_its_name(harness):
+    table = harness.directory / "table.csv"
     table.write_text("time,unit,level\n2026-01-01 00:00,pi 4,1\n2026-01-01 00:01,pi 4,2\n")
-    world.run_import(table, device="", device_column="unit")
-    assert run(world, f"m,host=pi-4 f=1 {AT_S}\n").devices == {"pi-4"}
+    harness.run_import(table, device="", device_column="unit")
+    assert run(harness, f"m,host=pi-4 f=1 {AT_S}\n").devices == {"pi-4"}
 
 
-def test_recording_is_read_by_each_mapping_and_never_gets_the_time_of_receipt(world):
+def test_recording_is_read_by_each_mapping_and_never_gets_the_time_of_receipt(harness):
     untimed = ['r/a {"t": 9}', 'r/a [{"n": "t", "v": 9, "t": -5}]', "{broken"]
     timed = [
         json.dumps({"topic": "r/b", "payload": {"at": "1999-12-31T00:00:00Z", "t": 2}}),
@@ -150,36 +150,36 @@ def test_recording_is_read_by_each_mapping_and_never_gets_the_time_of_receipt(wo
         f's/c {{"at": {AT_S}, "t": 3}}',
     ]
     content = "\n".join([*untimed, *timed])
-    run(world, content, JSON)
-    assert world.dead_letters() == Counter(untimed)
-    assert not isinstance(run(world, content, JSON.replace("r/", "s/"), name="other"), Question)
-    assert list_rows(world) == [("a", "t", 0, 1), ("b", "t", 946_598_400 - AT_S, 2), ("c", "t", 0, 3)]
+    run(harness, content, JSON)
+    assert harness.dead_letters() == Counter(untimed)
+    assert not isinstance(run(harness, content, JSON.replace("r/", "s/"), name="other"), Question)
+    assert list_rows(harness) == [("a", "t", 0, 1), ("b", "t", 946_598_400 - AT_S, 2), ("c", "t", 0, 3)]
 
 
-def test_recorded_local_times_keep_their_order_in_the_repeated_hour(world):
+def test_recorded_local_times_keep_their_order_in_the_repeated_hour(harness):
     clocks = ["01:50", "02:10", "02:50", "02:10", "02:50", "03:10"]
     content = "".join(f'r/a {{"at": "2025-10-26 {clock}", "t": {index}}}\n' for index, clock in enumerate(clocks))
-    run(world, content, JSON + 'timezone = "Europe/Berlin"\n')
-    rows = list_rows(world)
+    run(harness, content, JSON + 'timezone = "Europe/Berlin"\n')
+    rows = list_rows(harness)
     assert [((second - rows[0][2]) // 60, value) for _, _, second, value in rows] == [
         *zip((0, 20, 60, 80, 120, 140), range(6), strict=True)
     ]
 
 
-def test_recordings_of_line_protocol_and_binary_payloads_keep_their_topics(world):
+def test_recordings_of_line_protocol_and_binary_payloads_keep_their_topics(harness):
     by_topic = 'topic = "t/+"\ndevice = "{1}"\n'
-    run(world, f"t/a m f=1 {AT_S}\nm f=2 {AT_S + 1}\nt/b m f=3 {AT_S}\n", by_topic + 'format = "influx"\n')
-    run(world, f"t/c 82a26174ce{AT_S:08x}a16604\n", by_topic + 'format = "msgpack"\ntime = "at"\n')
-    run(world, f"m f=5 {AT_S}\n", by_topic + 'format = "influx"\n', topic="t/d")
-    assert [(device, value) for device, _, _, value in list_rows(world)] == [*zip("aabcd", range(1, 6), strict=True)]
+    run(harness, f"t/a m f=1 {AT_S}\nm f=2 {AT_S + 1}\nt/b m f=3 {AT_S}\n", by_topic + 'format = "influx"\n')
+    run(harness, f"t/c 82a26174ce{AT_S:08x}a16604\n", by_topic + 'format = "msgpack"\ntime = "at"\n')
+    run(harness, f"m f=5 {AT_S}\n", by_topic + 'format = "influx"\n', topic="t/d")
+    assert [(device, value) for device, _, _, value in list_rows(harness)] == [*zip("aabcd", range(1, 6), strict=True)]
 
 
 @pytest.mark.parametrize(("tag", "row"), [("", ("pump", "air.lab.temp")), ("room", ("lab", "air.temp"))])
-def test_line_protocol_without_a_mapping_has_the_other_tags_in_its_names(world, tag, row):
-    path = world.directory / "dump.lp"
+def test_line_protocol_without_a_mapping_has_the_other_tags_in_its_names(harness, tag, row):
+    path = harness.directory / "dump.lp"
     path.write_text(f"air,room=lab temp=20.5 {AT_S}\n")
-    world.run_import(path, source=open_line_protocol(path, tag), device_column=tag)
-    assert list_rows(world) == [(*row, 0, 20.5)]
+    harness.run_import(path, source=open_line_protocol(path, tag), device_column=tag)
+    assert list_rows(harness) == [(*row, 0, 20.5)]
 
 
 HEADER = ",result,table,_time,_value,_field,_measurement,host\n"
@@ -200,8 +200,8 @@ ROW = ",,0,2026-01-01T00:00:00Z,1,f,m,a\n"
         (HEADER + ROW + ',,0,"open\n', INFLUX, "line 3 is not valid CSV"),
     ],
 )
-def test_refused_file_writes_nothing(world, content, mapping, reason):
+def test_refused_file_writes_nothing(harness, content, mapping, reason):
     with pytest.raises(StopError, match=reason):
-        run(world, content, mapping)
-    assert not world.list_imports()
-    assert not world.rows() + world.dead_letters()
+        run(harness, content, mapping)
+    assert not harness.list_imports()
+    assert not harness.rows() + harness.dead_letters()

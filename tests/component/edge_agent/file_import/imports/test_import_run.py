@@ -27,7 +27,7 @@ from edge_agent.spool.spool import Spool, read_ledger
 from edgewater.errors import StopError
 from edgewater.file_formats import FileOptions
 from edgewater.system.clock import ManualClock
-from tests.support.fakes.replay_world import Died, DirectSenderPool, Reading, columns_of, readings_of
+from tests.support.fakes.replay_harness import Died, DirectSenderPool, Reading, columns_of, readings_of
 
 HEADER = "time,room,temp,level\n"
 

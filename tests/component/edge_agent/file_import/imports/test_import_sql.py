@@ -8,35 +8,35 @@ from pathlib import Path
 import pytest
 
 from edgewater.errors import StopError
-from tests.support.fakes.import_world import MemoryImportWorld
+from tests.support.fakes.import_harness import MemoryImportHarness
 
 AT_US = 1_767_225_600_000_000
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> MemoryImportWorld:
-    return MemoryImportWorld(tmp_path)
+def harness(tmp_path: Path) -> MemoryImportHarness:
+    return MemoryImportHarness(tmp_path)
 
 
 def select(device="'a'", ts="TIMESTAMP '2026-01-01'", name="'n'", value="1") -> str:
     return f"SELECT {device} AS device, {ts} AS ts, {name} AS name, {value} AS value"
 
 
-def test_query_runs_again_and_its_rows_are_compared_replaced_and_undone(world):
-    path = world.directory / "levels.csv"
+def test_query_runs_again_and_its_rows_are_compared_replaced_and_undone(harness):
+    path = harness.directory / "levels.csv"
     sql = select(ts="to_timestamp(1767225600 + s)", value="v") + f" FROM '{path}'"
-    world.send_live(("a", "n", AT_US, 1.0))
+    harness.send_live(("a", "n", AT_US, 1.0))
     path.write_text("s,v\n0,1\n1,2\n")
-    assert world.run_query_import(sql).live.skipped == 1
+    assert harness.run_query_import(sql).live.skipped == 1
     path.write_text("s,v\n0,1\n1,2\n2,3\n")
-    assert world.run_query_import(sql).skipped == 2
+    assert harness.run_query_import(sql).skipped == 2
     path.write_text("s,v\n2,4\n")
-    assert "is 4.0 here and 3.0 in import 2" in world.run_query_import(sql).subject
-    world.run_query_import(sql, "replace")
-    assert sorted(value for *_, value in world.rows().elements()) == [1, 2, 4]
+    assert "is 4.0 here and 3.0 in import 2" in harness.run_query_import(sql).subject
+    harness.run_query_import(sql, "replace")
+    assert sorted(value for *_, value in harness.rows().elements()) == [1, 2, 4]
     for import_id in (1, 2, 3):
-        world.undo(import_id)
-    assert world.rows() == Counter([("a", "n", AT_US, 1)])
+        harness.undo(import_id)
+    assert harness.rows() == Counter([("a", "n", AT_US, 1)])
 
 
 @pytest.mark.parametrize(
@@ -49,21 +49,21 @@ def test_query_runs_again_and_its_rows_are_compared_replaced_and_undone(world):
         ("TIMESTAMP_MS '2026-01-01'", "9007199254740993", [9007199254740992, "9007199254740993"]),
     ],
 )
-def test_types_of_the_columns_decide_what_is_stored(world, ts, value, stored):
-    world.run_query_import(select(ts=ts, value=value))
-    assert world.rows() == Counter(("a", "n", AT_US, item) for item in stored)
+def test_types_of_the_columns_decide_what_is_stored(harness, ts, value, stored):
+    harness.run_query_import(select(ts=ts, value=value))
+    assert harness.rows() == Counter(("a", "n", AT_US, item) for item in stored)
 
 
-def test_invalid_rows_become_dead_letters_and_null_is_no_reading(world):
+def test_invalid_rows_become_dead_letters_and_null_is_no_reading(harness):
     rows = [select(), select(value="NULL"), select(device="NULL"), select(device="'a b'"), select(ts="NULL")]
     rows += [select(ts="TIMESTAMP 'infinity'"), select(name="''"), select(name="repeat('n', 129)")]
-    world.run_query_import(" UNION ALL ".join(rows))
-    assert (world.rows().total(), world.dead_letters().total()) == (1, 6)
+    harness.run_query_import(" UNION ALL ".join(rows))
+    assert (harness.rows().total(), harness.dead_letters().total()) == (1, 6)
 
 
-def test_names_that_exceed_one_batch_even_when_compressed_are_split(world):
-    world.run_query_import(select(name="sha256(range::TEXT) || sha256(range || 'x')") + " FROM range(9000)")
-    assert len(world.rows()) == 9000
+def test_names_that_exceed_one_batch_even_when_compressed_are_split(harness):
+    harness.run_query_import(select(name="sha256(range::TEXT) || sha256(range || 'x')") + " FROM range(9000)")
+    assert len(harness.rows()) == 9000
 
 
 @pytest.mark.parametrize(
@@ -79,8 +79,8 @@ def test_names_that_exceed_one_batch_even_when_compressed_are_split(world):
         (select(value="CASE WHEN range < 9000 THEN 1 ELSE error('late') END") + " FROM range(9001)", "late"),
     ],
 )
-def test_refused_query_writes_nothing(world, sql, reason):
+def test_refused_query_writes_nothing(harness, sql, reason):
     with pytest.raises(StopError, match=reason):
-        world.run_query_import(sql)
-    assert not world.list_imports()
-    assert not world.rows()
+        harness.run_query_import(sql)
+    assert not harness.list_imports()
+    assert not harness.rows()

@@ -22,147 +22,147 @@ from lake.devices.period_deletion import DevicePeriod, delete_period
 from stream_jobs.engine.registration import register_job
 from tests.support.data.level_files import MINUTE_US, START_US, ask, levels, run, write
 from tests.support.data.registered_jobs import HOURLY, build_job, query, refresh
-from tests.support.fakes.import_world import ImportWorld, MemoryImportWorld
+from tests.support.fakes.import_harness import ImportHarness, MemoryImportHarness
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> ImportWorld:
-    return MemoryImportWorld(tmp_path)
+def harness(tmp_path: Path) -> ImportHarness:
+    return MemoryImportHarness(tmp_path)
 
 
-def test_identical_readings_are_skipped_and_stay_until_both_imports_are_undone(world: ImportWorld) -> None:
-    run(world, write(world, "a.csv", {1: 1, 2: 2, 3: 3}))
-    assert run(world, write(world, "b.csv", {4: 4, 3: 3, 2: 2})).identical == 2
-    assert world.undo(1) == (1, 0, 2)
-    assert levels(world) == [(2, 2), (3, 3), (4, 4)]
-    assert world.undo(1) is None
-    assert world.undo(2) == (3, 0, 0)
-    assert levels(world) == []
+def test_identical_readings_are_skipped_and_stay_until_both_imports_are_undone(harness: ImportHarness) -> None:
+    run(harness, write(harness, "a.csv", {1: 1, 2: 2, 3: 3}))
+    assert run(harness, write(harness, "b.csv", {4: 4, 3: 3, 2: 2})).identical == 2
+    assert harness.undo(1) == (1, 0, 2)
+    assert levels(harness) == [(2, 2), (3, 3), (4, 4)]
+    assert harness.undo(1) is None
+    assert harness.undo(2) == (3, 0, 0)
+    assert levels(harness) == []
 
 
-def test_different_readings_ask_and_an_undone_replacement_lets_the_old_file_in_again(world: ImportWorld) -> None:
-    run(world, old := write(world, "a.csv", {1: 1, 2: 2}))
-    subject, answers = ask(world, new := write(world, "b.csv", {2: 2.5, 3: 3}))
+def test_different_readings_ask_and_an_undone_replacement_lets_the_old_file_in_again(harness: ImportHarness) -> None:
+    run(harness, old := write(harness, "a.csv", {1: 1, 2: 2}))
+    subject, answers = ask(harness, new := write(harness, "b.csv", {2: 2.5, 3: 3}))
     assert "level of pump at 2026-03-14 08:02:00 UTC is 2.5 here and 2.0 in import 1" in subject
     assert answers == ["--replace", "--again"]
-    assert (levels(world), len(world.list_imports())) == ([(1, 1), (2, 2)], 1)
-    assert run(world, new, "replace").replaced == 1
-    assert run(world, old, "replace").readings == 0, "a folder with both files can be imported repeatedly"
-    assert levels(world) == [(1, 1), (2, 2.5), (3, 3)]
-    world.undo(2)
-    assert levels(world) == [(1, 1)]
-    assert run(world, old).identical == 1
-    assert levels(world) == [(1, 1), (2, 2)]
-    world.undo(3)
-    assert levels(world) == []
+    assert (levels(harness), len(harness.list_imports())) == ([(1, 1), (2, 2)], 1)
+    assert run(harness, new, "replace").replaced == 1
+    assert run(harness, old, "replace").readings == 0, "a folder with both files can be imported repeatedly"
+    assert levels(harness) == [(1, 1), (2, 2.5), (3, 3)]
+    harness.undo(2)
+    assert levels(harness) == [(1, 1)]
+    assert run(harness, old).identical == 1
+    assert levels(harness) == [(1, 1), (2, 2)]
+    harness.undo(3)
+    assert levels(harness) == []
 
 
-def test_again_sends_everything_and_its_undo_leaves_the_first_copy(world: ImportWorld) -> None:
-    run(world, path := write(world, "a.csv", {1: 1, 2: 2}))
-    run(world, path, "again")
-    assert levels(world) == [(1, 1), (1, 1), (2, 2), (2, 2)]
-    world.undo(2)
-    assert levels(world) == [(1, 1), (2, 2)]
+def test_again_sends_everything_and_its_undo_leaves_the_first_copy(harness: ImportHarness) -> None:
+    run(harness, path := write(harness, "a.csv", {1: 1, 2: 2}))
+    run(harness, path, "again")
+    assert levels(harness) == [(1, 1), (1, 1), (2, 2), (2, 2)]
+    harness.undo(2)
+    assert levels(harness) == [(1, 1), (2, 2)]
 
 
 @pytest.mark.parametrize("options", [{"timezone": "Europe/Berlin"}, {"device": "tank"}, {"missing": ("2",)}])
 def test_corrected_option_asks_and_replaces_the_whole_import(
-    world: ImportWorld, tmp_path: Path, options: dict[str, Any]
+    harness: ImportHarness, tmp_path: Path, options: dict[str, Any]
 ) -> None:
-    run(world, path := write(world, "a.csv", {1: 1, 2: 2}))
-    assert "imported before with other options, as import 1" in ask(world, path, **options)[0]
-    run(world, path, "replace", **options)
-    run(fresh := MemoryImportWorld(tmp_path / "fresh"), path, **options)
-    assert world.rows() == fresh.rows()
-    assert [entry.state for entry in world.list_imports()] == ["replaced", "imported"]
+    run(harness, path := write(harness, "a.csv", {1: 1, 2: 2}))
+    assert "imported before with other options, as import 1" in ask(harness, path, **options)[0]
+    run(harness, path, "replace", **options)
+    run(fresh := MemoryImportHarness(tmp_path / "fresh"), path, **options)
+    assert harness.rows() == fresh.rows()
+    assert [entry.state for entry in harness.list_imports()] == ["replaced", "imported"]
 
 
-def test_upload_that_comes_again_with_another_device_asks(world: ImportWorld) -> None:
+def test_upload_that_comes_again_with_another_device_asks(harness: ImportHarness) -> None:
     # The console gives each upload a folder of its own, and deletes it after the import.
     for folder in ("first", "second", "third"):
-        (world.directory / folder).mkdir()
-    first, second = (write(world, f"{folder}/a.csv", {1: 1, 2: 2}) for folder in ("first", "second"))
-    run(world, first, device="pmup")
+        (harness.directory / folder).mkdir()
+    first, second = (write(harness, f"{folder}/a.csv", {1: 1, 2: 2}) for folder in ("first", "second"))
+    run(harness, first, device="pmup")
     first.unlink()
-    assert ask(world, second, device="pump")[1] == ["--replace", "--again"]
-    run(world, second, "replace", device="pump")
-    assert {device for device, *_ in world.rows()} == {"pump"}
+    assert ask(harness, second, device="pump")[1] == ["--replace", "--again"]
+    run(harness, second, "replace", device="pump")
+    assert {device for device, *_ in harness.rows()} == {"pump"}
     # While both files exist, they are those of two devices.
-    assert run(world, write(world, "third/a.csv", {1: 1, 2: 2}), device="fan").readings == 2
+    assert run(harness, write(harness, "third/a.csv", {1: 1, 2: 2}), device="fan").readings == 2
 
 
-def test_other_columns_of_the_same_file_are_no_correction(world: ImportWorld) -> None:
-    path = world.directory / "a.csv"
+def test_other_columns_of_the_same_file_are_no_correction(harness: ImportHarness) -> None:
+    path = harness.directory / "a.csv"
     path.write_text("time,a,b,c\n2026-03-14 08:00,1,2,3\n2026-03-14 08:01,4,5,6\n")
-    run(world, path, columns=("a", "b"))
-    assert run(world, path, columns=("b", "c")).identical == 2
-    assert sorted(value for *_, value in world.rows().elements()) == [1, 2, 3, 4, 5, 6]
+    run(harness, path, columns=("a", "b"))
+    assert run(harness, path, columns=("b", "c")).identical == 2
+    assert sorted(value for *_, value in harness.rows().elements()) == [1, 2, 3, 4, 5, 6]
 
 
-def test_edit_of_appended_rows_is_compared_and_not_appended_again(world: ImportWorld) -> None:
-    run(world, write(world, "a.csv", {1: 1, 2: 2}))
-    run(world, write(world, "a.csv", {1: 1, 2: 2, 3: 3, 4: 4}))
-    assert "is 5.0 here and 4.0" in ask(world, write(world, "a.csv", {1: 1, 2: 2, 3: 3, 4: 5}))[0]
+def test_edit_of_appended_rows_is_compared_and_not_appended_again(harness: ImportHarness) -> None:
+    run(harness, write(harness, "a.csv", {1: 1, 2: 2}))
+    run(harness, write(harness, "a.csv", {1: 1, 2: 2, 3: 3, 4: 4}))
+    assert "is 5.0 here and 4.0" in ask(harness, write(harness, "a.csv", {1: 1, 2: 2, 3: 3, 4: 5}))[0]
 
 
-def test_file_that_is_imported_after_every_byte_ends_up_as_if_imported_once(world: ImportWorld) -> None:
-    path = write(world, "log.csv", {1: 10.5, 2: 11.5, 3: 12.5})
+def test_file_that_is_imported_after_every_byte_ends_up_as_if_imported_once(harness: ImportHarness) -> None:
+    path = write(harness, "log.csv", {1: 10.5, 2: 11.5, 3: 12.5})
     for byte in b"2026-03-14 08:14,-13.5\r\n":
         with path.open("ab") as file:
             file.write(bytes([byte]))
-        run(world, path)
-    assert levels(world) == [(1, 10.5), (2, 11.5), (3, 12.5), (14, -13.5)]
-    assert (world.rows().total(), world.dead_letters()) == (4, {})
-    assert [(entry.rows, entry.readings) for entry in world.list_imports()] == [(4, 4)]
+        run(harness, path)
+    assert levels(harness) == [(1, 10.5), (2, 11.5), (3, 12.5), (14, -13.5)]
+    assert (harness.rows().total(), harness.dead_letters()) == (4, {})
+    assert [(entry.rows, entry.readings) for entry in harness.list_imports()] == [(4, 4)]
 
 
-def test_without_the_lake_a_changed_line_is_deleted_later_and_nothing_else_can_be(world: ImportWorld) -> None:
-    world.has_lake = False
-    run(world, write(world, "log.csv", {1: 11, 2: 1}, end=""))
-    path = write(world, "log.csv", {1: 11, 2: 12, 3: 13})
-    assert run(world, path).withdrawn == 1
-    assert "first version of a last line" in world.warnings[0]
-    assert levels(world) == [(1, 11), (2, 1), (2, 12), (3, 13)]
-    subject, answers = ask(world, other := write(world, "b.csv", {3: 14, 4: 15}))
+def test_without_the_lake_a_changed_line_is_deleted_later_and_nothing_else_can_be(harness: ImportHarness) -> None:
+    harness.has_lake = False
+    run(harness, write(harness, "log.csv", {1: 11, 2: 1}, end=""))
+    path = write(harness, "log.csv", {1: 11, 2: 12, 3: 13})
+    assert run(harness, path).withdrawn == 1
+    assert "first version of a last line" in harness.warnings[0]
+    assert levels(harness) == [(1, 11), (2, 1), (2, 12), (3, 13)]
+    subject, answers = ask(harness, other := write(harness, "b.csv", {3: 14, 4: 15}))
     assert ("EDGEWATER_WORKER__LAKE" in subject, answers) == (True, ["--again"])
     with pytest.raises(StopError, match="only where the lake can be opened"):
-        world.run_import(other, "replace")
+        harness.run_import(other, "replace")
     with pytest.raises(StopError, match="only where the lake can be opened"):
-        world.undo(1)
-    world.has_lake = True
-    run(world, path)
-    assert (levels(world), world.warnings) == ([(1, 11), (2, 12), (3, 13)], [])
+        harness.undo(1)
+    harness.has_lake = True
+    run(harness, path)
+    assert (levels(harness), harness.warnings) == ([(1, 11), (2, 12), (3, 13)], [])
 
 
 @pytest.mark.parametrize(("period_us", "identical"), [((START_US, START_US + 2 * MINUTE_US), 2), (None, 0)])
 def test_readings_that_were_deleted_by_period_or_erased_are_not_skipped(
-    world: ImportWorld, period_us: tuple[int, int] | None, identical: int
+    harness: ImportHarness, period_us: tuple[int, int] | None, identical: int
 ) -> None:
-    run(world, write(world, "a.csv", {1: 1, 2: 2, 3: 3}))
+    run(harness, write(harness, "a.csv", {1: 1, 2: 2, 3: 3}))
     with (
-        noting_deletion(world.directory, DeletionNote("pump", period_us)),
+        noting_deletion(harness.directory, DeletionNote("pump", period_us)),
         pytest.raises(StopError, match="another import"),
     ):
-        world.list_imports()
-    assert run(world, write(world, "b.csv", {3: 3, 2: 2, 1: 1})).identical == identical
+        harness.list_imports()
+    assert run(harness, write(harness, "b.csv", {3: 3, 2: 2, 1: 1})).identical == identical
 
 
 def test_undo_keeps_each_transaction_within_its_limit(
-    world: MemoryImportWorld, monkeypatch: pytest.MonkeyPatch
+    harness: MemoryImportHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    path = world.directory / "a.csv"
+    path = harness.directory / "a.csv"
     lines = (f"2026-03-14 08:0{at},{machine},{at}\n" for machine in "abcde" for at in (1, 2))
     path.write_text("time,machine,level\n" + "".join(lines))
-    run(world, path, device_column="machine")
-    delete, remaining = world.delete, []
+    run(harness, path, device_column="machine")
+    delete, remaining = harness.delete, []
 
     def delete_and_count(ranges: Any) -> None:
         delete(ranges)
-        remaining.append(world.rows().total())
+        remaining.append(harness.rows().total())
 
-    monkeypatch.setattr(world, "delete", delete_and_count)
+    monkeypatch.setattr(harness, "delete", delete_and_count)
     monkeypatch.setattr(lake_deletions, "TRANSACTION_ROWS", 5)
-    world.undo(1)
+    harness.undo(1)
     assert remaining == [6, 2, 0]
 
 
@@ -175,7 +175,7 @@ def test_store_of_a_newer_release_is_refused_and_unlocked(tmp_path: Path) -> Non
             ImportStore(tmp_path)
 
 
-def send_live_reading(world: ImportWorld, at: int, value: float) -> None:
+def send_live_reading(harness: ImportHarness, at: int, value: float) -> None:
     body = wire.encode_columns(
         [
             columns.timestamp_column("ts", [START_US + at * MINUTE_US]),
@@ -185,13 +185,13 @@ def send_live_reading(world: ImportWorld, at: int, value: float) -> None:
     )
     # Not even a function of that name may be taken for the import.
     epoch = new_epoch(START_US, 1, 0)
-    world.append(
+    harness.append(
         wire.encode_batch(body, device="pump", epoch=epoch, seq=1, rows=1, stream="readings", function="import")
     )
 
 
 def test_undo_reaches_texts_dead_letters_and_derived_tables_but_not_live_readings(tmp_path: Path) -> None:
-    world = ImportWorld(tmp_path)
+    harness = ImportHarness(tmp_path)
     job = build_job(hourly=HOURLY)
 
     @job.step(stream="readings", table="copies")
@@ -206,48 +206,48 @@ def test_undo_reaches_texts_dead_letters_and_derived_tables_but_not_live_reading
     def failing(rows: Any) -> Any:
         raise ValueError(rows.num_rows)
 
-    register_job(world.lake, job, clock=ManualClock(START_US))
-    world.jobs.append(job)
-    send_live_reading(world, 1, 1.0)
+    register_job(harness.lake, job, clock=ManualClock(START_US))
+    harness.jobs.append(job)
+    send_live_reading(harness, 1, 1.0)
     path = tmp_path / "a.csv"
     lines = [f"2026-03-14 08:{at:02},{at},idle\n" for at in range(1, 12)]
     path.write_text("time,level,state\n" + "".join(lines[:5]) + "never,3,idle\n" + "".join(lines[5:]))
-    run(world, path)
-    run(world, write(world, "b.csv", {2: 2, 3: 3}))
-    assert world.query("SELECT count(*), count(job) FROM dead_letters") == [(2, 1)]
-    refresh(world.lake, START_US + 600 * MINUTE_US)
-    assert world.undo(1) == (20, 1, 2)
-    assert levels(world) == [(1, 1), (2, 2), (3, 3)]
-    assert world.query("SELECT name, value FROM latest") == [("level", 3)]
-    assert world.query("SELECT sum FROM readings_1h") == world.query("SELECT sum(value) FROM copies") == [(6,)]
-    assert not world.dead_letters()
-    refresh(world.lake, START_US + 601 * MINUTE_US)
-    assert query(world.lake, "SELECT total FROM hourly") == [(6,)]
-    assert [warning.split(" are ")[0] for warning in world.warnings] == ["results in bare"]
+    run(harness, path)
+    run(harness, write(harness, "b.csv", {2: 2, 3: 3}))
+    assert harness.query("SELECT count(*), count(job) FROM dead_letters") == [(2, 1)]
+    refresh(harness.lake, START_US + 600 * MINUTE_US)
+    assert harness.undo(1) == (20, 1, 2)
+    assert levels(harness) == [(1, 1), (2, 2), (3, 3)]
+    assert harness.query("SELECT name, value FROM latest") == [("level", 3)]
+    assert harness.query("SELECT sum FROM readings_1h") == harness.query("SELECT sum(value) FROM copies") == [(6,)]
+    assert not harness.dead_letters()
+    refresh(harness.lake, START_US + 601 * MINUTE_US)
+    assert query(harness.lake, "SELECT total FROM hourly") == [(6,)]
+    assert [warning.split(" are ")[0] for warning in harness.warnings] == ["results in bare"]
 
 
 def test_undo_changes_nothing_while_rows_are_still_in_the_log(tmp_path: Path) -> None:
-    world = ImportWorld(tmp_path)
-    run(world, write(world, "a.csv", {1: 1, 2: 2}))
-    world.is_worker_running = False
+    harness = ImportHarness(tmp_path)
+    run(harness, write(harness, "a.csv", {1: 1, 2: 2}))
+    harness.is_worker_running = False
     with pytest.raises(StopError, match="have not reached the lake"):
-        world.undo(1)
-    assert world.list_imports()[0].state == "imported"
-    world.is_worker_running = True
-    world.undo(1)
-    assert levels(world) == []
+        harness.undo(1)
+    assert harness.list_imports()[0].state == "imported"
+    harness.is_worker_running = True
+    harness.undo(1)
+    assert levels(harness) == []
 
 
 def test_undo_is_refused_while_minutes_of_expired_readings_remain(tmp_path: Path) -> None:
-    world = ImportWorld(tmp_path)
-    run(world, write(world, "a.csv", {1: 1, 2: 2}))
-    world.run_worker()
-    world.lake.close()
+    harness = ImportHarness(tmp_path)
+    run(harness, write(harness, "a.csv", {1: 1, 2: 2}))
+    harness.run_worker()
+    harness.lake.close()
     with lake.open(tmp_path / "lake") as opened:
         opened.maintain({"readings": 86_400})
-    assert world.query("SELECT count(*) FROM readings") == [(0,)]
+    assert harness.query("SELECT count(*) FROM readings") == [(0,)]
     with pytest.raises(StopError, match="delete-readings pump --from 2026-03-14T08:00:00Z --to 2026-03-14T09:00:00Z"):
-        world.undo(1)
-    delete_period(world.lake, DevicePeriod("pump", *(datetime(2026, 3, 14, hour, tzinfo=UTC) for hour in (8, 9))))
-    world.undo(1)
-    assert world.list_imports()[0].state == "undone"
+        harness.undo(1)
+    delete_period(harness.lake, DevicePeriod("pump", *(datetime(2026, 3, 14, hour, tzinfo=UTC) for hour in (8, 9))))
+    harness.undo(1)
+    assert harness.list_imports()[0].state == "undone"

@@ -24,7 +24,7 @@ from edgewater import Job
 from stream_jobs.engine.steps.local_runner import LocalRunner
 from stream_jobs.engine.steps.protocol import KeyRun, RunReply, RunRequest, decode_rows, encode_rows
 from stream_jobs.jobs import step_watchdog
-from tests.support.data.keyed_steps import StepWorld, catch_up
+from tests.support.data.keyed_steps import StepHarness, catch_up
 from tests.support.wait import DEADLINE_S
 
 NOON = datetime(2026, 1, 1, 14, tzinfo=timezone(timedelta(hours=2)))
@@ -152,16 +152,16 @@ def test_engine_gives_the_same_results_despite_late_rows_and_restarts(tmp_path: 
     chance = random.Random(seed)
     job = create_job(act, state=STATE)
     rows = create_rows(chance, 90, has_codec=False)
-    world = StepWorld(tmp_path, now=100)
-    with world.lake:
-        engine = world.start(job)
+    harness = StepHarness(tmp_path, now=100)
+    with harness.lake:
+        engine = harness.start(job)
         for start, stop in ((0, 30), (45, 60), (30, 45), (60, 90)):
-            world.commit([made for row in rows[start:stop] for made in world.make_rows(row["value"], **row)])
+            harness.commit([made for row in rows[start:stop] for made in harness.make_rows(row["value"], **row)])
             catch_up(engine)
             if chance.random() < 0.7:
                 engine.close()
-            engine = world.start(job)
-        assert world.query("SELECT number, before, wave FROM out ORDER BY 1") == run_model(rows, has_codec=False)
+            engine = harness.start(job)
+        assert harness.query("SELECT number, before, wave FROM out ORDER BY 1") == run_model(rows, has_codec=False)
 
 
 def store_and_load(value: Any, initial: Any = None) -> tuple[Any, RunReply]:

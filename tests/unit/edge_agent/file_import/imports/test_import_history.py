@@ -9,17 +9,17 @@ import pytest
 from edge_agent.file_import.imports import import_run
 from edge_agent.file_import.imports.file_staging import stage_file
 from tests.support.data.level_files import ask, levels, run
-from tests.support.fakes.import_world import ImportWorld, MemoryImportWorld
+from tests.support.fakes.import_harness import ImportHarness, MemoryImportHarness
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> ImportWorld:
-    return MemoryImportWorld(tmp_path)
+def harness(tmp_path: Path) -> ImportHarness:
+    return MemoryImportHarness(tmp_path)
 
 
-def append(world: ImportWorld, text: str) -> Path:
-    """Append to the world's file. An @ stands for the day and hour of START_US."""
-    path = world.directory / "log.txt"
+def append(harness: ImportHarness, text: str) -> Path:
+    """Append to the harness's file. An @ stands for the day and hour of START_US."""
+    path = harness.directory / "log.txt"
     with path.open("a") as file:
         file.write(text.replace("@", "2026-03-14 08:"))
     return path
@@ -37,68 +37,68 @@ def append(world: ImportWorld, text: str) -> Path:
     ids=["day and month", "decimal separator", "delimiter", "second device", "swapped columns"],
 )
 def test_appended_rows_get_the_questions_of_a_new_file(
-    world: ImportWorld, first: str, appended: str, answer: str
+    harness: ImportHarness, first: str, appended: str, answer: str
 ) -> None:
-    run(world, append(world, first))
-    assert answer in ask(world, append(world, appended))[1]
+    run(harness, append(harness, first))
+    assert answer in ask(harness, append(harness, appended))[1]
 
 
-def test_answer_about_appended_rows_continues_the_import_with_its_earlier_options(world: ImportWorld) -> None:
-    run(world, append(world, "time;level\n@00;0\n"), timezone="Europe/Berlin")
-    run(world, append(world, "@01;1,251\n"), decimal=",")
-    run(world, append(world, "@02;1,252\n"))
-    assert levels(world) == [(-60, 0), (-59, 1.251), (-58, 1.252)]
-    assert len(world.list_imports()) == 1
+def test_answer_about_appended_rows_continues_the_import_with_its_earlier_options(harness: ImportHarness) -> None:
+    run(harness, append(harness, "time;level\n@00;0\n"), timezone="Europe/Berlin")
+    run(harness, append(harness, "@01;1,251\n"), decimal=",")
+    run(harness, append(harness, "@02;1,252\n"))
+    assert levels(harness) == [(-60, 0), (-59, 1.251), (-58, 1.252)]
+    assert len(harness.list_imports()) == 1
 
 
-def test_half_written_line_that_gets_a_decimal_comma_is_replaced_without_a_question(world: ImportWorld) -> None:
-    run(world, append(world, "time;level\n@00;0\n@01;12"))
-    run(world, append(world, ",75\n"))
-    assert levels(world) == [(0, 0), (1, 12.75)]
+def test_half_written_line_that_gets_a_decimal_comma_is_replaced_without_a_question(harness: ImportHarness) -> None:
+    run(harness, append(harness, "time;level\n@00;0\n@01;12"))
+    run(harness, append(harness, ",75\n"))
+    assert levels(harness) == [(0, 0), (1, 12.75)]
 
 
-def test_overturned_guess_is_named_and_nothing_changes_before_the_answer(world: ImportWorld) -> None:
-    run(world, append(world, "time;level\n@00;2\n@01;1,250\n"))
-    subject, answers = ask(world, path := append(world, "@02;1,5\n"))
+def test_overturned_guess_is_named_and_nothing_changes_before_the_answer(harness: ImportHarness) -> None:
+    run(harness, append(harness, "time;level\n@00;2\n@01;1,250\n"))
+    subject, answers = ask(harness, path := append(harness, "@02;1,5\n"))
     assert "the decimal separator of level was '.' and is now ','" in subject
-    assert (answers, levels(world)) == (["--replace", "--again"], [(0, 2), (1, 1250)])
-    run(world, path, "replace")
-    assert levels(world) == [(0, 2), (1, 1.25), (2, 1.5)]
+    assert (answers, levels(harness)) == (["--replace", "--again"], [(0, 2), (1, 1250)])
+    run(harness, path, "replace")
+    assert levels(harness) == [(0, 2), (1, 1.25), (2, 1.5)]
 
 
 def test_row_that_is_appended_after_planning_waits_for_the_next_import(
-    world: ImportWorld, monkeypatch: pytest.MonkeyPatch
+    harness: ImportHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def append_and_stage(*arguments):
-        append(world, "@01;12,75\n")
+        append(harness, "@01;12,75\n")
         return stage_file(*arguments)
 
     with monkeypatch.context() as patch:
         patch.setattr(import_run, "stage_file", append_and_stage)
-        run(world, path := append(world, "time;level\n@00;0\n"))
-    assert levels(world) == [(0, 0)]
-    run(world, path)
-    assert levels(world) == [(0, 0), (1, 12.75)]
+        run(harness, path := append(harness, "time;level\n@00;0\n"))
+    assert levels(harness) == [(0, 0)]
+    run(harness, path)
+    assert levels(harness) == [(0, 0), (1, 12.75)]
 
 
-def test_new_json_field_is_imported_and_an_old_bad_line_is_not_reported_again(world: ImportWorld) -> None:
-    run(world, append(world, '{"time": "@00", "a": 1}\n{oops\n{"time": "@01", "a": 2}\n'))
-    run(world, append(world, '{"time": "@02", "a": 3, "level": 4}\n'))
-    assert (levels(world), world.dead_letters().total()) == ([(2, 4)], 1)
+def test_new_json_field_is_imported_and_an_old_bad_line_is_not_reported_again(harness: ImportHarness) -> None:
+    run(harness, append(harness, '{"time": "@00", "a": 1}\n{oops\n{"time": "@01", "a": 2}\n'))
+    run(harness, append(harness, '{"time": "@02", "a": 3, "level": 4}\n'))
+    assert (levels(harness), harness.dead_letters().total()) == ([(2, 4)], 1)
 
 
-def test_skipped_total_row_stays_skipped_when_rows_follow_it(world: ImportWorld) -> None:
-    run(world, append(world, "time,level\n@00,1.5\n@01,2\n@02,3\n@03,4\n@00,10.5\n"), total_row="skip")
-    run(world, append(world, "@04,5\n"), accept=("same-time",))
-    assert [value for _, value in levels(world)] == [1.5, 2, 3, 4, 5]
+def test_skipped_total_row_stays_skipped_when_rows_follow_it(harness: ImportHarness) -> None:
+    run(harness, append(harness, "time,level\n@00,1.5\n@01,2\n@02,3\n@03,4\n@00,10.5\n"), total_row="skip")
+    run(harness, append(harness, "@04,5\n"), accept=("same-time",))
+    assert [value for _, value in levels(harness)] == [1.5, 2, 3, 4, 5]
 
 
-def test_tables_of_one_file_keep_their_labels_and_are_never_offered_as_replacements(world: ImportWorld) -> None:
+def test_tables_of_one_file_keep_their_labels_and_are_never_offered_as_replacements(harness: ImportHarness) -> None:
     for label, names in (("air", "rh"), ("grid", "volts"), ("soil", "rh")):
-        path = append(world, f"name,time,{names}\n{label},@00,{len(label)}\n{label},@01,7\n")
-    run(world, path, header_line="4")
-    run(world, path, header_line="1")
-    subject, answers = ask(world, path, header_line="7")
+        path = append(harness, f"name,time,{names}\n{label},@00,{len(label)}\n{label},@01,7\n")
+    run(harness, path, header_line="4")
+    run(harness, path, header_line="1")
+    subject, answers = ask(harness, path, header_line="7")
     assert ("--device" in subject, answers) == (True, ["--again"])
-    run(world, path, header_line="7", device="field")
-    assert world.rows().total() == 12
+    run(harness, path, header_line="7", device="field")
+    assert harness.rows().total() == 12

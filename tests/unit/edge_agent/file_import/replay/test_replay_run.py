@@ -14,7 +14,7 @@ from edgewater import limits
 from edgewater.errors import StopError
 from edgewater.file_formats import FileOptions
 from edgewater.protocol import wire
-from tests.support.fakes.replay_world import Died, DirectSenderPool, Site
+from tests.support.fakes.replay_harness import Died, DirectSenderPool, Site
 
 
 @pytest.fixture

@@ -1,7 +1,7 @@
 """Run `edgewater doctor --security` on three deployments in an isolated network namespace and print the reports as
 JSON.
 
-    unshare --net python -m tests.support.services.guarded_world FOLDER
+    unshare --net python -m tests.support.services.audited_deployments FOLDER
 
 The open deployment has a broker without TLS or authentication on all addresses, an agent that sends a plain-text
 password to another machine, a world-readable key and a certificate that expires this week. The guarded one has a broker
@@ -108,18 +108,18 @@ def main(folder: Path) -> None:
     _loopback_up()
     reports = {}
     with ExitStack() as stack:
-        world = folder / "open"
-        stack.enter_context(_broker(world / "run", _OPEN, 1883))
-        identity = _identity(world / "identity", 5, 0o644)
+        directory = folder / "open"
+        stack.enter_context(_broker(directory / "run", _OPEN, 1883))
+        identity = _identity(directory / "identity", 5, 0o644)
         agent = [*_EDGEWATER, "agent", "run", "--device", "pump", "--mqtt", "mqtt://pump:secret@192.0.2.1",
-                 "--dir", str(world / "agent" / "pump"), "--run-dir", str(world / "run")]  # fmt: skip
-        stack.enter_context(Product(world / "run", "agent-pump", agent)).ready()
-        reports["open"] = _report(world, "--identity", identity)
+                 "--dir", str(directory / "agent" / "pump"), "--run-dir", str(directory / "run")]  # fmt: skip
+        stack.enter_context(Product(directory / "run", "agent-pump", agent)).ready()
+        reports["open"] = _report(directory, "--identity", identity)
     with ExitStack() as stack:
-        world = folder / "guarded"
-        identity = _identity(world / "identity", 300, 0o600)
-        stack.enter_context(_broker(world / "run", _GUARDED.format(identity), 8883))
-        reports["guarded"] = _report(world, "--identity", identity, "--mqtt", "mqtts://localhost:8883")
+        directory = folder / "guarded"
+        identity = _identity(directory / "identity", 300, 0o600)
+        stack.enter_context(_broker(directory / "run", _GUARDED.format(identity), 8883))
+        reports["guarded"] = _report(directory, "--identity", identity, "--mqtt", "mqtts://localhost:8883")
         lawless = _GUARDED.format(identity).replace("8883", "8884").replace("acl_file", "#")
         stack.enter_context(_broker(folder / "lawless" / "run", lawless, 8884))
         reports["lawless"] = _report(folder / "lawless", "--identity", identity, "--mqtt", "mqtts://localhost:8884")

@@ -13,7 +13,7 @@ from stream_jobs.engine.registration import register_job
 from stream_jobs.engine.steps.local_runner import LocalRunner
 from stream_jobs.engine.steps.step_engine import StepEngine
 from stream_jobs.engine.table_status import describe_tables
-from tests.support.data.keyed_steps import StepWorld, catch_up
+from tests.support.data.keyed_steps import StepHarness, catch_up
 from tests.support.data.registered_jobs import refresh
 from tests.support.wait import DEADLINE_S
 
@@ -21,7 +21,7 @@ DAY = 1440
 DAY_S = 86_400
 
 
-class RetentionWorld(StepWorld):
+class RetentionHarness(StepHarness):
     """A lake at noon of day 100, whose readings are kept for 32 days. Each call is a new process."""
 
     def __init__(self, folder: Path) -> None:

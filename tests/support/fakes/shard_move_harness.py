@@ -1,4 +1,4 @@
-"""Run shard moves step by step: a `BridgeWorld` with several partitions, a simplified worker and an in-memory lake.
+"""Run shard moves step by step: a `BridgeHarness` with several partitions, a simplified worker and an in-memory lake.
 
 The worker uses the product's code for restoring a partition, waiting at IN markers and deduplicating, but it decodes no
 columns. For seeded faults, see tests/simulation/flow.
@@ -14,18 +14,18 @@ from stream_jobs.worker.decoding import DeduplicationResult, deduplicate
 from stream_jobs.worker.record_buffer import ConsumedRecord
 from stream_jobs.worker.resume_position import AssignedPartition, fetch_partition_info, restore_assigned_partition
 from stream_jobs.worker.shard_handover import HandoverTracker
-from tests.support.fakes.bridge_world import BridgeWorld, ViolationError
+from tests.support.fakes.bridge_harness import BridgeHarness, ViolationError
 from tests.support.fakes.fake_log import FakeLogClient
 from tests.support.fakes.worker_world import Link, MemoryLake
 
-__all__ = ["PARTITIONS", "MovesWorld"]
+__all__ = ["PARTITIONS", "ShardMoveHarness"]
 
 PARTITIONS = 3
 _JOB = "readings"
 
 
-class MovesWorld(BridgeWorld):
-    """A `BridgeWorld` with one worker that consumes all partitions."""
+class ShardMoveHarness(BridgeHarness):
+    """A `BridgeHarness` with one worker that consumes all partitions."""
 
     table_poll_interval_s = 0.1
 

@@ -20,31 +20,31 @@ from stream_jobs.shared_status.log_clock import LogClock
 from stream_jobs.shared_status.publisher import DeviceList
 from tests.support.fakes.status_topic import BRIDGE, FakeCluster, FakeReader
 
-__all__ = ["PresenceWorld"]
+__all__ = ["PresenceHarness"]
 
 
 class _Service:
     """One process, which is also its own publisher. In a cluster it has no files, like a new container."""
 
-    def __init__(self, world: PresenceWorld, name: str) -> None:
+    def __init__(self, harness: PresenceHarness, name: str) -> None:
         self.tracker = PresenceTracker(100_000)
-        self.heartbeat = world.cluster.start(name, **BRIDGE | {"shard_ranges": ""})
+        self.heartbeat = harness.cluster.start(name, **BRIDGE | {"shard_ranges": ""})
         self.instance = self.heartbeat.instance
         self.connection = None
         self.log_clock = LogClock(ManualClock())
         self.accepts_devices = self.needs_complete_list = True
-        get_shards = None if name == "mapping" else lambda: world.shards[name]
+        get_shards = None if name == "mapping" else lambda: harness.shards[name]
         publisher: Any = self
         self.shared = sharing.SharedPresence(publisher, name, self.tracker, get_shards)
-        run_dir = "" if world.is_cluster else str(world.directory / "run")
-        self.files = files.PresenceFiles(run_dir, name, self.tracker, world.now_us)
+        run_dir = "" if harness.is_cluster else str(harness.directory / "run")
+        self.files = files.PresenceFiles(run_dir, name, self.tracker, harness.now_us)
 
     def put_devices(self, listed: DeviceList) -> None:
         self.needs_complete_list = False
         self.heartbeat.list_devices(listed.devices, is_complete=listed.is_complete)
 
 
-class PresenceWorld:
+class PresenceHarness:
     """`observe_stack(directory)` shows these services, through files or through the status topic."""
 
     def __init__(self, directory: Path, monkeypatch: pytest.MonkeyPatch, *, is_cluster: bool) -> None:

@@ -30,7 +30,7 @@ from edgewater.system.clock import Clock, ManualClock
 from tests.support.data.spooled import DEVICE, batch
 from tests.support.fakes.offline_sender import OfflineSender
 
-__all__ = ["Bridge", "Device", "World"]
+__all__ = ["Bridge", "Device", "UplinkHarness"]
 
 
 class Bridge:
@@ -84,27 +84,27 @@ class Bridge:
 class Device(OfflineSender):
     """The real sender with a spool in `directory`."""
 
-    def __init__(self, world: World, directory: Path) -> None:
-        super().__init__(world.carry_up)
-        self.world = world
+    def __init__(self, harness: UplinkHarness, directory: Path) -> None:
+        super().__init__(harness.carry_up)
+        self.harness = harness
         self.directory = directory
         self.open()
 
     def open(self) -> None:
         """Open the spool and create the sender, as the agent does when it starts."""
-        world = self.world
-        clock = world.device_clock()
+        harness = self.harness
+        clock = harness.device_clock()
         self.spool = Spool(
-            self.directory, DEVICE, world.spool_settings, clock, random_32=lambda: world.random.getrandbits(32)
+            self.directory, DEVICE, harness.spool_settings, clock, random_32=lambda: harness.random.getrandbits(32)
         )
         self.sender = Sender(
             self.spool,
-            SendWindow(SendWindowSettings(unacked_bytes_max=8000), world.random, lambda: world.random.randbytes(8)),
-            ReconnectPolicy(parse_endpoints("mqtt://a,mqtt://b"), "random", world.random),
+            SendWindow(SendWindowSettings(unacked_bytes_max=8000), harness.random, lambda: harness.random.randbytes(8)),
+            ReconnectPolicy(parse_endpoints("mqtt://a,mqtt://b"), "random", harness.random),
             connect=self._connect,
             clock=clock,
             answer=lambda _token, _refused: None,
-            clock_keeper=world.clock_keeper(self.spool),
+            clock_keeper=harness.clock_keeper(self.spool),
         )
 
     def kill(self) -> None:
@@ -113,7 +113,7 @@ class Device(OfflineSender):
         self.spool.close()
 
 
-class World:
+class UplinkHarness:
     """A device, its clones, a bridge and the network. All randomness comes from `seed`."""
 
     def __init__(self, directory: Path, seed: int, settings: SpoolSettings, *, faults: float = 0.3) -> None:

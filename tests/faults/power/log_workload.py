@@ -23,7 +23,7 @@ from edgewater_server.log_server.store import LogStore
 from tests.unit.edgewater_server.log_server.log_compacting import Clock, Kept, read_all
 from tests.unit.edgewater_server.log_server.log_records import make_batch
 
-__all__ = ["LogWorld"]
+__all__ = ["LogWorkload"]
 
 PLAIN = {"segment.bytes": "4096"}
 COMPACTED = {**PLAIN, "cleanup.policy": "compact", "min.cleanable.dirty.ratio": "0"}
@@ -52,7 +52,7 @@ class TopicModel:
     state: str = "begun"
 
 
-class LogWorld:
+class LogWorkload:
     """The embedded log's store with its upkeep; rounds of syncs are run by hand, with the product's `run_sync_job`."""
 
     def __init__(self, generator: random.Random) -> None:

@@ -18,7 +18,7 @@ from edgewater.protocol.wire import Kind
 from edgewater.system.clock import ManualClock
 from tests.support.data.spooled import DEVICE, batch, value_of
 
-__all__ = ["SpoolWorld"]
+__all__ = ["SpoolWorkload"]
 
 Seq = tuple[int, int]
 CHECKPOINT_PAGES = 12
@@ -37,7 +37,7 @@ class Promised:
     """Values that the property may have."""
 
 
-class SpoolWorld:
+class SpoolWorkload:
     """The agent's spool, in a folder that it makes itself."""
 
     def __init__(self, generator: random.Random) -> None:

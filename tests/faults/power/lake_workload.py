@@ -19,7 +19,7 @@ from lake.maintenance.scheduler import Maintenance
 from lake.tables.staging import PositionUpdate
 from tests.support.data.lake_rows import readings
 
-__all__ = ["LakeWorld"]
+__all__ = ["LakeWorkload"]
 
 TABLES = ("readings", "alarms")
 ROWS = 3
@@ -36,7 +36,7 @@ class Promised:
     """What the chain's head may be: (offset, state)."""
 
 
-class LakeWorld:
+class LakeWorkload:
     """Prepare, decide, apply, publish, compact and clean, over two tables and one chain of states."""
 
     def __init__(self, generator: random.Random) -> None:

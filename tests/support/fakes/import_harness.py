@@ -34,26 +34,26 @@ from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.jobs.job import Job
 from stream_jobs.worker.record_buffer import ConsumedRecord
 from stream_jobs.worker.step import PhaseTimer, process_micro_batch
-from tests.support.fakes.replay_world import DirectSenderPool
+from tests.support.fakes.replay_harness import DirectSenderPool
 
-__all__ = ["ImportWorld", "MemoryImportWorld"]
+__all__ = ["ImportHarness", "MemoryImportHarness"]
 
 Row = tuple[str, str, int, Any]
 """A device, a name, a time in microseconds and a value."""
 
 
 class _WaitedRows(LakeImportedRows):
-    def __init__(self, world: ImportWorld) -> None:
-        super().__init__(open_commits(world.directory / "lake"))
-        self._world = world
+    def __init__(self, harness: ImportHarness) -> None:
+        super().__init__(open_commits(harness.directory / "lake"))
+        self._harness = harness
 
     def wait_for(self, sessions: Sessions, timeout_s: float) -> list[str]:
-        if self._world.is_worker_running:
-            self._world.run_worker()
+        if self._harness.is_worker_running:
+            self._harness.run_worker()
         return super().wait_for(sessions, 0)
 
 
-class ImportWorld:
+class ImportHarness:
     """A stack's directory with an import store and a lake."""
 
     def __init__(self, directory: Path) -> None:
@@ -196,7 +196,7 @@ class ImportWorld:
         return Counter(payload.decode() for (payload,) in self.query("SELECT payload FROM dead_letters"))
 
 
-class MemoryImportWorld(ImportWorld):
+class MemoryImportHarness(ImportHarness):
     """The same with a list in place of the lake, which is much faster. It is its own `ImportedRows`."""
 
     def _create_lake(self) -> None:

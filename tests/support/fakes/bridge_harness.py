@@ -20,7 +20,7 @@ from stream_jobs.checkpoints.restore import try_decode_header
 from tests.support.fakes.fake_log import FakeLog, FakeLogProducer
 from tests.support.fakes.offline_bridge import OfflineBridge
 
-__all__ = ["BridgeWorld", "FakeDevice", "ViolationError"]
+__all__ = ["BridgeHarness", "FakeDevice", "ViolationError"]
 
 
 class ViolationError(AssertionError):
@@ -94,7 +94,7 @@ class FakeDevice:
         return encode_close(device=self.name, epoch=self.epoch, seq_last=self.accepted)
 
 
-class BridgeWorld:
+class BridgeHarness:
     """Bridges, devices, the message log, and the MQTT messages that are in flight between them."""
 
     table_poll_interval_s = BridgeLogWriter.follow_interval_s
