@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 from edgewater.system.clock import SystemClock
 
 from .config import AlarmConfig
-from .config_types import DeviceDetails
+from .config_types import DeviceDetails, RuleKind
 from .occurrence import Occurrence
 from .query_rules import run_rule_query
 from .threshold_rules import ThresholdEvaluator
@@ -48,9 +48,9 @@ def backtest_rules(
         occurrence for evaluation in thresholds.evaluate(snapshot, now) for occurrence in evaluation.occurrences
     ]
     for alarm in rules.alarms.values():
-        if alarm.kind == "asked":
+        if alarm.kind == RuleKind.QUERY:
             occurrences += run_rule_query(snapshot, alarm, device_details, now)
-        if alarm.kind == "silence" and "readings" in snapshot.tables:
+        if alarm.kind == RuleKind.NO_DATA and "readings" in snapshot.tables:
             gaps = snapshot.query(_ARRIVAL_GAPS_SQL, [since, alarm.silent_s]).arrow().to_pylist()
             occurrences += [
                 Occurrence(alarm, row["device"], "", row["came"], row["next_came"])

@@ -25,7 +25,7 @@ from edgewater_server.console.settings import ConsoleSettings
 from edgewater_server.gateway.call_rules import parse_call_rules
 from lake.query.saved_queries import parse_query
 
-from .config_types import FIELD, AlarmRule, DeviceFilter, Receiver, ResultExport, parse_seconds
+from .config_types import FIELD, AlarmRule, DeviceFilter, Receiver, ResultExport, RuleKind, parse_seconds
 from .keys import CONDITION_KEYS, HOME_ASSISTANT_KEYS, RESULT_KEYS, RULE_KEYS
 from .query_rules import build_change_query, build_recent_rows_query
 from .receiver_config import ReceiverParser
@@ -230,7 +230,7 @@ def _parse_condition(table: TomlTable, condition: _Condition) -> dict[str, Any]:
 
 def _parse_threshold_condition(table: TomlTable) -> dict[str, Any]:
     holds = table.flag("holds")
-    fields: dict[str, Any] = {"kind": "limit", "holds": holds}
+    fields: dict[str, Any] = {"kind": RuleKind.THRESHOLD, "holds": holds}
     registered = []
     for limit in _LIMITS:
         if table.values.get(limit.key) == limit.registry_name:
@@ -282,14 +282,14 @@ def _parse_no_data_condition(table: TomlTable) -> dict[str, Any]:
     together = table.text("together") or "site"
     if together not in ("site", "none") and not together.startswith("label."):
         table.fail(f'together is {quote_value(together)}; write "site", "label.NAME" or "none"', "together")
-    return {"kind": "silence", "silent_s": silent_s, "together": together, "condition": description}
+    return {"kind": RuleKind.NO_DATA, "silent_s": silent_s, "together": together, "condition": description}
 
 
 def _parse_query_condition(table: TomlTable) -> dict[str, Any]:
     sql = table.text("sql")
     with table.errors_at("sql"):
         parse_query("the query", sql)
-    return {"kind": "asked", "sql": sql, "condition": "a query"}
+    return {"kind": RuleKind.QUERY, "sql": sql, "condition": "a query"}
 
 
 def _parse_table_condition(table: TomlTable) -> dict[str, Any]:
@@ -298,7 +298,7 @@ def _parse_table_condition(table: TomlTable) -> dict[str, Any]:
         table.fail('specify how long a row keeps the alarm open: ends_after = "1d"', "table")
     watched_table = table.text("table")
     return {
-        "kind": "asked",
+        "kind": RuleKind.QUERY,
         "sql": build_recent_rows_query(watched_table, duration_s),
         "every_s": _FAST_QUERY_INTERVAL_S,
         "ends_after_s": 0.0,  # The query already returns a row for that long.
@@ -316,7 +316,7 @@ def _parse_change_condition(table: TomlTable, *, rises: bool) -> dict[str, Any]:
     description = f"{key} by more than {amount:g} within {table.text('within')}"
     default_text = f"{{name}}: {{reading}} {description}, to {{value}} {{unit}}"
     return {
-        "kind": "asked",
+        "kind": RuleKind.QUERY,
         "sql": build_change_query(reading, amount, within_s, rises=rises),
         "every_s": min(_FAST_QUERY_INTERVAL_S, within_s / 4),
         "condition": f"{reading} {description}",

@@ -8,7 +8,8 @@ import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import datetime
-from typing import Any, Literal
+from enum import StrEnum
+from typing import Any
 
 from edgewater.settings.toml_table import TomlTable
 from edgewater.text.durations import parse_duration_seconds
@@ -24,6 +25,7 @@ __all__ = [
     "DeviceFilter",
     "Receiver",
     "ResultExport",
+    "RuleKind",
     "fill_template",
     "parse_seconds",
     "sanitize_field",
@@ -82,16 +84,21 @@ class DeviceFilter:
         return {name for name in dict(self.patterns).get("device", ()) if not re.search(r"[*?\[]", name)}
 
 
+class RuleKind(StrEnum):
+    """How a rule is evaluated. The values are stored in the column `kind` of the alarms table, and must stay."""
+
+    THRESHOLD = "limit"
+    NO_DATA = "silence"
+    QUERY = "asked"
+    BUILT_IN = "own"
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AlarmRule:
-    """An `[[alarms]]` entry, or one of Edgewater's built-in rules. keys.py explains the settings.
-
-    `kind` is a stored value: "limit" is a threshold rule, "silence" a no-data rule, "asked" a query rule, and "own" a
-    built-in rule.
-    """
+    """An `[[alarms]]` entry, or one of Edgewater's built-in rules. keys.py explains the settings."""
 
     name: str
-    kind: Literal["limit", "silence", "asked", "own"]
+    kind: RuleKind
     to: tuple[str, ...]
     severity: str = "warning"
     watches: DeviceFilter = field(default_factory=DeviceFilter)

@@ -35,7 +35,7 @@ from lake.devices.expectation import may_be_silent
 from stream_jobs.jobs.state_store import StateEntries
 from stream_jobs.presence.tracker import SILENT_MIN_US, SILENT_TIMES
 
-from .config_types import AlarmRule, DeviceDetails
+from .config_types import AlarmRule, DeviceDetails, RuleKind
 from .ingest_status import IngestStatus, identify_ingest_processes, list_disconnected_services
 from .known_devices import KnownDevices
 from .occurrence import NOT_EXPECTED, NOT_WATCHED, OUTSIDE_HOURS, RULE_CHANGED, AlarmKey, Occurrence
@@ -116,7 +116,7 @@ class NoDataEvaluator:
 
         `document` is the stack's status. `registered` lists the devices that are expected even if they were never seen.
         """
-        rules = [alarm for alarm in alarms if alarm.kind == "silence"]
+        rules = [alarm for alarm in alarms if alarm.kind == RuleKind.NO_DATA]
         self._update_listening(document, is_needed=bool(rules))
         self._rule_names = [rule.name for rule in rules]
         self.notices = []

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta, tzinfo
 
-from .config_types import FIELD, AlarmRule, fill_template, sanitize_field
+from .config_types import FIELD, AlarmRule, RuleKind, fill_template, sanitize_field
 
 __all__ = [
     "NOT_EXPECTED",
@@ -79,10 +79,10 @@ class Occurrence:
             headline = f"{subject} since {{since}}"
         elif self.alarm.text:
             headline = subject = self.alarm.text
-        elif self.alarm.kind == "silence":
+        elif self.alarm.kind == RuleKind.NO_DATA:
             headline = "{name}: silent since {since}"
             subject = "{name}: silent"
-        elif self.alarm.kind == "limit" and self.value is not None and self.bound is not None:
+        elif self.alarm.kind == RuleKind.THRESHOLD and self.value is not None and self.bound is not None:
             limit = f"{'above' if self.value > self.bound else 'below'} {{bound}}{unit}"
             headline = f"{{name}}: {{reading}} {{value}}{unit}, {limit}"
             subject = f"{{name}}: {{reading}} {limit}"

@@ -26,7 +26,7 @@ from lake.query.future_rows import AHEAD_US, IS_AHEAD_SQL, SEEN_AT_SQL
 from lake.tables.sql_quoting import quote_identifier, quote_literal
 from stream_jobs.jobs.state_store import TOMBSTONE, StateEntries
 
-from .config_types import AlarmRule, DeviceDetails
+from .config_types import AlarmRule, DeviceDetails, RuleKind
 from .occurrence import OUTSIDE_HOURS, RULE_CHANGED, AlarmKey, Occurrence
 from .threshold_values import IS_LIVE_SQL
 from .timeline import Timeline
@@ -150,7 +150,7 @@ class QueryEvaluator:
         self, alarms: Iterable[AlarmRule], device_details: DeviceDetails, holding: Iterable[Occurrence]
     ) -> None:
         """Switch to these rules and registry values. `holding` are the alarms whose condition has not ended."""
-        self._rules = {alarm.name: alarm for alarm in alarms if alarm.kind == "asked"}
+        self._rules = {alarm.name: alarm for alarm in alarms if alarm.kind == RuleKind.QUERY}
         self._device_details = device_details
         self._raised = {occurrence.key: occurrence for occurrence in holding}
         self._due_s: dict[str, float] = {}

@@ -34,7 +34,7 @@ from stream_jobs.worker.threshold_watch import write_thresholds
 
 from .calls.queue import CallQueue
 from .config import HOME_ASSISTANT, AlarmConfig
-from .config_types import AlarmRule
+from .config_types import AlarmRule, RuleKind
 from .delivery_queue import NotificationSender, choose_substitutes
 from .destinations import DESTINATIONS_FILE, DestinationBook
 from .home_assistant import HomeAssistantPublisher
@@ -141,8 +141,8 @@ class AlarmService:
         self._tracker.set_rules(rules, self._device_details, now)
         self._thresholds.set_rules(rules.alarms.values(), self._device_details, entries)
         self._share_thresholds(entries)
-        self._no_data.set_alarms(self._tracker.list_holding("silence"))
-        self._queries.set_rules(rules.alarms.values(), self._device_details, self._tracker.list_holding("asked"))
+        self._no_data.set_alarms(self._tracker.list_holding(RuleKind.NO_DATA))
+        self._queries.set_rules(rules.alarms.values(), self._device_details, self._tracker.list_holding(RuleKind.QUERY))
         self._home_assistant = None
         if rules.home_assistant is not None:
             self._home_assistant = HomeAssistantPublisher(
@@ -184,7 +184,7 @@ class AlarmService:
         for exporter in self._results:
             exporter.enqueue_rows(snapshot, self._outbox, now)
         if self._home_assistant is not None and document is not None:
-            silent = {entry.device for entry in self._tracker.open.values() if entry.kind == "silence"} - {""}
+            silent = {entry.device for entry in self._tracker.open.values() if entry.kind == RuleKind.NO_DATA} - {""}
             self._home_assistant.enqueue_updates(
                 snapshot, self._device_details, self._outbox, now, presence=document["devices"], silent_devices=silent
             )
@@ -213,9 +213,9 @@ class AlarmService:
         tracker = self._tracker
         disconnected = list_disconnected_services(document)
         tracker.update_kind(
-            "silence", self._no_data.evaluate(document, alarms, self._device_details, self._expected), now
+            RuleKind.NO_DATA, self._no_data.evaluate(document, alarms, self._device_details, self._expected), now
         )
-        tracker.update_kind("own", [*self._evaluate_builtin_rules(document, disconnected, now)], now)
+        tracker.update_kind(RuleKind.BUILT_IN, [*self._evaluate_builtin_rules(document, disconnected, now)], now)
         if self._alarms_table_version != snapshot.versions.get(ALARMS):
             self._alarms_table_version = snapshot.versions.get(ALARMS)
             tracker.load_user_actions(snapshot, now)
@@ -224,7 +224,7 @@ class AlarmService:
         )
         committed_until = None if disconnected else self._get_committed_until(document, now)
         if committed_until is not None and now - committed_until < DISCONNECTED_ALARM_DELAY:
-            tracker.update_kind("asked", self._queries.evaluate(snapshot), now)
+            tracker.update_kind(RuleKind.QUERY, self._queries.evaluate(snapshot), now)
         return committed_until
 
     def _get_committed_until(self, document: IngestStatus, now: datetime) -> datetime | None:
@@ -259,12 +259,12 @@ class AlarmService:
             started = previous.get(name) or steady - (now - since)
             self._trouble_since[name] = started
             if steady - started >= after or self._tracker.is_holding((name, "", "", "")):
-                rule = AlarmRule(name=name, kind="own", to=tuple(sorted(to)), text="{why}")
+                rule = AlarmRule(name=name, kind=RuleKind.BUILT_IN, to=tuple(sorted(to)), text="{why}")
                 yield Occurrence(rule, "", "", now - (steady - started), more={"why": text})
 
         alarms = self.rules.alarms.values()
         receivers = self.rules.receivers
-        if disconnected and (silence_rules := [alarm for alarm in alarms if alarm.kind == "silence"]):
+        if disconnected and (silence_rules := [alarm for alarm in alarms if alarm.kind == RuleKind.NO_DATA]):
             text = f"No data arrives through {', '.join(disconnected)}: silent devices cannot be detected"
             to = {name for rule in silence_rules for name in rule.to if name in receivers and not receivers[name].over}
             yield from raise_after("Edgewater hears nothing", now, DISCONNECTED_ALARM_DELAY, to, text)
@@ -286,7 +286,11 @@ class AlarmService:
         if (problems := document["deployment_problems"]) is None:
             # A restart of the controller must not end these alarms and raise them again.
             entries = (*self._tracker.open.values(), *self._tracker.closed.values())
-            return {e.rule: e.text for e in entries if e.kind == "own" and e.rule.startswith(_DEPLOYMENT_RULE_PREFIX)}
+            return {
+                entry.rule: entry.text
+                for entry in entries
+                if entry.kind == RuleKind.BUILT_IN and entry.rule.startswith(_DEPLOYMENT_RULE_PREFIX)
+            }
         texts: dict[str, str] = {}
         for problem in problems:
             name = problem["deployment"]
@@ -324,7 +328,7 @@ class AlarmService:
             exporter.delivered.clear()
 
     def _read_stack_status(self) -> IngestStatus:
-        has_silence_rules = any(rule.kind == "silence" for rule in self.rules.alarms.values())
+        has_silence_rules = any(rule.kind == RuleKind.NO_DATA for rule in self.rules.alarms.values())
         return self._read_status(has_silence_rules or self.rules.home_assistant is not None)
 
     def has_work(self) -> bool:

@@ -33,7 +33,7 @@ from lake.internal_snapshot import InternalSnapshot
 from lake.tables.sql_quoting import quote_literal
 from stream_jobs.jobs.state_store import StateEntries
 
-from .config_types import AlarmRule, DeviceDetails, DeviceFilter
+from .config_types import AlarmRule, DeviceDetails, DeviceFilter, RuleKind
 from .incremental_reader import IncrementalReader
 from .occurrence import Occurrence
 from .threshold_edits import Edit, EditDetector
@@ -131,7 +131,7 @@ class ThresholdEvaluator:
         """Switch to these rules and registry values, and drop the state of rules that no longer apply."""
         self._device_details = device_details
         self._rules_by_reading = defaultdict[str, dict[DeviceFilter, list[AlarmRule]]](dict)
-        rules = [alarm for alarm in alarms if alarm.kind == "limit"]
+        rules = [alarm for alarm in alarms if alarm.kind == RuleKind.THRESHOLD]
         for rule in rules:
             self._rules_by_reading[rule.reading].setdefault(rule.watches, []).append(rule)
         self._range_by_reading = {

@@ -27,7 +27,7 @@ from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits
 
 from .config import AlarmConfig
-from .config_types import DeviceDetails, sanitize_field
+from .config_types import DeviceDetails, RuleKind, sanitize_field
 from .occurrence import NOT_WATCHED, RETIRED_DEVICE, RULE_CHANGED, AlarmKey, Occurrence, format_alarm_time
 from .table import ALARMS, MESSAGES, SCHEMA, get_change_time
 from .threshold_rules import SeriesEvaluation
@@ -43,7 +43,7 @@ class AlarmRecord(msgspec.Struct, kw_only=True, eq=False):
     """The columns of an alarm that the service writes.
 
     `subject` names the alarm in later notifications. `told` lists its receivers, one per line.
-    `alarm` is its number, `kind` is `AlarmRule.kind`, and `state` is "raised", "ended" or "taken back".
+    `alarm` is its number, and `state` is "raised", "ended" or "taken back".
     `confirmation_told` is true once the receivers have been notified that a user acknowledged it.
     `condition_since` and `condition_until` are the period in which its condition held, with `Occurrence.offset` added.
     """
@@ -52,6 +52,7 @@ class AlarmRecord(msgspec.Struct, kw_only=True, eq=False):
     state: str = "raised"
     rule: str
     kind: str
+    """The value of a `RuleKind`. It is not validated, so that a row with an unknown kind cannot stop the service."""
     severity: str
     device: str
     site: str
@@ -108,7 +109,7 @@ class AlarmTracker:
             self.open[entry.key] = entry
         elif entry.condition_until is None:
             self.closed[entry.key] = entry
-        if entry.kind == "limit":
+        if entry.kind == RuleKind.THRESHOLD:
             self._by_series[entry.device, entry.reading].append(entry)
         return entry
 
@@ -116,12 +117,14 @@ class AlarmTracker:
         """Switch to these rules and registry values, and end the open alarms that they no longer cover."""
         self._rules = rules
         self._device_details = device_details
-        for entry in [alarm for alarm in self._list_holding() if alarm.kind != "own"]:
+        for entry in [alarm for alarm in self._list_holding() if alarm.kind != RuleKind.BUILT_IN]:
             rule = rules.alarms.get(entry.rule)
             same = rule is not None and rule.kind == entry.kind and rule.reading in ("", entry.reading)
             details = device_details(entry.device)
             # A no-data rule also watches the gateways of its devices, and only its evaluator knows those.
-            is_unwatched = rule is not None and entry.kind != "silence" and not rule.watches(entry.device, details)
+            is_unwatched = (
+                rule is not None and entry.kind != RuleKind.NO_DATA and not rule.watches(entry.device, details)
+            )
             if not same or (entry.device and (is_unwatched or is_retired(details))):
                 self._end(entry, now, RETIRED_DEVICE if is_retired(details) else NOT_WATCHED)
 
@@ -132,7 +135,7 @@ class AlarmTracker:
         """Return True if there is an alarm for `key` whose condition has not ended, even if a user has closed it."""
         return key in self.open or key in self.closed
 
-    def list_holding(self, kind: str) -> list[Occurrence]:
+    def list_holding(self, kind: RuleKind) -> list[Occurrence]:
         """Return the alarms of one kind of rule whose condition has not ended."""
         return [
             Occurrence(
@@ -210,7 +213,7 @@ class AlarmTracker:
         if occurrence.until is not None:
             self._end(entry, occurrence.until, occurrence.reason)
 
-    def update_kind(self, kind: str, current: Iterable[Occurrence], now: datetime) -> None:
+    def update_kind(self, kind: RuleKind, current: Iterable[Occurrence], now: datetime) -> None:
         """Apply the evaluation of a kind of rule. `current` must hold all its open alarms and those that just ended."""
         unmatched = {entry.key: entry for entry in self._list_holding() if entry.kind == kind}
         for occurrence in sorted(current, key=lambda item: item.until is None):
@@ -352,6 +355,5 @@ def _load_legacy_alarms(snapshot: InternalSnapshot) -> Iterator[AlarmRecord]:
             QUALIFY made_at = max(made_at) OVER (PARTITION BY split_part(message, '-', 1), receiver))
         WHERE event = 'raised' GROUP BY ALL ORDER BY since"""  # noqa: S608 - a constant
     for number, row in enumerate(snapshot.query(sql).dicts(), start=1):
-        yield AlarmRecord(
-            alarm=number, kind="limit" if row["reading"] else "silence", condition_since=row["since"], **row
-        )
+        kind = RuleKind.THRESHOLD if row["reading"] else RuleKind.NO_DATA
+        yield AlarmRecord(alarm=number, kind=kind, condition_since=row["since"], **row)

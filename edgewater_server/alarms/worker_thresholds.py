@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 from lake.devices.registry import ALL_DEVICES, RegistryEntry
 from stream_jobs.worker.threshold_watch import ReadingThresholds
 
-from .config_types import AlarmRule
+from .config_types import AlarmRule, RuleKind
 
 __all__ = ["list_thresholds"]
 
@@ -17,7 +17,7 @@ def list_thresholds(rules: Iterable[AlarmRule], registry: Mapping[str, RegistryE
     """Return the thresholds by reading. The rules' device filters are ignored, which costs only an early write."""
     by_reading = defaultdict[str, list[AlarmRule]](list)
     for rule in rules:
-        if rule.kind == "limit":
+        if rule.kind == RuleKind.THRESHOLD:
             by_reading[rule.reading].append(rule)
     return {reading: _combine_rules(reading, group, registry) for reading, group in by_reading.items()}
 

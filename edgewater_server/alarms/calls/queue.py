@@ -28,7 +28,7 @@ from edgewater.protocol.streams import READINGS
 from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock
 from edgewater_server.alarms.config import AlarmConfig
-from edgewater_server.alarms.config_types import sanitize_field
+from edgewater_server.alarms.config_types import RuleKind, sanitize_field
 from edgewater_server.alarms.incremental_reader import iter_row_dicts, stream_query_batches
 from edgewater_server.alarms.receivers.payloads import fill_json_template
 from edgewater_server.alarms.table import CALLS
@@ -187,7 +187,7 @@ class CallQueue:
                 arguments=_format_arguments(receiver.start, entry, text),
                 alarm_device=entry.device,
                 reading=entry.reading,
-                measured_at=entry.since + timedelta(seconds=rule.hold_s) if entry.kind == "limit" else None,
+                measured_at=entry.since + timedelta(seconds=rule.hold_s) if entry.kind == RuleKind.THRESHOLD else None,
                 made_at=now,
                 expires_at=now + timedelta(seconds=receiver.expires_s),
             )
@@ -212,7 +212,7 @@ class CallQueue:
                 arguments=_format_arguments(receiver.end, entry, text) if receiver else None,
                 alarm_device=start.alarm_device,
                 reading=start.reading,
-                measured_at=entry.until + delay if entry.kind == "limit" and entry.until else None,
+                measured_at=entry.until + delay if entry.kind == RuleKind.THRESHOLD and entry.until else None,
                 made_at=now,
                 expires_at=now + (start.expires_at - start.made_at),
             )
