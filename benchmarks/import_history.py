@@ -24,7 +24,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.support.measure import row
 from tests.support.processes import edgewater
-from tests.support.services.running_stack import Running
+from tests.support.services.running_stack import RunningStack
 from tests.support.wait import until
 
 TIMEOUT_S = 600
@@ -81,13 +81,13 @@ def measure_command(*words: str | Path) -> tuple[float, float]:
     return usage.ru_utime + usage.ru_stime, usage.ru_maxrss / 1e3
 
 
-def count_readings(stack: Running) -> int:
+def count_readings(stack: RunningStack) -> int:
     """Query in another process, because a child's peak memory starts at that of its parent."""
     command = edgewater("query", "SELECT count(*) FROM readings", "--format", "csv", "--dir", stack.directory)
     return int(subprocess.check_output(command).split()[-1])
 
 
-def measure_imports(stack: Running, folder: Path, readings: int) -> bool:
+def measure_imports(stack: RunningStack, folder: Path, readings: int) -> bool:
     """Print the cost of each case, and return True if the lake has the right number of readings."""
     config = folder / "mappings.toml"
     config.write_text(MAPPINGS)
@@ -117,7 +117,7 @@ def main() -> int:
     parser.add_argument("--quick", action="store_true", help="a thousand readings")
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder:
-        stack = Running(Path(folder) / "data", "--mqtt-port", "0")
+        stack = RunningStack(Path(folder) / "data", "--mqtt-port", "0")
         try:
             is_right = measure_imports(stack.start(), Path(folder), 1000 if arguments.quick else arguments.readings)
         finally:

@@ -34,7 +34,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 import lake
 from benchmarks.support.measure import row
 from tests.support.processes import Product, edgewater
-from tests.support.services.running_stack import Running
+from tests.support.services.running_stack import RunningStack
 from tests.support.services.two_machines import Machine, two_machines
 from tests.support.wait import DEADLINE_S, until
 
@@ -58,7 +58,7 @@ _MAC = "02:00:00:00:00:0{}"
 class Site:
     """A running server, and a device that has not joined yet."""
 
-    def __init__(self, folder: Path, server: Machine, device: Machine, up: Running) -> None:
+    def __init__(self, folder: Path, server: Machine, device: Machine, up: RunningStack) -> None:
         self.folder = folder
         self.server = server
         self.device = device
@@ -98,16 +98,16 @@ class Site:
 def open_site(speed: float) -> Iterator[Site]:
     with tempfile.TemporaryDirectory() as temporary, two_machines() as (server, device):
         for number, (machine, peer) in enumerate(((server, device), (device, server))):
-            machine.does(
+            machine.run(
                 "sh", "-c", "! test -d /proc/sys/net/ipv6 || echo 1 > /proc/sys/net/ipv6/conf/cable/disable_ipv6"
             )
             # With offloading, several segments would be counted as one packet with one header.
-            machine.does("ip", "link", "set", "cable", "address", _MAC.format(number), "gso_max_segs", "1")
-            machine.does("ip", "neigh", "replace", peer.address, "lladdr", _MAC.format(1 - number), "dev", "cable")
+            machine.run("ip", "link", "set", "cable", "address", _MAC.format(number), "gso_max_segs", "1")
+            machine.run("ip", "neigh", "replace", peer.address, "lladdr", _MAC.format(1 - number), "dev", "cable")
         folder = Path(temporary)
         (folder / "tank.py").write_text(FUNCTION.format(interval_s=READING_INTERVAL_S / speed))
         (folder / "idle.py").write_text("from edgewater import every\n\n@every(3600)\ndef idle():\n    pass\n")
-        up = Running(folder / "edgewater-data", str(folder / "idle.py"), "--host", server.address)
+        up = RunningStack(folder / "edgewater-data", str(folder / "idle.py"), "--host", server.address)
         up.product.command = [*server.inside, *up.product.command]
         with up.start().product:
             yield Site(folder, server, device, up)

@@ -13,11 +13,11 @@ from pathlib import Path
 
 from edgewater.limits import MIB
 from tests.faults.chain import Chain
-from tests.support.faults.chaos_disk import filled
+from tests.support.faults.chaos_disk import full_disk
 from tests.support.services.servers import EmbeddedLog, Services
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["BOUNDS_MIB", "LAKE_DISK", "OPTIONS", "Peaks", "family", "stand_still"]
+__all__ = ["BOUNDS_MIB", "LAKE_DISK", "OPTIONS", "Peaks", "list_process_tree", "stall_lake_and_log"]
 
 LAKE_DISK = "96m"
 UNACKED_BYTES_MAX = MIB
@@ -55,15 +55,15 @@ class Peaks:
     def sample(self, pids: dict[str, int]) -> None:
         """Update the peak of each process, including its children."""
         for name, pid in pids.items():
-            self.mib[name] = max(self.mib.get(name, 0.0), sum(map(_pss_mib, family(pid))))
+            self.mib[name] = max(self.mib.get(name, 0.0), sum(map(_pss_mib, list_process_tree(pid))))
 
     def __str__(self) -> str:
         agents = [size for name, size in self.mib.items() if name not in BOUNDS_MIB]
-        rest = ", ".join(f"{name} {size:.0f}" for name, size in self.mib.items() if name in BOUNDS_MIB)
+        services = ", ".join(f"{name} {size:.0f}" for name, size in self.mib.items() if name in BOUNDS_MIB)
         buffer = f"worker's buffer {self.buffer_bytes / MIB:.1f} of {BUFFER_BYTES_MAX / MIB:g}"
-        return f"{rest}, agents {min(agents):.0f} to {max(agents):.0f}; {buffer}"
+        return f"{services}, agents {min(agents):.0f} to {max(agents):.0f}; {buffer}"
 
-    def over(self) -> list[str]:
+    def list_over_bound(self) -> list[str]:
         """Name the processes whose memory is above their bound."""
         return [
             f"{name}: {size:.0f} MiB, at most {BOUNDS_MIB.get(name, BOUNDS_MIB['agent'])} were expected"
@@ -72,16 +72,16 @@ class Peaks:
         ]
 
 
-def family(pid: int) -> list[int]:
+def list_process_tree(pid: int) -> list[int]:
     """Return the ids of the process and all its descendants."""
-    found = [pid]
-    for process in found:
+    pids = [pid]
+    for process in pids:
         for tasks in Path(f"/proc/{process}/task").glob("*/children"):
             try:
-                found += [int(child) for child in tasks.read_text("ascii").split()]
+                pids += [int(child) for child in tasks.read_text("ascii").split()]
             except FileNotFoundError:
                 continue
-    return found
+    return pids
 
 
 def _pss_mib(pid: int) -> float:
@@ -92,7 +92,7 @@ def _pss_mib(pid: int) -> float:
     return sum(int(line.split()[1]) for line in lines if line.startswith("Pss:")) / 1024
 
 
-def stand_still(chain: Chain, services: Services, for_s: float) -> tuple[Peaks, int]:
+def stall_lake_and_log(chain: Chain, services: Services, for_s: float) -> tuple[Peaks, int]:
     """Fill the lake's disk for `for_s` seconds, and pause the log for the second half of that time.
 
     Return the peaks and the number of batches waiting in the spools at the end. Raise AssertionError if the worker's
@@ -107,7 +107,7 @@ def stand_still(chain: Chain, services: Services, for_s: float) -> tuple[Peaks, 
         return {"mqtt": services.mqtt.pid, "log": services.log.pid, "bridge": chain.products["bridge"].pid,
                 "worker": worker.pid, **agents}  # fmt: skip
 
-    def look() -> None:
+    def sample() -> None:
         peaks.sample(pids())
         peaks.buffer_bytes = max(peaks.buffer_bytes, int((worker.status() or {}).get("buffer_bytes", 0)))
         chain.check_agents()
@@ -116,17 +116,17 @@ def stand_still(chain: Chain, services: Services, for_s: float) -> tuple[Peaks, 
     def watch(seconds: float) -> None:
         until_s = time.monotonic() + seconds
         while time.monotonic() < until_s:
-            look()
+            sample()
             time.sleep(_SAMPLE_S)
 
     watch(2.0)
-    with filled(chain.lake):
+    with full_disk(chain.lake):
         watch(for_s / 2)
-        until(lambda: (look(), peaks.buffer_bytes >= BUFFER_BYTES_MAX)[1], what="a full buffer of the worker's")
+        until(lambda: (sample(), peaks.buffer_bytes >= BUFFER_BYTES_MAX)[1], what="a full buffer of the worker's")
         log.signal(signal.SIGSTOP)
         try:
             watch(for_s / 2)
-            until(lambda: (look(), chain.waiting_batches() > 100)[1], what="a backlog in the spools")
+            until(lambda: (sample(), chain.waiting_batches() > 100)[1], what="a backlog in the spools")
             waiting, accepted = chain.waiting_batches(), chain.accepted_rows()
         finally:
             log.signal(signal.SIGCONT)

@@ -17,12 +17,12 @@ from tests.support.processes import Product, edgewater
 from tests.support.services.servers import Services
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["FUNCTION", "Chain", "check_end", "running_chain"]
+__all__ = ["FUNCTION", "Chain", "check_exit", "running_chain"]
 
 FUNCTION = Path(__file__).with_name("known_rows.py")
 
 
-def check_end(name: str, product: Product) -> None:
+def check_exit(name: str, product: Product) -> None:
     """Fail with the process's last log lines, unless it is a worker that exited with the status that asks for a
     restart.
     """
@@ -77,9 +77,9 @@ class Chain:
 
     def _product(self, name: str) -> Product:
         kind = name.partition("-")[0]
-        place = ("--mqtt", self._mqtt_url) if kind == "bridge" else ("--lake", self.lake)
+        destination = ("--mqtt", self._mqtt_url) if kind == "bridge" else ("--lake", self.lake)
         command = edgewater(
-            kind, "run", "--bootstrap-servers", self._log, *place, "--run-dir", self.run_dir, "--name", name,
+            kind, "run", "--bootstrap-servers", self._log, *destination, "--run-dir", self.run_dir, "--name", name,
             *self._options.get(kind, ()),
         )  # fmt: skip
         return Product(self.run_dir, name, command, environment=self.environment(name, kind))
@@ -103,13 +103,13 @@ class Chain:
     def revive(self) -> None:
         """Restart workers that have exited, as a supervisor would. A worker may exit when the log dies.
 
-        Any other exit fails the test; see `check_end`.
+        Any other exit fails the test; see `check_exit`.
         """
         self.check_services()
         for name, product in (*self.products.items(), *self.others.items()):
             if product.alive or product.returncode is None:
                 continue
-            check_end(name, product)
+            check_exit(name, product)
             product.start()
 
     def check_services(self) -> None:
@@ -117,7 +117,7 @@ class Chain:
         for name, server in (("mqtt", self.services.mqtt), ("log", self.services.log)):
             process = getattr(server, "process", None)  # Mosquitto is nobody's product
             if process is not None and process.returncode not in (None, -signal.SIGKILL):
-                check_end(name, process)
+                check_exit(name, process)
 
     def check_agents(self) -> None:
         """No agent ended by itself."""
@@ -134,8 +134,8 @@ class Chain:
 
     def waiting_batches(self) -> int:
         """Batches that lie in the spools now: accepted, and not known to be durable."""
-        found = (read_status(self.run_dir, f"agent-{device}") or {} for device in self.devices)
-        return sum(int(status.get("spool_batches", 0)) for status in found)
+        statuses = (read_status(self.run_dir, f"agent-{device}") or {} for device in self.devices)
+        return sum(int(status.get("spool_batches", 0)) for status in statuses)
 
     def spools(self) -> list[Path]:
         """Each device's spool."""
@@ -155,23 +155,23 @@ class Chain:
         """Wait until the lake has every accepted row, and return the last comparison even if it shows differences."""
         last: list[LedgerComparison] = []
 
-        def settled() -> bool:
+        def is_conclusive() -> bool:
             self.revive()
             last[:] = [compare_with_ledgers(self.spools(), self.lake)]
             return last[0].equal or last[0].doubled > 0 or last[0].foreign > 0
 
         with contextlib.suppress(AssertionError):
-            until(settled, timeout_s, "the lake to equal the ledgers", poll_s=0.5)
+            until(is_conclusive, timeout_s, "the lake to equal the ledgers", poll_s=0.5)
         return last[0]
 
-    def unstored(self) -> list[str]:
+    def list_missing_rows(self) -> list[str]:
         """Describe rows that the functions produced but the lake lacks after draining.
 
         The ledgers cannot reveal these, because a spool that loses a row also leaves it out of its ledger.
         """
         watch = RunWatch()
-        with lake.open(self.lake) as here:
-            rows = here.snapshot().scan("readings", columns=["device", "name", "value"])
+        with lake.open(self.lake) as data_lake:
+            rows = data_lake.snapshot().scan("readings", columns=["device", "name", "value"])
         columns = (rows[name].to_pylist() for name in ("device", "name", "value"))
         return watch.holes(zip(*columns, strict=True)) + watch.lost_ends(self.runs)
 

@@ -29,8 +29,8 @@ from typing import Any
 
 import lake
 from edge_agent.clock.sync_check import EARLIEST_US
-from tests.faults.back_pressure import family
-from tests.faults.chain import FUNCTION, Chain, check_end
+from tests.faults.back_pressure import list_process_tree
+from tests.faults.chain import FUNCTION, Chain, check_exit
 from tests.faults.crash_scenarios import AT_START, covered_by
 from tests.support.faults.chaos_pictures import STREAM as PICTURES
 from tests.support.faults.chaos_points import crash_points
@@ -42,10 +42,10 @@ from tests.support.wait import DEADLINE_S, until
 
 __all__ = ["DECKS", "Chaos", "chaos_chain", "clock_jumps"]
 
-_Told = tuple[str, Callable[[], bool]]
+_Injection = tuple[str, Callable[[], bool]]
 """A description of a fault, and a function that returns whether it has had an effect."""
 PAUSE_S_MAX = 8.0
-FAULTS_A_STRETCH = 15
+FAULTS_BETWEEN_PROGRESS_CHECKS = 15
 """After this many faults, wait until readers see new rows. Faults on a stalled pipeline would test nothing."""
 PROGRESS_S = 2 * DEADLINE_S
 SESSION_S = 2.0
@@ -71,15 +71,17 @@ DECKS: Mapping[str, Mapping[str, int]] = {
 }  # fmt: skip
 """How often each fault occurs in one deck, by kind of services. The deck is reshuffled when it runs out."""
 
-_OFTEN = [point.name for point in crash_points() if not covered_by(point.name) and not point.name.startswith(AT_START)]
+_FREQUENT_POINTS = [
+    point.name for point in crash_points() if not covered_by(point.name) and not point.name.startswith(AT_START)
+]
 _POINTS = {
-    kind: [name for name in _OFTEN if name.startswith(rooms)]
-    for kind, rooms in (("agent", "agent."), ("bridge", "bridge."), ("worker", ("worker.", "lake.")))
+    kind: [name for name in _FREQUENT_POINTS if name.startswith(prefixes)]
+    for kind, prefixes in (("agent", "agent."), ("bridge", "bridge."), ("worker", ("worker.", "lake.")))
 }
 
 
 @dataclass(slots=True)
-class _Due:
+class _ScheduledAction:
     """A scheduled action that ends a fault."""
 
     at_s: float
@@ -89,15 +91,15 @@ class _Due:
 
 @dataclass(frozen=True, slots=True)
 class _Fault:
-    """An injected fault. `felt` returns whether it has had an effect."""
+    """An injected fault. `had_effect` returns whether it has had an effect."""
 
     kind: str
-    felt: Callable[[], bool]
+    had_effect: Callable[[], bool]
 
 
-def _met(something: bool) -> Callable[[], bool]:
-    """Return a `felt` function for a fault whose effect is known immediately."""
-    return lambda: something
+def _known_effect(had_effect: bool) -> Callable[[], bool]:
+    """Return a `had_effect` function for a fault whose effect is known immediately."""
+    return lambda: had_effect
 
 
 @dataclass(slots=True)
@@ -114,14 +116,14 @@ class Chaos:
     """The number of faults that had an effect, by kind."""
     events: list[str] = field(default_factory=list)
     """A description of every injected fault."""
-    _made: list[_Fault] = field(default_factory=list)
+    _without_effect: list[_Fault] = field(default_factory=list)
     """The faults that have had no effect yet."""
     _armed: dict[str, int] = field(default_factory=dict)
     """For each process with an armed crash point, the number of the fault that armed it."""
     _died: set[int] = field(default_factory=set)
     _deck: list[str] = field(default_factory=list)
-    _due: list[_Due] = field(default_factory=list)
-    _began_s: float = field(default_factory=time.monotonic)
+    _due: list[_ScheduledAction] = field(default_factory=list)
+    _started_s: float = field(default_factory=time.monotonic)
 
     @property
     def faults(self) -> int:
@@ -133,16 +135,16 @@ class Chaos:
     ) -> None:
         """Inject faults until `faults`, `for_s` and `snapshots` are all reached and `is_enough()`, then `heal()`."""
         until_s = time.monotonic() + for_s
-        wanted = self.faults + faults
+        target_faults = self.faults + faults
         while (
-            self.faults < wanted
+            self.faults < target_faults
             or time.monotonic() < until_s
             or self.reader.report.snapshots < snapshots
             or not is_enough()
         ):
-            if len(self.events) % FAULTS_A_STRETCH == 0:
-                self._progress()
-            self._next()
+            if len(self.events) % FAULTS_BETWEEN_PROGRESS_CHECKS == 0:
+                self._wait_for_progress()
+            self._inject_next()
             self._wait(self.generator.uniform(0, 2 * self.pause_s))
         self.heal()
 
@@ -151,66 +153,70 @@ class Chaos:
         until(lambda: self._wait(0.1) or not self._due, what="faults to end")
         for name in (*self.chain.products, *self.chain.others, *self.chain.devices):
             self._disarm(name)
-        self.look_after()
+        self.supervise()
         # A process may have read its crash point just before, and would then die after the faults have ended.
         for name in self._armed:
             self._process(name).kill()
             self._start(name)
         self._armed.clear()
 
-    def clocks_seen(self, jumps: int) -> None:
+    def count_clock_faults(self, jumps: int) -> None:
         """Count the clock faults, given the number of jumps in the lake. Fail if no moved clock shows there."""
-        made = sum(fault.kind == "clock" for fault in self._made)
-        assert jumps or not made, f"the clocks of devices jumped {made} times, and no row in the lake has such a time"
-        self.counts["clock"] = min(jumps, made)
+        injected = sum(fault.kind == "clock" for fault in self._without_effect)
+        assert jumps or not injected, (
+            f"the clocks of devices jumped {injected} times, and no row in the lake has such a time"
+        )
+        self.counts["clock"] = min(jumps, injected)
 
-    def _progress(self) -> None:
+    def _wait_for_progress(self) -> None:
         """Wait until the reader sees new rows."""
         before = self.reader.report.rows
         until(lambda: self._wait(0) or self.reader.report.rows > before, PROGRESS_S, f"more than {before} rows")
 
     # -- one fault ---------------------------------------------------------------------------------------------
 
-    def _next(self) -> None:
+    def _inject_next(self) -> None:
         if not self._deck:
             deck = DECKS[self.chain.services.kind]
             self._deck = [kind for kind, count in deck.items() for _ in range(count)]
             self.generator.shuffle(self._deck)
         kind = self._deck.pop()
         verb, _, target = kind.partition(" ")
-        what, felt = {
+        description, had_effect = {
             "cut": self._cut, "slow": self._slow, "half-open": self._half_open, "kill": self._kill, "stop": self._stop,
-            "crash": self._crash, "clock": self._clock, "two": self._two,
+            "crash": self._crash, "clock": self._clock, "two": self._restart_pair,
         }[verb](target)  # fmt: skip
-        self._made.append(_Fault(kind, felt))
-        self.events.append(f"{time.monotonic() - self._began_s:7.2f} s {kind}: {what}")
+        self._without_effect.append(_Fault(kind, had_effect))
+        self.events.append(f"{time.monotonic() - self._started_s:7.2f} s {kind}: {description}")
 
     def _count(self) -> None:
         """Count the faults that have had an effect by now."""
-        for fault in [fault for fault in self._made if fault.felt()]:
-            self._made.remove(fault)
+        for fault in [fault for fault in self._without_effect if fault.had_effect()]:
+            self._without_effect.remove(fault)
             self.counts[fault.kind] += 1
 
-    def _cut(self, target: str) -> _Told:
+    def _cut(self, target: str) -> _Injection:
         share = self.generator.choice([0.3, 0.7, 1.0])
         connections = self.links[target].cut(share, self.generator)
-        return f"{connections} connections", _met(connections > 0)
+        return f"{connections} connections", _known_effect(connections > 0)
 
-    def _slow(self, target: str) -> _Told:
+    def _slow(self, target: str) -> _Injection:
         delay_s, for_s = self.generator.uniform(0.02, 0.4), self.generator.uniform(0.2, 1.5)
         slowness = self.links[target].slow(delay_s, for_s)
         return f"{delay_s:.2f} s for {for_s:.1f} s", lambda: slowness.pieces > 0
 
-    def _half_open(self, target: str) -> _Told:
+    def _half_open(self, target: str) -> _Injection:
         for_s = self.generator.uniform(0.2, 2.5)
         chosen = self.links[target].half_open(for_s, self.generator.choice([0.5, 1.0]), self.generator)
-        return f"{chosen} connections for {for_s:.1f} s", _met(chosen > 0)
+        return f"{chosen} connections for {for_s:.1f} s", _known_effect(chosen > 0)
 
-    def _name(self, target: str) -> str:
+    def _choose_process(self, target: str) -> str:
         """Choose a random process of the given kind."""
         if target == "agent":
             return self.generator.choice(self.chain.devices)
-        alive = [name for name, one in sorted(self.chain.others.items()) if name.startswith(target) and one.alive]
+        alive = [
+            name for name, product in sorted(self.chain.others.items()) if name.startswith(target) and product.alive
+        ]
         return self.generator.choice([target, *alive])
 
     def _process(self, name: str) -> Any:
@@ -225,46 +231,46 @@ class Chaos:
             return []
         # Kafka's nodes are child processes and must be signalled too. An agent's functions keep running while it is
         # paused.
-        return family(process.pid) if name == "log" else [process.pid]
+        return list_process_tree(process.pid) if name == "log" else [process.pid]
 
-    def _runs(self, name: str) -> bool:
+    def _is_running(self, name: str) -> bool:
         """Whether the process is there and not stopped."""
         return any(_state(pid) not in "TZ" for pid in self._pids(name)[:1])
 
-    def _kill(self, target: str) -> _Told:
-        name = target if target in ("mqtt", "log") else self._name(target)
+    def _kill(self, target: str) -> _Injection:
+        name = target if target in ("mqtt", "log") else self._choose_process(target)
         process = self._process(name)
-        ran = self._runs(name)
+        ran = self._is_running(name)
         process.kill()
         later_s = self.generator.choice([0.0, 0.0, self.generator.uniform(0.1, 2.0)])
         if later_s:
-            self._due.append(_Due(time.monotonic() + later_s, name, lambda: self._start(name)))
+            self._due.append(_ScheduledAction(time.monotonic() + later_s, name, lambda: self._start(name)))
         else:
             self._start(name)
-        return f"{name}, back after {later_s:.1f} s", _met(ran)
+        return f"{name}, back after {later_s:.1f} s", _known_effect(ran)
 
     def _start(self, name: str) -> None:
         process = self._process(name)
-        # Another fault, or `look_after`, may have started it meanwhile.
+        # Another fault, or `supervise`, may have started it meanwhile.
         if not isinstance(process, Product) or not process.alive:
             process.start()
 
-    def _stop(self, target: str) -> _Told:
-        name = target if target in ("mqtt", "log") else self._name(target)
+    def _stop(self, target: str) -> _Injection:
+        name = target if target in ("mqtt", "log") else self._choose_process(target)
         # Half of the pauses outlast the session, so the process resumes without knowing that it has lost its
         # partitions.
         for_s = self.generator.choice([self.generator.uniform(0.1, 0.8), self.generator.uniform(1.5, 3.0) * SESSION_S])
-        stopped = self._pids(name) if self._runs(name) else []
+        stopped = self._pids(name) if self._is_running(name) else []
         _signal(stopped, signal.SIGSTOP)
         # Do not send SIGCONT to a process that was killed in the meantime, because its id may have been reused.
-        self._due.append(_Due(time.monotonic() + for_s, name, lambda: _signal(
+        self._due.append(_ScheduledAction(time.monotonic() + for_s, name, lambda: _signal(
             [pid for pid in stopped if pid in self._pids(name)], signal.SIGCONT
         )))  # fmt: skip
-        return f"{name} for {for_s:.1f} s", _met(bool(stopped))
+        return f"{name} for {for_s:.1f} s", _known_effect(bool(stopped))
 
-    def _crash(self, _: str) -> _Told:
+    def _crash(self, _: str) -> _Injection:
         kind = self.generator.choice(sorted(_POINTS))
-        name, point = self._name(kind), self.generator.choice(_POINTS[kind])
+        name, point = self._choose_process(kind), self.generator.choice(_POINTS[kind])
         passes = self.generator.choice([1, 1, 2, 5, 20])
         temporary = self.chain.crash_file(name).with_suffix(".tmp")
         temporary.write_text(f"{point}:{passes}", "utf-8")
@@ -275,7 +281,7 @@ class Chaos:
     def _disarm(self, name: str) -> None:
         self.chain.crash_file(name).unlink(missing_ok=True)
 
-    def _clock(self, _: str) -> _Told:
+    def _clock(self, _: str) -> _Injection:
         device = self.generator.choice(self.chain.devices)
         with clock_file(self.chain.directory, device).open("r+b") as file:
             # A clock that is wrong is set right, or jumps again.
@@ -283,8 +289,8 @@ class Chaos:
             offset_s = 0.0 if wrong else self._offset_s()
             file.seek(0)
             file.write(round(offset_s * 1e9).to_bytes(8, "little", signed=True))
-        # `clocks_seen()` checks at the end whether the jump had an effect.
-        return f"{device} is off by {offset_s:+.0f} s", _met(False)
+        # `count_clock_faults()` checks at the end whether the jump had an effect.
+        return f"{device} is off by {offset_s:+.0f} s", _known_effect(False)
 
     def _offset_s(self) -> float:
         most_s = self.generator.choice([3600.0, 86_400.0, float(CLOCK_JUMP_S_MAX)])
@@ -292,14 +298,14 @@ class Chaos:
         # Before that year a clock counts as not set: rows are marked (tests/e2e/agent/test_unset_clock.py).
         return max(offset_s, EARLIEST_US / 1e6 + 86_400 - time.time())
 
-    def _two(self, target: str) -> _Told:
+    def _restart_pair(self, target: str) -> _Injection:
         """Restart two bridges or both workers at the same time."""
         kind = target.removesuffix("s")
         for name in (kind, f"{kind}-2"):
             self._process(name).kill()
         for name in (kind, f"{kind}-2"):
             self._start(name)
-        return f"{kind} and {kind}-2", _met(True)
+        return f"{kind} and {kind}-2", _known_effect(True)
 
     # -- beside the faults -------------------------------------------------------------------------------------
 
@@ -311,12 +317,12 @@ class Chaos:
             for due in [due for due in self._due if due.at_s <= now_s]:
                 self._due.remove(due)
                 due.action()
-            self.look_after()
+            self.supervise()
             if now_s >= until_s:
                 return
             time.sleep(min(0.05, until_s - now_s))
 
-    def look_after(self) -> None:
+    def supervise(self) -> None:
         """Restart processes killed at a crash point and workers that lost the log. Any other exit fails the test."""
         for name, product in (*self.chain.products.items(), *self.chain.others.items(), *self.chain.agents.items()):
             if product.alive or product.returncode is None or self._is_due(name):
@@ -325,7 +331,7 @@ class Chaos:
                 self._disarm(name)
                 self._died.add(self._armed.pop(name))
             else:
-                check_end(name, product)
+                check_exit(name, product)
             product.start()
         self.chain.check_services()
         self._count()
@@ -405,6 +411,6 @@ def chaos_chain(
 
 def clock_jumps(directory: Path) -> int:
     """Count the timestamp jumps in the lake, taking each device's rows in the order they were produced."""
-    with lake.open(directory) as here:
-        (found,) = here.query(_JUMPS, [STEP_S]).arrow().to_pylist()
-    return int(found["jumps"])
+    with lake.open(directory) as data_lake:
+        (row,) = data_lake.query(_JUMPS, [STEP_S]).arrow().to_pylist()
+    return int(row["jumps"])

@@ -16,7 +16,7 @@ import pytest
 
 import lake
 from edgewater.limits import BATCH_BYTES_MAX
-from tests.faults.back_pressure import BUFFER_BYTES_MAX, LAKE_DISK, OPTIONS, Peaks, stand_still
+from tests.faults.back_pressure import BUFFER_BYTES_MAX, LAKE_DISK, OPTIONS, Peaks, stall_lake_and_log
 from tests.faults.chain import FUNCTION, Chain, running_chain
 from tests.faults.chaos import Chaos, chaos_chain, clock_jumps
 from tests.support.faults.chaos_checker import JOB, end_violations, log_facts
@@ -74,18 +74,25 @@ def chaos(
             until(lambda: (chain.revive(), reader.report.rows > 0)[1], _SETTLE_S, "the first rows")
             injector.play(faults, for_s, snapshots, lambda: not pictures or count_pictures(chain.lake) >= pictures)
             chain.drain(_DRAIN_S)
-            landed = chain.landed(_SETTLE_S)
-            assert landed.equal, landed
-            assert not (unstored := chain.unstored()), unstored
-            until(lambda: (chain.revive(), _settled(chain, services))[1], _SETTLE_S, "the lake to be at the log's end")
+            comparison = chain.landed(_SETTLE_S)
+            assert comparison.equal, comparison
+            assert not (missing := chain.list_missing_rows()), missing
+            until(
+                lambda: (chain.revive(), _has_lake_caught_up(chain, services))[1],
+                _SETTLE_S,
+                "the lake to be at the log's end",
+            )
             spools = dict(zip(devices, chain.spools(), strict=True))
             end = end_violations(spools, chain.lake, log_facts(services.bootstrap_servers))
             assert not end.violations, end.violations
             if pictures:
                 assert not (violations := picture_violations(spools.values(), chain.lake)), violations
-            injector.clocks_seen(clock_jumps(chain.lake))
+            injector.count_clock_faults(clock_jumps(chain.lake))
         except BaseException as error:
-            tails = [f"{name}:\n{one.tail()[-1500:]}" for name, one in (*chain.products.items(), *chain.others.items())]
+            tails = [
+                f"{name}:\n{product.tail()[-1500:]}"
+                for name, product in (*chain.products.items(), *chain.others.items())
+            ]
             error.add_note("\n".join([f"seed {seed}; faults, in their order:", *injector.events[-400:], *tails]))
             raise
         report = reader.report
@@ -94,17 +101,17 @@ def chaos(
         f"{services.kind}, seed {seed}: {injector.faults} faults injected ({kinds}; "
         f"{len(injector.events) - injector.faults} "
         f"others met nothing); {report}; {end.accepted} rows of {len(devices)} devices accepted, {end.landed_once} "
-        f"landed once: {landed.missing} lost, {landed.doubled} doubled, {len(end.violations)} violations"
+        f"landed once: {comparison.missing} lost, {comparison.doubled} doubled, {len(end.violations)} violations"
     )
     if pictures:
         text += f"; {count_pictures(chain.lake)} pictures and waveforms landed once with their digests"
     return ChaosResult(text, injector.faults, report.snapshots)
 
 
-def _settled(chain: Chain, services: Services) -> bool:
+def _has_lake_caught_up(chain: Chain, services: Services) -> bool:
     facts = log_facts(services.bootstrap_servers)
-    with lake.open(chain.lake) as here:
-        return all(here._commits.read_position(JOB, number).offset >= end for number, end in facts.ends.items())
+    with lake.open(chain.lake) as data_lake:
+        return all(data_lake._commits.read_position(JOB, number).offset >= end for number, end in facts.ends.items())
 
 
 def back_pressure(services: Services, directory: Path, for_s: float) -> tuple[str, Peaks]:
@@ -119,11 +126,11 @@ def back_pressure(services: Services, directory: Path, for_s: float) -> tuple[st
         running_chain(services, directory, LOUD_DEVICES, options=OPTIONS, function=LOUD) as chain,
     ):
         until(lambda: chain.accepted_rows() > 1000, _SETTLE_S, "the first rows")
-        peaks, waiting = stand_still(chain, services, for_s)
+        peaks, waiting = stall_lake_and_log(chain, services, for_s)
         chain.drain(_DRAIN_S)
         comparison = chain.landed(_SETTLE_S)
         assert comparison.equal, comparison
-        assert not (unstored := chain.unstored()), unstored
+        assert not (missing := chain.list_missing_rows()), missing
     assert peaks.buffer_bytes <= BUFFER_BYTES_MAX + BATCH_BYTES_MAX, "one message more may come to a full buffer"
     figures = (
         f"{services.kind}: lake refused writes for {for_s:g} s under load, the log stood still for half of it: "
@@ -139,21 +146,21 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--minutes", type=float, default=5)
     parser.add_argument("--seed", type=int, default=None, help="repeats the faults of a run; without it a new one")
     parser.add_argument("--services", choices=("embedded", "real"), default="embedded")
-    given = parser.parse_args(arguments)
-    seed = random.SystemRandom().randrange(2**32) if given.seed is None else given.seed
-    start = embedded_services if given.services == "embedded" else real_services
+    options = parser.parse_args(arguments)
+    seed = random.SystemRandom().randrange(2**32) if options.seed is None else options.seed
+    start = embedded_services if options.services == "embedded" else real_services
     with tempfile.TemporaryDirectory(prefix="edgewater-chaos-") as directory:
         for name in ("chaos", "standing"):
             (Path(directory) / name).mkdir()
         with start(Path(directory) / "chaos") as services:
-            print(chaos(services, Path(directory) / "chaos", seed, for_s=given.minutes * 60).text, flush=True)
+            print(chaos(services, Path(directory) / "chaos", seed, for_s=options.minutes * 60).text, flush=True)
         # This takes ten minutes with `--minutes 30`. It uses the embedded log, which is a single process that can be
         # paused.
         with embedded_services(Path(directory) / "standing") as services:
             try:
-                figures, peaks = back_pressure(services, Path(directory) / "standing", max(60.0, given.minutes * 20))
+                figures, peaks = back_pressure(services, Path(directory) / "standing", max(60.0, options.minutes * 20))
                 print(figures, flush=True)
-                assert not peaks.over(), peaks.over()
+                assert not peaks.list_over_bound(), peaks.list_over_bound()
             except pytest.skip.Exception as reason:
                 print(f"not tried, a lake that refuses writes: {reason}")
     return 0

@@ -94,9 +94,9 @@ def owner_of(point: CrashPoint) -> str:
         return "worker"
     if file.startswith("edge_agent/"):
         return DEVICES[0]
-    room = file.split("/")[1].replace("log_server", "log").replace("checkpoints", "bridge")
-    assert room in ("bridge", "log"), f"{point.name} in {file}: no process of this chain runs it"
-    return room
+    service = file.split("/")[1].replace("log_server", "log").replace("checkpoints", "bridge")
+    assert service in ("bridge", "log"), f"{point.name} in {file}: no process of this chain runs it"
+    return service
 
 
 class CrashPointHarness:
@@ -110,7 +110,7 @@ class CrashPointHarness:
         """The number of rows that matched the ledgers."""
         self.watch = SnapshotWatch()
         """Checks snapshots throughout, including while the killed process is down."""
-        self._wrong: list[str] = []
+        self._violations: list[str] = []
         self._lake = lake.open(chain.lake)
         self._runs = RunWatch()
         self._checked: dict[tuple[str, int], int] = {}
@@ -135,13 +135,13 @@ class CrashPointHarness:
             until(lambda: not product.alive or _has_rows(product), _START_S, f"rows of {name}")
             has_died = not product.alive
         else:
-            has_died = not at_start and self._dies(product, _PASS_S)
+            has_died = not at_start and self._wait_for_exit(product, _PASS_S)
         if not has_died:
             product.kill()
             if point.name in TORN:
                 self._tear_tails()
             product.start()
-            if not self._dies(product, _START_S):
+            if not self._wait_for_exit(product, _START_S):
                 raise AssertionError(f"{name} did not come to {point.name}; extend the chain, or name in COVERED_BY "
                                      f"the test that kills there\n{product.tail()}")  # fmt: skip
         assert product.returncode == -9, f"{name} ended with {product.returncode} at {point.name}:\n{product.tail()}"
@@ -151,15 +151,15 @@ class CrashPointHarness:
         else:
             product.start()
 
-    def _dies(self, product: Product, timeout_s: float) -> bool:
+    def _wait_for_exit(self, product: Product, timeout_s: float) -> bool:
         with contextlib.suppress(AssertionError):
-            until(lambda: self._revived(product), timeout_s, "the kill")
+            until(lambda: self._poll_for_exit(product), timeout_s, "the kill")
         return not product.alive
 
-    def _revived(self, armed: Product) -> bool:
+    def _poll_for_exit(self, armed: Product) -> bool:
         if armed is not self.chain.products["worker"]:
             self.chain.revive()
-        self.look()
+        self.check_snapshot()
         return not armed.alive
 
     def _tear_tails(self) -> None:
@@ -174,7 +174,7 @@ class CrashPointHarness:
         """Assert that all rows accepted so far land and match the ledgers, and that every snapshot is consistent."""
         spools = dict(zip(self.chain.devices, self.chain.spools(), strict=True))
 
-        def unchecked() -> dict[tuple[str, int], int]:
+        def find_unchecked_seqs() -> dict[tuple[str, int], int]:
             return {
                 (device, epoch): last
                 for device, path in spools.items()
@@ -183,13 +183,13 @@ class CrashPointHarness:
             }
 
         # A kill and a start may both be over before the spool's next commit.
-        marks = until(unchecked, _LAND_S, "the devices to accept more")
-        until(lambda: self._landed(marks), _LAND_S, f"what was accepted to land: {marks}", poll_s=0.1)
+        marks = until(find_unchecked_seqs, _LAND_S, "the devices to accept more")
+        until(lambda: self._has_lake_reached(marks), _LAND_S, f"what was accepted to land: {marks}", poll_s=0.1)
         new = {key: range(self._checked.get(key, 0) + 1, last + 1) for key, last in marks.items()}
         accepted: Counter[Row] = Counter()
         for path in spools.values():
-            accepted.update(_in_ledger(path, new))
-        in_lake = self._in_lake(min(row[4] for row in accepted))
+            accepted.update(_read_ledger_rows(path, new))
+        in_lake = self._read_lake_rows(min(row[4] for row in accepted))
         landed = Counter(row for row in in_lake if row[2] in new.get(row[:2], ()))
         missing, extra = accepted - landed, landed - accepted
         assert landed == accepted, (
@@ -203,17 +203,17 @@ class CrashPointHarness:
         self._checked.update(marks)
         self.chain.check_agents()
 
-    def _landed(self, marks: Mapping[tuple[str, int], int]) -> bool:
+    def _has_lake_reached(self, marks: Mapping[tuple[str, int], int]) -> bool:
         self.chain.revive()
-        self.look()
-        assert not self._wrong, self._wrong
+        self.check_snapshot()
+        assert not self._violations, self._violations
         return all(self.watch.highest.get(key, 0) >= mark for key, mark in marks.items())
 
-    def look(self) -> None:
+    def check_snapshot(self) -> None:
         """Check the current snapshot. A violation fails the next `check()`."""
-        self._wrong += self.watch.violations(self._lake.snapshot())
+        self._violations += self.watch.violations(self._lake.snapshot())
 
-    def _in_lake(self, from_us: int) -> Iterator[Row]:
+    def _read_lake_rows(self, from_us: int) -> Iterator[Row]:
         """The rows with a time from `from_us` on; earlier ones were compared before, and the watch counts them."""
         columns = ["device", "epoch", "seq", "row", "ts", "name", "value"]
         start = datetime.fromtimestamp(from_us / 1e6, UTC) - timedelta(milliseconds=1)
@@ -222,11 +222,11 @@ class CrashPointHarness:
         return zip(*lists, strict=True)
 
 
-def _in_ledger(spool: Path, wanted: Mapping[tuple[str, int], range]) -> Iterator[Row]:
+def _read_ledger_rows(spool: Path, seqs_by_epoch: Mapping[tuple[str, int], range]) -> Iterator[Row]:
     """The rows of these seqs, by (device, epoch)."""
     connection = sqlite3.connect(f"file:{spool}?mode=ro", uri=True)
     try:
-        for (_, epoch), seqs in wanted.items():
+        for (_, epoch), seqs in seqs_by_epoch.items():
             for (message,) in connection.execute(
                 "SELECT message FROM ledger WHERE epoch = ? AND seq BETWEEN ? AND ?", (epoch, seqs[0], seqs[-1])
             ):
@@ -258,7 +258,11 @@ def run_crash_point_harness(directory: Path) -> Iterator[CrashPointHarness]:
         try:
             chain.start()
             harness = CrashPointHarness(chain)
-            until(lambda: (chain.revive(), harness.look(), harness.watch.rows)[2], 2 * DEADLINE_S, "the first rows")
+            until(
+                lambda: (chain.revive(), harness.check_snapshot(), harness.watch.rows)[2],
+                2 * DEADLINE_S,
+                "the first rows",
+            )
             yield harness
         finally:
             chain.stop()

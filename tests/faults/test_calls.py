@@ -39,46 +39,46 @@ def test_routed_calls_succeed_more_often_than_direct_calls_while_devices_fail(me
     generator, answers = random.Random(seed), {"safe": {}, "once": {}, "alone": {}}
 
     # A call's deadline starts when the gateway reads it, so limit concurrency to keep calls from queueing before that.
-    under_way = asyncio.Semaphore(32)
+    in_flight = asyncio.Semaphore(32)
 
     async def call(kind, number):
         path = f"/d/d{generator.randrange(50)}/f/alone" if kind == "alone" else f"/f/{kind}"
         async with Caller(port) as caller:
             answers[kind][f"{kind}{number}"] = await caller.get(f"{path}?{kind}{number}")
-        under_way.release()
+        in_flight.release()
 
     async def scenario():
         async with fleet(50, broker.port, [*answers]) as devices, asyncio.TaskGroup() as group:
-            troubled = []
+            failing = []
             for number in range(3000):
-                if number % 200 == 0 or len(troubled) < 7:
-                    troubled.append(generator.choice([one for one in devices if one.state == "up"]))
-                    troubled[-1].become(("killed", "stopped", "slow", "cut")[len(troubled) % 4])
-                    if len(troubled) > 7:
-                        troubled[-8].become("up")
+                if number % 200 == 0 or len(failing) < 7:
+                    failing.append(generator.choice([device for device in devices if device.state == "up"]))
+                    failing[-1].become(("killed", "stopped", "slow", "cut")[len(failing) % 4])
+                    if len(failing) > 7:
+                        failing[-8].become("up")
                 for kind in answers if number % 4 == 0 else ("safe", "once"):
-                    await under_way.acquire()
+                    await in_flight.acquire()
                     group.create_task(call(kind, number))
                 await asyncio.sleep(0.01)  # the rate of calls
         return devices
 
     devices = asyncio.run(scenario())
     results, latest_s = {}, 0.0
-    for kind, found in answers.items():
-        ends = Counter(answer.headers["edgewater-outcome"] for answer in found.values())
-        results[kind] = ends["done"] / len(found)
+    for kind, by_query in answers.items():
+        outcomes = Counter(answer.headers["edgewater-outcome"] for answer in by_query.values())
+        results[kind] = outcomes["done"] / len(by_query)
         if kind != "alone":
             record_property(f"{kind} calls without a result, %", 100 * (1 - results[kind]))
-            record_property(f"{kind} calls with an unknown outcome, %", 100 * ends["unknown"] / len(found))
-        print(f"figure: calls, {kind}: {results[kind]:.2%} results of {len(found)}, {dict(ends)}")
-        for query, answer in found.items():
+            record_property(f"{kind} calls with an unknown outcome, %", 100 * outcomes["unknown"] / len(by_query))
+        print(f"figure: calls, {kind}: {results[kind]:.2%} results of {len(by_query)}, {dict(outcomes)}")
+        for query, answer in by_query.items():
             runs = [at_s for device in devices for at_s in device.ran[query]]
-            latest_s = max(latest_s, answer.took_s, *(at_s - answer.began_s for at_s in runs))
+            latest_s = max(latest_s, answer.took_s, *(at_s - answer.started_s for at_s in runs))
             assert kind == "safe" or len(runs) <= 1
             if answer.headers["edgewater-outcome"] in ("refused", "too-late"):
                 assert not runs
                 assert "retry-after" in answer.headers
-        print(f"figure: calls, {kind}: the longest took {max(one.took_s for one in found.values()):.2f} s")
+        print(f"figure: calls, {kind}: the longest took {max(answer.took_s for answer in by_query.values()):.2f} s")
     record_property("calls, latest answer or run after the timeout, s", latest_s - TIMEOUT_S)
     assert results["alone"] < 0.96
     assert min(results["safe"], results["once"]) > results["alone"]

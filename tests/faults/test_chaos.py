@@ -14,7 +14,7 @@ SNAPSHOTS = {"embedded": 400, "real": 200}
 """The minimum number of snapshots to check. Use `make chaos` for longer runs."""
 
 
-def _tell(result: ChaosResult) -> None:
+def _print_figures(result: ChaosResult) -> None:
     print(f"figure: {result.text}\ncount: {result.faults} faults injected\ncount: {result.snapshots} snapshots checked")
 
 
@@ -22,24 +22,24 @@ def _tell(result: ChaosResult) -> None:
 @pytest.mark.timeout(900)
 def test_each_row_lands_once_under_random_faults_on_embedded_services(tmp_path: Path, seed: int) -> None:
     with embedded_services(tmp_path) as services:
-        _tell(chaos(services, tmp_path, seed, faults=FAULTS["embedded"], snapshots=SNAPSHOTS["embedded"]))
+        _print_figures(chaos(services, tmp_path, seed, faults=FAULTS["embedded"], snapshots=SNAPSHOTS["embedded"]))
 
 
 @pytest.mark.extended
 @pytest.mark.timeout(900)
 def test_each_row_lands_once_under_random_faults_on_mosquitto_and_kafka(tmp_path: Path, seed: int) -> None:
     with real_services(tmp_path) as services:
-        _tell(chaos(services, tmp_path, seed, faults=FAULTS["real"], snapshots=SNAPSHOTS["real"]))
+        _print_figures(chaos(services, tmp_path, seed, faults=FAULTS["real"], snapshots=SNAPSHOTS["real"]))
 
 
 @pytest.mark.timeout(300)
 def test_pictures_and_waveforms_keep_their_digests_under_a_few_faults(tmp_path: Path, seed: int) -> None:
     with embedded_services(tmp_path) as services:
-        _tell(chaos(services, tmp_path, seed, faults=10, pictures=20, devices=["dev-0", "dev-1"]))
+        _print_figures(chaos(services, tmp_path, seed, faults=10, pictures=20, devices=["dev-0", "dev-1"]))
 
 
 @pytest.mark.extended
 @pytest.mark.timeout(1200)
 def test_1000_pictures_and_waveforms_keep_their_digests_under_random_faults(tmp_path: Path, seed: int) -> None:
     with embedded_services(tmp_path) as services:
-        _tell(chaos(services, tmp_path, seed, faults=FAULTS["embedded"], pictures=1000))
+        _print_figures(chaos(services, tmp_path, seed, faults=FAULTS["embedded"], pictures=1000))

@@ -26,7 +26,7 @@ from lake.tables.schema import READINGS
 from lake.tables.staging import PositionUpdate
 from tests.faults.chain import FUNCTION
 from tests.support.data.lake_rows import START_US
-from tests.support.data.spooled import DEVICE, accepted, batch, open_spool
+from tests.support.data.spooled import DEVICE, append_batches, batch, open_spool
 from tests.support.faults.chaos_checker import (
     LogFacts,
     SnapshotWatch,
@@ -34,7 +34,7 @@ from tests.support.faults.chaos_checker import (
     snapshot_violations,
     spool_epochs,
 )
-from tests.support.faults.chaos_runs import CALLS_UNDER_WAY_MAX, RUNS_VARIABLE, WAVE, Run, RunWatch
+from tests.support.faults.chaos_runs import CALLS_IN_FLIGHT_MAX, RUNS_VARIABLE, WAVE, Run, RunWatch
 from tests.support.processes import Product, edgewater
 from tests.support.wait import until
 
@@ -44,18 +44,18 @@ ROWS = 3
 
 def _rows(spool: Path) -> pa.Table:
     """Return the ledger's rows in the schema of the `readings` table."""
-    found = list(ledger_rows(spool))
-    count = len(found)
+    rows = list(ledger_rows(spool))
+    count = len(rows)
     columns = {
-        "device": [row[0] for row in found], "epoch": [row[1] for row in found], "seq": [row[2] for row in found],
-        "row": [row[3] for row in found], "ts": [row[4] for row in found], "name": [row[5] for row in found],
-        "value": [row[6] for row in found], "function": ["tank"] * count, "function_version": ["0" * 16] * count,
+        "device": [row[0] for row in rows], "epoch": [row[1] for row in rows], "seq": [row[2] for row in rows],
+        "row": [row[3] for row in rows], "ts": [row[4] for row in rows], "name": [row[5] for row in rows],
+        "value": [row[6] for row in rows], "function": ["tank"] * count, "function_version": ["0" * 16] * count,
         "received_at": [START_US] * count, "trace": [None] * count, "unset_clock": [None] * count,
     }  # fmt: skip
     return pa.table({field.name: pa.array(columns[field.name]).cast(field.type) for field in READINGS})
 
 
-class Landed:
+class DrainedPipeline:
     """A spool whose batches are all in the log and in the lake, a transaction each."""
 
     def __init__(self, directory: Path) -> None:
@@ -63,19 +63,19 @@ class Landed:
         self.lake = directory / "lake"
         self.spool = directory / "spool.sqlite"
         spool = open_spool(directory, settings=SpoolSettings(ledger=True))
-        places = [accepted(spool, batch(float(n), rows=ROWS))[0] for n in range(BATCHES)]
-        self.epoch = places[0].epoch
-        messages = [held.message for held in spool.read(self.epoch, 1, 1 << 20, 100)]
+        positions = [append_batches(spool, batch(float(n), rows=ROWS))[0] for n in range(BATCHES)]
+        self.epoch = positions[0].epoch
+        messages = [entry.message for entry in spool.read(self.epoch, 1, 1 << 20, 100)]
         spool.trim(self.epoch, BATCHES)
         spool.close()
         self.dedup = PartitionDedup(0, [0] * 256)
         rows = _rows(self.spool)
-        here = lake.open(self.lake, create=True)
+        data_lake = lake.open(self.lake, create=True)
         for number, message in enumerate(messages):
             self.dedup.apply(number, START_US // 1000, decode_header(message)[0])
             part = rows.filter(pc.equal(rows["seq"], number + 1))
-            here._commits.write({"readings": part, "readings_1m": partials_from(part)}, [self._link(number)])
-        here.close()
+            data_lake._commits.write({"readings": part, "readings_1m": partials_from(part)}, [self._link(number)])
+        data_lake.close()
         self.log = LogFacts({0: BATCHES}, {0: self.dedup}, {(DEVICE, self.epoch): BATCHES})
 
     def _link(self, number: int) -> PositionUpdate:
@@ -85,8 +85,8 @@ class Landed:
         )  # fmt: skip
 
     def _head(self) -> int:
-        with lake.open(self.lake) as here:
-            return here._commits.read_position("readings", 0).transaction
+        with lake.open(self.lake) as data_lake:
+            return data_lake._commits.read_position("readings", 0).transaction
 
     def snapshot(self) -> lake.Snapshot:
         """Return the latest snapshot."""
@@ -103,62 +103,79 @@ class Landed:
 
 
 @pytest.fixture(scope="module")
-def whole(tmp_path_factory: pytest.TempPathFactory) -> Landed:
+def intact_pipeline(tmp_path_factory: pytest.TempPathFactory) -> DrainedPipeline:
     """Build a consistent spool, log and lake once for the module."""
-    return Landed(tmp_path_factory.mktemp("whole"))
+    return DrainedPipeline(tmp_path_factory.mktemp("whole"))
 
 
 @pytest.fixture
-def landed(whole: Landed, tmp_path: Path) -> Landed:
-    """Return a copy of `whole` that the test may corrupt."""
-    mine = copy.copy(whole)
-    mine.directory = shutil.copytree(whole.directory, tmp_path / "copy")
-    mine.lake, mine.spool = mine.directory / "lake", mine.directory / "spool.sqlite"
-    return mine
+def pipeline(intact_pipeline: DrainedPipeline, tmp_path: Path) -> DrainedPipeline:
+    """Return a copy of `intact_pipeline` that the test may corrupt."""
+    duplicate = copy.copy(intact_pipeline)
+    duplicate.directory = shutil.copytree(intact_pipeline.directory, tmp_path / "copy")
+    duplicate.lake, duplicate.spool = duplicate.directory / "lake", duplicate.directory / "spool.sqlite"
+    return duplicate
 
 
-def _with(table: pa.Table, column: str, values: pa.Array) -> pa.Table:
+def _with_column(table: pa.Table, column: str, values: pa.Array) -> pa.Table:
     return table.set_column(table.schema.get_field_index(column), table.schema.field(column), values)
 
 
-def test_checker_finds_no_violation_in_a_consistent_lake(landed: Landed) -> None:
-    assert snapshot_violations(landed.snapshot()) == ([], BATCHES * ROWS)
-    assert SnapshotWatch().violations(landed.snapshot()) == []
-    end = end_violations({DEVICE: landed.spool}, landed.lake, landed.log)
+def test_checker_finds_no_violation_in_a_consistent_lake(pipeline: DrainedPipeline) -> None:
+    assert snapshot_violations(pipeline.snapshot()) == ([], BATCHES * ROWS)
+    assert SnapshotWatch().violations(pipeline.snapshot()) == []
+    end = end_violations({DEVICE: pipeline.spool}, pipeline.lake, pipeline.log)
     assert (end.violations, end.accepted, end.landed_once) == ((), BATCHES * ROWS, BATCHES * ROWS)
 
 
-SABOTAGES: dict[str, tuple[Callable[[Landed], None], str]] = {
-    "a row is gone": (lambda here: here.rewrite("readings", lambda rows: rows.slice(1)), "one is ahead"),
+SABOTAGES: dict[str, tuple[Callable[[DrainedPipeline], None], str]] = {
+    "a row is gone": (lambda pipeline: pipeline.rewrite("readings", lambda rows: rows.slice(1)), "one is ahead"),
     "the last row of a batch is gone": (
-        lambda here: here.rewrite("readings", lambda rows: rows.slice(0, ROWS - 1)), "one is ahead",
+        lambda pipeline: pipeline.rewrite("readings", lambda rows: rows.slice(0, ROWS - 1)),
+        "one is ahead",
     ),
     "a row is there twice": (
-        lambda here: here.rewrite("readings", lambda rows: pa.concat_tables([rows, rows.slice(0, 1)])), "one is ahead",
+        lambda pipeline: pipeline.rewrite("readings", lambda rows: pa.concat_tables([rows, rows.slice(0, 1)])),
+        "one is ahead",
     ),
     "a row is there instead of another": (
-        lambda here: here.rewrite("readings", lambda rows: pa.concat_tables([rows.slice(0, 2), rows.slice(0, 1)])),
+        lambda pipeline: pipeline.rewrite(
+            "readings", lambda rows: pa.concat_tables([rows.slice(0, 2), rows.slice(0, 1)])
+        ),
         "twice|doubled",
     ),
     "a value is another": (
-        lambda here: here.rewrite("readings", lambda rows: _with(rows, "value", pc.add(rows["value"], 0.5))),
+        lambda pipeline: pipeline.rewrite(
+            "readings", lambda rows: _with_column(rows, "value", pc.add(rows["value"], 0.5))
+        ),
         "extremes",
     ),
     "a batch is gone from both tables": (
-        lambda here: [here.rewrite(table, lambda rows: rows.slice(0, 0), 1) for table in ("readings", "readings_1m")],
+        lambda pipeline: [
+            pipeline.rewrite(table, lambda rows: rows.slice(0, 0), 1) for table in ("readings", "readings_1m")
+        ],
         "epochs lack a batch|batches up to",
     ),
     "an aggregate's count is another": (
-        lambda here: here.rewrite("readings_1m", lambda rows: _with(rows, "count", pc.add(rows["count"], 1))), "ahead",
+        lambda pipeline: pipeline.rewrite(
+            "readings_1m", lambda rows: _with_column(rows, "count", pc.add(rows["count"], 1))
+        ),
+        "ahead",
     ),
     "an aggregate's sum is another": (
-        lambda here: here.rewrite("readings_1m", lambda rows: _with(rows, "sum", pc.add(rows["sum"], 1.0))), "sum",
+        lambda pipeline: pipeline.rewrite(
+            "readings_1m", lambda rows: _with_column(rows, "sum", pc.add(rows["sum"], 1.0))
+        ),
+        "sum",
     ),
     "an aggregate's highest is another": (
-        lambda here: here.rewrite("readings_1m", lambda rows: _with(rows, "max", pc.add(rows["max"], 9.0))), "extremes",
+        lambda pipeline: pipeline.rewrite(
+            "readings_1m", lambda rows: _with_column(rows, "max", pc.add(rows["max"], 9.0))
+        ),
+        "extremes",
     ),
-    "an aggregate is gone": (lambda here: here.rewrite("readings_1m", lambda rows: rows.slice(1)), "ahead"),
-}  # fmt: skip
+    "an aggregate is gone": (lambda pipeline: pipeline.rewrite("readings_1m", lambda rows: rows.slice(1)), "ahead"),
+}
 
 
 def _without_sizes(monkeypatch: pytest.MonkeyPatch) -> SnapshotWatch:
@@ -169,94 +186,97 @@ def _without_sizes(monkeypatch: pytest.MonkeyPatch) -> SnapshotWatch:
 
 @pytest.mark.parametrize("name", SABOTAGES)
 def test_checker_detects_corrupted_rows_by_sql_by_file_and_at_the_end(
-    name: str, landed: Landed, monkeypatch: pytest.MonkeyPatch
+    name: str, pipeline: DrainedPipeline, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sabotage, expected = SABOTAGES[name]
-    sabotage(landed)
-    by_sql, _ = snapshot_violations(landed.snapshot())
+    sabotage(pipeline)
+    by_sql, _ = snapshot_violations(pipeline.snapshot())
     watch = _without_sizes(monkeypatch)
-    by_files = watch.violations(landed.snapshot())
+    by_files = watch.violations(pipeline.snapshot())
     assert by_sql
     assert by_files
     assert any(part in "\n".join(by_sql + by_files) for part in expected.split("|")), (by_sql, by_files)
-    assert landed.end()
+    assert pipeline.end()
 
 
-def test_watch_detects_raw_rows_committed_without_their_aggregates(landed: Landed) -> None:
-    with lake.open(landed.lake) as here:
-        rows = _rows(landed.spool)
-        more = _with(rows.slice(0, ROWS), "seq", pa.array([BATCHES + 1] * ROWS, rows.schema.field("seq").type))
-        here.commit({"readings": more})
-    assert "one is ahead" in "\n".join(SnapshotWatch(transactions=1).violations(landed.snapshot()))
+def test_watch_detects_raw_rows_committed_without_their_aggregates(pipeline: DrainedPipeline) -> None:
+    with lake.open(pipeline.lake) as data_lake:
+        rows = _rows(pipeline.spool)
+        more = _with_column(rows.slice(0, ROWS), "seq", pa.array([BATCHES + 1] * ROWS, rows.schema.field("seq").type))
+        data_lake.commit({"readings": more})
+    assert "one is ahead" in "\n".join(SnapshotWatch(transactions=1).violations(pipeline.snapshot()))
 
 
 @pytest.mark.parametrize("table", ["readings", "readings_1m"])
-def test_watch_detects_a_truncated_or_missing_file_in_an_unchanged_snapshot(table: str, landed: Landed) -> None:
+def test_watch_detects_a_truncated_or_missing_file_in_an_unchanged_snapshot(
+    table: str, pipeline: DrainedPipeline
+) -> None:
     watch = SnapshotWatch()
-    assert watch.violations(landed.snapshot()) == watch.violations(landed.snapshot()) == []
+    assert watch.violations(pipeline.snapshot()) == watch.violations(pipeline.snapshot()) == []
     assert watch.snapshots == 2
-    path = Path(landed.snapshot().files(table)[0])
+    path = Path(pipeline.snapshot().files(table)[0])
     content = path.read_bytes()
     path.write_bytes(content[:-1])
     assert (
-        f"{path} has {len(content) - 1} bytes, the table says {len(content)}" in watch.violations(landed.snapshot())[0]
+        f"{path} has {len(content) - 1} bytes, the table says {len(content)}"
+        in watch.violations(pipeline.snapshot())[0]
     )
     path.unlink()
-    assert f"{path} is gone" in watch.violations(landed.snapshot())[0]
+    assert f"{path} is gone" in watch.violations(pipeline.snapshot())[0]
 
 
-def test_watch_detects_an_older_snapshot_after_a_newer_one(landed: Landed) -> None:
-    with lake.open(landed.lake) as here:
-        new, old = here.snapshot(), here.snapshot(2)
+def test_watch_detects_an_older_snapshot_after_a_newer_one(pipeline: DrainedPipeline) -> None:
+    with lake.open(pipeline.lake) as data_lake:
+        new, old = data_lake.snapshot(), data_lake.snapshot(2)
     watch = SnapshotWatch()
     assert watch.violations(new) == []
-    found = "\n".join(watch.violations(old))
-    assert "came after" in found
-    assert "rows, the one before had" in found
-    assert "went from version" in found
+    violations = "\n".join(watch.violations(old))
+    assert "came after" in violations
+    assert "rows, the one before had" in violations
+    assert "went from version" in violations
 
 
-def test_end_check_detects_a_consistent_lake_that_differs_from_the_ledger(landed: Landed) -> None:
+def test_end_check_detects_a_consistent_lake_that_differs_from_the_ledger(pipeline: DrainedPipeline) -> None:
     for table in ("readings", "readings_1m"):
 
-        def moved(rows: pa.Table) -> pa.Table:
-            return _with(rows, "name", pa.array(["other"] * rows.num_rows).cast(rows.schema.field("name").type))
+        def rename_readings(rows: pa.Table) -> pa.Table:
+            return _with_column(rows, "name", pa.array(["other"] * rows.num_rows).cast(rows.schema.field("name").type))
 
-        landed.rewrite(table, moved)
-    assert snapshot_violations(landed.snapshot())[0] == []
-    assert "ledgers and lake differ" in landed.end()
+        pipeline.rewrite(table, rename_readings)
+    assert snapshot_violations(pipeline.snapshot())[0] == []
+    assert "ledgers and lake differ" in pipeline.end()
 
 
-def test_end_check_detects_accepted_rows_that_never_landed(landed: Landed) -> None:
-    spool = open_spool(landed.spool.parent, settings=SpoolSettings(ledger=True), first_random=2)
-    accepted(spool, batch(9.0, rows=ROWS))
+def test_end_check_detects_accepted_rows_that_never_landed(pipeline: DrainedPipeline) -> None:
+    spool = open_spool(pipeline.spool.parent, settings=SpoolSettings(ledger=True), first_random=2)
+    append_batches(spool, batch(9.0, rows=ROWS))
     spool.close()
-    found = landed.end()
-    assert "ledgers and lake differ" in found
-    assert "though all is drained" in found
+    violations = pipeline.end()
+    assert "ledgers and lake differ" in violations
+    assert "though all is drained" in violations
 
 
-def test_end_check_detects_a_spool_trimmed_beyond_the_log(landed: Landed) -> None:
-    landed.log = replace(landed.log, acknowledgements={(DEVICE, landed.epoch): BATCHES - 1})
-    assert f"trimmed epoch {landed.epoch} up to {BATCHES}, the log has it up to {BATCHES - 1}" in landed.end()
-    assert spool_epochs(landed.spool) == {landed.epoch: (BATCHES, BATCHES)}
+def test_end_check_detects_a_spool_trimmed_beyond_the_log(pipeline: DrainedPipeline) -> None:
+    pipeline.log = replace(pipeline.log, acknowledgements={(DEVICE, pipeline.epoch): BATCHES - 1})
+    assert f"trimmed epoch {pipeline.epoch} up to {BATCHES}, the log has it up to {BATCHES - 1}" in pipeline.end()
+    assert spool_epochs(pipeline.spool) == {pipeline.epoch: (BATCHES, BATCHES)}
 
 
-def test_end_check_detects_offsets_and_dedup_state_that_differ_from_the_log(landed: Landed) -> None:
-    landed.log = replace(landed.log, ends={0: BATCHES - 1})
-    assert "the lake is at offset 4, the log ends at 3" in landed.end()
-    landed.log = replace(landed.log, ends={0: BATCHES + 1})
-    assert "the lake is at offset 4 of 5" in landed.end()
-    landed.log = replace(landed.log, ends={0: BATCHES}, dedups={0: PartitionDedup(0, [0] * 256)})
-    assert "the lake's dedup state differs" in landed.end()
+def test_end_check_detects_offsets_and_dedup_state_that_differ_from_the_log(pipeline: DrainedPipeline) -> None:
+    pipeline.log = replace(pipeline.log, ends={0: BATCHES - 1})
+    assert "the lake is at offset 4, the log ends at 3" in pipeline.end()
+    pipeline.log = replace(pipeline.log, ends={0: BATCHES + 1})
+    assert "the lake is at offset 4 of 5" in pipeline.end()
+    pipeline.log = replace(pipeline.log, ends={0: BATCHES}, dedups={0: PartitionDedup(0, [0] * 256)})
+    assert "the lake's dedup state differs" in pipeline.end()
 
 
-def test_end_check_detects_a_landed_batch_that_is_in_no_ledger(landed: Landed) -> None:
-    connection = sqlite3.connect(landed.spool)
+def test_end_check_detects_a_landed_batch_that_is_in_no_ledger(pipeline: DrainedPipeline) -> None:
+    connection = sqlite3.connect(pipeline.spool)
     connection.execute("DELETE FROM ledger WHERE seq = ?", (BATCHES,))
     connection.commit()
     connection.close()
-    assert "ledgers and lake differ" in landed.end()
+    assert "ledgers and lake differ" in pipeline.end()
 
 
 def test_run_watch_detects_rows_missing_from_both_ledger_and_lake(
@@ -270,7 +290,7 @@ def test_run_watch_detects_rows_missing_from_both_ledger_and_lake(
     assert watch.holes(rows[:4]) + watch.holes(rows[4:]) + watch.lost_ends(tmp_path) == []
     assert "has no row 3" in "\n".join(RunWatch().holes(rows[:3] + rows[4:]))
     assert "has no row 0" in "\n".join(RunWatch().holes(rows[1:]))
-    for _ in range(CALLS_UNDER_WAY_MAX):
+    for _ in range(CALLS_IN_FLIGHT_MAX):
         run.take(5)
     assert watch.lost_ends(tmp_path) == []
     run.take(5)

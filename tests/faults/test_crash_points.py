@@ -16,7 +16,7 @@ from tools.run_suites import ALL_KILLS_VARIABLE
 
 POINTS = crash_points()
 pytestmark = pytest.mark.timeout(420)
-HERE = [point for point in POINTS if not covered_by(point.name)]
+REACHABLE_POINTS = [point for point in POINTS if not covered_by(point.name)]
 POINTS_MIN = 40
 CORE_POINTS = {
     "agent.spool.before_commit",
@@ -47,7 +47,7 @@ def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[CrashPointHarn
     print(
         f"figure: one chain killed at {len(started.tested)} crash points, {started.compared} rows equal to ledgers and "
         f"functions after them; {watch.snapshots} snapshots of {watch.transactions} transactions checked meanwhile "
-        f"({watch.asked} by SQL)\ncount: {watch.snapshots} snapshots checked"
+        f"({watch.sql_checks} by SQL)\ncount: {watch.snapshots} snapshots checked"
     )
 
 
@@ -55,7 +55,7 @@ def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[CrashPointHarn
     "point",
     [
         pytest.param(point, id=point.name, marks=() if point.name in CORE_POINTS else pytest.mark.extended)
-        for point in HERE
+        for point in REACHABLE_POINTS
     ],
 )
 def test_each_row_lands_once_after_a_kill_at_the_crash_point(point: CrashPoint, harness: CrashPointHarness) -> None:
@@ -80,7 +80,7 @@ def test_unreached_crash_point_is_covered_by_another_test(point: CrashPoint) -> 
 
 
 def test_every_core_point_exists() -> None:
-    assert not CORE_POINTS - {point.name for point in HERE}
+    assert not CORE_POINTS - {point.name for point in REACHABLE_POINTS}
 
 
 def test_crash_point_scan_finds_all_listed_prefixes_and_rejects_dynamic_names() -> None:

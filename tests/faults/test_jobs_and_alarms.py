@@ -13,9 +13,9 @@ import pytest
 
 import lake
 from edgewater.system.status_file import read_status
-from tests.support.faults.chaos_disk import filled, small_disk
+from tests.support.faults.chaos_disk import full_disk, small_disk
 from tests.support.required import requires
-from tests.support.services.running_stack import Running
+from tests.support.services.running_stack import RunningStack
 from tests.support.wait import DEADLINE_S, until
 
 FUNCTION = """
@@ -60,7 +60,7 @@ file = "{}"
 """
 
 
-def modelled(rows):
+def compute_expected_tables(rows):
     """Return the expected times and values of each table."""
     sums, finals, totals = Counter(), Counter(), []
     for row in rows:
@@ -75,61 +75,72 @@ def modelled(rows):
 
 
 @contextlib.contextmanager
-def equal_afterwards(folder):
+def run_and_compare(folder):
     """Run `edgewater up`. After the block, assert that each result and alarm is stored once, and that each message was
     sent at least once under a single id.
     """
-    told = folder / "told.jsonl"
-    for name, text in (("saw.py", FUNCTION), ("kinds.py", JOB), ("edgewater.toml", SETTINGS.format(told))):
+    messages_file = folder / "told.jsonl"
+    for name, text in (("saw.py", FUNCTION), ("kinds.py", JOB), ("edgewater.toml", SETTINGS.format(messages_file))):
         (folder / name).write_text(text)
     files = [folder / "saw.py", folder / "kinds.py", "--config", folder / "edgewater.toml"]
-    up, differing = Running(folder / "data", *files, "--mqtt-port", "0", "--device", "mill"), {}
+    up, differing = RunningStack(folder / "data", *files, "--mqtt-port", "0", "--device", "mill"), {}
 
     def messages():
-        return {one["id"]: one for one in map(json.loads, told.read_text().split("\n")[:-1])}.values()
+        return {
+            message["id"]: message for message in map(json.loads, messages_file.read_text().split("\n")[:-1])
+        }.values()
 
-    def equal(snapshot):
+    def matches_model(snapshot):
         rows = snapshot.query("FROM readings ORDER BY ts").dicts()
-        wanted = modelled(rows) | {"edgewater_alarms": [(row["ts"], 10.0) for row in rows if row["value"] == 10]}
-        if not (wanted.keys() <= {*snapshot.tables, *snapshot.saved_queries} and told.exists()):
+        expected = compute_expected_tables(rows) | {
+            "edgewater_alarms": [(row["ts"], 10.0) for row in rows if row["value"] == 10]
+        }
+        if not (expected.keys() <= {*snapshot.tables, *snapshot.saved_queries} and messages_file.exists()):
             return False
         sql = "SELECT COLUMNS('^(ts|since)$'), value FROM {} ORDER BY 1"
-        found = {name: [tuple(row.values()) for row in snapshot.query(sql.format(name)).dicts()] for name in wanted}
-        wanted["sent"] = len(rows), len(wanted["edgewater_alarms"])
-        found["sent"] = (
-            sum("row" in one for one in messages()),
-            len({one["number"] for one in messages() if "event" in one}),
+        actual = {name: [tuple(row.values()) for row in snapshot.query(sql.format(name)).dicts()] for name in expected}
+        expected["sent"] = len(rows), len(expected["edgewater_alarms"])
+        actual["sent"] = (
+            sum("row" in message for message in messages()),
+            len({message["number"] for message in messages() if "event" in message}),
         )
         differing.clear()
-        differing.update({name: (found[name], wanted[name]) for name in wanted if found[name] != wanted[name]})
+        differing.update({name: (actual[name], expected[name]) for name in expected if actual[name] != expected[name]})
         return not differing
 
     try:
         yield up.start()
         (folder / "enough").touch()
-        with lake.open(up.directory) as here:
-            until(lambda: equal(here.snapshot()), 3 * DEADLINE_S, "all results", poll_s=1)
-        assert max(Counter((one["number"], one["event"]) for one in messages() if "event" in one).values()) == 1
+        with lake.open(up.directory) as data_lake:
+            until(lambda: matches_model(data_lake.snapshot()), 3 * DEADLINE_S, "all results", poll_s=1)
+        assert (
+            max(Counter((message["number"], message["event"]) for message in messages() if "event" in message).values())
+            == 1
+        )
         assert up.interrupt() == 0
     finally:
         print(differing, up.output)
         up.product.kill()
 
 
-def status(up, part):
+def status(up, service):
     """Return the status of a service, or an empty dict if it has not written one yet."""
-    return read_status(up.directory / "run", part) or {}
+    return read_status(up.directory / "run", service) or {}
 
 
 @pytest.mark.extended
 @pytest.mark.timeout(400)
 def test_job_results_and_alarms_match_the_model_after_each_service_is_killed_twice(tmp_path, seed) -> None:
-    parts, killed = ["worker", "engine", "worker-kinds", "alarms"] * 2, {None}
-    with equal_afterwards(tmp_path) as up:
-        for part in random.Random(seed).sample(parts, len(parts)):
+    services, killed = ["worker", "engine", "worker-kinds", "alarms"] * 2, {None}
+    with run_and_compare(tmp_path) as up:
+        for service in random.Random(seed).sample(services, len(services)):
             before = up.rows()
-            until(lambda: up.rows() > before + 10 and status(up, part).get("pid") not in killed, 2 * DEADLINE_S, part)  # noqa: B023
-            killed.add(pid := status(up, part)["pid"])
+            until(
+                lambda: up.rows() > before + 10 and status(up, service).get("pid") not in killed,  # noqa: B023
+                2 * DEADLINE_S,
+                service,
+            )
+            killed.add(pid := status(up, service)["pid"])
             os.kill(pid, signal.SIGKILL)
 
 
@@ -138,19 +149,19 @@ def test_job_results_and_alarms_match_the_model_after_each_service_is_killed_twi
 def test_job_results_and_alarms_match_the_model_after_a_full_disk(tmp_path) -> None:
     requires("small-disk")
     disk = tmp_path / "data" / "lake"
-    with small_disk(disk, "256m"), equal_afterwards(tmp_path) as up:
-        parts = ("alarms", "worker-kinds", "engine", "worker")
-        pids = {part: until(lambda: status(up, part).get("pid"), what=part) for part in parts}  # noqa: B023
-        for part in parts[:3]:
-            os.kill(pids[part], signal.SIGSTOP)
+    with small_disk(disk, "256m"), run_and_compare(tmp_path) as up:
+        services = ("alarms", "worker-kinds", "engine", "worker")
+        pids = {service: until(lambda: status(up, service).get("pid"), what=service) for service in services}  # noqa: B023
+        for service in services[:3]:
+            os.kill(pids[service], signal.SIGSTOP)
         before = up.rows()
         until(lambda: up.rows() > before + 20, 2 * DEADLINE_S, "a whole tooth of the saw")
         os.kill(pids["worker"], signal.SIGSTOP)
-        with filled(disk):
+        with full_disk(disk):
             # Resume them one at a time, because space that one frees would let the next one write.
-            for part, pid in pids.items():
+            for service, pid in pids.items():
                 os.kill(pid, signal.SIGCONT)
-                until(lambda: "no space left" in str(status(up, part)), what=f"{part} to name the disk")  # noqa: B023
+                until(lambda: "no space left" in str(status(up, service)), what=f"{service} to name the disk")  # noqa: B023
         before = up.rows()
         until(lambda: up.rows() > before + 20, 2 * DEADLINE_S, "rows after it")
-        assert {part: status(up, part)["pid"] for part in parts} == pids
+        assert {service: status(up, service)["pid"] for service in services} == pids

@@ -14,7 +14,7 @@ from edgewater.errors import StopError
 from tests.e2e.lake.test_lake_transfers import KILLED_AT
 from tests.faults.test_lake_maintenance_crashes import KILLS
 from tests.faults.test_lake_summary_crashes import SUMMARY_POINTS
-from tests.support.faults.lake_kills import Counts, Forks, crash_points, forks, killed
+from tests.support.faults.lake_kills import Counts, Forks, crash_points, forks, read_until_killed
 from tests.support.faults.lake_writer import GROWS_AT, ROWS, STATE_BYTES, fill
 from tests.support.processes import ROOT
 
@@ -77,9 +77,9 @@ CI_POINTS = {
 COUNTS = Counts()
 
 
-def _whole(here: lake.Lake) -> int:
+def _check_snapshot(data_lake: lake.Lake) -> int:
     """Assert that raw rows and aggregates agree in one snapshot. Return the number of visible transactions."""
-    snapshot = here.snapshot()
+    snapshot = data_lake.snapshot()
     grown = any(column.name == "unit" for column in snapshot.columns("readings"))
     wrong = f"count(*) FILTER ((unit IS NOT NULL) <> (seq >= {GROWS_AT}))" if grown else "0"
     (row,) = snapshot.query(
@@ -99,9 +99,9 @@ def server() -> Iterator[Forks]:
     print(f"figure: {COUNTS.figure('lake transactions')}")
 
 
-def _killed(server: Forks, directory: Path, point: str) -> None:
+def _kill_writer_at(server: Forks, directory: Path, point: str) -> None:
     process = server.start(point, "writer", str(directory), TRANSACTIONS)
-    killed(process, str(directory), _whole, COUNTS, point)
+    read_until_killed(process, str(directory), _check_snapshot, COUNTS, point)
 
 
 @pytest.mark.parametrize(
@@ -111,26 +111,26 @@ def test_writer_killed_at_crash_point_leaves_atomic_snapshots_and_resumes_withou
     point: str, tmp_path: Path, server: Forks
 ) -> None:
     directory = tmp_path / "lake"
-    _killed(server, directory, point)
-    decided = 0
+    _kill_writer_at(server, directory, point)
+    committed = 0
     try:
-        here = lake.open(directory)
+        data_lake = lake.open(directory)
     except StopError:
         assert point == "lake.create.before_link"
     else:
-        seen = _whole(here)
-        decided = here._commits.read_position("readings", 0).offset
-        assert seen in (decided, decided - 1)
-        here._commits.publish()
-        assert _whole(here) == decided
-        here.close()
+        seen = _check_snapshot(data_lake)
+        committed = data_lake._commits.read_position("readings", 0).offset
+        assert seen in (committed, committed - 1)
+        data_lake._commits.publish()
+        assert _check_snapshot(data_lake) == committed
+        data_lake.close()
     fill(str(directory), TRANSACTIONS)
-    with lake.open(directory) as here:
-        assert _whole(here) == TRANSACTIONS
-        head = here._commits.read_position("readings", 0)
+    with lake.open(directory) as data_lake:
+        assert _check_snapshot(data_lake) == TRANSACTIONS
+        head = data_lake._commits.read_position("readings", 0)
         assert (head.offset, head.state) == (TRANSACTIONS, bytes([TRANSACTIONS - 1]) * STATE_BYTES)
         for table in ("readings", "readings_1m"):
-            assert len(here.snapshot().files(table)) == TRANSACTIONS
+            assert len(data_lake.snapshot().files(table)) == TRANSACTIONS
 
 
 @pytest.mark.extended
@@ -142,10 +142,10 @@ def test_writer_killed_repeatedly_on_one_lake_recovers_every_transaction(tmp_pat
         "lake.publish.before_link",
         "lake.apply.after_commit:2",
     ):
-        _killed(server, directory, point)
-        _whole(lake.open(directory))
+        _kill_writer_at(server, directory, point)
+        _check_snapshot(lake.open(directory))
     fill(str(directory), TRANSACTIONS)
-    assert _whole(lake.open(directory)) == TRANSACTIONS
+    assert _check_snapshot(lake.open(directory)) == TRANSACTIONS
 
 
 def test_two_writers_of_one_partition_commit_each_transaction_once(tmp_path: Path) -> None:
@@ -158,7 +158,7 @@ def test_two_writers_of_one_partition_commit_each_transaction_once(tmp_path: Pat
     reader = lake.open(directory)
     most = 0
     while any(process.poll() is None for process in processes):
-        seen = _whole(reader)
+        seen = _check_snapshot(reader)
         assert seen >= most
         most = seen
     errors = [process.communicate()[1].decode() for process in processes]
@@ -166,11 +166,11 @@ def test_two_writers_of_one_partition_commit_each_transaction_once(tmp_path: Pat
         process.returncode == 0 or "AbortedError" in error for process, error in zip(processes, errors, strict=True)
     )
     fill(str(directory), 12)
-    assert _whole(lake.open(directory)) == 12
+    assert _check_snapshot(lake.open(directory)) == 12
 
 
 @pytest.mark.extended
 def test_every_crash_point_in_the_lake_source_is_covered_by_a_kill_test() -> None:
-    known = {point.partition(":")[0] for points in (POINTS, KILLED_AT, SUMMARY_POINTS, *KILLS) for point in points}
-    assert known == crash_points()
-    print(f"figure: lake: {len(known)} crash points in its source, each killed at")
+    covered = {point.partition(":")[0] for points in (POINTS, KILLED_AT, SUMMARY_POINTS, *KILLS) for point in points}
+    assert covered == crash_points()
+    print(f"figure: lake: {len(covered)} crash points in its source, each killed at")

@@ -70,10 +70,10 @@ def test_slow_link_delays_both_directions(client: socket.socket, link: LinkProxy
     _echo(client)
     slowness = link.slow(0.2, 1.0)
     assert slowness.pieces == 0
-    began_s = time.monotonic()
+    started_s = time.monotonic()
     assert _echo(client) == b"hello"
     assert slowness.pieces == 2
-    assert time.monotonic() - began_s >= 0.4
+    assert time.monotonic() - started_s >= 0.4
 
 
 def test_half_open_link_is_silent_and_then_resets_old_and_new_connections(

@@ -54,38 +54,38 @@ def delete(name: str) -> tuple[Any, Any, int]:
 CHANGES = {"create": create, "grow": grow, "delete": delete}
 
 
-def changed(log: EmbeddedLog, change: str, name: str) -> int:
+def change_topic(log: EmbeddedLog, change: str, name: str) -> int:
     """Send a topic change and return the error code. Raise ConnectionError if the log dies."""
     request, response, version = CHANGES[change](name)
     with Wire(log.port) as wire:
         answer = wire.ask(frame(request, version), response, version)
-    (one,) = getattr(answer, "topics", None) or getattr(answer, "results", None) or answer.responses
-    return int(one.error_code)
+    (result,) = getattr(answer, "topics", None) or getattr(answer, "results", None) or answer.responses
+    return int(result.error_code)
 
 
 def commit(log: EmbeddedLog, name: str, partition: int, offset: int) -> None:
     """Commit an offset like a consumer with manually assigned partitions."""
     kind = OffsetCommitRequest.OffsetCommitRequestTopic
-    each = kind.OffsetCommitRequestPartition(
+    partition_offset = kind.OffsetCommitRequestPartition(
         partition_index=partition, committed_offset=offset, committed_leader_epoch=-1, committed_metadata=""
     )
     request = OffsetCommitRequest(
         group_id=GROUP, generation_id_or_member_epoch=-1, member_id="", group_instance_id=None,
-        topics=[kind(name=name, partitions=[each])],
+        topics=[kind(name=name, partitions=[partition_offset])],
     )  # fmt: skip
     with Wire(log.port) as wire:
         answer = wire.ask(frame(request, 7), OffsetCommitResponse, 7)
     assert answer.topics[0].partitions[0].error_code == 0, answer
 
 
-def values_of(log: EmbeddedLog, name: str, partition: int = 0) -> dict[int, bytes]:
+def read_values(log: EmbeddedLog, name: str, partition: int = 0) -> dict[int, bytes]:
     """Return all values of the partition by offset."""
     with closing(LogClient(log.bootstrap_servers)) as client:
         start, end = client.offsets(name, partition)
         return {record.offset: record.value for record in client.read(name, partition, start, end)}
 
 
-def committed(log: EmbeddedLog, name: str) -> dict[int, int]:
+def read_committed_offsets(log: EmbeddedLog, name: str) -> dict[int, int]:
     """Return the group's committed offsets by partition."""
     with closing(LogClient(log.bootstrap_servers)) as client:
         return client.committed_offsets(name).get(GROUP, {})
@@ -104,33 +104,36 @@ def test_topic_change_interrupted_by_sigkill_completes_on_retry(tmp_path: Path) 
     log = EmbeddedLog(tmp_path / "log", tmp_path / "run", "--upkeep-interval-ms", "200")
     log.process.environment = {"EDGEWATER_CRASH_POINT": f"@{file}"}
     with log:
-        assert changed(log, "create", "kept") == DONE
+        assert change_topic(log, "create", "kept") == DONE
         append(log, "kept", VALUES)
         for number, (point, change) in enumerate(TOPIC_POINTS.items()):
             name = f"t{number}"
             if change != "create":
-                assert changed(log, "create", name) == DONE
+                assert change_topic(log, "create", name) == DONE
                 append(log, name, VALUES, 1)
                 commit(log, name, 1, 3)
             file.write_text(point)
             with pytest.raises(ConnectionError):
-                changed(log, change, name)
+                change_topic(log, change, name)
             assert log.process.wait() == -9, point
             file.unlink()
             log.start()
-            assert changed(log, change, name) in (DONE, {"create": EXISTS, "grow": NO_MORE, "delete": GONE}[change])
+            assert change_topic(log, change, name) in (
+                DONE,
+                {"create": EXISTS, "grow": NO_MORE, "delete": GONE}[change],
+            )
             if change == "grow":
-                assert values_of(log, name, 1) == dict(enumerate(VALUES)), point
+                assert read_values(log, name, 1) == dict(enumerate(VALUES)), point
                 assert append(log, name, VALUES, 2) == 0, point
-                assert committed(log, name) == {1: 3}, point
+                assert read_committed_offsets(log, name) == {1: 3}, point
                 continue
             if change == "delete":
                 until(lambda name=name: not [*log.directory.glob(f"{name}-*")], what=f"{name}'s records to go")  # type: ignore[misc]
-                assert changed(log, "create", name) == DONE, point
-            assert committed(log, name) == {}, point
-            assert values_of(log, name, 1) == {}, point
+                assert change_topic(log, "create", name) == DONE, point
+            assert read_committed_offsets(log, name) == {}, point
+            assert read_values(log, name, 1) == {}, point
             assert append(log, name, VALUES, 1) == 0, point
-        assert values_of(log, "kept") == dict(enumerate(VALUES))
+        assert read_values(log, "kept") == dict(enumerate(VALUES))
 
 
 # -- a start -----------------------------------------------------------------------------------------------------------
@@ -141,21 +144,21 @@ FILL = b"x" * 1500
 KEPT_FROM = BATCHES - 2
 
 
-def unfinished(folder: Path, _: Path) -> int:
+def leave_partial_files(folder: Path, _: Path) -> int:
     """Leave partial files of compaction and segment indexing. Return the expected end offset."""
     for name in ("00000000000000000000.1.cleaned", "00000000000000000007.seal", "00000000000000000000.tmp"):
         (folder / name).write_bytes(b"half")
     return BATCHES
 
 
-def superseded(folder: Path, _: Path) -> int:
+def leave_superseded_segment(folder: Path, _: Path) -> int:
     """Leave a compacted segment beside the segment it replaces. Return the expected end offset."""
     first = min(folder.glob("*.log"))
     shutil.copy(first, first.with_suffix(".1.log"))
     return BATCHES
 
 
-def deleted(folder: Path, before: Path) -> int:
+def restore_deleted_segments(folder: Path, before: Path) -> int:
     """Restore deleted segments, as if the directory had not been synced. Return the expected end offset."""
     present = {path.name for path in folder.glob("*.log")}
     old = sorted(path for path in before.glob("*.log") if path.name not in present)
@@ -165,7 +168,7 @@ def deleted(folder: Path, before: Path) -> int:
     return BATCHES
 
 
-def aside(folder: Path, _: Path) -> int:
+def tear_middle_segment(folder: Path, _: Path) -> int:
     """Truncate the second segment, and remove all evidence that it was synced. Return the expected end offset."""
     for path in [folder / "synced", *folder.glob("*.seal")]:
         path.unlink()
@@ -175,22 +178,22 @@ def aside(folder: Path, _: Path) -> int:
     return int(segments[2].stem) - 1
 
 
-STARTS: dict[Callable[[Path, Path], int], tuple[str, ...]] = {
-    unfinished: ("log.start.unfinished.before", "log.start.unfinished.after"),
-    superseded: ("log.start.superseded.before", "log.start.superseded.after"),
-    deleted: ("log.start.deleted.before", "log.start.deleted.after"),
-    aside: ("log.start.aside.before", "log.start.aside.after", "log.start.aside.after:3"),
+RECOVERY_POINTS: dict[Callable[[Path, Path], int], tuple[str, ...]] = {
+    leave_partial_files: ("log.start.unfinished.before", "log.start.unfinished.after"),
+    leave_superseded_segment: ("log.start.superseded.before", "log.start.superseded.after"),
+    restore_deleted_segments: ("log.start.deleted.before", "log.start.deleted.after"),
+    tear_middle_segment: ("log.start.aside.before", "log.start.aside.after", "log.start.aside.after:3"),
 }
 """For each kind of damage, the crash points at which successive recoveries are killed."""
 
 
 @pytest.fixture(scope="module")
-def stored(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
+def log_copies(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
     """Return two directories of a stopped log: before and after its first segments were deleted."""
     directory = tmp_path_factory.mktemp("stored")
     whole, shorter = directory / "whole", directory / "shorter"
     with EmbeddedLog(directory / "log", directory / "run", "--segment-bytes", str(SEGMENT_BYTES)) as log:
-        assert changed(log, "create", "t") == DONE
+        assert change_topic(log, "create", "t") == DONE
         for number in range(BATCHES):
             assert append(log, "t", [b"%d " % number + FILL]) == number
         log.stop()
@@ -204,26 +207,26 @@ def stored(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("left", STARTS, ids=lambda left: left.__name__)
+@pytest.mark.parametrize("damage", RECOVERY_POINTS, ids=lambda damage: damage.__name__)
 def test_log_killed_during_recovery_keeps_intact_records_and_reports_lost_data(
-    tmp_path: Path, stored: tuple[Path, Path], left: Callable[[Path, Path], int]
+    tmp_path: Path, log_copies: tuple[Path, Path], damage: Callable[[Path, Path], int]
 ) -> None:
     log = EmbeddedLog(tmp_path / "log", tmp_path / "run", "--segment-bytes", str(SEGMENT_BYTES))
-    shutil.copytree(stored[left is deleted], log.directory)
+    shutil.copytree(log_copies[damage is restore_deleted_segments], log.directory)
     folder = log.directory / "t-0"
-    end = left(folder, stored[0] / "t-0")
-    for point in STARTS[left]:
+    end = damage(folder, log_copies[0] / "t-0")
+    for point in RECOVERY_POINTS[damage]:
         log.process.environment = {"EDGEWATER_CRASH_POINT": point}
         with pytest.raises(AssertionError, match="ended with -9 before it was ready"):
             log.start()
     log.process.environment = {}
     with log:
-        first = KEPT_FROM if left is deleted else 0
-        assert values_of(log, "t") == {number: b"%d " % number + FILL for number in range(first, end)}
+        first = KEPT_FROM if damage is restore_deleted_segments else 0
+        assert read_values(log, "t") == {number: b"%d " % number + FILL for number in range(first, end)}
         assert append(log, "t", [b"next"]) == end
         alarms = log.status()["alarms"]
     names = {path.suffix or path.name for path in folder.iterdir()}
-    if left is aside:
+    if damage is tear_middle_segment:
         assert ".cut" in names
         assert [text for text in alarms if "the disk lost synced data" in text], alarms
     else:

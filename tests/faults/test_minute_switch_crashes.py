@@ -14,7 +14,7 @@ from lake.commits import open_commits
 from lake.user_transactions.minute_switch import MinuteSwitch
 from tests.support.data.lake_rows import readings
 from tests.support.data.minutes import assert_minutes_match_readings, ingest
-from tests.support.faults.lake_kills import Counts, Forks, forks, killed
+from tests.support.faults.lake_kills import Counts, Forks, forks, read_until_killed
 from tests.support.wait import until
 
 pytestmark = pytest.mark.extended
@@ -26,8 +26,10 @@ def server() -> Iterator[Forks]:
         yield server
 
 
-def _check_counts(here: lake.Lake) -> None:
-    (row,) = here.query("SELECT count(*) AS n, (SELECT sum(count) FROM readings_1m) AS counted FROM readings").dicts()
+def _check_counts(data_lake: lake.Lake) -> None:
+    (row,) = data_lake.query(
+        "SELECT count(*) AS n, (SELECT sum(count) FROM readings_1m) AS counted FROM readings"
+    ).dicts()
     assert row["n"] == row["counted"]
 
 
@@ -39,18 +41,20 @@ def _check_counts(here: lake.Lake) -> None:
 def test_killed_switch_keeps_the_answers_and_can_be_repeated(
     server: Forks, tmp_path: Path, point: str, to_view: bool
 ) -> None:
-    with lake.open(tmp_path, create=True) as here:
-        ingest(here, readings(200))
-        MinuteSwitch(here._commits).switch(to_view=not to_view)
-    killed(server.start(point, "switcher", str(tmp_path), to_view), str(tmp_path), _check_counts, Counts(), point)
-    with lake.open(tmp_path) as here:
-        ingest(here, readings(200, seq=2))
-        assert_minutes_match_readings(here)
-        MinuteSwitch(here._commits).switch(to_view=to_view)
-        assert here.snapshot().minutes_are_view == to_view
-        assert bool(here.snapshot().as_stored().files("readings_1m")) != to_view
-        assert_minutes_match_readings(here)
-        assert not here._commits.examine(deep=True).findings
+    with lake.open(tmp_path, create=True) as data_lake:
+        ingest(data_lake, readings(200))
+        MinuteSwitch(data_lake._commits).switch(to_view=not to_view)
+    read_until_killed(
+        server.start(point, "switcher", str(tmp_path), to_view), str(tmp_path), _check_counts, Counts(), point
+    )
+    with lake.open(tmp_path) as data_lake:
+        ingest(data_lake, readings(200, seq=2))
+        assert_minutes_match_readings(data_lake)
+        MinuteSwitch(data_lake._commits).switch(to_view=to_view)
+        assert data_lake.snapshot().minutes_are_view == to_view
+        assert bool(data_lake.snapshot().as_stored().files("readings_1m")) != to_view
+        assert_minutes_match_readings(data_lake)
+        assert not data_lake._commits.examine(deep=True).findings
 
 
 def test_switches_beside_a_busy_writer_and_compaction_count_each_reading_once(tmp_path: Path) -> None:

@@ -8,7 +8,7 @@ import signal
 import pytest
 
 import lake
-from tests.support.faults.store_writer import whole
+from tests.support.faults.store_writer import check_snapshot
 from tests.support.forked import run
 from tests.support.processes import python_module
 from tests.support.services.moto_server import Moto
@@ -26,10 +26,10 @@ def test_lake_is_created_on_the_next_attempt_after_a_kill_during_the_store_probe
         monkeypatch.setenv(name, value)
     moto.make_bucket(BUCKET)
     for number, point in enumerate(POINTS):
-        place = f"s3://{BUCKET}/{number}"
-        command = python_module("tests.support.faults.store_writer", place, "0", str(TRANSACTIONS))
+        location = f"s3://{BUCKET}/{number}"
+        command = python_module("tests.support.faults.store_writer", location, "0", str(TRANSACTIONS))
         for crash, status in ((point, -signal.SIGKILL), ("", 0)):
-            found = run(command, env=os.environ | {"EDGEWATER_CRASH_POINT": crash}, timeout=2 * DEADLINE_S)
-            assert found.returncode == status, f"{point}: {found.stderr[-2000:]}"
-        with lake.open(place) as here:
-            assert whole(here.snapshot()) == TRANSACTIONS
+            result = run(command, env=os.environ | {"EDGEWATER_CRASH_POINT": crash}, timeout=2 * DEADLINE_S)
+            assert result.returncode == status, f"{point}: {result.stderr[-2000:]}"
+        with lake.open(location) as data_lake:
+            assert check_snapshot(data_lake.snapshot()) == TRANSACTIONS

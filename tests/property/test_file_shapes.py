@@ -19,7 +19,7 @@ def outcomes(path, sample, options, questions=0):
     if isinstance(plan, Question):
         assert sample.may_ask, plan.text()
         for answer in plan.answers if questions < QUESTIONS_MAX else ():
-            if value := answer.value or sample.known.get(answer.field):
+            if value := answer.value or sample.user_options.get(answer.field):
                 yield from outcomes(path, sample, apply_answer(options, answer.field, value), questions + 1)
         return
     series = defaultdict(list)

@@ -28,7 +28,7 @@ from edge_agent.file_import.imports import (
 from edge_agent.file_import.imports.live_overlap import LiveComparison, LiveOverlap
 from edgewater.file_formats import Question, read_batches
 from tests.support.fakes.import_harness import ImportHarness, MemoryImportHarness, Row
-from tests.support.fakes.replay_harness import Died
+from tests.support.fakes.replay_harness import SimulatedKill
 
 START_US = 1_773_446_400_000_000
 """2026-03-14 00:00 UTC."""
@@ -105,7 +105,7 @@ class Scenario:
     def _pass_crash_point(self, _name: str) -> None:
         self._passes -= 1
         if not self._passes:
-            raise Died
+            raise SimulatedKill
 
     def _survive(self, command: Callable[[], T]) -> T:
         """Run a command again until it is not killed."""
@@ -117,7 +117,7 @@ class Scenario:
             )
             try:
                 return command()
-            except Died:
+            except SimulatedKill:
                 self.done["kill"] += 1
 
     def _draw_lines(self, start: int, count: int, repeats: bool) -> tuple[tuple[str, int, str, str], ...]:

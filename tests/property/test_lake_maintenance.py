@@ -19,9 +19,9 @@ from lake.maintenance.compaction_plan import FILES_MIN, GROWTH, FileStats, Merge
 from lake.maintenance.scheduler import Maintenance
 from lake.maintenance.vacuum_plan import plan_vacuum
 from lake.tables.aggregate import partials_from
-from tests.support.data.lake_log import AT_US, HandmadeLog, decision, lease, staging
+from tests.support.data.lake_log import AT_US, HandmadeLog, decision, lease, make_staging_id
 from tests.support.data.lake_rows import readings
-from tests.support.faults.lake_keeper import keep
+from tests.support.faults.lake_keeper import run_maintenance
 
 LIMITS = MergeLimits(1 << 40, 1 << 30)
 HOUR_S = 3600
@@ -63,7 +63,7 @@ def test_merge_stays_within_its_byte_row_and_file_limits(files: list[tuple[int, 
 def test_file_is_never_marked_for_deletion_while_a_retained_snapshot_needs_it(seed: int) -> None:
     generator = random.Random(seed)
     handmade = HandmadeLog()
-    handmade.give(lease(0))
+    handmade.apply_record(lease(0))
     paths: list[str] = []
     live: set[str] = set()
     kept: list[tuple[int | None, set[str]]] = []
@@ -74,14 +74,14 @@ def test_file_is_never_marked_for_deletion_while_a_retained_snapshot_needs_it(se
         act = generator.random()
         if act < 0.3:
             name = f"f{step}"
-            staged[name] = staging(name, handmade.state.number)
+            staged[name] = make_staging_id(name, handmade.state.number)
             paths.append(f"tables/t/{staged[name]}-0.parquet")
         elif act < 0.6 and staged:
             name = generator.choice(sorted(staged))
             base = int(staged.pop(name)[:16], 16)
             removes = tuple(generator.sample(sorted(live), min(len(live), generator.randrange(2))))
-            file = f"{staging(name, base)}-0.parquet"
-            if handmade.give(decision(name, base=base, adds=(file,), removes=removes)) is None:
+            file = f"{make_staging_id(name, base)}-0.parquet"
+            if handmade.apply_record(decision(name, base=base, adds=(file,), removes=removes)) is None:
                 live = (live - set(removes)) | {file}
         elif act < 0.8 and handmade.state.pending:
             handmade.publish(max(handmade.state.pending))
@@ -192,12 +192,12 @@ def test_rows_and_pinned_snapshots_survive_maintenance_in_any_order(
         act()
         if count % 7 == 6:
             world.check()
-    keep(world.maintenance)
+    run_maintenance(world.maintenance)
     world.check()
     world.clock.advance(2 * HOUR_S)
-    keep(world.maintenance)
+    run_maintenance(world.maintenance)
     world.clock.advance(2 * HOUR_S)
-    keep(world.maintenance)
+    run_maintenance(world.maintenance)
     world.check()
     world.check_aggregates()
     needed = len(world.here.snapshot().files("readings"))

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from edge_agent.file_import import dispatcher
 from edge_agent.file_import.replay import replay_backlog, replay_run
-from tests.support.fakes.replay_harness import Died, Reading, Site
+from tests.support.fakes.replay_harness import Reading, SimulatedKill, Site
 
 ROWS = st.lists(
     st.one_of(
@@ -81,7 +81,7 @@ def test_replay_spools_each_row_once_despite_kills_and_a_growing_file(
             for die_at, die_after in deaths:
                 try:
                     site.run(die_at, die_after, again=again)
-                except Died:
+                except SimulatedKill:
                     continue
                 if again:
                     return

@@ -21,7 +21,7 @@ from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.system.clock import Clock
 from tests.support.data.spooled import open_spool
 from tests.support.fakes.uplink_harness import Device, UplinkHarness
-from tests.support.faults.unset_clock import fates
+from tests.support.faults.unset_clock import classify_timestamps
 
 STEPS = 250
 WAIT_S = 3.0
@@ -139,7 +139,7 @@ class ClockHarness(UplinkHarness):
 
 
 def _fates(harness: ClockHarness, known_boot: str = "") -> Counter[str]:
-    return fates(harness.bridge.accepted.values(), 2 * JITTER_US, known_boot)
+    return classify_timestamps(harness.bridge.accepted.values(), 2 * JITTER_US, known_boot)
 
 
 @pytest.mark.parametrize("number", range(6))

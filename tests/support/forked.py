@@ -26,7 +26,7 @@ from typing import Any
 from tests.support.pythons import become
 from tests.support.wait import DEADLINE_S
 
-__all__ = ["Forked", "run", "run_bytes"]
+__all__ = ["ForkedProcess", "run", "run_bytes"]
 
 _NOTHING = Path(os.devnull)
 _ROOT = Path(__file__).resolve().parents[2]
@@ -34,21 +34,21 @@ _FORKS = multiprocessing.get_context("forkserver")
 _FORKS.set_forkserver_preload(["tests.support.forked_imports"])
 
 
-class _Open:
+class _InheritedFile:
     """An open file that is passed to a new process."""
 
     def __init__(self, file: int) -> None:
         self._file = file
 
     def __reduce__(self) -> tuple[Callable[[Any], int], tuple[Any]]:
-        return _arrived, (reduction.DupFd(self._file),)
+        return _detach_descriptor, (reduction.DupFd(self._file),)
 
 
-def _arrived(file: Any) -> int:
+def _detach_descriptor(file: Any) -> int:
     return int(file.detach())
 
 
-class Forked:
+class ForkedProcess:
     """The subset of `subprocess.Popen` that tests need.
 
     Files are given as paths or open files. Standard error goes to `output` unless it has its own file.
@@ -68,15 +68,15 @@ class Forked:
         before = Path.cwd()
         with contextlib.ExitStack() as stack:
 
-            def opened(file: Path | int, how: int) -> _Open:
+            def open_file(file: Path | int, how: int) -> _InheritedFile:
                 if isinstance(file, Path):
                     file = os.open(file, how)
                     stack.callback(os.close, file)
-                return _Open(file)
+                return _InheritedFile(file)
 
             write = os.O_WRONLY | os.O_CREAT | os.O_APPEND
-            files = [opened(read, os.O_RDONLY), opened(output, write)]
-            files.append(files[1] if errors is None else opened(errors, write))
+            files = [open_file(read, os.O_RDONLY), open_file(output, write)]
+            files.append(files[1] if errors is None else open_file(errors, write))
             arguments = (list(command), dict(environment), str(directory), files, own_group)
             self._process = _FORKS.Process(target=_run, args=arguments)
             os.chdir(_ROOT)
@@ -122,7 +122,7 @@ def run_bytes(
     with tempfile.TemporaryDirectory(prefix="edgewater-run-") as name:
         read, output, errors = (Path(name) / stream for stream in ("in", "out", "err"))
         read.write_bytes(input)
-        process = Forked(
+        process = ForkedProcess(
             words,
             environment=environment,
             directory=cwd or Path.cwd(),
@@ -150,10 +150,10 @@ def run(
 ) -> subprocess.CompletedProcess[str]:
     """Like `run_bytes`, but return the output as strings."""
     done = run_bytes(command, env=env, cwd=cwd, timeout=timeout)
-    found = subprocess.CompletedProcess(done.args, done.returncode, done.stdout.decode(), done.stderr.decode())
+    result = subprocess.CompletedProcess(done.args, done.returncode, done.stdout.decode(), done.stderr.decode())
     if check:
-        found.check_returncode()
-    return found
+        result.check_returncode()
+    return result
 
 
 def _run(command: list[str], environment: dict[str, str], directory: str, files: list[int], own_group: bool) -> None:

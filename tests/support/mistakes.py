@@ -18,11 +18,11 @@ from tests.support.forked import run
 from tests.support.processes import ROOT
 from tests.support.wait import DEADLINE_S
 
-__all__ = ["Failed", "environment_for", "mistake"]
+__all__ = ["FailedCommand", "environment_for", "mistake"]
 
 
 @dataclass(frozen=True)
-class Failed:
+class FailedCommand:
     """The result of a command that was expected to fail."""
 
     command: Sequence[str]
@@ -33,13 +33,13 @@ class Failed:
     def says(self, status: int, *words: str) -> None:
         """Assert the exit status, and that there is one message with these words and no traceback or escape code."""
         output = [line for line in self.err.splitlines() if line.startswith("edgewater")]
-        shown = f"{' '.join(self.command)}\nended with {self.status}\n{self.err}"
-        assert self.status == status, shown
-        assert len(output) == 1, shown
-        assert "Traceback" not in self.err + self.out, shown
-        assert "\x1b" not in self.err + self.out, shown
+        details = f"{' '.join(self.command)}\nended with {self.status}\n{self.err}"
+        assert self.status == status, details
+        assert len(output) == 1, details
+        assert "Traceback" not in self.err + self.out, details
+        assert "\x1b" not in self.err + self.out, details
         for word in words:
-            assert word in self.err, f"{word!r} is not in:\n{shown}"
+            assert word in self.err, f"{word!r} is not in:\n{details}"
 
 
 def environment_for(extra: Mapping[str, str] | None = None) -> dict[str, str]:
@@ -55,7 +55,7 @@ def mistake(
     before: str = "",
     code: str = "",
     debug: bool = True,
-) -> Failed:
+) -> FailedCommand:
     """Run `edgewater` with `arguments` in `folder`.
 
     `before` is shell code that runs first, such as a ulimit. `code` is Python that runs in the process before the
@@ -65,21 +65,21 @@ def mistake(
     if code:
         command = [sys.executable, "-c", f"{code}\nimport sys\nfrom edgewater.cli.main import main\nsys.exit(main())"]
     words = [str(argument) for argument in arguments]
-    found = _run(folder, [*command, *words], environment, before)
+    result = _run(folder, [*command, *words], environment, before)
     if debug:
         with_debug = _run(folder, [*command, *words, "--debug"], environment, before)
         assert "Traceback" in with_debug.err, with_debug
-        assert with_debug.status == found.status, with_debug
-    return found
+        assert with_debug.status == result.status, with_debug
+    return result
 
 
-def _run(folder: Path, command: list[str], environment: Mapping[str, str] | None, before: str) -> Failed:
+def _run(folder: Path, command: list[str], environment: Mapping[str, str] | None, before: str) -> FailedCommand:
     if not before and "-c" not in command[:2]:
         done = run(command, cwd=folder, env=environment_for(environment))
-        return Failed(command, done.returncode, done.stdout, done.stderr)
+        return FailedCommand(command, done.returncode, done.stdout, done.stderr)
     whole = ["bash", "-c", f'{before}\nexec "$@"', "bash", *command] if before else command
     done = subprocess.run(
         whole, cwd=folder, env=environment_for(environment), capture_output=True, text=True, check=False,
         timeout=DEADLINE_S, stdin=subprocess.DEVNULL,
     )  # fmt: skip
-    return Failed(command, done.returncode, done.stdout, done.stderr)
+    return FailedCommand(command, done.returncode, done.stdout, done.stderr)

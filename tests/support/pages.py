@@ -74,7 +74,7 @@ class Block:
 
     def commands(self) -> list[tuple[str, int]]:
         """Return the commands with their expected exit statuses. A trailing backslash continues a line."""
-        found: list[tuple[str, int]] = []
+        commands: list[tuple[str, int]] = []
         lines = iter(self.text.splitlines())
         for line in lines:
             if not line.startswith("$ "):
@@ -83,35 +83,35 @@ class Block:
             while command.endswith("\\"):
                 command += "\n" + next(lines)
             match = _EXITS.search(command)
-            found.append((_EXITS.sub("", command), int(match[1]) if match else 0))
-        return found
+            commands.append((_EXITS.sub("", command), int(match[1]) if match else 0))
+        return commands
 
 
 def blocks_of(page: str) -> list[Block]:
     """Return the fenced blocks of a page, in order."""
-    found: list[Block] = []
+    blocks: list[Block] = []
     lines = page.splitlines()
-    wanted, stops = "", False
+    awaited_text, stops = "", False
     number = 0
     while number < len(lines):
         if match := _UNTIL.match(lines[number].strip()):
-            wanted = match[1]
+            awaited_text = match[1]
         elif lines[number].strip() == "<!-- Ctrl-C -->":
             stops = True
         elif match := _RUN.match(lines[number].strip()):
             info = "sh background" if match[1].endswith(" &") else "sh"
-            found.append(Block(info, f"$ {match[1].removesuffix(' &')}\n", number + 1, wanted))
-            wanted = ""
+            blocks.append(Block(info, f"$ {match[1].removesuffix(' &')}\n", number + 1, awaited_text))
+            awaited_text = ""
         elif fence := _FENCE.match(lines[number]):
             end = number + 1
             while end < len(lines) and lines[end].strip() != "```":
                 end += 1
             indent = len(fence["indent"])
             text = "".join(f"{line[indent:]}\n" for line in lines[number + 1 : end])
-            found.append(Block(fence["info"].strip(), text, number + 2, wanted, stops))
-            wanted, stops, number = "", False, end
+            blocks.append(Block(fence["info"].strip(), text, number + 2, awaited_text, stops))
+            awaited_text, stops, number = "", False, end
         number += 1
-    return found
+    return blocks
 
 
 class _Page:
@@ -130,9 +130,11 @@ class _Page:
         home = self._directory / ".home"
         home.mkdir(exist_ok=True)
         path = os.pathsep.join((str(self._programs), str(Path(sys.executable).parent), os.environ.get("PATH", "")))
-        kept = {name: value for name, value in os.environ.items() if not name.startswith(("EDGEWATER_", "PYTEST_"))}
+        inherited = {
+            name: value for name, value in os.environ.items() if not name.startswith(("EDGEWATER_", "PYTEST_"))
+        }
         return {
-            **kept,
+            **inherited,
             **self._local_port,
             "EDGEWATER_MAPPING__HTTP_PORT": str(self._ports["8086"]),
             "PATH": path,
@@ -148,7 +150,7 @@ class _Page:
             "EDGEWATER_CONTROLLER__PORT": str(self._ports["8444"]),
         }
 
-    def _substituted(self, text: str) -> str:
+    def _substitute(self, text: str) -> str:
         if _EXAMPLE_TOKEN in text:
             if not self._token:
                 self._command(Block("sh", "", 0), "edgewater enroll", 0)
@@ -168,7 +170,7 @@ class _Page:
         if block.title:
             file = self._directory / block.title
             file.parent.mkdir(parents=True, exist_ok=True)
-            file.write_text(self._substituted(block.text), "utf-8")
+            file.write_text(self._substitute(block.text), "utf-8")
         elif block.words == ["python"]:
             self._until(block, f"{shlex.quote(sys.executable)} - <<'END_OF_BLOCK'\n{block.text}END_OF_BLOCK", 0)
         elif block.words[:1] == ["sh"]:
@@ -201,7 +203,7 @@ class _Page:
 
     def _execute(self, command: str) -> subprocess.CompletedProcess[str]:
         done = subprocess.run(
-            ["bash", "-c", self._substituted(command)],
+            ["bash", "-c", self._substitute(command)],
             cwd=self._directory,
             env=self._environment(),
             stdin=subprocess.DEVNULL,
@@ -217,17 +219,17 @@ class _Page:
 
     def _command(self, block: Block, command: str, status: int) -> str:
         done = self._execute(command)
-        shown = f"{self._name}:{block.line}: {command}\n{done.stdout[-4000:]}\n{self._logs()}"
+        details = f"{self._name}:{block.line}: {command}\n{done.stdout[-4000:]}\n{self._logs()}"
         print(f"$ {command}\n{done.stdout}", end="")
-        assert done.returncode == status, f"status {done.returncode} instead of {status}: {shown}"
-        assert "Traceback (most recent call last)" not in done.stdout or status == 0, shown
+        assert done.returncode == status, f"status {done.returncode} instead of {status}: {details}"
+        assert "Traceback (most recent call last)" not in done.stdout or status == 0, details
         return done.stdout
 
     def _start(self, block: Block, command: str) -> None:
         log = self._directory / f".background-{len(self._background)}.log"
         with log.open("wb") as output:
             process = subprocess.Popen(
-                ["bash", "-c", f"exec {self._substituted(command)}"],
+                ["bash", "-c", f"exec {self._substitute(command)}"],
                 cwd=self._directory,
                 env=self._environment(),
                 stdin=subprocess.DEVNULL,
@@ -237,14 +239,14 @@ class _Page:
             )
         self._background.append(process)
 
-        def started() -> bool:
+        def has_started() -> bool:
             text = log.read_text("utf-8", "replace")
             assert process.poll() is None, (
                 f"{self._name}:{block.line}: {command} ended with {process.returncode}:\n{text[-4000:]}"
             )
             return _STARTED in text or "edgewater up" not in command
 
-        until(started, what=f"the start of {self._name}:{block.line}: {command}")
+        until(has_started, what=f"the start of {self._name}:{block.line}: {command}")
 
     def _logs(self) -> str:
         logs = sorted(self._directory.glob(".background-*.log"))

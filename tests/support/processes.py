@@ -24,7 +24,7 @@ from types import TracebackType
 from typing import Any, Self
 
 from edgewater.system.status_file import read_status
-from tests.support.forked import Forked
+from tests.support.forked import ForkedProcess
 from tests.support.pythons import runs_python
 from tests.support.wait import DEADLINE_S, until
 
@@ -66,7 +66,7 @@ class Product:
         self.environment = dict(environment or {})
         self.end_timeout_s = end_timeout_s
         self.stderr_path = run_dir / f"{name}.stderr"
-        self._process: subprocess.Popen[bytes] | Forked | None = None
+        self._process: subprocess.Popen[bytes] | ForkedProcess | None = None
 
     @property
     def pid(self) -> int:
@@ -87,7 +87,7 @@ class Product:
         environment = {**os.environ, "PYTHONPATH": path, "PYTHONUNBUFFERED": "1", **self.environment}
         tested = "PYTEST_CURRENT_TEST" in environment and "CHAOS_CLOCK" not in environment
         if self.forked and tested and runs_python(self.command):
-            self._process = Forked(
+            self._process = ForkedProcess(
                 self.command, environment=environment, directory=self.run_dir, output=self.stderr_path
             )
             return self
@@ -99,17 +99,17 @@ class Product:
 
     def status(self) -> dict[str, Any] | None:
         """Return the status file of the latest process, or None if it has not written one yet."""
-        found = read_status(self.run_dir, self.name)
-        return found if found is not None and found["pid"] == self.pid else None
+        status = read_status(self.run_dir, self.name)
+        return status if status is not None and status["pid"] == self.pid else None
 
     def ready(self, timeout_s: float = DEADLINE_S) -> dict[str, Any]:
         """Wait for the process's first status and return it. Fail at once if the process exits instead."""
 
         def first_status() -> dict[str, Any] | None:
-            found = self.status()
-            if found is None and not self.alive:
+            status = self.status()
+            if status is None and not self.alive:
                 raise AssertionError(f"{self.name} ended with {self.returncode} before it was ready:\n{self.tail()}")
-            return found
+            return status
 
         try:
             return until(first_status, timeout_s, f"status of {self.name}")

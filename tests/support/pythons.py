@@ -69,11 +69,11 @@ def become(command: Sequence[str], environment: Mapping[str, str], directory: st
 def _run(command: Sequence[str], environment: Mapping[str, str], directory: str) -> None:
     program = _program(command)
     assert program is not None, f"no Python program: {command}"
-    how, what, arguments = program
+    mode, target, arguments = program
     _name(command)
-    for one in signal.valid_signals():
-        if callable(signal.getsignal(one)):
-            signal.signal(one, signal.SIG_DFL)
+    for signal_number in signal.valid_signals():
+        if callable(signal.getsignal(signal_number)):
+            signal.signal(signal_number, signal.SIG_DFL)
     signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.set_wakeup_fd(-1)
     logging.root.handlers.clear()
@@ -93,22 +93,22 @@ def _run(command: Sequence[str], environment: Mapping[str, str], directory: str)
     for name in _READ_AT_IMPORT:
         importlib.reload(importlib.import_module(name))
     subprocess._fork_exec = _fork_exec  # type: ignore[attr-defined]
-    sys.argv = [what, *arguments]
-    if how == "-m":
+    sys.argv = [target, *arguments]
+    if mode == "-m":
         if "-P" not in command[:3]:
             sys.path.insert(0, "")
-        sys.modules.pop(what, None)
-        runpy.run_module(what, run_name="__main__", alter_sys=True)
-    elif how == "-c":
+        sys.modules.pop(target, None)
+        runpy.run_module(target, run_name="__main__", alter_sys=True)
+    elif mode == "-c":
         sys.argv[0] = "-c"
         sys.path.insert(0, "")
         main = sys.modules["__main__"] = types.ModuleType("__main__")
-        exec(compile(what, "<string>", "exec"), vars(main))  # noqa: S102
+        exec(compile(target, "<string>", "exec"), vars(main))  # noqa: S102
     else:
-        sys.path.insert(0, str(Path(what).resolve().parent))
+        sys.path.insert(0, str(Path(target).resolve().parent))
         main = sys.modules["__main__"] = types.ModuleType("__main__")
-        main.__file__ = what
-        exec(compile(Path(what).read_bytes(), what, "exec"), vars(main))  # noqa: S102
+        main.__file__ = target
+        exec(compile(Path(target).read_bytes(), target, "exec"), vars(main))  # noqa: S102
 
 
 def _status(run: Callable[[], None]) -> int:
@@ -149,32 +149,40 @@ _exec: Callable[..., int] = subprocess._fork_exec  # type: ignore[attr-defined]
 
 
 def _fork_exec(
-    command: Sequence[Any], programs: Any, close: bool, kept: Sequence[int], directory: Any, variables: Any, *more: Any
+    command: Sequence[Any],
+    programs: Any,
+    close: bool,
+    pass_fds: Sequence[int],
+    directory: Any,
+    variables: Any,
+    *more: Any,
 ) -> int:
     """Replace the function that `subprocess.Popen` calls to start a process, avoiding `exec` where possible."""
     words = [os.fsdecode(word) for word in command]
     if not runs_python(words) or len(os.listdir("/proc/self/task")) > 1 or more[10] != -1:
-        return _exec(command, programs, close, kept, directory, variables, *more)
+        return _exec(command, programs, close, pass_fds, directory, variables, *more)
     sys.stdout.flush()
     sys.stderr.flush()
     if pid := os.fork():
         return pid
     try:
-        _take_files(more[0], more[3], more[5], {*kept} - {more[7]})
+        _install_streams(more[0], more[3], more[5], {*pass_fds} - {more[7]})
         if more[9]:
             os.setsid()
         if more[15] is not None:
             more[15]()
-        _forget_ends()
+        _drop_exit_handlers()
         gc.freeze()
-        found = os.environ if variables is None else dict(os.fsdecode(one).split("=", 1) for one in variables)
+        environment = (
+            os.environ if variables is None else dict(os.fsdecode(variable).split("=", 1) for variable in variables)
+        )
     except BaseException:  # noqa: BLE001 - two processes must not go on from here
         traceback.print_exc()
         os._exit(255)
-    become(words, dict(found), os.fsdecode(directory or "."))
+    become(words, dict(environment), os.fsdecode(directory or "."))
 
 
-def _forget_ends() -> None:
+def _drop_exit_handlers() -> None:
     """Drop the parent's exit handlers, so that the child does not, for example, remove its temporary folders."""
     atexit._clear()
     weakref.finalize._registry.clear()  # type: ignore[attr-defined]
@@ -182,20 +190,22 @@ def _forget_ends() -> None:
     atexit.register(close_cached_databases)
 
 
-def _take_files(read: int, write: int, errors: int, kept: set[int]) -> None:
+def _install_streams(read: int, write: int, errors: int, pass_fds: set[int]) -> None:
     """Install the standard streams, where -1 leaves a stream unchanged.
 
     Other descriptors are pointed at /dev/null, so that objects inherited from the parent cannot close the child's
     files.
     """
     moved = [
-        (number, fcntl.fcntl(one, fcntl.F_DUPFD, 3)) for number, one in enumerate((read, write, errors)) if one >= 0
+        (number, fcntl.fcntl(descriptor, fcntl.F_DUPFD, 3))
+        for number, descriptor in enumerate((read, write, errors))
+        if descriptor >= 0
     ]
-    for number, one in moved:
-        os.dup2(one, number)
+    for number, descriptor in moved:
+        os.dup2(descriptor, number)
     null = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
     for number in [int(name) for name in os.listdir("/proc/self/fd")]:
-        if number > 2 and number != null and number not in kept:
+        if number > 2 and number != null and number not in pass_fds:
             try:
                 os.fstat(number)
             except OSError:

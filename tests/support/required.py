@@ -153,8 +153,10 @@ def _small_disk() -> str:
 def _own_network() -> str:
     if shutil.which("unshare") is None:
         return "unshare is missing (apt-get install util-linux)"
-    made = subprocess.run([*own_network(), "true"], capture_output=True, check=False)
-    return "" if made.returncode == 0 else f"a network namespace is not permitted here: {made.stderr.decode().strip()}"
+    result = subprocess.run([*own_network(), "true"], capture_output=True, check=False)
+    return (
+        "" if result.returncode == 0 else f"a network namespace is not permitted here: {result.stderr.decode().strip()}"
+    )
 
 
 def _systemd_analyze() -> str:
@@ -217,7 +219,7 @@ _CHECKS: dict[str, Callable[[], str]] = {
 
 
 @functools.cache
-def _missing(part: str) -> str:
+def _describe_missing(part: str) -> str:
     return _CHECKS[part]()
 
 
@@ -233,7 +235,7 @@ def requires(part: str) -> None:
     """Skip the test if this machine lacks `part` (a key of `_CHECKS`), or fail it if that skip is forbidden."""
     if _read_strictness() == "python":
         pytest.fail(f"`make test` needs only Python, but this test needs {part}; move it to tests/component")
-    if missing := _missing(part):
+    if missing := _describe_missing(part):
         reason = _REASON.format(part=part, missing=missing)
         if not is_skip_allowed(reason):
             pytest.fail(f"EDGEWATER_REQUIRE=all, and this test {reason}", pytrace=False)

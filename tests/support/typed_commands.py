@@ -19,7 +19,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from tests.support.forked import Forked
+from tests.support.forked import ForkedProcess
 from tests.support.pythons import become
 from tests.support.wait import DEADLINE_S, until
 
@@ -46,17 +46,17 @@ os._exit(status)
 @contextmanager
 def typed_commands() -> Iterator[Path]:
     """Yield the folder with the `edgewater` executable. It works until the block ends."""
-    with tempfile.TemporaryDirectory(prefix="edgewater-typed-") as name, _served(Path(name)):
+    with tempfile.TemporaryDirectory(prefix="edgewater-typed-") as name, _run_server(Path(name)):
         yield Path(name)
 
 
 @contextmanager
-def _served(folder: Path) -> Iterator[None]:
+def _run_server(folder: Path) -> Iterator[None]:
     address, program = str(folder / "socket"), folder / "edgewater"
     program.write_text(_PROGRAM.format(python=sys.executable, address=address), "utf-8")
     program.chmod(0o755)
     command = [sys.executable, "-m", "tests.support.typed_commands", address]
-    server = Forked(command, environment=os.environ, directory=folder, output=folder / "log")
+    server = ForkedProcess(command, environment=os.environ, directory=folder, output=folder / "log")
     try:
         until(lambda: Path(address).exists(), what="what forks commands")
         yield
@@ -77,17 +77,17 @@ def _serve(address: str) -> None:
                     pass
             if os.fork() == 0:
                 listener.close()
-                _one(connection)
+                _run_command(connection)
             connection.close()
 
 
-def _one(connection: socket.socket) -> None:
+def _run_command(connection: socket.socket) -> None:
     """Run one command in a child process, forward signals to it and wait for it to exit."""
     head, files, _, _ = socket.recv_fds(connection, 4, 3)
-    length, told = int.from_bytes(head, "big"), b""
-    while len(told) < length:
-        told += connection.recv(length - len(told))
-    arguments, environment, directory = json.loads(told)
+    length, request = int.from_bytes(head, "big"), b""
+    while len(request) < length:
+        request += connection.recv(length - len(request))
+    arguments, environment, directory = json.loads(request)
     pid = os.fork()
     if pid == 0:
         connection.close()

@@ -29,15 +29,15 @@ def until(condition: Callable[[], T | None], timeout_s: float = DEADLINE_S, what
     """
     deadline = time.monotonic() + timeout_s
     while True:
-        began = time.monotonic()
-        found = condition()
-        if found:
-            return found
+        started_s = time.monotonic()
+        result = condition()
+        if result:
+            return result
         now = time.monotonic()
         if now >= deadline:
             name = what or getattr(condition, "__name__", "the condition")
-            raise AssertionError(f"waited {timeout_s} s for {name}; last seen: {found!r}")
-        time.sleep(max(poll_s, min(3 * (now - began), deadline - now, _PAUSE_MAX_S)))
+            raise AssertionError(f"waited {timeout_s} s for {name}; last seen: {result!r}")
+        time.sleep(max(poll_s, min(3 * (now - started_s), deadline - now, _PAUSE_MAX_S)))
         poll_s = min(poll_s * 1.5, 0.1)
 
 

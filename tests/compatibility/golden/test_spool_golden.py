@@ -9,7 +9,7 @@ from edge_agent.spool.spool import SpoolSettings, read_ledger
 from edge_agent.spool_file import FILE_NAME, SCHEMA
 from edgewater.protocol import wire
 from edgewater.protocol.wire import GapReason, Kind, SkippedBatch
-from tests.support.data.spooled import accepted, batch, open_spool, value_of
+from tests.support.data.spooled import append_batches, batch, open_spool, value_of
 
 GOLDEN = Path(__file__).parent / "spool" / "v1.sqlite"
 FIRST, ALARMS, SECOND = 524686948774707201, 524686953069674498, 524686957364641892
@@ -19,12 +19,12 @@ def write_v1(folder: Path) -> None:
     """Write seven batches (two then acknowledged, two dropped), one of another priority, and one after reopening."""
     settings = SpoolSettings(bytes_max=2_000, policy="drop-oldest", compress=False, ledger=True)
     spool = open_spool(folder, settings=settings)
-    (first, *_) = accepted(spool, *(batch(float(number), rows=number) for number in range(1, 8)))
+    (first, *_) = append_batches(spool, *(batch(float(number), rows=number) for number in range(1, 8)))
     spool.trim(first.epoch, 2)
-    accepted(spool, batch(8.0, priority=0, stream="alarms"))
+    append_batches(spool, batch(8.0, priority=0, stream="alarms"))
     spool.close()
     spool = open_spool(folder, settings=settings, first_random=100)
-    accepted(spool, batch(9.0, pad=200))
+    append_batches(spool, batch(9.0, pad=200))
     spool.close()
 
 

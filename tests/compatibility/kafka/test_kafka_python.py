@@ -10,7 +10,7 @@ from kafka import KafkaAdminClient, OffsetAndMetadata, TopicPartition
 from kafka import errors as kafka_errors
 from kafka.admin import ConfigResource, ConfigResourceType, NewPartitions, NewTopic
 
-from tests.support.services.group_members import polled, shares, wait_for_partitions
+from tests.support.services.group_members import poll_in_background, shares, wait_for_partitions
 from tests.support.wait import DEADLINE_S, until
 
 from .conftest import Log
@@ -176,8 +176,8 @@ def test_group_shares_partitions_and_takes_over_when_a_member_leaves(
     any_log: Log, admin: KafkaAdminClient, fresh: Fresh
 ) -> None:
     name, group = made(admin, fresh("shared"), 4), fresh("group")
-    with polled(group_member(any_log, name, group)) as first:
-        with polled(group_member(any_log, name, group)) as second:
+    with poll_in_background(group_member(any_log, name, group)) as first:
+        with poll_in_background(group_member(any_log, name, group)) as second:
             until(lambda: shares([first, second]) == [2, 2], what="two partitions each")
             described = until(
                 lambda: (d := admin.describe_groups([group])[group])["group_state"] == "Stable" and d,

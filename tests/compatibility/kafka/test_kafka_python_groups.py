@@ -10,7 +10,7 @@ from kafka import KafkaAdminClient, TopicPartition
 from kafka import errors as kafka_errors
 from kafka.coordinator.assignors.cooperative_sticky import CooperativeStickyAssignor
 
-from tests.support.services.group_members import polled, shares, wait_for_partitions
+from tests.support.services.group_members import poll_in_background, shares, wait_for_partitions
 from tests.support.wait import until
 
 from .conftest import Log
@@ -26,8 +26,8 @@ def test_three_members_share_the_partitions_and_rebalance_when_one_leaves(
 ) -> None:
     name, group = made(admin, fresh("three"), 6), fresh("group")
     with ExitStack() as two, ExitStack() as third:
-        members = [two.enter_context(polled(group_member(any_log, name, group))) for _ in range(2)]
-        members.append(third.enter_context(polled(group_member(any_log, name, group))))
+        members = [two.enter_context(poll_in_background(group_member(any_log, name, group))) for _ in range(2)]
+        members.append(third.enter_context(poll_in_background(group_member(any_log, name, group))))
         until(lambda: shares(members) == [2, 2, 2], what="two partitions each")
         assert set.union(*(each.assignment() for each in members)) == {TopicPartition(name, n) for n in range(6)}
         third.close()
@@ -40,9 +40,9 @@ def test_cooperative_member_keeps_half_its_partitions_when_another_joins(
 ) -> None:
     name, group = made(admin, fresh("cooperative"), 4), fresh("group")
     options = {"partition_assignment_strategy": [CooperativeStickyAssignor]}
-    with polled(group_member(any_log, name, group, **options)) as first:
+    with poll_in_background(group_member(any_log, name, group, **options)) as first:
         until(lambda: len(first.assignment()) == 4, what="all partitions")
-        with polled(group_member(any_log, name, group, **options)) as second:
+        with poll_in_background(group_member(any_log, name, group, **options)) as second:
             until(lambda: shares([first, second]) == [2, 2], what="two partitions each")
             # Cooperative members agree in two rounds; between them the group has no protocol.
             until(

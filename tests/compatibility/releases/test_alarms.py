@@ -6,7 +6,7 @@ import tarfile
 from pathlib import Path
 
 from tests.component.edgewater_server.alarms.test_service import HOT, AlarmSetup, readings
-from tests.support.data.keyed_steps import catch_up, made_job, start_steps
+from tests.support.data.keyed_steps import build_changes_job, catch_up, start_steps
 
 
 def test_open_alarm_is_not_notified_again_and_step_state_continues(tmp_path: Path) -> None:
@@ -20,6 +20,6 @@ def test_open_alarm_is_not_notified_again_and_step_state_continues(tmp_path: Pat
         stack.start_service().run_once()
     (text,) = stack.texts()
     assert text.startswith("Over: boiler-1: temperature 95, above 80")
-    catch_up(start_steps(stack.lake, made_job()))
+    catch_up(start_steps(stack.lake, build_changes_job()))
     found = stack.lake.snapshot().query("FROM changes ORDER BY ts").arrow()
     assert found["number"].to_pylist() == [2, 3, 3, 4, 5, 6, 6, 7]

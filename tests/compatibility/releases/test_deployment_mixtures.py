@@ -14,7 +14,7 @@ from tests.support.required import requires
 from tests.support.services.fleet import Fleet
 from tests.support.services.released import released_program, run_by, runs_release
 from tests.support.services.released_wheels import LATEST_RELEASE
-from tests.support.services.running_stack import Running
+from tests.support.services.running_stack import RunningStack
 from tests.support.wait import DEADLINE_S
 
 pytestmark = [pytest.mark.extended, pytest.mark.timeout(5 * DEADLINE_S)]
@@ -41,7 +41,9 @@ def test_secret_reaches_a_device_that_has_reported_several_times(commit: str, re
             f'[ca]\nport = {ca_port}\nurl = "https://127.0.0.1:{ca_port}"\n'
             f"[controller]\nport = {free_port()}\n[gateway]\nport = {free_port()}\n",
         )
-        up = Running(fleet.data_dir, "--host", "0.0.0.0", "--mqtt-port", str(free_port()), "--config", str(settings))
+        up = RunningStack(
+            fleet.data_dir, "--host", "0.0.0.0", "--mqtt-port", str(free_port()), "--config", str(settings)
+        )
         run_by(up.product, old if released == "server" else None)
         exits.callback(up.product.kill)
         exits.enter_context(up.start().product)

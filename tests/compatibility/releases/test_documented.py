@@ -26,7 +26,7 @@ from edgewater_server.gateway.call_rules import read_call_rules
 from tests.compatibility.releases.samples import releases_with, unpacked
 from tests.support import forked
 from tests.support.processes import Product, edgewater
-from tests.support.services.running_stack import Running
+from tests.support.services.running_stack import RunningStack
 from tests.support.wait import DEADLINE_S, until
 
 CALCULATOR = """
@@ -188,7 +188,9 @@ def test_gateway_calls_a_function_by_every_documented_route(tmp_path: Path) -> N
     files = {tmp_path / "calculator.py": CALCULATOR, tmp_path / "boiler.py": BOILER}
     for file, text in files.items():
         file.write_text(text)
-    up = Running(tmp_path / "data", *map(str, files), "--device", "boiler-7", "--mqtt-port", "0", "--http-port", "0")
+    up = RunningStack(
+        tmp_path / "data", *map(str, files), "--device", "boiler-7", "--mqtt-port", "0", "--http-port", "0"
+    )
     with up.start().product:
         forked.run(edgewater("devices", "set", "boiler-7", "site=north", "--new", "--dir", up.directory), check=True)
         url = re.search(r"(http://127\.0\.0\.1:\d+)/f/NAME/", up.output)[1]

@@ -77,7 +77,7 @@ def _lands(chain: Chain, services: Services) -> None:
     landed = chain.landed()
     assert landed.equal, landed
     assert landed.accepted > ROWS_BETWEEN
-    assert not (unstored := chain.unstored()), unstored
+    assert not (unstored := chain.list_missing_rows()), unstored
 
 
 @pytest.mark.parametrize("released", [("agent", "worker"), ("bridge",)], ids="-".join)

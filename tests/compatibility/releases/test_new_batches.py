@@ -19,7 +19,7 @@ from tests.support.fakes.worker_world import NOW_US, epoch, readings_message
 from tests.support.ports import free_port
 from tests.support.processes import Product, edgewater
 from tests.support.services.released import released_program, run_by, runs_release
-from tests.support.services.running_stack import Running
+from tests.support.services.running_stack import RunningStack
 from tests.support.services.worker_chain import Chain
 from tests.support.wait import until
 
@@ -158,7 +158,7 @@ def test_old_stack_acknowledges_a_new_agents_children_and_arrays_and_a_replay_st
     port = str(free_port())
     (tmp_path / "meters.py").write_text(FUNCTIONS)
     (job := tmp_path / "named.py").write_text(JOB.format(name="named"))
-    up = Running(directory, str(job), "--mqtt-port", port)
+    up = RunningStack(directory, str(job), "--mqtt-port", port)
     command = edgewater(
         "agent", "run", tmp_path / "meters.py", "--device", "gw1", "--mqtt", f"mqtt://127.0.0.1:{port}",
         "--dir", tmp_path / "spool", "--run-dir", tmp_path, "--http-port", "0",

@@ -25,7 +25,7 @@ from edgewater.tls.identity import client_context, read_certificate_info, server
 from edgewater_server.ca.authority import CertificateAuthority
 from tests.compatibility.releases.samples import releases_with, unpacked
 from tests.support import forked
-from tests.support.data.spooled import accepted, batch, open_spool
+from tests.support.data.spooled import append_batches, batch, open_spool
 from tests.support.processes import Product, edgewater
 from tests.support.services.servers import EmbeddedLog
 from tests.support.wait import DEADLINE_S, until
@@ -73,7 +73,7 @@ def test_released_lake_has_every_row_passes_the_doctor_and_accepts_writes(releas
 def test_released_spool_has_its_backlog_and_accepts_more_rows(release: Path, tmp_path: Path) -> None:
     place, wanted = unpacked(release, "spool", tmp_path) / "pump", expected(release)
     spool = open_spool(place, device="pump", clock=ManualClock(wanted["at_s"] * 1_000_000))
-    accepted(spool, batch(rows=3))
+    append_batches(spool, batch(rows=3))
     messages = [
         decode_header(held.message)
         for epoch in spool.list_sessions()

@@ -68,7 +68,7 @@ def test_installed_device_upgrades_and_downgrades_without_losing_rows(commit: st
         layout.run.mkdir()
         with FakeSystemd(layout.unit, tmp_path) as service:
             service.start()
-            service.told("READY=1")
+            service.wait_for_notification("READY=1")
             until(lambda: bridge.rows > 5, what=f"rows of the release: {service}")
             for version, wheel in ((today, wheel_of(today, tmp_path)), (first, released_wheel(commit))):
                 # Nobody tells the agent that its rows are durable, so that some wait for the next version.
@@ -79,7 +79,7 @@ def test_installed_device_upgrades_and_downgrades_without_losing_rows(commit: st
                 service.stop()
                 bridge.answering = True
                 service.start()
-                service.told("READY=1")
+                service.wait_for_notification("READY=1")
                 assert os.readlink(layout.current) == version
                 until(lambda: _passed(layout), what=f"{version} to pass: {service}")
                 if version == today:
@@ -90,7 +90,7 @@ def test_installed_device_upgrades_and_downgrades_without_losing_rows(commit: st
                     assert not layout.deployments_marker.exists()
                 service.stop()
                 service.start()
-                service.told("READY=1")
+                service.wait_for_notification("READY=1")
                 assert os.readlink(layout.current) == version
             assert service.stop() == 0
         numbers = [int(row["value"]) for message in bridge.accepted for row in _rows(message)]

@@ -22,9 +22,9 @@ from stream_jobs.engine.steps.step_engine import StepEngine
 from tests.support.data.keyed_steps import (
     FIRST,
     StepHarness,
+    build_changes_job,
     catch_up,
-    expected,
-    made_job,
+    compute_expected_results,
     parts,
     result,
     rows_of,
@@ -38,7 +38,7 @@ CASES = [pytest.param(number, marks=() if number < 2 else pytest.mark.extended) 
 @pytest.mark.parametrize("seed", CASES)
 def test_stateful_steps_match_the_model_despite_late_rows_restarts_and_compaction(tmp_path: Path, seed: int) -> None:
     chance = random.Random(seed)
-    job, rows = made_job(), rows_of(chance, 60)
+    job, rows = build_changes_job(), rows_of(chance, 60)
     with open_commits(tmp_path / "lake", create=True) as here:
         engine = start_steps(here, job)
         for part in parts(chance, rows):
@@ -59,12 +59,12 @@ def test_stateful_steps_match_the_model_despite_late_rows_restarts_and_compactio
     with lake.open(tmp_path / "lake") as opened:
         found = opened.query("SELECT * FROM changes").dicts()
         letters = opened.query("SELECT count(*) AS n FROM dead_letters").dicts()[0]["n"]
-    assert sorted(map(result, found)) == expected(job, rows)
+    assert sorted(map(result, found)) == compute_expected_results(job, rows)
     assert letters == len([row for row in rows if row["value"] == 13])
 
 
 def test_two_processes_of_one_job_count_no_row_twice(tmp_path: Path) -> None:
-    job, rows = made_job(), rows_of(random.Random(1), 20)
+    job, rows = build_changes_job(), rows_of(random.Random(1), 20)
     with open_commits(tmp_path / "lake", create=True) as here, open_commits(tmp_path / "lake") as there:
         one, other = start_steps(here, job), start_steps(there, job)
         for part in parts(random.Random(2), rows):
@@ -72,11 +72,11 @@ def test_two_processes_of_one_job_count_no_row_twice(tmp_path: Path) -> None:
             for engine in (one, other):
                 catch_up(engine)
     with lake.open(tmp_path / "lake") as opened:
-        assert sorted(map(result, opened.query("FROM changes").dicts())) == expected(job, rows)
+        assert sorted(map(result, opened.query("FROM changes").dicts())) == compute_expected_results(job, rows)
 
 
 def test_late_row_at_the_time_of_a_saved_state_replays_from_the_previous_state(tmp_path):
-    job, origin = made_job(), {"device": "a", "epoch": 1, "row": 0, "name": "t"}
+    job, origin = build_changes_job(), {"device": "a", "epoch": 1, "row": 0, "name": "t"}
     times = [FIRST + timedelta(minutes=minutes) for minutes in (0, 2, 4, 2)]
     rows = [{"ts": ts, "seq": seq, "value": float(seq), **origin} for seq, ts in enumerate(times, 1)]
     with open_commits(tmp_path, create=True) as here:
@@ -84,7 +84,7 @@ def test_late_row_at_the_time_of_a_saved_state_replays_from_the_previous_state(t
         for part in (rows[:3], rows[3:]):
             here.write({"readings": table_of(part)})
             catch_up(engine)
-        assert sorted(map(result, here.snapshot().query("FROM changes").dicts())) == expected(job, rows)
+        assert sorted(map(result, here.snapshot().query("FROM changes").dicts())) == compute_expected_results(job, rows)
 
 
 IDLE = timedelta(minutes=7)

@@ -24,7 +24,7 @@ from lake.transaction_log.coordinator import Coordinator
 from lake.transaction_log.log import TransactionLog
 from lake.transaction_log.log_state import LakeParameters, LogState
 from lake.transaction_log.records import Column, Decision, File, JobState, StoredPositionUpdate, TableChange
-from tests.support.data.lake_log import AT_US, COLUMNS, MemoryStorage, staging
+from tests.support.data.lake_log import AT_US, COLUMNS, MemoryStorage, make_staging_id
 
 TABLES = ("a", "b")
 STEPS = 120
@@ -174,7 +174,7 @@ class Actor:
             if self.origin is None:
                 head = log_state.chains.get(("j", self.partition))
                 self.origin = head.transaction if head else 0
-            name = staging(f"{self.name}{self.count}"[-16:], log_state.number)
+            name = make_staging_id(f"{self.name}{self.count}"[-16:], log_state.number)
             changes = {table: TableChange(COLUMNS, (File(f"{table}/{name}", 1, {}),)) for table in TABLES}
             return Decision(name, changes, (StoredPositionUpdate("j", self.partition, self.origin, 0, "", JobState()),))
 

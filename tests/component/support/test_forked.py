@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.forked import Forked, run
+from tests.support.forked import ForkedProcess, run
 from tests.support.wait import until
 
 pytestmark = pytest.mark.extended
@@ -63,13 +63,13 @@ def test_forked_program_exits_with_the_same_status_and_message_as_an_executed_on
 
 def test_forked_program_and_its_child_are_killed_on_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     with tempfile.TemporaryDirectory() as folder:
-        pid_file, wait = Path(folder, "pid"), Forked.wait
+        pid_file, wait = Path(folder, "pid"), ForkedProcess.wait
 
-        def wait_once_the_child_runs(process: Forked, timeout: float | None = None) -> int:
+        def wait_once_the_child_runs(process: ForkedProcess, timeout: float | None = None) -> int:
             until(lambda: pid_file.exists() and pid_file.read_text(), what="the child")
             return wait(process, timeout)
 
-        monkeypatch.setattr(Forked, "wait", wait_once_the_child_runs)
+        monkeypatch.setattr(ForkedProcess, "wait", wait_once_the_child_runs)
         child = f"import os, time; open({folder!r} + '/pid', 'w').write(str(os.getpid())); time.sleep(3600)"
         code = f"import subprocess, sys; subprocess.run([sys.executable, '-c', {child!r}])"
         with pytest.raises(subprocess.TimeoutExpired):

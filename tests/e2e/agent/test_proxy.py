@@ -25,7 +25,7 @@ from tests.support.processes import Product, edgewater
 from tests.support.required import requires
 from tests.support.services.fleet import Fleet
 from tests.support.services.proxies import PROXY_PASSWORD, PROXY_SOURCE, run_single_port, run_tinyproxy
-from tests.support.services.running_stack import Running
+from tests.support.services.running_stack import RunningStack
 from tests.support.wait import DEADLINE_S
 
 HOST = "127.0.0.1"
@@ -58,7 +58,7 @@ def site(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Site]:
         client = PROXY_SOURCE if has_proxy else HOST
         exits.enter_context(run_single_port(tmp_path, port, ca_port=ca_port, mqtt_port=mqtt_port, client=client))
         proxy = exits.enter_context(run_tinyproxy(tmp_path, port)) if has_proxy else ""
-        up = Running(fleet.data_dir, "--host", "0.0.0.0", "--mqtt-port", str(mqtt_port), "--config", str(settings))
+        up = RunningStack(fleet.data_dir, "--host", "0.0.0.0", "--mqtt-port", str(mqtt_port), "--config", str(settings))
         exits.callback(up.product.kill)
         exits.enter_context(up.start().product)
         (join_token,) = re.findall(r"--join (\S+)", up.output)

@@ -13,7 +13,7 @@ from typing import Any
 
 import lake
 from lake.stores.paths import table_folder
-from tests.support.data.plain_readers import READERS, counted
+from tests.support.data.plain_readers import READERS, count_rows
 from tests.support.processes import Product, edgewater
 from tests.support.services.servers import Services, embedded_services
 from tests.support.wait import DEADLINE_S, until
@@ -151,7 +151,7 @@ def test_old_and_new_function_versions_share_a_table_and_conflicts_become_dead_l
         assert any(reason in letter["reason"] for letter in letters), (reason, letters)
     columns = ("device", "n", "load", "state", "hot")
     for name, rows in plain.items():
-        assert counted({key: row[key] for key in columns} for row in rows) == counted(found), name
+        assert count_rows({key: row[key] for key in columns} for row in rows) == count_rows(found), name
 
 
 def test_arrays_of_both_widths_share_a_column_and_an_array_for_a_scalar_column_is_a_dead_letter(tmp_path: Path) -> None:

@@ -17,7 +17,7 @@ import pytest
 import lake
 from edge_agent.spool.spool import read_ledger
 from tests.support.fakes.acknowledger import Acknowledger
-from tests.support.faults.unset_clock import fates
+from tests.support.faults.unset_clock import classify_timestamps
 from tests.support.processes import ROOT, Product, edgewater
 from tests.support.services.servers import Server, embedded_services
 from tests.support.wait import DEADLINE_S, until
@@ -156,5 +156,5 @@ def test_agent_killed_during_clock_correction_sends_each_row_once_with_correct_t
             assert device.terminate() == 0
         ledger = [message for device in devices for message in read_ledger(device.directory / "spool")]
         assert sorted(responder.accepted) == sorted(ledger)
-        assert fates(ledger, TOLERANCE_US)["marked"] == 0
+        assert classify_timestamps(ledger, TOLERANCE_US)["marked"] == 0
         assert any("is not set" in report.problem for report in responder.reports), "people see it from afar"

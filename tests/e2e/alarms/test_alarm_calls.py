@@ -12,7 +12,7 @@ import pytest
 import lake
 from tests.support.forked import run
 from tests.support.processes import Product, edgewater
-from tests.support.services.running_stack import Running
+from tests.support.services.running_stack import RunningStack
 from tests.support.wait import until
 
 BOILER = 'from edgewater import every\n\n@every(1)\ndef boiler():\n    return {"temperature": 95.0}\n'
@@ -47,7 +47,7 @@ def data(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     for name, text in {**files, "up.toml": f"gateway.port = 0\n{CALLS}"}.items():
         (folder / name).write_text(text)
     options = "--mqtt-port", "0", "--device", "boiler-7", "--config", str(folder / "up.toml")
-    stack = Running(folder / "data", *(str(folder / name) for name in files), *options).start()
+    stack = RunningStack(folder / "data", *(str(folder / name) for name in files), *options).start()
     try:
         yield stack.directory
     finally:

@@ -19,7 +19,7 @@ from tests.support.forked import run
 from tests.support.processes import edgewater
 from tests.support.required import requires
 from tests.support.services.moto_server import Moto
-from tests.support.services.running_stack import Running
+from tests.support.services.running_stack import RunningStack
 from tests.support.wait import until
 
 FUNCTION = """
@@ -46,7 +46,7 @@ def test_backup_of_a_running_stack_restores_each_row_exactly_once(
     monkeypatch.setenv("EDGEWATER_AGENT__LEDGER", "true")
     (tmp_path / "busy.py").write_text(FUNCTION)
     directory, copies = tmp_path / "data", tmp_path / "copies"
-    running = Running(directory, str(tmp_path / "busy.py"))
+    running = RunningStack(directory, str(tmp_path / "busy.py"))
     try:
         running.start()
         set_password(directory, "anna", "plum kettle north")
@@ -71,7 +71,7 @@ def test_backup_of_a_running_stack_restores_each_row_exactly_once(
         assert not commits.examine(deep=True, patience_s=0).findings
     assert list(read_users(again)) == ["anna"]
     assert len(list((again / "agent").glob("*/spool.sqlite"))) == 1
-    restored = Running(again, str(tmp_path / "busy.py"), "--mqtt-port", "0", "--http-port", "0")
+    restored = RunningStack(again, str(tmp_path / "busy.py"), "--mqtt-port", "0", "--http-port", "0")
     try:
         restored.start()
         before = landed_rows(again / "lake")
@@ -85,7 +85,7 @@ def test_backup_of_a_running_stack_restores_each_row_exactly_once(
         restored.interrupt()
     # A stack that stops sends its last rows only if that is quick. The next start does, here without adding any.
     (tmp_path / "busy.py").write_text(FUNCTION.replace("return {", "_ = {"))
-    restored = Running(again, str(tmp_path / "busy.py"), "--mqtt-port", "0", "--http-port", "0")
+    restored = RunningStack(again, str(tmp_path / "busy.py"), "--mqtt-port", "0", "--http-port", "0")
     try:
         restored.start()
         until(lambda: not compared(again).missing, what="the last rows")

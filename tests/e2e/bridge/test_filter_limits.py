@@ -50,7 +50,7 @@ def _rebalance_and_reconnect(services: Services, tmp_path: Path, second_version:
                 all_progress(chain)
 
             wait_until_served(chain.bridge)
-            second = chain.beside(chain.bridge_named("bridge-2", *options, "--mqtt-version", second_version))
+            second = chain.start_process(chain.bridge_named("bridge-2", *options, "--mqtt-version", second_version))
             wait_until_served(chain.bridge, second)
             assert len(proxy.filters) == 2 * 16
             share = settled([chain.bridge, second])[1]

@@ -62,8 +62,8 @@ def moved(before: list[frozenset[int]], after: list[frozenset[int]]) -> int:
 
 def flows(chain: ShardsChain, rows: int = 300) -> float:
     """Wait for `rows` more rows in the lake and return the seconds taken."""
-    mark, began_s = chain.landed(), time.monotonic()
-    until(lambda: chain.landed() >= mark + rows, what=f"{rows} more rows")
+    mark, began_s = chain.count_lake_rows(), time.monotonic()
+    until(lambda: chain.count_lake_rows() >= mark + rows, what=f"{rows} more rows")
     return time.monotonic() - began_s
 
 
@@ -92,7 +92,7 @@ def test_bridge_joining_or_leaving_moves_only_its_share_of_shards(services: Serv
         shares = settled(bridges)
         fractions, times = [], {}
         for count in (2, 3):
-            bridges.append(chain.beside(chain.bridge_named(f"bridge-{count}", *OPTIONS)))
+            bridges.append(chain.start_process(chain.bridge_named(f"bridge-{count}", *OPTIONS)))
             now = settled(bridges)
             fraction = moved([*shares, frozenset()], now) / limits.SHARDS
             assert 0.5 / count < fraction < 1.6 / count, (count, fraction)
@@ -134,7 +134,7 @@ def test_bridges_get_whole_partitions_after_adding_as_many_as_status_advises(
     services: Services, tmp_path: Path
 ) -> None:
     with ShardsChain(services, tmp_path, devices=20, options=(*OPTIONS, "--partitions", "1")) as chain:
-        bridges = [chain.bridge, chain.beside(chain.bridge_named("bridge-2", *OPTIONS))]
+        bridges = [chain.bridge, chain.start_process(chain.bridge_named("bridge-2", *OPTIONS))]
         settled(bridges)
         (note,) = until(lambda: list_notes(chain), what="the advice")
         assert note.endswith("run `edgewater shards add-partitions 8`")
@@ -159,7 +159,7 @@ def test_group_divides_whole_partitions_only_while_it_has_no_released_bridge(
     release = released_program("ce631682")
     with ShardsChain(services, tmp_path, devices=20, options=(*OPTIONS, "--partitions", "4")) as chain:
         # The long session lets the upgraded process take its old place in the group.
-        other = chain.beside(run_by(chain.bridge_named("other", "--session-timeout-s", "15"), release))
+        other = chain.start_process(run_by(chain.bridge_named("other", "--session-timeout-s", "15"), release))
         bridges = [chain.bridge, other]
         ring = shard_table({"bridge": 1.0, "other": 1.0})
         on_ring = frozenset(shard for shard, name in enumerate(ring) if name == "other")
@@ -183,8 +183,8 @@ def test_group_divides_whole_partitions_only_while_it_has_no_released_bridge(
 @pytest.mark.parametrize("services", ["embedded"], indirect=True)
 def test_bridges_get_shards_in_proportion_to_their_weights(services: Services, tmp_path: Path) -> None:
     with ShardsChain(services, tmp_path, devices=20, options=(*OPTIONS, "--weight", "3")) as chain:
-        others = [chain.beside(chain.bridge_named(f"light-{n}", *OPTIONS, "--weight", "1")) for n in range(2)]
-        idle = chain.beside(chain.bridge_named("idle", *OPTIONS, "--weight", "0"))
+        others = [chain.start_process(chain.bridge_named(f"light-{n}", *OPTIONS, "--weight", "1")) for n in range(2)]
+        idle = chain.start_process(chain.bridge_named("idle", *OPTIONS, "--weight", "0"))
         until(lambda: (idle.status() or {}).get("ready"), what="the bridge without shards to be ready")
         shares = settled([chain.bridge, *others])
         assert 0.48 < len(shares[0]) / limits.SHARDS < 0.72, [len(share) for share in shares]
@@ -198,7 +198,7 @@ def test_bridges_get_shards_in_proportion_to_their_weights(services: Services, t
 @pytest.mark.extended
 def test_bridge_paused_beyond_its_session_resumes_without_duplicating_rows(services: Services, tmp_path: Path) -> None:
     with ShardsChain(services, tmp_path, devices=20, options=OPTIONS) as chain:
-        second = chain.beside(chain.bridge_named("bridge-2", *OPTIONS))
+        second = chain.start_process(chain.bridge_named("bridge-2", *OPTIONS))
         settled([chain.bridge, second])
         flows(chain)
         os.kill(chain.bridge.pid, signal.SIGSTOP)
@@ -220,7 +220,7 @@ def test_bridge_paused_beyond_its_session_resumes_without_duplicating_rows(servi
 def test_older_bridge_exits_when_another_joins_with_the_same_name(services: Services, tmp_path: Path) -> None:
     with ShardsChain(services, tmp_path, devices=20, options=OPTIONS) as chain:
         twin = chain.bridge_named(chain.bridge.name, *OPTIONS, run_dir=tmp_path / "twin")
-        chain.beside(twin)
+        chain.start_process(twin)
         until(lambda: not chain.bridge.alive, what="the older of the two to end")
         assert chain.bridge.returncode == 1
         assert "another process has joined group edgewater-bridges as bridge" in chain.bridge.tail()
@@ -250,7 +250,7 @@ def test_device_offline_beyond_log_retention_is_deduplicated_by_a_new_bridge(
         device.trimmed = max(0, device.trimmed - 10)
         chain.quiet(others_of=device)
         until(lambda: consumed(chain) == chain.ends(), what="all that the log has to land")
-        landed = chain.landed()
+        landed = chain.count_lake_rows()
         chain.bridge.terminate()  # This writes checkpoints for all its partitions.
         client = LogClient(services.bootstrap_servers)
         try:
@@ -260,7 +260,7 @@ def test_device_offline_beyond_log_retention_is_deduplicated_by_a_new_bridge(
                 assert client.offsets(LOG_CHECKPOINTS, partition)[1] > 0
         finally:
             client.close()
-        chain.bridge = chain.beside(chain.bridge_named("bridge-new", *OPTIONS))
+        chain.bridge = chain.start_process(chain.bridge_named("bridge-new", *OPTIONS))
         device.accept(5)
         device.resume()
         chain.quiet()
@@ -296,8 +296,8 @@ def test_random_restarts_of_bridges_and_workers_write_each_row_once(
 ) -> None:
     choices = random.Random(seed)
     with ShardsChain(services, tmp_path, devices=20, options=OPTIONS) as chain:
-        bridges = [chain.bridge, *(chain.beside(chain.bridge_named(f"bridge-{n}", *OPTIONS)) for n in (2, 3))]
-        workers = [chain.worker, *(chain.beside(chain.worker_named(f"worker-{n}")) for n in (2, 3))]
+        bridges = [chain.bridge, *(chain.start_process(chain.bridge_named(f"bridge-{n}", *OPTIONS)) for n in (2, 3))]
+        workers = [chain.worker, *(chain.start_process(chain.worker_named(f"worker-{n}")) for n in (2, 3))]
         settled(bridges)
         done = []
         for _ in range(STEPS):

@@ -32,7 +32,7 @@ def _chain(tmp_path: Path) -> Iterator[tuple[EmbeddedLog, ShardsChain]]:
     with embedded_services(tmp_path) as services, ShardsChain(services, tmp_path, devices=DEVICES) as chain:
         log = services.log
         assert isinstance(log, EmbeddedLog)
-        until(lambda: chain.landed() > 100, what="rows in the lake")
+        until(lambda: chain.count_lake_rows() > 100, what="rows in the lake")
         yield log, chain
 
 
@@ -89,7 +89,7 @@ def _check(chain: ShardsChain, lost: Seqs) -> int:
             found: list[dict[str, Any]] = here.snapshot().query(query).arrow().to_pylist()
             return found
 
-    until(lambda: chain.landed() >= len(wanted), what=f"{len(wanted)} rows in the lake", poll_s=0.3)
+    until(lambda: chain.count_lake_rows() >= len(wanted), what=f"{len(wanted)} rows in the lake", poll_s=0.3)
     found = rows("SELECT device, epoch, seq, row FROM readings ORDER BY ALL")
     assert [tuple(row.values()) for row in found] == wanted
     skipped = rows("SELECT device, seq_first, seq_last, reason FROM skipped")
@@ -105,12 +105,12 @@ def test_rewound_log_that_regrew_is_detected_and_missing_batches_are_recorded_as
 ) -> None:
     """The log is longer than before when the bridge and worker see it, so its length does not reveal the rewind."""
     with _chain(tmp_path) as (log, chain):
-        chain.rest()
+        chain.drain_to_lake()
         _copied(log, tmp_path / "copy")
         chain.resume()
         ends = chain.ends()
         until(lambda: sum(chain.ends()) > sum(ends) + 100, what="records that the copy lacks")
-        had = chain.rest()
+        had = chain.drain_to_lake()
         lost: Seqs = set()
         if stopped:
             landed = _accepted(chain)
@@ -133,7 +133,7 @@ def test_rewound_log_that_regrew_is_detected_and_missing_batches_are_recorded_as
         _alarmed(chain.bridge, "has another record at .*it was rewound|was rewound: it has another record at", told[0])
         _alarmed(chain.bridge, "recorded as lost", told[0])
         _alarmed(chain.worker, "has another record at .* than the lake consumed there", told[1])
-        until(lambda: chain.landed() > had + 100, what="rows accepted after the log was set back")
+        until(lambda: chain.count_lake_rows() > had + 100, what="rows accepted after the log was set back")
         chain.quiet()
         rows = _check(chain, lost)
     print(f"figure: {had} rows before, {len(lost)} batches lost, {rows} rows in all; partitions had reached {reached}")
@@ -143,12 +143,12 @@ def test_rewound_log_that_regrew_is_detected_and_missing_batches_are_recorded_as
 def test_restarted_bridge_rebuilds_rewound_shard_tables_from_markers(tmp_path: Path) -> None:
     """`test_bridge_mover` covers bridges that still have the tables in memory."""
     with _chain(tmp_path) as (log, chain):
-        chain.rest()
+        chain.drain_to_lake()
         _copied(log, tmp_path / "copy")
         chain.resume()
         chain.shards("move", "0-40", "--to", "1", "--timeout-s", str(DEADLINE_S))
         moved = chain.partitions()
-        chain.rest()
+        chain.drain_to_lake()
         told = len(chain.bridge.stderr_path.read_text())
         chain.bridge.kill()
         log.kill()

@@ -25,10 +25,10 @@ CRASHES = {
 def test_add_partitions_with_killed_bridge_and_worker_writes_each_row_once(services: Services, tmp_path: Path) -> None:
     crashes = CRASHES[services.kind]
     with ShardsChain(services, tmp_path) as chain:
-        until(lambda: chain.landed() > 200, what="rows in the lake")
+        until(lambda: chain.count_lake_rows() > 200, what="rows in the lake")
         before = chain.partitions()
         chain.bridge.kill()
-        adding = chain.started("add-partitions", str(PARTITIONS + 1), "--timeout-s", str(2 * DEADLINE_S))
+        adding = chain.start_shards_command("add-partitions", str(PARTITIONS + 1), "--timeout-s", str(2 * DEADLINE_S))
         try:
             until(lambda: len(chain.ends()) == PARTITIONS + 1, what="the new partition")
             until(lambda: chain.partitions() != before, what="the new table")
@@ -57,9 +57,11 @@ def test_add_partitions_with_killed_bridge_and_worker_writes_each_row_once(servi
 def test_move_with_paused_bridge_then_balance_evens_the_load_and_processes_each_row_once(tmp_path: Path) -> None:
     (job := tmp_path / "counting.py").write_text(COUNTING_JOB)
     with embedded_services(tmp_path) as services, ShardsChain(services, tmp_path, devices=12) as chain:
-        other = chain.beside(chain.bridge_named("bridge-2"))
-        chain.beside(chain.worker_named("worker-2"))
-        chain.beside(Product(chain.run_dir, "counting", edgewater("worker", "run", "--job", job, "--lake", chain.lake)))
+        other = chain.start_process(chain.bridge_named("bridge-2"))
+        chain.start_process(chain.worker_named("worker-2"))
+        chain.start_process(
+            Product(chain.run_dir, "counting", edgewater("worker", "run", "--job", job, "--lake", chain.lake))
+        )
         until(lambda: (other.status() or {}).get("ready"), what="the other bridge")
         chain.bridge.signal(signal.SIGSTOP)
         chain.shards("move", "0-255", "--to", "1")

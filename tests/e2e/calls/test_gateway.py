@@ -21,7 +21,7 @@ from tests.support.processes import ROOT, Product, edgewater
 from tests.support.required import requires
 from tests.support.services.browser import Browser
 from tests.support.services.mosquitto import Mosquitto
-from tests.support.services.running_stack import Running
+from tests.support.services.running_stack import RunningStack
 from tests.support.wait import DEADLINE_S, until
 
 ECHO = """
@@ -72,7 +72,7 @@ def up(tmp_path_factory):
     for name, text in {**files, "e.toml": "gateway.port = 0"}.items():
         (folder / name).write_text(text)
     options = "--mqtt-port", "0", "--http-port", "0", "--device", "boiler-7", "--config", folder / "e.toml"
-    stack = Running(folder / "data", *(folder / name for name in files), *options).start()
+    stack = RunningStack(folder / "data", *(folder / name for name in files), *options).start()
     try:
         stack.part = lambda name: read_status(stack.directory / "run", name) or {}
         until(lambda: stack.part("gateway").get("ready"), what="the gateway")

@@ -14,7 +14,7 @@ import lake
 from tests.support.pages import blocks_of
 from tests.support.processes import ROOT, Product, edgewater
 from tests.support.required import requires
-from tests.support.services.running_stack import Running
+from tests.support.services.running_stack import RunningStack
 from tests.support.services.two_machines import Machine, two_machines
 from tests.support.wait import DEADLINE_S, until
 
@@ -42,7 +42,7 @@ def test_second_machine_joins_with_the_printed_command_and_bad_credentials_are_e
     for name in ("boiler.py", "edgewater.toml"):
         (tmp_path / name).write_text(PAGE[name])
     config = str(tmp_path / "edgewater.toml")
-    up = Running(
+    up = RunningStack(
         tmp_path / "data", str(tmp_path / "boiler.py"), "--host", "0.0.0.0", "--device", "attic", "--config", config
     )
     up.product.command = [*server.inside, *up.product.command]
@@ -107,15 +107,15 @@ def test_enrolled_machine_reconnects_with_the_new_join_command_after_the_server_
     machines: tuple[Machine, Machine], tmp_path: Path
 ) -> None:
     server, device = machines
-    up = Running(tmp_path / "data", "--host", "0.0.0.0", "--mqtt-port", "0")
+    up = RunningStack(tmp_path / "data", "--host", "0.0.0.0", "--mqtt-port", "0")
     up.product.command = [*server.inside, *up.product.command]
     agent = Product(tmp_path / "device", "agent-device", [])
     try:
         up.start()
         for address in (server.address, "10.77.0.9"):
             if address != server.address:
-                server.does("ip", "address", "del", f"{server.address}/24", "dev", "cable")
-                server.does("ip", "address", "add", f"{address}/24", "dev", "cable")
+                server.run("ip", "address", "del", f"{server.address}/24", "dev", "cable")
+                server.run("ip", "address", "add", f"{address}/24", "dev", "cable")
             wanted = re.compile(rf"--join ({re.escape(address)}:\d+#\S+)")
             line = until(lambda: wanted.search(up.output), what="the line")[1]  # noqa: B023
             words = ["agent", "run", "--join", line, "--dir", tmp_path / "spool", "--run-dir", agent.run_dir]

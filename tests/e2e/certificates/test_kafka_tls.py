@@ -17,7 +17,7 @@ from tests.support.data.certificates import Authority
 from tests.support.required import requires
 from tests.support.services.mosquitto import Mosquitto
 from tests.support.services.servers import Kafka
-from tests.support.services.tls_chain import identities, join_step_group, landed
+from tests.support.services.tls_chain import identities, join_step_group, send_through_pipeline
 
 pytestmark = pytest.mark.timeout(400)
 
@@ -40,7 +40,7 @@ def test_rows_land_over_mutual_tls_and_kafka_denies_operations_outside_each_role
     with broker, Kafka(tmp_path / "kafka", tmp_path / "run", "--identity", own["log"]) as kafka:
         servers = kafka.bootstrap_servers
         device = client_context(Path(own["pump"]))
-        assert landed(tmp_path, broker.url, servers, own, device) == 150
+        assert send_through_pipeline(tmp_path, broker.url, servers, own, device) == 150
         join_step_group(tmp_path, servers, own)
 
         with closing(

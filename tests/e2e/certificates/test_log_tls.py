@@ -19,7 +19,7 @@ from tests.support.data.certificates import Authority
 from tests.support.mistakes import mistake
 from tests.support.processes import Product
 from tests.support.services.servers import EmbeddedLog, EmbeddedMqtt
-from tests.support.services.tls_chain import identities, join_step_group, landed
+from tests.support.services.tls_chain import identities, join_step_group, send_through_pipeline
 from tests.support.wait import DEADLINE_S, until
 
 IDLE = 200
@@ -46,7 +46,7 @@ def log(own: dict[str, str], tmp_path_factory: pytest.TempPathFactory) -> Iterat
 
 def test_rows_reach_the_lake_once_through_a_tls_log(own: dict[str, str], log: EmbeddedLog, tmp_path: Path) -> None:
     with EmbeddedMqtt(tmp_path / "run") as mqtt:
-        assert landed(tmp_path, mqtt.url, log.bootstrap_servers, own) == 150
+        assert send_through_pipeline(tmp_path, mqtt.url, log.bootstrap_servers, own) == 150
     join_step_group(tmp_path, log.bootstrap_servers, own)
 
 
@@ -63,7 +63,10 @@ def test_running_services_leave_a_revoked_log_and_return_to_its_new_certificate(
         ca.identity(Path(own["log"]), "service:log")
 
     with EmbeddedLog(tmp_path / "log", run_dir, "--identity", own["log"]) as log, EmbeddedMqtt(run_dir) as mqtt:
-        assert landed(tmp_path, mqtt.url, log.bootstrap_servers, own, before_sending=replace_certificate) == 150
+        assert (
+            send_through_pipeline(tmp_path, mqtt.url, log.bootstrap_servers, own, before_sending=replace_certificate)
+            == 150
+        )
 
 
 def refusal(servers: str, identity: str) -> str:

@@ -16,7 +16,7 @@ from edgewater.tls.identity import read_certificate_info
 from tests.compatibility.releases.add_release import build_shifted_clock
 from tests.support.processes import Product, edgewater
 from tests.support.required import requires
-from tests.support.services.running_stack import Running
+from tests.support.services.running_stack import RunningStack
 from tests.support.services.two_machines import Machine, two_machines
 from tests.support.wait import until
 
@@ -35,7 +35,7 @@ class Plant:
         (folder / "meter.py").write_text(FUNCTION)
 
         clock = build_shifted_clock(datetime.now(UTC), folder) | {"CLOCK_SHIFT_FILE": str(self._shift_file)}
-        self.up = Running(folder / "data", "--host", "0.0.0.0")
+        self.up = RunningStack(folder / "data", "--host", "0.0.0.0")
         self.up.product.command = [*server.inside, *self.up.product.command]
         self.up.product.environment = clock
 

@@ -19,7 +19,7 @@ from tests.support.forked import run
 from tests.support.processes import edgewater
 from tests.support.required import requires
 from tests.support.services.browser import Browser
-from tests.support.services.running_stack import Running
+from tests.support.services.running_stack import RunningStack
 from tests.support.wait import DEADLINE_S, until
 
 FUNCTION = """\
@@ -51,7 +51,7 @@ def console(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     (directory / "boiler.py").write_text(FUNCTION)
     (directory / "edgewater.toml").write_text(ALARM + '[display]\ntimezone = "Asia/Kolkata"\n')
     files = directory / "boiler.py", "--config", directory / "edgewater.toml"
-    up = Running(directory / "data", *files, "--device", "cellar", "--mqtt-port", "0")
+    up = RunningStack(directory / "data", *files, "--device", "cellar", "--mqtt-port", "0")
     try:
         up.start()
         found = re.search(r"console (http://127\.0\.0\.1:\d+)$", up.output, re.MULTILINE)
@@ -145,7 +145,9 @@ def test_alarms_page_shows_a_failing_receiver_until_it_works(tmp_path: Path) -> 
     (tmp_path / "boiler.py").write_text(FUNCTION)
     receiver = f'to = "log"\n[to.log]\nfile = "{tmp_path}/missing/alarms.jsonl"'
     (tmp_path / "edgewater.toml").write_text(ALARM.replace("to = []", receiver))
-    up = Running(tmp_path / "data", tmp_path / "boiler.py", "--config", tmp_path / "edgewater.toml", "--mqtt-port", "0")
+    up = RunningStack(
+        tmp_path / "data", tmp_path / "boiler.py", "--config", tmp_path / "edgewater.toml", "--mqtt-port", "0"
+    )
     try:
         up.start()
         found = re.search(r"console (http://127\.0\.0\.1:\d+)$", up.output, re.MULTILINE)

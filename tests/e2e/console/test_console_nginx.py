@@ -23,7 +23,7 @@ from tests.support.ports import free_port
 from tests.support.processes import edgewater
 from tests.support.required import nginx_binary, requires
 from tests.support.services.browser import Browser, wait_for_download
-from tests.support.services.running_stack import Running
+from tests.support.services.running_stack import RunningStack
 from tests.support.wait import DEADLINE_S, until
 
 WORDS = "plum kettle north"
@@ -158,7 +158,9 @@ def test_browser_signs_in_gets_live_updates_uploads_and_downloads_below_a_sub_pa
     (tmp_path / "edgewater.toml").write_text(f'[console]\nurl = "{url}"\ntrusted_proxies = "127.0.0.1"\n')
     (tmp_path / "data").mkdir()
     set_password(tmp_path / "data", "anna", WORDS)
-    up = Running(tmp_path / "data", tmp_path / "boiler.py", "--config", tmp_path / "edgewater.toml", "--mqtt-port", "0")
+    up = RunningStack(
+        tmp_path / "data", tmp_path / "boiler.py", "--config", tmp_path / "edgewater.toml", "--mqtt-port", "0"
+    )
     try:
         found = re.search(rf"console {re.escape(url)} +\(at port (\d+)\)", up.start().output)
         assert found is not None, up.output

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.forked import Forked
+from tests.support.forked import ForkedProcess
 from tests.support.processes import edgewater
 from tests.support.wait import DEADLINE_S, until
 
@@ -55,7 +55,7 @@ def test_demo_exits_130_and_leaves_no_process_when_interrupted_during_startup(tm
     for number, status in enumerate(["mqtt", "bridge", generator.choice(["log", "worker"]), "agent-"]):
         directory = tmp_path / f"d{number}"
         output = tmp_path / f"output{number}"
-        process = Forked(_demo(directory, "60"), environment=os.environ, directory=tmp_path, output=output)
+        process = ForkedProcess(_demo(directory, "60"), environment=os.environ, directory=tmp_path, output=output)
         try:
             until(lambda d=directory, s=status: list((d / "run").glob(f"{s}*.json")), what=f"status of {status}")  # type: ignore[misc]
             process.send_signal(signal.SIGINT)
@@ -69,7 +69,9 @@ def test_demo_exits_130_and_leaves_no_process_when_interrupted_during_startup(tm
 
 
 def test_demo_child_processes_end_when_the_demo_is_killed(tmp_path: Path) -> None:
-    process = Forked(_demo(tmp_path / "d", "60"), environment=os.environ, directory=tmp_path, output=Path(os.devnull))
+    process = ForkedProcess(
+        _demo(tmp_path / "d", "60"), environment=os.environ, directory=tmp_path, output=Path(os.devnull)
+    )
     try:
         until(lambda: list((tmp_path / "d" / "run").glob("agent-*.json")), what="the agent's status")
     finally:

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 import pytest
 
 import lake
-from tests.support.forked import Forked, run
+from tests.support.forked import ForkedProcess, run
 from tests.support.processes import edgewater
 from tests.support.services.http import call
 from tests.support.wait import DEADLINE_S, until
@@ -24,7 +24,7 @@ OVENS = ["oven-1", "oven-2", "oven-3"]
 @contextmanager
 def running_plant(directory, output):
     """Run the demo until the block ends, and yield what it has printed."""
-    process = Forked(edgewater("demo", "--plant"), environment=os.environ, directory=directory, output=output)
+    process = ForkedProcess(edgewater("demo", "--plant"), environment=os.environ, directory=directory, output=output)
     try:
         until(
             lambda: process.poll() is not None or (output.exists() and "Ctrl-C ends" in output.read_text()),

@@ -18,7 +18,7 @@ from edgewater_server.controller.api_types import ConfigRequest
 from edgewater_server.controller.client import ControllerClient, find_console_client, find_controller
 from tests.support.ports import free_port
 from tests.support.services.fleet import Fleet, fleet_under_up
-from tests.support.services.running_stack import Running
+from tests.support.services.running_stack import RunningStack
 from tests.support.wait import DEADLINE_S, until
 
 API_KEY = "correct-horse-battery"
@@ -187,7 +187,7 @@ def test_up_moves_the_controller_when_its_port_is_taken(tmp_path, monkeypatch):
     with socket.create_server(("127.0.0.1", 0)) as other_program:
         port = other_program.getsockname()[1]
         (tmp_path / "ports.json").write_text(json.dumps({"controller": port}), "utf-8")
-        up = Running(tmp_path, "--host", "0.0.0.0", "--mqtt-port", "0")
+        up = RunningStack(tmp_path, "--host", "0.0.0.0", "--mqtt-port", "0")
         with up.start().product:
             assert f"the controller's port {port} is in use" in up.output
             assert find_controller(tmp_path).list_deployments() == []

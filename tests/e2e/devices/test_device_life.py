@@ -69,7 +69,7 @@ def test_installed_device_runs_its_own_module_and_accepts_deployments_after_the_
             )
         with FakeSystemd(layout.unit, tmp_path) as service:
             service.start()
-            service.told("READY=1")
+            service.wait_for_notification("READY=1")
             until(lambda: has_rows("address"), what=f"rows of the installed file: {service}")
             fleet.run("deploy", fleet.write("counter.py", COUNTER), "--to", "pump-7", "--now")
             until(lambda: has_rows("number"), what=f"rows of the deployed file: {service}")

@@ -19,7 +19,7 @@ import pytest
 
 import lake
 from tests.support.data.certificates import Authority
-from tests.support.forked import Forked, run
+from tests.support.forked import ForkedProcess, run
 from tests.support.mistakes import environment_for, mistake
 from tests.support.ports import free_port
 from tests.support.processes import Product, edgewater
@@ -400,7 +400,7 @@ def seen_by(folder: Path, command: list[str], variables: dict[str, str], *, term
         done = run(words, cwd=folder, env=environment)
         return done.stdout + done.stderr
     master, slave = pty.openpty()
-    process = Forked(words, environment=environment, directory=folder, output=slave, read=slave)
+    process = ForkedProcess(words, environment=environment, directory=folder, output=slave, read=slave)
     os.close(slave)
     shown = b""
     with contextlib.suppress(OSError):

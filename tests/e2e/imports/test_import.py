@@ -21,7 +21,7 @@ from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.status_poller import StatusPoller
 from tests.support.forked import run
 from tests.support.processes import Product, edgewater
-from tests.support.services.running_stack import Running
+from tests.support.services.running_stack import RunningStack
 from tests.support.wait import DEADLINE_S, until
 
 ROWS = 180_000
@@ -34,11 +34,11 @@ Reading = tuple[str, datetime, str, float]
 
 
 @pytest.fixture
-def up(tmp_path: Path) -> Iterator[Running]:
+def up(tmp_path: Path) -> Iterator[RunningStack]:
     """A stack without functions that keeps all rows."""
     config = tmp_path / "edgewater.toml"
     config.write_text("[worker]\ncommit_interval_s = 0.3\n")
-    running = Running(tmp_path / "data", "--config", str(config), "--mqtt-port", "0")
+    running = RunningStack(tmp_path / "data", "--config", str(config), "--mqtt-port", "0")
     yield running
     running.product.kill()
 
@@ -59,14 +59,14 @@ def write(path: Path, rows: range) -> Counter[Reading]:
     return expected
 
 
-def in_lake(up: Running, count: int) -> Counter[Reading]:
+def in_lake(up: RunningStack, count: int) -> Counter[Reading]:
     """Wait until the lake has `count` rows, and return its readings."""
     until(lambda: up.rows() >= count, 2 * DEADLINE_S, f"{count} rows in the lake", poll_s=0.2)
     found = lake.open(up.directory / "lake").query("SELECT device, ts, name, value FROM readings").arrow()
     return Counter(zip(*(column.to_pylist() for column in found.columns), strict=True))
 
 
-def test_import_resumes_after_kills_and_ctrl_c_and_imports_only_appended_rows(up: Running, tmp_path: Path) -> None:
+def test_import_resumes_after_kills_and_ctrl_c_and_imports_only_appended_rows(up: RunningStack, tmp_path: Path) -> None:
     path = tmp_path / "presses.csv"
     expected = write(path, range(ROWS))
     command = edgewater("import", path, "--device-column", "Maschine", "--timezone", "UTC", "--dir", up.directory)
@@ -101,12 +101,12 @@ def test_import_resumes_after_kills_and_ctrl_c_and_imports_only_appended_rows(up
     assert "all 181,000 rows are already imported" in product.tail()
 
 
-def run_until_killed(up: Running, point: str, *words: str | Path) -> None:
+def run_until_killed(up: RunningStack, point: str, *words: str | Path) -> None:
     done = run(edgewater(*words, "--dir", up.directory), env={**os.environ, "EDGEWATER_CRASH_POINT": point})
     assert done.returncode == -signal.SIGKILL, done.stderr
 
 
-def test_replace_and_undo_are_completed_by_the_same_command_after_kills(up: Running, tmp_path: Path) -> None:
+def test_replace_and_undo_are_completed_by_the_same_command_after_kills(up: RunningStack, tmp_path: Path) -> None:
     def succeed(*words: str | Path) -> str:
         return run(edgewater(*words, "--dir", up.directory), check=True).stdout
 
@@ -153,7 +153,7 @@ def test_history_through_a_mapping_or_a_query_joins_the_live_rows_once_despite_k
     mapped = ("import", export, "--mapping", "telegraf", "--config", config)
     sql = f"SELECT 'nas' AS device, TIMESTAMPTZ '{START}' - INTERVAL 1 SECOND AS ts, 'disk./.free' AS name, -1 AS value"
     expected = Counter(("nas", START + timedelta(seconds=second), "disk./.free", second) for second in range(-1, 4))
-    up = Running(tmp_path / "data", "--config", str(config), "--mqtt-port", "0")
+    up = RunningStack(tmp_path / "data", "--config", str(config), "--mqtt-port", "0")
     try:
         up.start()
         port = read_status(up.directory / "run", "mqtt")["port"]
@@ -173,7 +173,7 @@ def test_history_through_a_mapping_or_a_query_joins_the_live_rows_once_despite_k
         up.product.kill()
 
 
-def test_console_asks_about_a_contradicting_upload_and_checks_a_grown_one(up: Running) -> None:
+def test_console_asks_about_a_contradicting_upload_and_checks_a_grown_one(up: RunningStack) -> None:
     def post(action: str, identifier: str, **body: Any) -> Any:
         assert page.post(f"/api/do/{action}/{identifier}", **body).status_code == 200
         until(lambda: page.get(f"/api/import/{identifier}").json()["state"] not in ("reading", "importing"))

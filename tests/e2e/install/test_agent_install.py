@@ -11,7 +11,7 @@ import pytest
 
 from edge_agent.install.paths import system_layout, user_layout
 from edge_agent.install.steps import look_up_user
-from tests.support.data.spooled import accepted, batch, open_spool
+from tests.support.data.spooled import append_batches, batch, open_spool
 from tests.support.fakes.acknowledger import Acknowledger
 from tests.support.fakes.fake_systemd import FakeSystemd
 from tests.support.processes import Product, edgewater
@@ -55,7 +55,7 @@ def test_agent_is_installed_below_another_root_with_a_token_and_uninstalled_with
     owners = {path.stat().st_uid for path in layout.resolve(layout.identity).iterdir()}
     assert owners == {look_up_user(root, "edgewater").user} != {0}
     spool = open_spool(layout.resolve(layout.spool))
-    accepted(spool, batch())
+    append_batches(spool, batch())
     assert "still runs" in run("agent", "uninstall", "--root", root, status=1)
     spool.close()
     assert "not sent yet" in run("agent", "uninstall", "--root", root, status=1)
@@ -87,7 +87,7 @@ def test_bundle_installs_a_working_user_agent_offline_with_a_bare_python(tmp_pat
         layout.run.mkdir()
         with FakeSystemd(layout.unit, tmp_path) as service:
             service.start()
-            service.told("READY=1")
+            service.wait_for_notification("READY=1")
             until(lambda: bridge.hellos > 1, 2 * DEADLINE_S, f"a hello: {service}")
             assert service.stop() == 0
             assert bridge.rows

@@ -15,7 +15,7 @@ from edge_agent.install.paths import user_layout
 from tests.support.processes import Product, edgewater
 from tests.support.required import requires
 from tests.support.services.emulated_arm import AARCH64, ARMV7, Board, cross_built_msgspec, emulated_python
-from tests.support.services.running_stack import Running
+from tests.support.services.running_stack import RunningStack
 from tests.support.wait import DEADLINE_S, until
 
 pytestmark = pytest.mark.extended
@@ -57,7 +57,7 @@ def test_bundle_installs_an_agent_whose_rows_arrive_once(board: Board, reading: 
     (tmp_path / "board.py").write_text(FUNCTION)
     device = {"PATH": "/usr/bin:/bin", "HOME": str(tmp_path / "home"), "XDG_RUNTIME_DIR": str(tmp_path / "run")}
     layout = user_layout(device, os.getuid())
-    server = Running(tmp_path / "server", "--mqtt-port", "0", "--http-port", "0")
+    server = RunningStack(tmp_path / "server", "--mqtt-port", "0", "--http-port", "0")
     with server.start().product as up:
         options = ("--user", "--no-start", "--device", "pi", "--mqtt", (up.status() or {})["mqtt_url"])
         run(python, bundle, "install", tmp_path / "board.py", *options, environment=device)

@@ -15,7 +15,7 @@ from paho.mqtt import publish
 import lake
 from edgewater.system.process_state import is_alive
 from edgewater.system.status_file import read_status
-from tests.support.services.running_stack import Running
+from tests.support.services.running_stack import RunningStack
 from tests.support.wait import DEADLINE_S, until
 
 pytestmark = pytest.mark.timeout(400)
@@ -55,16 +55,16 @@ def copies(rows):
 """
 
 
-def status(up: Running, name: str) -> dict[str, Any]:
+def status(up: RunningStack, name: str) -> dict[str, Any]:
     return read_status(up.directory / "run", name) or {}
 
 
-def send(up: Running, minute: int, value: float) -> None:
+def send(up: RunningStack, minute: int, value: float) -> None:
     payload = json.dumps({"at": f"2026-01-01T00:{minute:02}:00Z", "power": value})
     publish.single("meters/a", payload, qos=1, hostname="127.0.0.1", port=status(up, "mqtt")["port"])
 
 
-def expect(up: Running, **tables: list[float]) -> None:
+def expect(up: RunningStack, **tables: list[float]) -> None:
     with lake.open(up.directory) as here:
 
         def read(table: str) -> list[float] | None:
@@ -80,7 +80,7 @@ def test_chain_of_tables_survives_a_late_row_kills_and_a_runaway_query(tmp_path:
     file, settings = tmp_path / "chain.py", tmp_path / "edgewater.toml"
     file.write_text(JOB)
     settings.write_text(SETTINGS)
-    up = Running(tmp_path / "data", str(file), "--config", str(settings), "--mqtt-port", "0")
+    up = RunningStack(tmp_path / "data", str(file), "--config", str(settings), "--mqtt-port", "0")
     try:
         up.start()
         send(up, 10, 1)
@@ -123,7 +123,7 @@ def test_refused_version_leaves_the_last_good_one_running_and_stops_the_next_sta
     files = {"chain": JOB, "other": 'from edgewater import Job\njob = Job("other")\njob.sql("one", "SELECT 1 AS n")\n'}
     for name, text in files.items():
         (tmp_path / f"{name}.py").write_text(text)
-    up = Running(tmp_path / "data", *(str(tmp_path / f"{name}.py") for name in files), "--mqtt-port", "0")
+    up = RunningStack(tmp_path / "data", *(str(tmp_path / f"{name}.py") for name in files), "--mqtt-port", "0")
     try:
         up.start()
         first = status(up, "worker-other")["pid"]

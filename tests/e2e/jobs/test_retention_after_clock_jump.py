@@ -9,7 +9,7 @@ import edgewater
 from edgewater.system.clock import ManualClock, read_utc
 from tests.support import processes
 from tests.support.forked import run
-from tests.support.services.running_stack import Running
+from tests.support.services.running_stack import RunningStack
 from tests.support.wait import until
 
 YEAR_US = 365 * 86_400_000_000
@@ -29,7 +29,7 @@ def test_rows_expire_only_after_the_command_that_status_names(tmp_path: Path) ->
     assert advice in run_command("lake", "maintain", "--once", "--retention", "readings=30d")
 
     (tmp_path / "settings.toml").write_text('[worker]\nretention = "readings=30d"')
-    up = Running(directory, "--config", str(tmp_path / "settings.toml"), "--mqtt-port", "0", "--http-port", "0")
+    up = RunningStack(directory, "--config", str(tmp_path / "settings.toml"), "--mqtt-port", "0", "--http-port", "0")
     try:
         up.start()
         until(lambda: advice in run_command("status"), what="the warning")

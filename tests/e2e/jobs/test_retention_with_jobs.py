@@ -11,7 +11,7 @@ import pyarrow as pa
 import edgewater
 from tests.support import processes
 from tests.support.forked import run
-from tests.support.services.running_stack import Running
+from tests.support.services.running_stack import RunningStack
 from tests.support.wait import until
 
 JOB = """
@@ -41,7 +41,7 @@ def test_job_that_starts_slowly_gets_all_history_and_keeps_it_through_refused_ed
     job.write_text(JOB.format(gate=str(tmp_path / "gate")))
     (tmp_path / "settings.toml").write_text('[worker]\nretention = "readings=30d"')
     options = ("--config", str(tmp_path / "settings.toml"), "--mqtt-port", "0", "--http-port", "0")
-    up = Running(directory, str(job), *options)
+    up = RunningStack(directory, str(job), *options)
 
     def append_days(*days: int) -> None:
         times = [datetime.now(UTC) - timedelta(days=day) for day in days]

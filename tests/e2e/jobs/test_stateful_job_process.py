@@ -11,7 +11,7 @@ import pytest
 import lake
 from lake.commits import open_commits
 from stream_jobs.jobs.loader import load_job
-from tests.support.data.keyed_steps import FIRST, expected, parts, result, rows_of, table_of
+from tests.support.data.keyed_steps import FIRST, compute_expected_results, parts, result, rows_of, table_of
 from tests.support.ports import free_port
 from tests.support.processes import Product, edgewater
 from tests.support.wait import until
@@ -50,7 +50,7 @@ def test_stateful_job_writes_each_result_once_despite_repeated_kills_and_late_ro
                 until(lambda: worker.status() is not None, what="the job's first status")
                 worker.kill()
                 worker.start()
-        wanted = expected(load_job(file), rows)
+        wanted = compute_expected_results(load_job(file), rows)
 
         def landed() -> bool:
             with lake.open(place) as opened:
@@ -121,4 +121,6 @@ def test_replay_beside_the_running_job_processes_its_failed_rows(tmp_path: Path)
         replay = edgewater("dead-letters", "replay", "--job", "changes", "--jobs", fixed, "--dir", place)
         subprocess.run(replay, check=True)
         assert opened.query("FROM dead_letters").dicts() == []
-        assert sorted(map(result, opened.query("FROM changes").dicts())) == expected(load_job(fixed), rows)
+        assert sorted(map(result, opened.query("FROM changes").dicts())) == compute_expected_results(
+            load_job(fixed), rows
+        )

@@ -31,7 +31,7 @@ from tests.support.forked import run
 from tests.support.processes import Product, edgewater
 from tests.support.required import requires
 from tests.support.services.receivers import trial
-from tests.support.services.running_stack import Running
+from tests.support.services.running_stack import RunningStack
 from tests.support.services.secured_kafka import PASSWORD, REQUEST_BYTES_MAX, SESSION_S, SecuredKafka
 from tests.support.services.tls_chain import KEYED_JOB
 from tests.support.wait import DEADLINE_S, until
@@ -303,7 +303,7 @@ def test_up_ingests_without_admin_rights_and_shows_no_password(kafka: SecuredKaf
         f'{CONFIG}bootstrap_servers = "{kafka.addresses["SASL_PLAINTEXT"]}"\nsecurity_protocol = "SASL_PLAINTEXT"\n'
         f'sasl_username = "reader"\nsasl_password_file = "{secret}"\n'
     )
-    up = Running(tmp_path / "data", str(job), "--config", str(config), "--mqtt-port", "0")
+    up = RunningStack(tmp_path / "data", str(job), "--config", str(config), "--mqtt-port", "0")
     with pytest.MonkeyPatch.context() as patch, closing(Plant(kafka.bootstrap_servers)) as plant:
         patch.setenv(f"{PREFIX}SASL_PASSWORD", PASSWORD)
         printed = run(edgewater("doctor", "--config", config, "--dir", up.directory), check=True).stdout

@@ -42,7 +42,7 @@ def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KafkaNodes]:
 def chain(nodes: KafkaNodes, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ShardsChain]:
     """Devices, bridge and worker under load from the first kill to the last."""
     with ShardsChain(nodes, tmp_path_factory.mktemp("chain"), devices=DEVICES) as found:
-        until(lambda: found.landed() > 300, what="rows in the lake")
+        until(lambda: found.count_lake_rows() > 300, what="rows in the lake")
         yield found
 
 
@@ -126,7 +126,7 @@ def whole_again(nodes: KafkaNodes, chain: ShardsChain) -> int:
     until(nodes.in_sync, 2 * DEADLINE_S, "every replica to be in sync again", poll_s=0.1)
     chain.quiet()
     rows = chain.check()
-    chain.go_on()
+    chain.restart_producing()
     return rows
 
 

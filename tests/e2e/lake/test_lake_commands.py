@@ -18,7 +18,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from tests.support.data.landed_lake import landed_lake
-from tests.support.forked import Forked, run_bytes
+from tests.support.forked import ForkedProcess, run_bytes
 from tests.support.wait import DEADLINE_S, until
 
 ROOT = Path(__file__).parents[3]
@@ -53,11 +53,11 @@ def _on_terminal(*words: str, columns: int = 80, **environment: str) -> tuple[st
     ours, theirs = pty.openpty()
     fcntl.ioctl(theirs, termios.TIOCSWINSZ, struct.pack("HHHH", 24, columns, 0, 0))
     variables = _environment(**environment)
-    process: Forked | subprocess.Popen[bytes]
+    process: ForkedProcess | subprocess.Popen[bytes]
     if "LC_ALL" in environment:
         process = subprocess.Popen(_command(*words), env=variables, stdin=theirs, stdout=theirs, stderr=theirs)
     else:
-        process = Forked(_command(*words), environment=variables, directory=ROOT, output=theirs, read=theirs)
+        process = ForkedProcess(_command(*words), environment=variables, directory=ROOT, output=theirs, read=theirs)
     os.close(theirs)
     got = b""
     while True:

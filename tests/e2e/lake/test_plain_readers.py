@@ -23,9 +23,9 @@ from lake.maintenance.scheduler import Maintenance
 from lake.stores.paths import table_folder
 from lake.tables.delta import DeltaLog
 from tests.support.data.lake_rows import landed_rows
-from tests.support.data.plain_readers import READERS, counted, files_of
+from tests.support.data.plain_readers import READERS, count_rows, files_of
 from tests.support.fakes.worker_world import NOW_US, epoch, readings_message
-from tests.support.faults.lake_keeper import keep
+from tests.support.faults.lake_keeper import run_maintenance
 from tests.support.processes import edgewater
 from tests.support.required import requires
 from tests.support.services.spark import read_with_spark
@@ -143,7 +143,7 @@ def made(tmp_path_factory: pytest.TempPathFactory) -> Made:
             )
             t.delete("kinds", where="text = ''")
         kept = [row for row in kinds if row["i8"] != -128 and row["text"] != ""]
-        keep(Maintenance(here._commits))
+        run_maintenance(Maintenance(here._commits))
     return Made(folder, [{**row, "later": None} for row in kept] + [new], before.transaction, before.versions)
 
 
@@ -171,7 +171,7 @@ def test_fixture_lake_contains_every_kind_of_change_and_all_rows(made: Made) -> 
     }
     assert {"readings", "readings_1m"} <= merged
     assert files["readings"] < 8
-    assert counted(_expected(made, "kinds")) == counted(made.kinds)
+    assert count_rows(_expected(made, "kinds")) == count_rows(made.kinds)
     load = chain_rows(made)
     assert load == sorted(
         [(device, seq, value) for device in DEVICES for seq in (3, 6, 9, 12)
@@ -188,18 +188,18 @@ def chain_rows(made: Made) -> list[tuple[str, int, float | None]]:
 @pytest.mark.parametrize("table", TABLES)
 @pytest.mark.parametrize("reader", READERS)
 def test_delta_reader_returns_the_same_rows_as_edgewater(made: Made, reader: str, table: str) -> None:
-    found = counted(READERS[reader](made.folder / table_folder(table), None))
-    assert found == counted(_expected(made, table))
+    found = count_rows(READERS[reader](made.folder / table_folder(table), None))
+    assert found == count_rows(_expected(made, table))
 
 
 @pytest.mark.parametrize("reader", READERS)
 def test_delta_reader_at_snapshot_versions_returns_the_rows_of_that_snapshot(made: Made, reader: str) -> None:
     rows = {
-        table: counted(READERS[reader](made.folder / table_folder(table), made.versions[table])) for table in TABLES
+        table: count_rows(READERS[reader](made.folder / table_folder(table), made.versions[table])) for table in TABLES
     }
-    assert rows["kinds"] == counted([_kinds(index) for index in range(20)])
+    assert rows["kinds"] == count_rows([_kinds(index) for index in range(20)])
     for table in ("readings", "readings_1m", "motors"):
-        assert rows[table] == counted(_expected(made, table, made.before))
+        assert rows[table] == count_rows(_expected(made, table, made.before))
 
 
 @pytest.mark.extended
@@ -246,10 +246,10 @@ def test_spark_reads_current_and_earlier_rows_without_changing_the_lake(made: Ma
     found, ((answer,),) = read_with_spark(wanted, tmp_path, [moment])
     assert found["kinds"].types == SPARK_TYPES
     for table in TABLES:
-        assert counted(found[table].rows) == counted(_expected(made, table)), table
-    assert counted(found["kinds_before"].rows) == counted([_kinds(index) for index in range(20)])
+        assert count_rows(found[table].rows) == count_rows(_expected(made, table)), table
+    assert count_rows(found["kinds_before"].rows) == count_rows([_kinds(index) for index in range(20)])
     for table in ("readings", "readings_1m"):
-        assert counted(found[f"{table}_before"].rows) == counted(_expected(made, table, made.before)), table
+        assert count_rows(found[f"{table}_before"].rows) == count_rows(_expected(made, table, made.before)), table
     assert answer["r"] == answer["c"] == 8 * 3 * len(DEVICES)
     assert sorted(path for path in made.folder.rglob("*") if path.is_file()) == logs
     doctor = edgewater("lake", "doctor", "--dir", made.folder)

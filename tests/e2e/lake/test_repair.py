@@ -4,7 +4,7 @@ import lake
 from tests.support.data.damaged_lake import append_readings, flip
 from tests.support.forked import run
 from tests.support.processes import edgewater
-from tests.support.services.running_stack import Running
+from tests.support.services.running_stack import RunningStack
 from tests.support.wait import until
 
 FUNCTION = """
@@ -26,7 +26,7 @@ def test_status_names_a_damaged_file_until_it_is_repaired(tmp_path):
         return path.name in run(edgewater("status", "--dir", directory)).stdout
 
     flip(path)
-    running = Running(directory, str(tmp_path / "meter.py"))
+    running = RunningStack(directory, str(tmp_path / "meter.py"))
     try:
         running.start()
         until(is_named_by_status, what="the warning")

@@ -11,7 +11,7 @@ from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, OffsetAndMetad
 from kafka.admin import NewTopic
 
 from tests.support.processes import ROOT
-from tests.support.services.group_members import GroupConsumer, polled, shares, wait_for_partitions
+from tests.support.services.group_members import GroupConsumer, poll_in_background, shares, wait_for_partitions
 from tests.support.services.log_server import LogServer
 from tests.support.wait import DEADLINE_S, until
 
@@ -104,8 +104,8 @@ def test_static_member_restarted_within_its_session_gets_its_partitions_back(log
 
 @pytest.mark.extended
 def test_group_reassigns_partitions_of_a_member_that_leaves(log: LogServer) -> None:
-    with polled(consumer_of(log, "leave")) as first:
-        with polled(consumer_of(log, "leave")) as second:
+    with poll_in_background(consumer_of(log, "leave")) as first:
+        with poll_in_background(consumer_of(log, "leave")) as second:
             until(lambda: shares([first, second]) == [PARTITIONS // 2, PARTITIONS // 2], what="half each")
         until(lambda: len(first.assignment()) == PARTITIONS, what="all of them")
 

@@ -65,7 +65,7 @@ def small_log(directory: Path, bytes_max: int) -> Iterator[tuple[EmbeddedLog, Sh
         chain = ShardsChain(services, directory, devices=12, options=("--checkpoint-records", "20"))
         chain.worker.environment = TRIMS_SOON
         with chain:
-            until(lambda: chain.landed() > 100, what="rows in the lake")
+            until(lambda: chain.count_lake_rows() > 100, what="rows in the lake")
             yield log, chain
 
 
@@ -104,8 +104,8 @@ def test_batches_deleted_by_user_retention_are_counted_in_worker_alarms(tmp_path
         chain.worker.signal(signal.SIGCONT)
         until(lambda: len(_told(chain)) == PARTITIONS, what="the worker to tell")
         chain.resume()
-        landed = chain.landed()
-        until(lambda: chain.landed() > landed + 300, what="more rows")
+        landed = chain.count_lake_rows()
+        until(lambda: chain.count_lake_rows() > landed + 300, what="more rows")
         chain.drain()
         told, expired = sum(_told(chain)), log.status()["records_expired"]
         until(lambda: len(_lost(chain)) <= told, what="the rest to land")

@@ -15,7 +15,7 @@ import yaml
 from tests.support.pages import blocks_of
 from tests.support.processes import ROOT
 from tests.support.required import requires
-from tests.support.services.running_stack import Running
+from tests.support.services.running_stack import RunningStack
 from tests.support.wait import DEADLINE_S, until
 
 PAGE = (ROOT / "docs" / "monitoring.md").read_text("utf-8")
@@ -36,7 +36,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     requires("curl")
     folder = tmp_path_factory.mktemp("monitoring")
     (folder / "boiler.py").write_text(FUNCTION)
-    up = Running(folder / "data", str(folder / "boiler.py"), "--device", "cellar", "--mqtt-port", "0")
+    up = RunningStack(folder / "data", str(folder / "boiler.py"), "--device", "cellar", "--mqtt-port", "0")
     try:
         up.start()
         found = re.search(r"console http://(127\.0\.0\.1:\d+)$", up.output, re.MULTILINE)

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import lake
 from tests.support.fakes.trace_receiver import TraceReceiver
-from tests.support.services.running_stack import Running
+from tests.support.services.running_stack import RunningStack
 from tests.support.wait import until
 
 FUNCTION = """\
@@ -26,7 +26,7 @@ def test_sampled_batch_has_ordered_spans_from_agent_to_lake_and_a_derivable_trac
     tmp_path: Path, executed: None
 ) -> None:
     (tmp_path / "boiler.py").write_text(FUNCTION)
-    up = Running(tmp_path / "data", str(tmp_path / "boiler.py"), "--device", "cellar", "--mqtt-port", "0")
+    up = RunningStack(tmp_path / "data", str(tmp_path / "boiler.py"), "--device", "cellar", "--mqtt-port", "0")
     with TraceReceiver() as receiver:
         up.product.environment = {
             "OTEL_EXPORTER_OTLP_ENDPOINT": receiver.url, "OTEL_BSP_SCHEDULE_DELAY": "200",

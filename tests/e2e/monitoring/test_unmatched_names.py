@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.support.services.running_stack import Running
+from tests.support.services.running_stack import RunningStack
 from tests.support.wait import until
 
 FUNCTION = """
@@ -55,7 +55,7 @@ def test_up_and_status_warn_until_each_name_is_corrected_or_appears(tmp_path: Pa
         (tmp_path / name).write_text(text)
     files = [str(tmp_path / name) for name in texts]
     options = ("--config", str(tmp_path / "edgewater.toml"), "--mqtt-port", "0", "--http-port", "0")
-    up = Running(tmp_path / "data", *files, *options)
+    up = RunningStack(tmp_path / "data", *files, *options)
 
     def has_warnings(expected: dict[str, str]) -> bool:
         exit_status, document = up.status()

@@ -28,7 +28,7 @@ from lake.tables.staging import PositionUpdate
 from tests.support import processes
 from tests.support.data.lake_rows import readings
 from tests.support.faults.fault_proxy import FaultProxy, Faults
-from tests.support.faults.lake_keeper import keep
+from tests.support.faults.lake_keeper import run_maintenance
 from tests.support.forked import run
 from tests.support.ports import free_port
 from tests.support.services.minio_server import Minio
@@ -122,7 +122,7 @@ def test_requests_of_a_transaction_with_its_reader_and_maintenance_do_not_grow(
             writer.write({"numbers": pa.table({"n": [written]})})
             writer.close()
             written += 1
-            keep(maintenance)
+            run_maintenance(maintenance)
             worker.close()
             for _ in range(3):
                 assert len(writer.snapshot(held=False).query("FROM numbers")) == written

@@ -33,9 +33,9 @@ from lake.tables.delta import COMMITS_BETWEEN_CHECKPOINTS_REMOTE
 from lake.transaction_log.log_state import LakeParameters
 from tests.support.data.lake_rows import readings
 from tests.support.faults.fault_proxy import FaultProxy, Faults
-from tests.support.faults.lake_keeper import keep
-from tests.support.faults.store_writer import ROWS, STATE_BYTES, fill, whole
-from tests.support.forked import Forked
+from tests.support.faults.lake_keeper import run_maintenance
+from tests.support.faults.store_writer import ROWS, STATE_BYTES, check_snapshot, fill
+from tests.support.forked import ForkedProcess
 from tests.support.ports import free_port
 from tests.support.processes import ROOT, python_module
 from tests.support.required import requires
@@ -90,9 +90,9 @@ def proxy(store: Moto, seed: int, monkeypatch: pytest.MonkeyPatch) -> Iterator[F
         yield server
 
 
-def _writers(place: str, endpoint: str, logs: Path) -> list[Forked]:
+def _writers(place: str, endpoint: str, logs: Path) -> list[ForkedProcess]:
     return [
-        Forked(
+        ForkedProcess(
             python_module("tests.support.faults.store_writer", place, str(partition), str(TRANSACTIONS)),
             environment=os.environ | environment(endpoint),
             directory=ROOT,
@@ -102,7 +102,7 @@ def _writers(place: str, endpoint: str, logs: Path) -> list[Forked]:
     ]
 
 
-def _ended_well(writers: list[Forked], logs: Path) -> None:
+def _ended_well(writers: list[ForkedProcess], logs: Path) -> None:
     for partition, writer in enumerate(writers):
         text = (logs / f"writer-{partition}.log").read_text("utf-8", "replace")
         assert writer.wait(DEADLINE_S) == 0, text[-3000:]
@@ -113,7 +113,7 @@ def _complete(place: str) -> None:
     """Assert that each writer's transactions exist once and that the transaction log has no gaps."""
     with lake.open(place) as here:
         here._commits.publish()
-        assert whole(here.snapshot()) == WRITERS * TRANSACTIONS
+        assert check_snapshot(here.snapshot()) == WRITERS * TRANSACTIONS
         counted = here.query("SELECT device, seq, count(*) AS rows FROM readings GROUP BY ALL ORDER BY ALL").arrow()
         assert [(row["device"], row["seq"], row["rows"]) for row in counted.to_pylist()] == [
             (f"pi{partition}", seq, ROWS) for partition in range(WRITERS) for seq in range(TRANSACTIONS)
@@ -201,7 +201,7 @@ def test_output_file_abandoned_by_an_error_leaves_no_object(
         output.write(bytes(30_000_000))
         _ = 1 / 0
     assert output.closed
-    assert b"<Key>" not in store.listing(_bucket(request))
+    assert b"<Key>" not in store.list_bucket(_bucket(request))
 
 
 @on_both_stores
@@ -248,7 +248,7 @@ def test_store_that_ignores_if_none_match_is_rejected_and_left_empty(
         StopError, match=r"cannot hold a lake: it took 9 of 9 puts .* use a store that knows conditional"
     ):
         lake.open(place, create=True)
-    assert b"<Key>" not in store.listing(_bucket(request))
+    assert b"<Key>" not in store.list_bucket(_bucket(request))
     proxy.faults.conditions = True
     lake.open(place, create=True)
 
@@ -301,10 +301,10 @@ def test_kill_during_multipart_upload_leaves_no_object_and_a_usable_lake(
     until(lambda: proxy.counts["slow"], what="an upload under way")
     writer.kill()
     assert writer.wait(DEADLINE_S) == -9
-    assert b"half.parquet" not in store.listing(_bucket(request))
-    assert b"half.parquet" in store.listing(_bucket(request), "uploads")
+    assert b"half.parquet" not in store.list_bucket(_bucket(request))
+    assert b"half.parquet" in store.list_bucket(_bucket(request), "uploads")
     fill(place, 0, 2)
-    assert whole(lake.open(place).snapshot()) == 2
+    assert check_snapshot(lake.open(place).snapshot()) == 2
 
 
 @on_both_stores
@@ -376,12 +376,12 @@ def test_killed_worker_writes_each_row_once_to_s3(place: str, tmp_path: Path, se
         chain.log.stop()
 
 
-def _looked_at(writers: list[Forked], place: str) -> int:
+def _looked_at(writers: list[ForkedProcess], place: str) -> int:
     """Check that snapshots are atomic and monotonic until the writers exit. Return the number of snapshots."""
     looks, most = 0, 0
     here = until(lambda: _opened(place), what="a lake")
     while any(writer.poll() is None for writer in writers):
-        seen = whole(here.snapshot())
+        seen = check_snapshot(here.snapshot())
         assert seen >= most
         looks, most = looks + 1, seen
         time.sleep(0.2)  # Leave CPU time for the writers.
@@ -434,14 +434,14 @@ def test_maintenance_merges_small_objects_and_later_deletes_old_ones(place: str)
             rows = readings(ROWS, seq=seq)
             here.commit({"readings": rows, "readings_1m": partials_from(rows)})
         pinned, upkeep = here.snapshot(), Maintenance(here._commits)
-        assert len(keep(upkeep)) == 2
+        assert len(run_maintenance(upkeep)) == 2
         clock.advance(3601)
         for snapshot in (pinned, here.snapshot()):
             (found,) = snapshot.query(
                 "SELECT count(*) AS rows, (SELECT sum(count)::BIGINT FROM readings_1m) AS counted FROM readings"
             ).arrow().to_pylist()  # fmt: skip
             assert found == {"rows": ROWS * FILES_MIN, "counted": ROWS * FILES_MIN}
-        keep(upkeep)
+        run_maintenance(upkeep)
         assert (upkeep.report.files_deleted, upkeep.report.orphans_deleted) == (2 * FILES_MIN, 1)
         assert here.snapshot().rows("readings") == ROWS * FILES_MIN
         names = _storage(place).list("tables/readings")

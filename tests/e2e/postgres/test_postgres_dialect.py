@@ -99,8 +99,8 @@ def test_supersets_statements_find_the_table_and_give_postgresqls_answers(tmp_pa
             if re.search(r"FROM (public\.)?readings", sql):
                 assert superset.find_difference(sql, is_ordered=False) == ""
                 # Superset doubles the backslash of the filter `pump\_1`, which then matches nothing in either server.
-                assert bool(superset.ours.execute(sql).fetchall()) == ("LIKE" not in sql)
-            elif (cursor := superset.ours.execute(sql)).description:
+                assert bool(superset.lake_connection.execute(sql).fetchall()) == ("LIKE" not in sql)
+            elif (cursor := superset.lake_connection.execute(sql)).description:
                 catalog_values |= {row[:2] for row in cursor}
     assert {("public",), ("readings",), ("latest",), ("ts", "timestamp with time zone")} <= catalog_values
 
@@ -138,7 +138,7 @@ def test_asyncpg_is_told_postgresqls_types_for_parameters_without_casts(pair: Po
             await connection.close()
         return answers
 
-    theirs = f"postgresql://postgres@/postgres?host={pair.theirs.info.host}"
+    theirs = f"postgresql://postgres@/postgres?host={pair.reference_connection.info.host}"
     assert asyncio.run(ask(pair.port.uri)) == asyncio.run(ask(theirs))
 
 
@@ -170,7 +170,7 @@ def test_asyncpg_is_told_postgresqls_types_for_parameters_without_casts(pair: Po
 )
 def test_what_cannot_have_postgresqls_result_is_an_error(pair: PostgresPair, expression: str, message: str) -> None:
     with pytest.raises(psycopg.Error, match=message):
-        pair.ours.execute(f"SELECT {expression} FROM meters")
+        pair.lake_connection.execute(f"SELECT {expression} FROM meters")
 
 
 def test_rewritten_queries_pass_the_guard_and_text_stays_text(pair: PostgresPair, tmp_path: Path) -> None:
@@ -178,13 +178,13 @@ def test_rewritten_queries_pass_the_guard_and_text_stays_text(pair: PostgresPair
     file.write_text("n\n7\n")
     for sql in (f"SELECT n / 2 FROM read_csv('{file}')", f"SELECT n FROM '{file}' ORDER BY n DESC"):
         with pytest.raises(psycopg.errors.InsufficientPrivilege):
-            pair.ours.execute(sql)
+            pair.lake_connection.execute(sql)
     assert pair.find_difference("SELECT to_char(ts, $1) FROM meters ORDER BY id", ["\"') || t || ('%d\" YYYY"]) == ""
 
 
 def test_duckdbs_syntax_and_the_catalog_work_in_postgresqls_dialect(pair: PostgresPair) -> None:
     def ask(sql: str) -> list[tuple]:
-        return pair.ours.execute(sql).fetchall()
+        return pair.lake_connection.execute(sql).fetchall()
 
     assert ask("SELECT sum(COLUMNS('^id$') + 1) FROM meters WHERE id = 7") == [(8,)]
     assert (

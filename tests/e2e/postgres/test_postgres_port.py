@@ -29,7 +29,7 @@ from tests.support.ports import free_port
 from tests.support.processes import edgewater
 from tests.support.services.postgres_port import PostgresPort, serve_postgres
 from tests.support.services.postgres_wire import SYNC, WireClient, bind, execute, message, parse, query, startup
-from tests.support.services.running_stack import Running
+from tests.support.services.running_stack import RunningStack
 from tests.support.wait import DEADLINE_S, until
 
 FUNCTION = 'from edgewater import every\n\n@every(0.5)\ndef boiler():\n    return {"temperature": 60.0}\n'
@@ -175,7 +175,7 @@ def test_up_opens_the_port_without_a_visit_to_the_console_and_follows_its_users(
     renewed = replace(port, password=port.password[::-1])
     (tmp_path / "boiler.py").write_text(FUNCTION)
     (tmp_path / "edgewater.toml").write_text(f"[console]\npostgres_port = {port.port}\n")
-    up = Running(data, tmp_path / "boiler.py", "--config", tmp_path / "edgewater.toml", "--mqtt-port", "0")
+    up = RunningStack(data, tmp_path / "boiler.py", "--config", tmp_path / "edgewater.toml", "--mqtt-port", "0")
     try:
         assert f"PostgreSQL at port {port.port}   (nobody can sign in yet" in up.start().output
         until(up.rows, what="rows")

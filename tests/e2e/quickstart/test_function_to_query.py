@@ -4,7 +4,7 @@ import json
 
 from tests.support.forked import run
 from tests.support.processes import edgewater
-from tests.support.services.running_stack import Running
+from tests.support.services.running_stack import RunningStack
 from tests.support.wait import until
 
 COUNTER = """\
@@ -24,7 +24,7 @@ ROWS_MIN = 20
 
 def test_each_reading_of_a_function_is_in_the_result_of_a_query_once(tmp_path):
     (tmp_path / "counter.py").write_text(COUNTER)
-    up = Running(tmp_path / "data", str(tmp_path / "counter.py"), "--mqtt-port", "0")
+    up = RunningStack(tmp_path / "data", str(tmp_path / "counter.py"), "--mqtt-port", "0")
     with up.start().product:
         until(lambda: up.rows() >= ROWS_MIN, what="the first rows")
         assert up.interrupt() == 0, up.output

@@ -28,7 +28,7 @@ from stream_jobs.kafka_client.status_topic import STATUS_TOPIC_SPEC, create_stat
 from stream_jobs.kafka_connection import KafkaConnection
 from tests.support.faults.bad_disk import DAMAGES, delete, flip, truncate
 from tests.support.services.fleet import Fleet, fleet_under_up
-from tests.support.services.running_stack import Running
+from tests.support.services.running_stack import RunningStack
 
 pytestmark = pytest.mark.timeout(400)
 Damage = Callable[[Path], None]
@@ -89,9 +89,9 @@ TANK = "from edgewater import every\n\n@every(0.2)\ndef tank():\n    return {'le
 
 
 @contextmanager
-def run_stack(fleet: Fleet) -> Iterator[Running]:
+def run_stack(fleet: Fleet) -> Iterator[RunningStack]:
     settings = str(fleet.workspace / "edgewater.toml")
-    stack = Running(fleet.data_dir, "--host", "0.0.0.0", "--mqtt-port", str(fleet.mqtt_port), "--config", settings)
+    stack = RunningStack(fleet.data_dir, "--host", "0.0.0.0", "--mqtt-port", str(fleet.mqtt_port), "--config", settings)
     try:
         yield stack.start()
         assert stack.interrupt() == 0
@@ -165,7 +165,7 @@ def get_backup(fleet: Fleet) -> str:
     return str(backups_in(fleet.directory / "backups")[0])
 
 
-def check_everything_works(fleet: Fleet, stack: Running, device: str) -> None:
+def check_everything_works(fleet: Fleet, stack: RunningStack, device: str) -> None:
     def count_rows() -> int:
         return int(fleet.query("SELECT count(*) AS n FROM readings WHERE device = ?", [device])[0]["n"])
 

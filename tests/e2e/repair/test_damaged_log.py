@@ -21,7 +21,7 @@ from lake.commits import open_commits
 from tests.support.faults.bad_disk import delete, flip, truncate
 from tests.support.forked import run
 from tests.support.processes import edgewater
-from tests.support.services.running_stack import Running
+from tests.support.services.running_stack import RunningStack
 from tests.support.wait import until
 
 pytestmark = pytest.mark.timeout(300)
@@ -38,13 +38,13 @@ def meter():
 
 
 @contextmanager
-def run_stack(data: Path) -> Iterator[Running]:
+def run_stack(data: Path) -> Iterator[RunningStack]:
     function, settings = data.parent / "meter.py", data.parent / "edgewater.toml"
     function.write_text(METER.format(quiet=str(data.parent / "quiet")))
     settings.write_text("[agent]\nledger = true\nflush_interval_s = 0.1\nspool_commit_interval_s = 0\n")
     (data / "ports.json").unlink(missing_ok=True)
     options = ("--device", "meter-1", "--mqtt-port", "0", "--http-port", "0", "--config", str(settings))
-    stack = Running(data, str(function), *options)
+    stack = RunningStack(data, str(function), *options)
     try:
         yield stack.start()
         assert stack.interrupt() == 0

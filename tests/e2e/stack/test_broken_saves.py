@@ -14,7 +14,7 @@ import lake
 from edgewater_server.supervisor import FAILURES_MAX
 from tests.support.forked import run
 from tests.support.processes import edgewater
-from tests.support.services.running_stack import Running
+from tests.support.services.running_stack import RunningStack
 from tests.support.wait import until
 
 FUNCTION = """\
@@ -53,19 +53,19 @@ FAILS_OUTSIDE_ITS_CHECK = "import os\nassert '.check' in os.environ['EDGEWATER_L
 
 
 @pytest.fixture
-def up(tmp_path: Path) -> Iterator[Running]:
+def up(tmp_path: Path) -> Iterator[RunningStack]:
     files = {"boiler.py": FUNCTION, "copy_job.py": JOB, "plant.toml": SETTINGS.format(name="hot", folder=tmp_path)}
     for name, text in (files | {"sensor": "1", "job_helper.py": ""}).items():
         (tmp_path / name).write_text(text)
     function, job, settings = (str(tmp_path / name) for name in files)
-    running = Running(tmp_path / "data", function, job, "--config", settings, "--device", "pi", "--mqtt-port", "0")
+    running = RunningStack(tmp_path / "data", function, job, "--config", settings, "--device", "pi", "--mqtt-port", "0")
     try:
         yield running.start()
     finally:
         running.product.kill()
 
 
-def measure(up: Running, value: int, table: str) -> None:
+def measure(up: RunningStack, value: int, table: str) -> None:
     """Set the sensor to a new value, and wait until `table` has it."""
     (up.directory.parent / "sensor").write_text(str(value))
 
@@ -77,17 +77,19 @@ def measure(up: Running, value: int, table: str) -> None:
     until(has_row, what=f"{value} in {table}")
 
 
-def wait_for_line(up: Running, words: str) -> None:
+def wait_for_line(up: RunningStack, words: str) -> None:
     until(lambda: words in up.output or not up.product.alive, what=words)
     assert up.product.alive, up.output
 
 
-def kill(up: Running, *names: str) -> None:
+def kill(up: RunningStack, *names: str) -> None:
     for name in names:
         os.kill(json.loads((up.directory / "run" / f"{name}.json").read_text())["pid"], signal.SIGKILL)
 
 
-def test_services_killed_after_broken_saves_come_back_with_the_last_good_versions(up: Running, tmp_path: Path) -> None:
+def test_services_killed_after_broken_saves_come_back_with_the_last_good_versions(
+    up: RunningStack, tmp_path: Path
+) -> None:
     (tmp_path / "plant.toml").write_text(
         SETTINGS.format(name="too hot", folder=tmp_path) + "[log]\ndir = '/dev/null'\n"
     )
@@ -121,7 +123,7 @@ def test_services_killed_after_broken_saves_come_back_with_the_last_good_version
 
 
 @pytest.mark.extended
-def test_versions_that_fail_only_in_their_service_are_rolled_back(up: Running, tmp_path: Path) -> None:
+def test_versions_that_fail_only_in_their_service_are_rolled_back(up: RunningStack, tmp_path: Path) -> None:
     (tmp_path / "boiler.py").write_text(FAILS_OUTSIDE_ITS_CHECK + FUNCTION)
     (tmp_path / "copy_job.py").write_text(FAILS_OUTSIDE_ITS_CHECK + JOB)
     wait_for_line(up, "boiler.py changed but cannot be loaded: AssertionError: the port is busy")
@@ -131,7 +133,7 @@ def test_versions_that_fail_only_in_their_service_are_rolled_back(up: Running, t
 
 @pytest.mark.extended
 def test_job_that_keeps_failing_is_a_problem_while_rows_continue_and_then_catches_up(
-    up: Running, tmp_path: Path
+    up: RunningStack, tmp_path: Path
 ) -> None:
     (tmp_path / "job_helper.py").write_text("raise OSError('the database is away')\n")
     kill(up, "worker-copy_job")

@@ -4,12 +4,12 @@ import json
 
 from edgewater_server.stack.stack import Stack
 from tests.support.ports import free_port
-from tests.support.services.running_stack import Running
+from tests.support.services.running_stack import RunningStack
 
 
 def test_up_avoids_the_ports_of_a_stack_that_is_starting(tmp_path):
     saved = {service: free_port() for service in ("mqtt", "console", "gateway")}
-    up = Running(tmp_path / "second", "--mqtt-port", "0")
+    up = RunningStack(tmp_path / "second", "--mqtt-port", "0")
     up.directory.mkdir()
     ports_file = up.directory / "ports.json"
     ports_file.write_text(json.dumps(saved), "utf-8")

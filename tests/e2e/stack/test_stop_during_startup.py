@@ -10,7 +10,7 @@ import pytest
 
 from edgewater.cli.dispatch import SERVICES
 from tests.support.processes import Product
-from tests.support.services.running_stack import Running
+from tests.support.services.running_stack import RunningStack
 from tests.support.wait import until
 
 _TERMINATED_AT = """\
@@ -53,7 +53,7 @@ def test_only_a_command_that_has_left_nothing_undone_exits_with_0(
 
 @pytest.mark.extended
 def test_up_exits_with_0_on_sigterm_while_its_services_start(tmp_path: Path) -> None:
-    up = Running(tmp_path / "data", "--mqtt-port", "0")
+    up = RunningStack(tmp_path / "data", "--mqtt-port", "0")
     with up.product:
         until((up.directory / "run" / "up.json").exists, what="the first status")
         assert up.product.terminate() == 0, up.output

@@ -23,7 +23,7 @@ from tests.support.data.certificates import Authority
 from tests.support.forked import run
 from tests.support.processes import edgewater
 from tests.support.services.mqtt_client import MqttClient
-from tests.support.services.running_stack import Running
+from tests.support.services.running_stack import RunningStack
 from tests.support.services.servers import EmbeddedMqtt
 from tests.support.wait import DEADLINE_S, until
 
@@ -63,18 +63,18 @@ reading = "temperature"
 
 
 @pytest.fixture
-def up(tmp_path: Path) -> Iterator[Running]:
+def up(tmp_path: Path) -> Iterator[RunningStack]:
     """Yield a stack with one function. It has not been started."""
     (tmp_path / "boiler.py").write_text(FUNCTION)
     config = tmp_path / "edgewater.toml"
     config.write_text('[agent]\ndevice = "pi4"\n[bridge]\nname = "other"\n[worker]\ncommit_interval_s = 0.3\n')
-    running = Running(tmp_path / "data", str(tmp_path / "boiler.py"), "--config", str(config), "--mqtt-port", "0")
+    running = RunningStack(tmp_path / "data", str(tmp_path / "boiler.py"), "--config", str(config), "--mqtt-port", "0")
     yield running
     running.product.kill()
 
 
 def test_up_writes_rows_reports_status_stops_on_ctrl_c_and_resumes_on_the_same_ports(
-    up: Running, tmp_path: Path, embedded_mqtt: EmbeddedMqtt, record_property
+    up: RunningStack, tmp_path: Path, embedded_mqtt: EmbeddedMqtt, record_property
 ) -> None:
     with (tmp_path / "edgewater.toml").open("a") as config:
         config.write(MAPPING.format(url=embedded_mqtt.url))
@@ -160,7 +160,9 @@ def test_up_writes_rows_reports_status_stops_on_ctrl_c_and_resumes_on_the_same_p
 
 
 @pytest.mark.extended
-def test_failing_function_is_reported_by_up_status_and_doctor_until_it_recovers(up: Running, tmp_path: Path) -> None:
+def test_failing_function_is_reported_by_up_status_and_doctor_until_it_recovers(
+    up: RunningStack, tmp_path: Path
+) -> None:
     file, broken = tmp_path / "boiler.py", tmp_path / "broken"
     broken.touch()
     file.write_text(FUNCTION.replace("    return", f"    assert not open({str(broken)!r}).closed\n    return"))
@@ -179,7 +181,9 @@ def test_failing_function_is_reported_by_up_status_and_doctor_until_it_recovers(
     assert up.output.count("boiler fails") == 1
 
 
-def test_up_reloads_saved_files_and_keeps_the_previous_version_on_syntax_error(up: Running, tmp_path: Path) -> None:
+def test_up_reloads_saved_files_and_keeps_the_previous_version_on_syntax_error(
+    up: RunningStack, tmp_path: Path
+) -> None:
     boiler, job = tmp_path / "boiler.py", tmp_path / "hot.py"
     job.write_text(JOB.format(least=100))
     up.product.command += ["--jobs", str(job)]
@@ -209,7 +213,7 @@ def test_up_reloads_saved_files_and_keeps_the_previous_version_on_syntax_error(u
 
 
 @pytest.mark.extended
-def test_up_restarts_a_killed_service_and_can_start_again_with_tls_after_sigkill(up: Running) -> None:
+def test_up_restarts_a_killed_service_and_can_start_again_with_tls_after_sigkill(up: RunningStack) -> None:
     up.start()
     until(lambda: up.status()[0] == 0, what="all is well")
     bridge = next(one["pid"] for one in up.status()[1]["processes"] if one["name"] == "bridge")
@@ -242,7 +246,7 @@ def test_up_restarts_a_killed_service_and_can_start_again_with_tls_after_sigkill
 
 
 @pytest.mark.extended
-def test_up_leaves_no_processes_after_ctrl_c_during_startup_or_ctrl_c_twice(up: Running) -> None:
+def test_up_leaves_no_processes_after_ctrl_c_during_startup_or_ctrl_c_twice(up: RunningStack) -> None:
     up.product.start()
     until(lambda: list((up.directory / "run").glob("bridge.json")), what="the bridge's status")
     up.product.signal(signal.SIGINT)
@@ -259,7 +263,7 @@ def test_up_leaves_no_processes_after_ctrl_c_during_startup_or_ctrl_c_twice(up: 
 
 
 @pytest.mark.extended
-def test_up_with_unloadable_function_file_exits_1_and_names_the_line(up: Running, tmp_path: Path) -> None:
+def test_up_with_unloadable_function_file_exits_1_and_names_the_line(up: RunningStack, tmp_path: Path) -> None:
     file = tmp_path / "boiler.py"
     file.write_text(FUNCTION + "raise RuntimeError('no sensor')\n")
     up.product.start()

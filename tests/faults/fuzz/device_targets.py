@@ -35,7 +35,7 @@ _RECEIVED_US = 1_790_000_000_000_000
 _FIXED_BYTES = 60
 
 
-def sealed(data: bytes) -> bytes:
+def fix_checksums(data: bytes) -> bytes:
     """Return the wire message with its header's size and checksum corrected."""
     if len(data) < _FIXED_BYTES + 4:
         return data
@@ -52,7 +52,7 @@ def sealed(data: bytes) -> bytes:
 
 def message(data: bytes) -> object:
     """Process a batch, gap record, close record or marker as the bridge and the worker do."""
-    whole = sealed(data)
+    whole = fix_checksums(data)
     deduplicated = DeduplicationResult()
     dedup = PartitionDedup(0, [0] * limits.SHARDS)
     deduplicate(dedup, [ConsumedRecord(0, 0, 1_790_000_000_000, value) for value in (data,)], deduplicated)
@@ -63,10 +63,10 @@ def message(data: bytes) -> object:
         return verdict.outcome, len(wire.decode_skipped(header, body)) > 0
     if header.kind is not wire.Kind.BATCH:
         return header.kind, verdict.outcome
-    return landed(header, wire.decode_columns(header, body))
+    return convert_and_format(header, wire.decode_columns(header, body))
 
 
-def landed(header: wire.Header, columns: list[wire.Column]) -> object:
+def convert_and_format(header: wire.Header, columns: list[wire.Column]) -> object:
     """Convert the columns to the worker's table and format it as a query result."""
     types = {column.name: column.type for column in columns}
     check_stream_columns(header.stream, types)
@@ -82,7 +82,7 @@ def columns(data: bytes) -> object:
     body = data[2:]
     encoded = wire.encode_batch(body, device="d", epoch=1 << 40, seq=1, rows=rows, stream="s", compress=False)
     header, sent = wire.decode_header(encoded)
-    return landed(header, wire.decode_columns(header, sent))
+    return convert_and_format(header, wire.decode_columns(header, sent))
 
 
 _MESSAGES = (
@@ -97,7 +97,7 @@ _MESSAGES = (
 )
 
 
-def packed(data: bytes) -> object:
+def small_message(data: bytes) -> object:
     """Decode a small msgpack message whose type the first byte selects."""
     which = data[0] % len(_MESSAGES) if data else 0
     return which, type(_MESSAGES[which](data[1:])).__name__
@@ -158,25 +158,25 @@ def packets(data: bytes) -> object:
     for version_5 in (False, True):
         whole, cut = PacketBuffer(version_5), PacketBuffer(version_5)
         whole.add(data)
-        found: list[object] = []
-        refused = ""
+        from_whole: list[object] = []
+        rejection = ""
         try:
             while (packet := whole.next_packet()) is not None:
-                found.append(packet)
+                from_whole.append(packet)
         except DecodeError as error:
-            refused = str(error)
-        again: list[object] = []
+            rejection = str(error)
+        from_chunks: list[object] = []
         try:
             for at in range(0, len(data), 7):
                 cut.add(data[at : at + 7])
                 while (packet := cut.next_packet()) is not None:
-                    again.append(packet)
-            assert not refused
+                    from_chunks.append(packet)
+            assert not rejection
         except DecodeError as error:
-            again.append(str(error))
-            found.append(refused)
-        assert found == again
-        kinds += [(type(packet).__name__) for packet in found[:3]] + [refused[:20]]
+            from_chunks.append(str(error))
+            from_whole.append(rejection)
+        assert from_whole == from_chunks
+        kinds += [(type(packet).__name__) for packet in from_whole[:3]] + [rejection[:20]]
     return kinds
 
 
@@ -205,7 +205,7 @@ _JSON = (
 TARGETS = (
     Target("wire-message", message, tokens=_MSGPACK),
     Target("wire-columns", columns, tokens=_MSGPACK),
-    Target("small-messages", packed, (RejectError, StopError), tokens=(*_MSGPACK, *PACKED)),
+    Target("small-messages", small_message, (RejectError, StopError), tokens=(*_MSGPACK, *PACKED)),
     Target("deployments", deployment, (RejectError, StopError), tokens=(*_MSGPACK, *_JSON, b"../", b"/", b".data/")),
     Target("function-frames", function_frames, tokens=_MSGPACK),
     Target("mqtt-packets", packets, tokens=(b"\x30", b"\xff\xff\xff\x7f", b"\x80", b"\xd0\x00", b"\x00\x01t")),

@@ -31,7 +31,7 @@ INPUT_BYTES_MAX = 16 * 1024
 KEPT_BYTES_MAX = 1500
 SECONDS_MAX = 2.0
 MEMORY_BYTES_MAX = 128 << 20
-KNOWN_MAX = 2000
+INPUTS_MAX = 2000
 _VARIES = re.compile(r"'[^']*(?:'|$)|\"[^\"]*(?:\"|$)|\$[^ ]*")
 _WORD = re.compile(r"(?<![^\s(:])[a-zA-Z]{2,}(?![^\s).,:;])")
 _NUMBERS = (0, 1, -1, 2, 127, 128, 255, 256, 2**15 - 1, 2**15, 2**16, 2**31 - 1, -(2**31), 2**32 - 1, 2**62, 2**63 - 1)
@@ -77,7 +77,7 @@ def run_input(target: Target, data: bytes) -> str:
     """Run one input and return its outcome. Raise FuzzFailure for an unexpected error or excessive time or memory."""
     cost = ""
     for _ in range(2):  # The first run may be slow because it imports a library.
-        began_s, memory = time.thread_time(), resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+        started_s, memory = time.thread_time(), resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
         try:
             outcome = f"taken {target.run(data)}"
         except target.refusals as error:
@@ -85,7 +85,7 @@ def run_input(target: Target, data: bytes) -> str:
         except Exception as error:
             save_to_corpus(target, data, "found")
             raise FuzzFailure(target, data, repr(error)[:300]) from error
-        took_s = time.thread_time() - began_s
+        took_s = time.thread_time() - started_s
         grown = (resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - memory) << 10
         if took_s < SECONDS_MAX and grown < MEMORY_BYTES_MAX:
             return outcome
@@ -114,7 +114,7 @@ def explore(
         shortest = outcomes.get(outcome)
         if shortest is None or len(data) < len(shortest):
             outcomes[outcome] = data
-            if shortest is None and len(inputs) < KNOWN_MAX:
+            if shortest is None and len(inputs) < INPUTS_MAX:
                 inputs.append(data)
     return tried, outcomes
 

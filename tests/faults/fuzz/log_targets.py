@@ -36,9 +36,9 @@ _FRAME_BYTES_MAX = 1 << 20
 
 def frames(data: bytes) -> object:
     """Split a connection's bytes into requests and decode them. All reserved memory must be released."""
-    room, shared = MemoryBudget(_FRAME_BYTES_MAX), memoryview(bytearray(BACKLOG_BYTES))
-    reader = FrameReader(shared, lambda _: _FRAME_BYTES_MAX, room)
-    found = []
+    budget, shared = MemoryBudget(_FRAME_BYTES_MAX), memoryview(bytearray(BACKLOG_BYTES))
+    reader = FrameReader(shared, lambda _: _FRAME_BYTES_MAX, budget)
+    requests = []
     try:
         for at in range(0, len(data), 4096):
             piece = data[at : at + 4096]
@@ -46,18 +46,18 @@ def frames(data: bytes) -> object:
             reader.on_received(len(piece))
             while reader.next_key() is not None:
                 request = decode_request(reader.pop_frame())
-                found.append((request.key, request.version))
+                requests.append((request.key, request.version))
             reader.copy_leftover()
     finally:
         reader.discard()
-        assert room.used == 0
-    return found[:3], reader.has_partial_frame
+        assert budget.used == 0
+    return requests[:3], reader.has_partial_frame
 
 
 def request(data: bytes) -> object:
     """Decode one request without its length prefix."""
-    found = decode_request(memoryview(data))
-    return found.key, found.version
+    decoded = decode_request(memoryview(data))
+    return decoded.key, decoded.version
 
 
 def batch(data: bytes) -> object:
@@ -73,31 +73,31 @@ def batch(data: bytes) -> object:
     stored = packed + sent[HEADER_BYTES:]
     find_record_by_time(header, stored, 1001)
     without_keys = count_missing_keys(header, stored)
-    kept = filter_batch(header, stored, lambda offset, _: bool(offset & 1), horizon_ms=5, now_ms=9)
-    if kept.batch:
-        assert parse_header(kept.batch).next_offset == header.next_offset
-    return header.compression, without_keys > 0, kept.records > 0
+    compacted = filter_batch(header, stored, lambda offset, _: bool(offset & 1), horizon_ms=5, now_ms=9)
+    if compacted.batch:
+        assert parse_header(compacted.batch).next_offset == header.next_offset
+    return header.compression, without_keys > 0, compacted.records > 0
 
 
 def sidecars(data: bytes) -> object:
     """Read the files next to a segment: its summary (with a corrected checksum), its index and its producers."""
-    found = []
-    sealed = data + struct.pack("<I", crc32c.crc32c(data))
-    for decode in (SparseIndex.from_bytes, ProducerTable.from_bytes, lambda _: decode_summary(sealed)):
+    outcomes = []
+    with_checksum = data + struct.pack("<I", crc32c.crc32c(data))
+    for decode in (SparseIndex.from_bytes, ProducerTable.from_bytes, lambda _: decode_summary(with_checksum)):
         try:
-            found.append(type(decode(data)).__name__)
+            outcomes.append(type(decode(data)).__name__)
         except DecodeError as error:
-            found.append(type(error).__name__)
-    return found
+            outcomes.append(type(error).__name__)
+    return outcomes
 
 
-def _sealed(data: bytes) -> bytes:
+def _append_checksum(data: bytes) -> bytes:
     return data + b',"crc32":"%08x"}\n' % zlib.crc32(data)
 
 
 def transaction(data: bytes) -> object:
     """Apply a transaction log record with a corrected checksum, and pass the resulting state through a checkpoint."""
-    record = decode_record(_sealed(data), 1)
+    record = decode_record(_append_checksum(data), 1)
     assert decode_record(encode_record(record), 1) == record
     log_state = LogState(LakeParameters())
     verdict = log_state.apply(record)
@@ -108,8 +108,8 @@ def transaction(data: bytes) -> object:
 
 def checkpoint(data: bytes) -> object:
     """Read a transaction log checkpoint with a corrected checksum."""
-    found = decode_checkpoint(_sealed(data), 1, LakeParameters())
-    return bool(found.chains), bool(found.tables), found.lease is not None
+    log_state = decode_checkpoint(_append_checksum(data), 1, LakeParameters())
+    return bool(log_state.chains), bool(log_state.tables), log_state.lease is not None
 
 
 _JSON = (b"[", b'{"a":', b"null", b'"', b"}", b"]", b"-1", b"9" * 25, b'"../../x"', b'"kind":"abort"', b"1.5", b"\xff")

@@ -22,9 +22,9 @@ def test_target_survives_its_corpus_and_new_inputs(name: str, seed: int, caplog:
     assert inputs, f"no corpus for {name}"
     for data in inputs:
         run_input(TARGETS[name], data)
-    tried, places = explore(TARGETS[name], SECONDS, seed)
+    tried, outcomes = explore(TARGETS[name], SECONDS, seed)
     assert tried >= 1
-    assert places
+    assert outcomes
 
 
 def test_corpus_is_small_and_has_one_folder_per_target() -> None:
@@ -37,14 +37,14 @@ def test_fuzzer_finds_and_saves_an_input_that_breaks_a_buggy_parser(
     monkeypatch: pytest.MonkeyPatch, tmp_path: object
 ) -> None:
 
-    def believes(data: bytes) -> int:
+    def buggy_parser(data: bytes) -> int:
         if len(data) < 4:
             raise DecodeError("too short")
         (size,) = struct.unpack_from(">H", data)
         return data[2 + size] if size < 1000 else 0
 
     monkeypatch.setattr("tests.faults.fuzz.engine.CORPUS", tmp_path)
-    target = Target("believes", believes)
-    with pytest.raises(FuzzFailure, match="IndexError") as found:
+    target = Target("believes", buggy_parser)
+    with pytest.raises(FuzzFailure, match="IndexError") as failure:
         explore(target, 20, seed=1)
-    assert load_corpus(target) == [found.value.data]
+    assert load_corpus(target) == [failure.value.data]

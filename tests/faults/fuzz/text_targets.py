@@ -61,11 +61,11 @@ def variable(data: bytes) -> object:
 
 def mappings(data: bytes) -> object:
     """Parse the mappings of a settings file."""
-    found = parse_mappings(Path("m.toml"), data.decode("utf-8", "replace"))
-    return min(len(found), 3)
+    parsed_mappings = parse_mappings(Path("m.toml"), data.decode("utf-8", "replace"))
+    return min(len(parsed_mappings), 3)
 
 
-def _hides(message: str, secret: str) -> None:
+def _assert_secret_hidden(message: str, secret: str) -> None:
     assert secret not in message, "a password in a message"
 
 
@@ -78,11 +78,11 @@ def url(data: bytes) -> object:
         user, at, _ = text.partition("@")
         secret = user.rpartition(":")[2]
         if at and "://" in user and len(secret) > 8 and secret.isalnum() and text.count(secret) == 1:
-            _hides(str(error), secret)
+            _assert_secret_hidden(str(error), secret)
         raise
 
 
-def replayed(data: bytes) -> object:
+def replayed_file(data: bytes) -> object:
     """Read a replayed file. Each row is read or rejected with a reason, and the digests must match."""
     file = ReplayFile(str(_file("replayed", data)))
     plan = file.plan(FileOptions(time=("time",)))
@@ -98,11 +98,11 @@ def replayed(data: bytes) -> object:
 def status(data: bytes) -> object:
     """Display arbitrary status files. The output must contain no control sequences."""
     try:
-        found = json.loads(data)
+        content = json.loads(data)
     except (ValueError, RecursionError):
         return "no JSON"
-    files: dict[str, Any] = {name: one for name, one in found.items() if isinstance(one, dict)} if isinstance(
-        found, dict) else {}  # fmt: skip
+    entries = content.items() if isinstance(content, dict) else ()
+    files: dict[str, Any] = {name: fields for name, fields in entries if isinstance(fields, dict)}
     alive = dict.fromkeys(files, True)
     document = build_status_report(StackObservation("data", 1e9, files, alive, dict.fromkeys(files), {}), None)
     assert_safe_for_terminal(StatusRenderer(document, width=100).render())
@@ -111,14 +111,14 @@ def status(data: bytes) -> object:
 
 def text(data: bytes) -> object:
     """Escape arbitrary text. The result must be one safe line, and printable text must be unchanged."""
-    given = data.decode("utf-8", "surrogateescape")
-    line = escape_text(given)
+    original = data.decode("utf-8", "surrogateescape")
+    line = escape_text(original)
     assert_safe_for_terminal(line)
     assert "\n" not in line
-    assert not given.isprintable() or line == given
+    assert not original.isprintable() or line == original
     assert escape_text(line) == line
-    assert_safe_for_terminal(quote_value(given))
-    return line == given
+    assert_safe_for_terminal(quote_value(original))
+    return line == original
 
 
 _TOML = (
@@ -153,7 +153,7 @@ TARGETS = (
     Target("settings-variable", variable, (StopError,), _VARIABLE),
     Target("mappings", mappings, (StopError, RejectError), _TOML),
     Target("mqtt-urls", url, (StopError, RejectError), _URL),
-    Target("replayed-file", replayed, (StopError,), _ROWS),
+    Target("replayed-file", replayed_file, (StopError,), _ROWS),
     Target("status-files", status, (), _STATUS),
     Target(
         "terminal-text", text, (), (b"\x1b[2J", b"\xc2\x9b", b"\xe2\x80\xae", b"\n", b"\r", b"\x07", b"\\x1b", b"\xff")

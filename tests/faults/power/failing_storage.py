@@ -9,10 +9,10 @@ from typing import BinaryIO, TypeVar
 from edgewater.errors import RetryError
 from lake.stores.storage import DirectoryStorage
 
-__all__ = ["VERBS", "FailingStorage"]
+__all__ = ["OPERATIONS", "FailingStorage"]
 
 T = TypeVar("T")
-VERBS = ("create", "read", "list", "delete", "sync", "open_output", "sync_files", "size")
+OPERATIONS = ("create", "read", "list", "delete", "sync", "open_output", "sync_files", "size")
 
 
 class FailingStorage(DirectoryStorage):
@@ -20,45 +20,45 @@ class FailingStorage(DirectoryStorage):
 
     def __init__(self, root: str | Path, nth: int, *, answer_lost: bool) -> None:
         super().__init__(root)
-        self._left = nth
+        self._calls_until_failure = nth
         self._answer_lost = answer_lost
         self.failed = ""
 
-    def _verb(self, name: str, path: str, do: Callable[[], T]) -> T:
-        self._left -= 1
-        if self._left:
-            return do()
+    def _perform(self, name: str, path: str, operation: Callable[[], T]) -> T:
+        self._calls_until_failure -= 1
+        if self._calls_until_failure:
+            return operation()
         self.failed = f"{name} {path}"
         if self._answer_lost:
-            do()
+            operation()
         raise RetryError(f"{name} {path}: no answer")
 
     def create(self, path: str, content: bytes, point: str) -> bool:
-        return self._verb("create", path, lambda: super(FailingStorage, self).create(path, content, point))
+        return self._perform("create", path, lambda: super(FailingStorage, self).create(path, content, point))
 
     def read(self, path: str) -> bytes | None:
-        return self._verb("read", path, lambda: super(FailingStorage, self).read(path))
+        return self._perform("read", path, lambda: super(FailingStorage, self).read(path))
 
     def list(self, folder: str) -> list[str]:
-        return self._verb("list", folder, lambda: super(FailingStorage, self).list(folder))
+        return self._perform("list", folder, lambda: super(FailingStorage, self).list(folder))
 
     def delete(self, path: str) -> None:
-        self._verb("delete", path, lambda: super(FailingStorage, self).delete(path))
+        self._perform("delete", path, lambda: super(FailingStorage, self).delete(path))
 
     def sync(self, folder: str) -> None:
-        self._verb("sync", folder, lambda: super(FailingStorage, self).sync(folder))
+        self._perform("sync", folder, lambda: super(FailingStorage, self).sync(folder))
 
     def open_output(self, path: str) -> BinaryIO:
-        if self._left == 1 and self._answer_lost:
+        if self._calls_until_failure == 1 and self._answer_lost:
             # A file that nobody will write: its maker takes another name.
-            self._left, self.failed = 0, f"open_output {path}"
+            self._calls_until_failure, self.failed = 0, f"open_output {path}"
             super().open_output(path).close()
             raise RetryError(f"open_output {path}: no answer")
-        return self._verb("open_output", path, lambda: super(FailingStorage, self).open_output(path))
+        return self._perform("open_output", path, lambda: super(FailingStorage, self).open_output(path))
 
     def sync_files(self, paths: Iterable[str]) -> None:
-        wanted = [*paths]
-        self._verb("sync_files", ", ".join(wanted), lambda: super(FailingStorage, self).sync_files(wanted))
+        all_paths = [*paths]
+        self._perform("sync_files", ", ".join(all_paths), lambda: super(FailingStorage, self).sync_files(all_paths))
 
     def size(self, path: str) -> int | None:
-        return self._verb("size", path, lambda: super(FailingStorage, self).size(path))
+        return self._perform("size", path, lambda: super(FailingStorage, self).size(path))

@@ -26,11 +26,11 @@ ROWS = 3
 
 
 @dataclass
-class Promised:
-    """Seqs by how sure they are. `decided`: each is in every one of its tables; `under_way`: may be, in all or none."""
+class LakeGuarantees:
+    """The tables of each seq. A `committed` seq is in all of them, and one that is `in_flight` is in all or none."""
 
-    decided: dict[int, tuple[str, ...]] = field(default_factory=dict)
-    under_way: dict[int, tuple[str, ...]] = field(default_factory=dict)
+    committed: dict[int, tuple[str, ...]] = field(default_factory=dict)
+    in_flight: dict[int, tuple[str, ...]] = field(default_factory=dict)
     published: int = 0
     chain: tuple[tuple[int, bytes], ...] = ((0, b""),)
     """What the chain's head may be: (offset, state)."""
@@ -41,7 +41,7 @@ class LakeWorkload:
 
     def __init__(self, generator: random.Random) -> None:
         self._random = generator
-        self._now = Promised()
+        self._guarantees = LakeGuarantees()
         self._seq = 0
         self._clock = ManualClock(1_790_000_000_000_000)
         self._lake: Lake | None = None
@@ -49,9 +49,9 @@ class LakeWorkload:
     def open(self, root: Path) -> None:
         """A process starts."""
         self._root = root
-        self._lake = self._opened(root)
+        self._lake = self._open_lake(root)
 
-    def _opened(self, root: Path) -> Lake:
+    def _open_lake(self, root: Path) -> Lake:
         # Whoever opens the lake after a crash waits until the old lease has run out.
         self._clock.advance(60)
         return lake.open(root / "deep" / "lake", create=True, clock=self._clock)
@@ -65,10 +65,10 @@ class LakeWorkload:
         """Whether it is open."""
         return self._lake is not None
 
-    def promised(self) -> Promised:
+    def copy_guarantees(self) -> LakeGuarantees:
         """A copy."""
-        now = self._now
-        return Promised(dict(now.decided), dict(now.under_way), now.published, now.chain)
+        current = self._guarantees
+        return LakeGuarantees(dict(current.committed), dict(current.in_flight), current.published, current.chain)
 
     @property
     def lake(self) -> Lake:
@@ -77,7 +77,7 @@ class LakeWorkload:
 
     def step(self) -> None:
         """One thing of some."""
-        self._random.choices([self._commit, self._apply, self._upkeep, self._restart], [6, 3, 1, 1])[0]()
+        self._random.choices([self._commit, self._apply, self._maintain, self._restart], [6, 3, 1, 1])[0]()
 
     def _rows(self, seq: int) -> pa.Table:
         return readings(ROWS, seq=seq)
@@ -96,22 +96,22 @@ class LakeWorkload:
         if self._random.random() < 0.1:
             assert self.lake._commits.abort(prepared) is None
             return
-        self._now.under_way[seq] = names
-        self._now.chain = (*self._now.chain, (head.offset + 1, state))
+        self._guarantees.in_flight[seq] = names
+        self._guarantees.chain = (*self._guarantees.chain, (head.offset + 1, state))
         self.lake._commits.commit(prepared)
-        self._now.decided[seq] = self._now.under_way.pop(seq)
-        self._now.chain = self._now.chain[-1:]
+        self._guarantees.committed[seq] = self._guarantees.in_flight.pop(seq)
+        self._guarantees.chain = self._guarantees.chain[-1:]
         if self._random.random() < 0.5:
             self._apply()
 
     def _apply(self) -> None:
-        self._now.published = max(self._now.published, self.lake._commits.publish())
+        self._guarantees.published = max(self._guarantees.published, self.lake._commits.publish())
 
-    def _upkeep(self) -> None:
-        upkeep = Maintenance(self.lake._commits)
+    def _maintain(self) -> None:
+        maintenance = Maintenance(self.lake._commits)
         self._clock.advance(7200)
         for _ in range(4):
-            upkeep.step()
+            maintenance.step()
 
     def _restart(self) -> None:
         if self._random.random() < 0.5:
@@ -119,52 +119,60 @@ class LakeWorkload:
         self.open(self._root)
 
     @staticmethod
-    def _seqs(here: Lake) -> dict[str, dict[int, int]]:
+    def _count_rows(data_lake: Lake) -> dict[str, dict[int, int]]:
         """By table, how many rows of each seq."""
-        snapshot = here.snapshot()
-        found: dict[str, dict[int, int]] = {}
+        snapshot = data_lake.snapshot()
+        row_counts: dict[str, dict[int, int]] = {}
         for name in TABLES:
-            counts = found[name] = {}
+            counts = row_counts[name] = {}
             if name in snapshot.tables:
                 for path in snapshot.files(name):
                     for seq in parquet.ParquetFile(path).read(["seq"]).column(0).to_pylist():
                         counts[seq] = counts.get(seq, 0) + 1
-        return found
+        return row_counts
 
-    def check(self, root: Path, promised: Promised) -> None:
+    def check(self, root: Path, guarantees: LakeGuarantees) -> None:
         """Decided rows are there once, in all their tables; others in all or none; the chain goes on where it was."""
-        here = self._opened(root)
-        published = here.snapshot().transaction
-        assert published >= promised.published, f"published {published}, told {promised.published}"
-        self._seqs(here)  # what is published can be read, whole
-        head = here._commits.read_position("job", 0)
-        assert (head.offset, head.state) in promised.chain, f"the chain is at {head.offset}, not in {promised.chain}"
-        here._commits.publish()
-        found = self._seqs(here)
+        data_lake = self._open_lake(root)
+        published = data_lake.snapshot().transaction
+        assert published >= guarantees.published, f"published {published}, told {guarantees.published}"
+        self._count_rows(data_lake)  # what is published can be read, whole
+        head = data_lake._commits.read_position("job", 0)
+        assert (head.offset, head.state) in guarantees.chain, (
+            f"the chain is at {head.offset}, not in {guarantees.chain}"
+        )
+        data_lake._commits.publish()
+        row_counts = self._count_rows(data_lake)
         for name in TABLES:
-            for seq, names in promised.decided.items():
-                wanted = ROWS if name in names else 0
-                assert found[name].get(seq, 0) == wanted, f"{found[name].get(seq, 0)} rows of {seq} in {name}"
-            others = set(found[name]) - set(promised.decided)
-            assert others <= set(promised.under_way), f"{name} has {others}, which nobody decided"
-        for seq, names in promised.under_way.items():
-            counts = {found[name].get(seq, 0) for name in names}
+            for seq, names in guarantees.committed.items():
+                expected_rows = ROWS if name in names else 0
+                assert row_counts[name].get(seq, 0) == expected_rows, (
+                    f"{row_counts[name].get(seq, 0)} rows of {seq} in {name}"
+                )
+            others = set(row_counts[name]) - set(guarantees.committed)
+            assert others <= set(guarantees.in_flight), f"{name} has {others}, which nobody decided"
+        for seq, names in guarantees.in_flight.items():
+            counts = {row_counts[name].get(seq, 0) for name in names}
             assert counts in ({0}, {ROWS}), f"{counts} rows of {seq}, in some tables only"
-        here.commit({"readings": self._rows(1_000_000)})
-        assert self._seqs(here)["readings"][1_000_000] == ROWS
+        data_lake.commit({"readings": self._rows(1_000_000)})
+        assert self._count_rows(data_lake)["readings"][1_000_000] == ROWS
         # What is left of those that were not decided, the doctor deletes; nothing else may be wrong.
-        wrong = [found.evidence for found in here._commits.examine(patience_s=0.0).findings if found.act is None]
-        assert not wrong, wrong
+        problems = [
+            row_counts.evidence
+            for row_counts in data_lake._commits.examine(patience_s=0.0).findings
+            if row_counts.act is None
+        ]
+        assert not problems, problems
 
-    def settle(self, root: Path, promised: Any) -> None:
+    def adopt_state(self, root: Path, guarantees: Any) -> None:
         """What is found now is decided."""
-        here = self._opened(root)
-        here._commits.publish()
-        self._now = promised
-        found = self._seqs(here)
-        for seq, names in list(self._now.under_way.items()):
-            if all(found[name].get(seq) for name in names):
-                self._now.decided[seq] = names
-        self._now.under_way.clear()
-        head = here._commits.read_position("job", 0)
-        self._now.chain = ((head.offset, head.state),)
+        data_lake = self._open_lake(root)
+        data_lake._commits.publish()
+        self._guarantees = guarantees
+        row_counts = self._count_rows(data_lake)
+        for seq, names in list(self._guarantees.in_flight.items()):
+            if all(row_counts[name].get(seq) for name in names):
+                self._guarantees.committed[seq] = names
+        self._guarantees.in_flight.clear()
+        head = data_lake._commits.read_position("job", 0)
+        self._guarantees.chain = ((head.offset, head.state),)

@@ -38,7 +38,7 @@ class PartitionModel:
     end: int = 0
     acknowledged: int = 0
     start: int = 0
-    start_under_way: int = 0
+    requested_start: int = 0
     refused: list[int] = field(default_factory=list)
 
 
@@ -80,8 +80,8 @@ class LogWorkload:
 
     @staticmethod
     def _stop(running: tuple[LogStore, GroupCommitter, asyncio.AbstractEventLoop, LogMaintenance]) -> None:
-        store, durability, loop, upkeep = running
-        upkeep.close()
+        store, durability, loop, maintenance = running
+        maintenance.close()
         durability.stop()
         durability._thread.join()
         store.close()
@@ -91,9 +91,9 @@ class LogWorkload:
         """A process starts."""
         self._root = root
         self._running = self._start(root)
-        self._unmark()
+        self._disable_automatic_syncs()
 
-    def _unmark(self) -> None:
+    def _disable_automatic_syncs(self) -> None:
         for topic in self.store.topics.values():
             for partition in topic.partitions:
                 partition.mark_dirty = lambda _: None
@@ -116,16 +116,24 @@ class LogWorkload:
         """Whether it is open."""
         return self._running is not None
 
-    def promised(self) -> dict[str, TopicModel]:
+    def copy_guarantees(self) -> dict[str, TopicModel]:
         """A copy."""
         return copy.deepcopy(self._topics)
 
     def step(self) -> None:
         """One thing of many."""
         steps = {
-            self._append: 12, self._sync: 6, self._create: 2, self._more: 1, self._drop: 1, self._delete: 2,
-            self._roll: 2, self._look: 2, self._seal: 1, self._restart: 2,
-        }  # fmt: skip
+            self._append: 12,
+            self._sync: 6,
+            self._create_topic: 2,
+            self._add_partition: 1,
+            self._delete_topic: 1,
+            self._delete_records: 2,
+            self._roll: 2,
+            self._maintain: 2,
+            self._checkpoint: 1,
+            self._restart: 2,
+        }
         chosen = self._random.choices(list(steps), list(steps.values()))[0]
         try:
             chosen()
@@ -133,14 +141,14 @@ class LogWorkload:
             # What a client hears, and the status file says.
             raise OSError("; ".join(self.store.failures) if self.is_open else str(error)) from error
 
-    def _topic(self) -> tuple[str, TopicModel] | None:
-        there = sorted(self._topics.keys() & self.store.topics.keys())
-        return (name := self._random.choice(there), self._topics[name]) if there else None
+    def _choose_topic(self) -> tuple[str, TopicModel] | None:
+        names = sorted(self._topics.keys() & self.store.topics.keys())
+        return (name := self._random.choice(names), self._topics[name]) if names else None
 
-    def _partition(self) -> tuple[PartitionModel, LogPartition, str, int] | None:
-        if (found := self._topic()) is None:
+    def _choose_partition(self) -> tuple[PartitionModel, LogPartition, str, int] | None:
+        if (chosen_topic := self._choose_topic()) is None:
             return None
-        name, model = found
+        name, model = chosen_topic
         # Of a topic whose creation failed, the next start makes the rest.
         count = min(len(model.partitions), len(self.store.topics[name].partitions))
         if not count:
@@ -149,9 +157,9 @@ class LogWorkload:
         return model.partitions[number], self.store.topics[name].partitions[number], name, number
 
     def _append(self) -> None:
-        if (found := self._partition()) is None:
+        if (chosen_partition := self._choose_partition()) is None:
             return
-        model, partition, name, number = found
+        model, partition, name, number = chosen_partition
         self._clock.ms += 1
         values: list[bytes | None] = []
         keys: list[bytes | None] = []
@@ -160,8 +168,8 @@ class LogWorkload:
             values.append(b"%d|" % self._number + b"x" * self._random.choice((10, 600, 1500)))
             keys.append(b"k%d" % self._random.randrange(4))
         batch = make_batch(values, keys=keys, timestamps=[self._clock.ms] * len(values))
-        kept = [b"x" * (len(value or b"") - (value or b"").index(b"|") - 1) for value in values]
-        for at, (key, value) in enumerate(zip(keys, kept, strict=True)):
+        paddings = [b"x" * (len(value or b"") - (value or b"").index(b"|") - 1) for value in values]
+        for at, (key, value) in enumerate(zip(keys, paddings, strict=True)):
             model.written[partition.next_offset + at] = (key, value)
         model.end = partition.next_offset + len(values)
         try:
@@ -177,7 +185,12 @@ class LogWorkload:
 
     def _sync(self) -> None:
         """A round over all partitions; some are appended to while it is under way."""
-        jobs = [job for topic in self.store.topics.values() for one in topic.partitions if (job := one.begin_sync())]
+        jobs = [
+            job
+            for topic in self.store.topics.values()
+            for partition in topic.partitions
+            if (job := partition.begin_sync())
+        ]
         if self._random.random() < 0.3:
             self._append()
         for job in jobs:
@@ -188,7 +201,7 @@ class LogWorkload:
             model = self._topics[job.partition.topic].partitions[job.partition.number]
             model.acknowledged = max(model.acknowledged, job.next_offset)
 
-    def _create(self) -> None:
+    def _create_topic(self) -> None:
         name = self._random.choice("abcd")
         if name in self._topics or len(self._topics) == 3:
             return
@@ -196,48 +209,48 @@ class LogWorkload:
         self._topics[name] = TopicModel(compacted, [PartitionModel() for _ in range(count)], count)
         self.store.create_topic(name, count, COMPACTED if compacted else PLAIN)
         self._topics[name].state = "whole"
-        self._unmark()
+        self._disable_automatic_syncs()
 
-    def _more(self) -> None:
-        if (found := self._topic()) is None or len(found[1].partitions) >= PARTITIONS_MAX:
+    def _add_partition(self) -> None:
+        if (chosen_topic := self._choose_topic()) is None or len(chosen_topic[1].partitions) >= PARTITIONS_MAX:
             return
-        name, model = found
+        name, model = chosen_topic
         self.store.create_partitions(name, len(model.partitions) + 1)
         model.partitions.append(PartitionModel())
         model.promised_partitions += 1
-        self._unmark()
+        self._disable_automatic_syncs()
 
-    def _drop(self) -> None:
-        if (found := self._topic()) is None:
+    def _delete_topic(self) -> None:
+        if (chosen_topic := self._choose_topic()) is None:
             return
-        name, model = found
+        name, model = chosen_topic
         model.state = "ending"
         self.store.delete_topic(name)
         del self._topics[name]
 
-    def _delete(self) -> None:
-        if (found := self._partition()) is None or self._topics[found[2]].compacted:
+    def _delete_records(self) -> None:
+        if (chosen_partition := self._choose_partition()) is None or self._topics[chosen_partition[2]].compacted:
             return
-        model, partition, name, number = found
+        model, partition, name, number = chosen_partition
         if partition.synced_offset > partition.log_start_offset:
-            model.start_under_way = self._random.randint(partition.log_start_offset, partition.synced_offset)
-            self.store.delete_records(name, number, model.start_under_way)
-            model.start = max(model.start, model.start_under_way)
+            model.requested_start = self._random.randint(partition.log_start_offset, partition.synced_offset)
+            self.store.delete_records(name, number, model.requested_start)
+            model.start = max(model.start, model.requested_start)
 
     def _roll(self) -> None:
-        if (found := self._partition()) is not None:
-            found[1].roll()
+        if (chosen_partition := self._choose_partition()) is not None:
+            chosen_partition[1].roll()
 
-    def _look(self) -> None:
+    def _maintain(self) -> None:
         assert self._running is not None
         self._clock.ms += 10
         self._running[2].run_until_complete(self._running[3].run_once())
         if self._running[3].alerts:
             raise OSError("; ".join(self._running[3].alerts))
 
-    def _seal(self) -> None:
-        if (found := self._partition()) is not None:
-            found[1].checkpoint()
+    def _checkpoint(self) -> None:
+        if (chosen_partition := self._choose_partition()) is not None:
+            chosen_partition[1].checkpoint()
 
     def _restart(self) -> None:
         """kill -9 (the page cache stays), or with a last round and seals."""
@@ -255,24 +268,24 @@ class LogWorkload:
         self.open(self._root)
         # What was found at the start is served to readers from now on.
         for name, topic in self.store.topics.items():
-            for each, partition in zip(self._topics[name].partitions, topic.partitions, strict=False):
-                self._found(each, partition)
+            for partition_model, partition in zip(self._topics[name].partitions, topic.partitions, strict=False):
+                self._adopt_partition(partition_model, partition)
 
     @staticmethod
-    def _found(model: PartitionModel, partition: LogPartition) -> None:
+    def _adopt_partition(model: PartitionModel, partition: LogPartition) -> None:
         model.acknowledged = partition.synced_offset
         model.end = partition.next_offset
         model.written = {offset: record for offset, record in model.written.items() if offset < model.end}
 
     # -- what must hold ----------------------------------------------------------------------------------------------
 
-    def check(self, root: Path, promised: dict[str, TopicModel]) -> None:
+    def check(self, root: Path, guarantees: dict[str, TopicModel]) -> None:
         """Everything acknowledged is there, and nothing that was not written."""
         running = self._start(root)
         try:
             store = running[0]
-            for name in store.topics.keys() | promised.keys():
-                model = promised.get(name)
+            for name in store.topics.keys() | guarantees.keys():
+                model = guarantees.get(name)
                 assert model is not None, f"topic {name} was deleted"
                 if name not in store.topics:
                     assert model.state != "whole", f"topic {name} is gone"
@@ -280,9 +293,9 @@ class LogWorkload:
                 partitions = store.topics[name].partitions
                 assert len(partitions) >= model.promised_partitions, f"topic {name} has lost partitions"
                 for number, partition in enumerate(partitions):
-                    known = model.partitions[number] if number < len(model.partitions) else PartitionModel()
+                    partition_model = model.partitions[number] if number < len(model.partitions) else PartitionModel()
                     try:
-                        self._check_partition(partition, known, compacted=model.compacted)
+                        self._check_partition(partition, partition_model, compacted=model.compacted)
                     except AssertionError as error:
                         raise AssertionError(f"{name}-{number}: {error}") from None
         finally:
@@ -294,20 +307,20 @@ class LogWorkload:
         assert model.acknowledged <= end <= model.end, f"end {end}, acknowledged {model.acknowledged}, of {model.end}"
         assert model.start <= start, f"start {start}, told {model.start}"
         # A first segment whose name never was synced may be gone beside a later one: it held nothing acknowledged.
-        if start > max(model.start, model.start_under_way):
+        if start > max(model.start, model.requested_start):
             assert model.acknowledged <= model.start, f"start {start}, told {model.start}"
-        found = read_all(partition, start)
-        for offset, record in found.items():
+        records = read_all(partition, start)
+        for offset, record in records.items():
             assert record == model.written.get(offset), f"offset {offset} is {record}"
         last = {model.written[offset][0]: offset for offset in sorted(model.written) if offset < end}
         for offset in range(start, end):
-            if offset not in found:
+            if offset not in records:
                 assert compacted, f"offset {offset} is missing"
                 assert last[model.written[offset][0]] > offset, f"offset {offset}, the last of its key, is missing"
 
-    def settle(self, root: Path, promised: Any) -> None:
+    def adopt_state(self, root: Path, guarantees: Any) -> None:
         """What is found now is acknowledged."""
-        self._topics = promised
+        self._topics = guarantees
         running = self._start(root)
         try:
             for name in list(self._topics):
@@ -319,8 +332,8 @@ class LogWorkload:
                 partitions = running[0].topics[name].partitions
                 model.partitions += [PartitionModel() for _ in partitions[len(model.partitions) :]]
                 model.promised_partitions = len(partitions)
-                for each, partition in zip(model.partitions, partitions, strict=True):
-                    each.start = partition.log_start_offset
-                    self._found(each, partition)
+                for partition_model, partition in zip(model.partitions, partitions, strict=True):
+                    partition_model.start = partition.log_start_offset
+                    self._adopt_partition(partition_model, partition)
         finally:
             self._stop(running)

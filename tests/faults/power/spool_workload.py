@@ -26,13 +26,13 @@ CHECKPOINT_PAGES = 12
 
 
 @dataclass
-class Promised:
-    """`accepted`: value by (epoch, seq); `told`: acknowledgements; `under_way`: values of a group that is being
+class SpoolGuarantees:
+    """`accepted`: value by (epoch, seq); `acknowledged`: acknowledgements; `in_flight`: values of a group that is being
     appended."""
 
     accepted: dict[Seq, float] = field(default_factory=dict)
-    told: dict[int, int] = field(default_factory=dict)
-    under_way: tuple[float, ...] = ()
+    acknowledged: dict[int, int] = field(default_factory=dict)
+    in_flight: tuple[float, ...] = ()
     position: tuple[int, ...] = (0,)
     """Values that the property may have."""
 
@@ -42,12 +42,12 @@ class SpoolWorkload:
 
     def __init__(self, generator: random.Random) -> None:
         self._random = generator
-        self._now = Promised()
+        self._guarantees = SpoolGuarantees()
         self._clock = ManualClock()
         self._number = 0.0
         self._spool: Spool | None = None
 
-    def _opened(self, root: Path) -> Spool:
+    def _open_spool(self, root: Path) -> Spool:
         # Few random numbers, so that an epoch would be given twice if the spool forgot what it gave.
         spool = Spool(
             root / "agent" / "spool", DEVICE, SpoolSettings(compress=False), self._clock,
@@ -59,7 +59,7 @@ class SpoolWorkload:
     def open(self, root: Path) -> None:
         """A process starts."""
         self._root = root
-        self._spool = self._opened(root)
+        self._spool = self._open_spool(root)
 
     def abandon(self) -> None:
         """The process is gone."""
@@ -72,10 +72,10 @@ class SpoolWorkload:
         """Whether it is open."""
         return self._spool is not None
 
-    def promised(self) -> Promised:
+    def copy_guarantees(self) -> SpoolGuarantees:
         """A copy."""
-        now = self._now
-        return Promised(dict(now.accepted), dict(now.told), now.under_way, now.position)
+        current = self._guarantees
+        return SpoolGuarantees(dict(current.accepted), dict(current.acknowledged), current.in_flight, current.position)
 
     def step(self) -> None:
         """Append, trim, forget, write a property, or start again."""
@@ -96,21 +96,23 @@ class SpoolWorkload:
                 batch(self._number, priority=self._random.randrange(2), pad=self._random.choice((0, 300, 5000, 9000)))
             )
         values = tuple(range(int(self._number) - len(group) + 1, int(self._number) + 1))
-        self._now.under_way = tuple(map(float, values))
-        known = {epoch for epoch, _ in self._now.accepted}
+        self._guarantees.in_flight = tuple(map(float, values))
+        used_epochs = {epoch for epoch, _ in self._guarantees.accepted}
         own = {epoch.epoch for epoch in self.spool.list_sessions()}
-        for place, value in zip(self.spool.append(group), self._now.under_way, strict=True):
+        for place, value in zip(self.spool.append(group), self._guarantees.in_flight, strict=True):
             assert isinstance(place, SpoolPosition), place
-            assert place.epoch in own or place.epoch not in known, f"epoch {place.epoch} was given twice"
-            assert (place.epoch, place.seq) not in self._now.accepted, "a seq was given twice"
-            self._now.accepted[place.epoch, place.seq] = value
-        self._now.under_way = ()
+            assert place.epoch in own or place.epoch not in used_epochs, f"epoch {place.epoch} was given twice"
+            assert (place.epoch, place.seq) not in self._guarantees.accepted, "a seq was given twice"
+            self._guarantees.accepted[place.epoch, place.seq] = value
+        self._guarantees.in_flight = ()
 
     def _trim(self) -> None:
         if epochs := self.spool.list_sessions():
             epoch = self._random.choice(epochs)
             acknowledged = self._random.randint(0, epoch.last_seq)
-            self._now.told[epoch.epoch] = max(acknowledged, self._now.told.get(epoch.epoch, 0))
+            self._guarantees.acknowledged[epoch.epoch] = max(
+                acknowledged, self._guarantees.acknowledged.get(epoch.epoch, 0)
+            )
             while self.spool.trim(epoch.epoch, acknowledged):
                 pass
 
@@ -120,45 +122,47 @@ class SpoolWorkload:
                 self.spool.delete_session(epoch.epoch)
 
     def _property(self) -> None:
-        value = self._now.position[-1] + 1
-        self._now.position = (*self._now.position, value)
+        value = self._guarantees.position[-1] + 1
+        self._guarantees.position = (*self._guarantees.position, value)
         self.spool.write_properties({"replay:at": str(value)})
-        self._now.position = (value,)
+        self._guarantees.position = (value,)
 
     def _restart(self) -> None:
         self.spool.close()
         self._spool = None
-        self._spool = self._opened(self._root)
+        self._spool = self._open_spool(self._root)
 
-    def check(self, root: Path, promised: Promised) -> None:
+    def check(self, root: Path, guarantees: SpoolGuarantees) -> None:
         """All that was accepted and not told to be in the log is here, as it was; of a group all or nothing."""
-        spool = self._opened(root)
+        spool = self._open_spool(root)
         try:
-            found: dict[Seq, float] = {}
+            stored_values: dict[Seq, float] = {}
             for epoch in spool.list_sessions():
-                assert epoch.acknowledged <= promised.told.get(epoch.epoch, 0), f"a watermark of {epoch} nobody told"
-                for held in spool.read(epoch.epoch, 1, 1 << 30, 100_000):
-                    header, _ = wire.decode_header(held.message)
-                    assert header.kind is Kind.BATCH, f"a skip record ({header.reason.name}) of {held.seq_first}"
-                    found[epoch.epoch, held.seq_first] = value_of(held.message)
+                assert epoch.acknowledged <= guarantees.acknowledged.get(epoch.epoch, 0), (
+                    f"a watermark of {epoch} nobody told"
+                )
+                for entry in spool.read(epoch.epoch, 1, 1 << 30, 100_000):
+                    header, _ = wire.decode_header(entry.message)
+                    assert header.kind is Kind.BATCH, f"a skip record ({header.reason.name}) of {entry.seq_first}"
+                    stored_values[epoch.epoch, entry.seq_first] = value_of(entry.message)
             position = spool.properties("replay:").get("replay:at", "0")
         finally:
             spool.close()
-        for place, value in promised.accepted.items():
-            if place[1] > promised.told.get(place[0], 0):
-                assert found.get(place) == value, f"accepted {place} is {found.get(place)}, not {value}"
-        rest = sorted(value for place, value in found.items() if place not in promised.accepted)
-        assert rest in ([], sorted(promised.under_way)), f"{rest} of the group {promised.under_way}"
-        assert int(position) in promised.position, f"property {position}, not of {promised.position}"
+        for place, value in guarantees.accepted.items():
+            if place[1] > guarantees.acknowledged.get(place[0], 0):
+                assert stored_values.get(place) == value, f"accepted {place} is {stored_values.get(place)}, not {value}"
+        rest = sorted(value for place, value in stored_values.items() if place not in guarantees.accepted)
+        assert rest in ([], sorted(guarantees.in_flight)), f"{rest} of the group {guarantees.in_flight}"
+        assert int(position) in guarantees.position, f"property {position}, not of {guarantees.position}"
 
-    def settle(self, root: Path, promised: Any) -> None:
+    def adopt_state(self, root: Path, guarantees: Any) -> None:
         """What is found now is accepted."""
-        spool = self._opened(root)
-        self._now = promised
+        spool = self._open_spool(root)
+        self._guarantees = guarantees
         for epoch in spool.list_sessions():
-            for held in spool.read(epoch.epoch, 1, 1 << 30, 100_000):
-                self._now.accepted[epoch.epoch, held.seq_first] = value_of(held.message)
-        self._now.position = (int(spool.properties("replay:").get("replay:at", "0")),)
-        self._now.under_way = ()
+            for entry in spool.read(epoch.epoch, 1, 1 << 30, 100_000):
+                self._guarantees.accepted[epoch.epoch, entry.seq_first] = value_of(entry.message)
+        self._guarantees.position = (int(spool.properties("replay:").get("replay:at", "0")),)
+        self._guarantees.in_flight = ()
         with suppress(KeyError):
             spool.close()

@@ -16,7 +16,7 @@ import pytest
 
 from tests.support.fakes.deployed_device import ReleaseServer
 from tests.support.fakes.upgraded_device import INSTALLED, UpgradedDevice, add_bundle, pretend_to_be_installed
-from tests.support.faults.failing_files import Call, watched
+from tests.support.faults.failing_files import Call, watch_files
 from tests.support.faults.power_disk import PowerDisk
 
 STEPS = ("one", "crashes", "two", "is mute", "one", INSTALLED)
@@ -54,7 +54,7 @@ def cut_power(disks: Path, seed: int, every: int, ignore: Callable[[Call], bool]
 
     with pytest.MonkeyPatch.context() as patch:
         pretend_to_be_installed(patch, disks)
-        with PowerDisk(root, ignore) as disk, watched(root, disk.hook):
+        with PowerDisk(root, ignore) as disk, watch_files(root, disk.hook):
             patch.setattr(os, "sync", disk.sync_all)
             disk.before = cut
             device = UpgradedDevice(disks / "device", files, root)

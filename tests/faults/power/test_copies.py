@@ -32,7 +32,7 @@ def _rows(agent: Product, name: str = "rows_accepted") -> int:
     return int((agent.status() or {}).get(name, 0))
 
 
-def _told(agent: Product, words: str) -> None:
+def _wait_for_agent_error(agent: Product, words: str) -> None:
     def problem() -> str:
         return str((agent.status() or {}).get("last_error", ""))
 
@@ -42,28 +42,28 @@ def _told(agent: Product, words: str) -> None:
         raise AssertionError(f"{error}; it says {problem()!r}") from None
 
 
-def _reported(chain: Chain, words: str) -> None:
+def _wait_for_bridge_report(chain: Chain, words: str) -> None:
     def devices() -> str:
         return str(read_status(chain.run_dir, "bridge-devices"))
 
     until(lambda: words in devices(), what=f"{words!r} in the bridge's status")
 
 
-def _landed_once(chain: Chain, *spools: Path) -> int:
+def _expect_exactly(chain: Chain, *spools: Path) -> int:
     """Wait until the lake has every row of these ledgers; each is there once, and no other."""
-    wanted = {row[:4] for spool in spools for row in ledger_rows(spool / "spool.sqlite")}
+    expected = {row[:4] for spool in spools for row in ledger_rows(spool / "spool.sqlite")}
 
-    def found() -> list[tuple[object, ...]]:
+    def read_row_keys() -> list[tuple[object, ...]]:
         snapshot = lake.open(chain.lake).snapshot()
         if "readings" not in snapshot.tables:
             return []
         table = snapshot.scan("readings", columns=["device", "epoch", "seq", "row"])
         return [tuple(row.values()) for row in table.to_pylist()]
 
-    until(lambda: len(found()) >= len(wanted), what=f"{len(wanted)} rows in the lake", poll_s=0.5)
-    rows = found()
+    until(lambda: len(read_row_keys()) >= len(expected), what=f"{len(expected)} rows in the lake", poll_s=0.5)
+    rows = read_row_keys()
     assert len(rows) == len(set(rows)), "rows landed twice"
-    assert set(rows) == wanted
+    assert set(rows) == expected
     return len(rows)
 
 
@@ -76,8 +76,8 @@ def test_cloned_device_is_reported_and_loses_or_duplicates_nothing(tmp_path: Pat
         clone_dir = tmp_path / "clone"
         shutil.copytree(_spool(chain), clone_dir)
         original.signal(signal.SIGCONT)
-        place = {str(_spool(chain)): str(clone_dir), str(chain.run_dir): str(tmp_path / "clone-run")}
-        command = [place.get(part, part) for part in original.command]
+        clone_paths = {str(_spool(chain)): str(clone_dir), str(chain.run_dir): str(tmp_path / "clone-run")}
+        command = [clone_paths.get(part, part) for part in original.command]
         clone = Product(
             tmp_path / "clone-run",
             original.name,
@@ -86,12 +86,14 @@ def test_cloned_device_is_reported_and_loses_or_duplicates_nothing(tmp_path: Pat
             end_timeout_s=2 * DEADLINE_S,
         )
         with clone:
-            _told(original, "another agent is connected under this device's name")
-            _told(clone, "another agent is connected under this device's name")
-            _reported(chain, "another agent is connected under this device's name")
+            _wait_for_agent_error(original, "another agent is connected under this device's name")
+            _wait_for_agent_error(clone, "another agent is connected under this device's name")
+            _wait_for_bridge_report(chain, "another agent is connected under this device's name")
             assert clone.terminate() == 0
         assert original.terminate() == 0
-        print(f"figure: clone: {_landed_once(chain, _spool(chain), clone_dir)} rows of two disks, each once; both told")
+        print(
+            f"figure: clone: {_expect_exactly(chain, _spool(chain), clone_dir)} rows of two disks, each once; both told"
+        )
 
 
 @pytest.mark.extended
@@ -116,25 +118,25 @@ def test_spool_restored_from_an_old_image_is_reported_and_loses_or_duplicates_no
         _spool(chain).rename(lost)
         image.rename(_spool(chain))
         agent.start()
-        _told(agent, "it is an old copy")
-        _reported(chain, "it is an old copy")
+        _wait_for_agent_error(agent, "it is an old copy")
+        _wait_for_bridge_report(chain, "it is an old copy")
         assert agent.terminate() == 0
         # What only the lost disk had, and had not been sent when it went, went with it.
-        durable = _landed_at_least(chain, _spool(chain))
+        durable = _expect_at_least(chain, _spool(chain))
         print(
             f"figure: restored: {durable} rows of the image and after it, each once; the agent and the bridge said so"
         )
 
 
-def _landed_at_least(chain: Chain, spool: Path) -> int:
-    """As `_landed_once`, where other rows may be there too, once each."""
-    wanted = {row[:4] for row in ledger_rows(spool / "spool.sqlite")}
+def _expect_at_least(chain: Chain, spool: Path) -> int:
+    """As `_expect_exactly`, where other rows may be there too, once each."""
+    expected = {row[:4] for row in ledger_rows(spool / "spool.sqlite")}
 
-    def found() -> list[tuple[object, ...]]:
+    def read_row_keys() -> list[tuple[object, ...]]:
         table = lake.open(chain.lake).snapshot().scan("readings", columns=["device", "epoch", "seq", "row"])
         return [tuple(row.values()) for row in table.to_pylist()]
 
-    until(lambda: wanted <= set(found()), what=f"{len(wanted)} rows in the lake", poll_s=0.5)
-    rows = found()
+    until(lambda: expected <= set(read_row_keys()), what=f"{len(expected)} rows in the lake", poll_s=0.5)
+    rows = read_row_keys()
     assert len(rows) == len(set(rows)), "rows landed twice"
-    return len(wanted)
+    return len(expected)

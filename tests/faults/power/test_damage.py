@@ -27,7 +27,7 @@ from lake.transaction_log.log import TransactionLog
 from lake.transaction_log.log_state import LakeParameters, LogState
 from lake.transaction_log.records import decode_record
 from tests.support.data.lake_log import AT_US, decision, open_log
-from tests.support.data.spooled import accepted, batch, open_spool, value_of
+from tests.support.data.spooled import append_batches, batch, open_spool, value_of
 from tests.unit.edgewater_server.log_server.log_records import make_batch, make_partition, sync
 
 FLIPS = 1000
@@ -35,7 +35,7 @@ BATCHES = 60
 Messages = dict[tuple[int, int], bytes]
 
 
-def _flipped(data: bytes, generator: random.Random, *, first: int = 0) -> bytes:
+def _flip_bit(data: bytes, generator: random.Random, *, first: int = 0) -> bytes:
     changed = bytearray(data)
     changed[generator.randrange(first, len(data))] ^= 1 << generator.randrange(8)
     return bytes(changed)
@@ -44,92 +44,93 @@ def _flipped(data: bytes, generator: random.Random, *, first: int = 0) -> bytes:
 # -- the spool ---------------------------------------------------------------------------------------------------------
 
 
-def _spool_of(directory: Path) -> tuple[Messages, dict[int, int]]:
+def _build_spool(directory: Path) -> tuple[Messages, dict[int, int]]:
     """Two epochs, one partly trimmed, part of it only in the write-ahead log; what it holds, and its
     acknowledgements."""
-    held: Messages = {}
-    told: dict[int, int] = {}
+    messages: Messages = {}
+    acknowledged: dict[int, int] = {}
     for opening in range(2):
         spool = open_spool(directory / "open", first_random=opening + 1)
         for number in range(BATCHES // 2):
-            place = accepted(spool, batch(float(number), rows=3, pad=number % 7 * 100, priority=number % 2))[0]
-            told.setdefault(place.epoch, 0)
+            place = append_batches(spool, batch(float(number), rows=3, pad=number % 7 * 100, priority=number % 2))[0]
+            acknowledged.setdefault(place.epoch, 0)
         if opening:
             spool._execute("PRAGMA wal_checkpoint(TRUNCATE)")
             shutil.copytree(directory / "open", directory / "spool")
             for epoch in spool.list_sessions():
                 for message in spool.read(epoch.epoch, 1, 1 << 30, 1000):
-                    held[epoch.epoch, message.seq_first] = message.message
+                    messages[epoch.epoch, message.seq_first] = message.message
         else:
-            told[place.epoch] = 4
+            acknowledged[place.epoch] = 4
             spool.trim(place.epoch, 4)
         spool.close()
-    return held, told
+    return messages, acknowledged
 
 
-def _fate(directory: Path, held: Messages, told: dict[int, int]) -> str:
+def _classify_damage(directory: Path, messages: Messages, acknowledged: dict[int, int]) -> str:
     """What a damaged spool does: `harmless`, or how it is found out; an AssertionError when it is silent."""
     try:
         spool = open_spool(directory, first_random=9)
     except EdgewaterError:
         return "refused"
-    left = dict(held)
-    fates = {"harmless"}
+    unaccounted = dict(messages)
+    outcomes = {"harmless"}
     try:
         for epoch in spool.list_sessions():
-            if epoch.acknowledged > told.get(epoch.epoch, 0) and epoch.epoch in told:
+            if epoch.acknowledged > acknowledged.get(epoch.epoch, 0) and epoch.epoch in acknowledged:
                 # Its hello names the first seq that it still has; the bridge then records what is lost, with an alarm.
-                fates.add("told by hello")
+                outcomes.add("told by hello")
             for message in spool.read(epoch.epoch, 1, 1 << 30, 1000):
                 header, _ = wire.decode_header(message.message)
                 # A flipped bit of the epoch's last seq makes a skip record over more seqs than one can count.
-                covered = [at for at in left if at[0] == epoch.epoch and message.seq_first <= at[1] <= message.seq_last]
-                known = [left.pop(place) for place in covered]
+                covered = [
+                    at for at in unaccounted if at[0] == epoch.epoch and message.seq_first <= at[1] <= message.seq_last
+                ]
+                originals = [unaccounted.pop(place) for place in covered]
                 if header.kind is Kind.BATCH:
-                    assert known in ([], [message.message]), f"{epoch.epoch} {message.seq_first} is another message"
+                    assert originals in ([], [message.message]), f"{epoch.epoch} {message.seq_first} is another message"
                 else:
                     assert header.reason is GapReason.DAMAGED
-                    fates.add("skip record")
-            for place in [place for place in left if place[0] == epoch.epoch and place[1] <= epoch.acknowledged]:
-                del left[place]
+                    outcomes.add("skip record")
+            for place in [place for place in unaccounted if place[0] == epoch.epoch and place[1] <= epoch.acknowledged]:
+                del unaccounted[place]
     except EdgewaterError:
         return "refused while read"
     finally:
         spool.close()
-    assert not left, (
-        f"{sorted(left)[:3]} and {len(left)} in all are gone without a word, epochs {sorted({e for e, _ in held})}"
-    )
-    return max(fates, key=["harmless", "skip record", "told by hello"].index)
+    epochs = sorted({epoch for epoch, _ in messages})
+    assert not unaccounted, f"{len(unaccounted)} batches of {epochs} are lost silently: {sorted(unaccounted)[:3]}"
+    return max(outcomes, key=["harmless", "skip record", "told by hello"].index)
 
 
 @pytest.mark.extended
 def test_flipped_bit_in_the_spool_is_detected_or_harmless(disks: Path, seed: int) -> None:
-    held, told = _spool_of(disks)
-    assert len(held) > BATCHES - 10
+    messages, acknowledged = _build_spool(disks)
+    assert len(messages) > BATCHES - 10
     generator = random.Random(seed)
-    fates: Counter[str] = Counter()
+    outcomes: Counter[str] = Counter()
     silent = []
     for number in range(FLIPS):
         target = disks / "flipped"
         shutil.copytree(disks / "spool", target, ignore=shutil.ignore_patterns("*-shm"))
         name = FILE_NAME
-        (target / name).write_bytes(_flipped((target / name).read_bytes(), generator))
+        (target / name).write_bytes(_flip_bit((target / name).read_bytes(), generator))
         try:
-            fates[_fate(target, held, told)] += 1
+            outcomes[_classify_damage(target, messages, acknowledged)] += 1
         except AssertionError as error:
             silent.append(f"flip {number} in {name}: {error}")
         shutil.rmtree(target)
-    print(f"figure: spool: {FLIPS} bits flipped: {dict(fates)}, {len(silent)} silent")
+    print(f"figure: spool: {FLIPS} bits flipped: {dict(outcomes)}, {len(silent)} silent")
     assert not silent, "\n".join(text[:300] for text in silent)
 
 
 def test_spool_with_a_far_too_high_last_seq_sends_one_skip_record(disks: Path) -> None:
-    held, told = _spool_of(disks)
+    messages, acknowledged = _build_spool(disks)
     with contextlib.closing(sqlite3.connect(disks / "spool" / FILE_NAME)) as database, database:
         database.execute(
             "UPDATE messages SET seq_last = seq_last | (1 << 50) WHERE id = (SELECT max(id) FROM messages)"
         )
-    assert _fate(disks / "spool", held, told) == "skip record"
+    assert _classify_damage(disks / "spool", messages, acknowledged) == "skip record"
 
 
 def test_corrupt_write_ahead_log_loses_only_its_tail(disks: Path, seed: int) -> None:
@@ -139,35 +140,38 @@ def test_corrupt_write_ahead_log_loses_only_its_tail(disks: Path, seed: int) -> 
     spool = open_spool(disks / "open")
     values = []
     for number in range(20):
-        accepted(spool, batch(float(number)))
+        append_batches(spool, batch(float(number)))
         values.append(float(number))
     shutil.copytree(disks / "open", disks / "killed", ignore=shutil.ignore_patterns("*-shm"))
     spool.close()
     generator = random.Random(seed)
-    found: Counter[int] = Counter()
+    survivor_counts: Counter[int] = Counter()
     whole = (disks / "killed" / f"{FILE_NAME}-wal").read_bytes()
     for number in range(200):
         target = disks / "torn"
         shutil.copytree(disks / "killed", target)
-        data = whole[: generator.randrange(len(whole))] if number % 2 else _flipped(whole, generator)
+        data = whole[: generator.randrange(len(whole))] if number % 2 else _flip_bit(whole, generator)
         (target / f"{FILE_NAME}-wal").write_bytes(data)
         with contextlib.suppress(EdgewaterError):
-            left = open_spool(target, first_random=9)
-            got = [
-                value_of(one.message)
-                for epoch in left.list_sessions()
-                for one in left.read(epoch.epoch, 1, 1 << 30, 100)
+            reopened = open_spool(target, first_random=9)
+            actual = [
+                value_of(entry.message)
+                for epoch in reopened.list_sessions()
+                for entry in reopened.read(epoch.epoch, 1, 1 << 30, 100)
             ]
-            assert got == values[: len(got)]
-            found[len(got)] += 1
+            assert actual == values[: len(actual)]
+            survivor_counts[len(actual)] += 1
             if number % 2:
-                assert not left.damage
-            elif len(got) < len(values):
-                assert "is damaged" in left.damage, f"flip {number}: {len(values) - len(got)} gone without a word"
-            left.close()
+                assert not reopened.damage
+            elif len(actual) < len(values):
+                assert "is damaged" in reopened.damage, (
+                    f"flip {number}: {len(values) - len(actual)} gone without a word"
+                )
+            reopened.close()
         shutil.rmtree(target)
-    assert len(found) > 5
-    print(f"figure: write-ahead log: 200 torn or flipped: {min(found)} to {max(found)} of 20 batches left, none wrong")
+    assert len(survivor_counts) > 5
+    fewest, most = min(survivor_counts), max(survivor_counts)
+    print(f"figure: write-ahead log: 200 torn or flipped: {fewest} to {most} of 20 batches left, none wrong")
 
 
 @pytest.mark.extended
@@ -182,7 +186,7 @@ def test_spool_torn_at_any_byte_of_its_last_record_keeps_earlier_batches(disks: 
     log = disks / "open" / f"{FILE_NAME}-wal"
     for value in values:
         last = log.stat().st_size
-        accepted(spool, batch(value))
+        append_batches(spool, batch(value))
     main, whole = (disks / "open" / FILE_NAME).read_bytes(), log.read_bytes()
     spool.close()
     assert (len(whole) - last) % (512 + 24) == 0 < len(whole) - last, "whole frames"
@@ -194,15 +198,15 @@ def test_spool_torn_at_any_byte_of_its_last_record_keeps_earlier_batches(disks: 
             target.mkdir()
             (target / FILE_NAME).write_bytes(main)
             (target / f"{FILE_NAME}-wal").write_bytes(data)
-            left = open_spool(target, first_random=9)
-            got = [
-                value_of(one.message)
-                for epoch in left.list_sessions()
-                for one in left.read(epoch.epoch, 1, 1 << 30, 100)
+            reopened = open_spool(target, first_random=9)
+            actual = [
+                value_of(entry.message)
+                for epoch in reopened.list_sessions()
+                for entry in reopened.read(epoch.epoch, 1, 1 << 30, 100)
             ]
-            left.close()
-            assert got == values[:-1], f"{how} at {at} of {len(whole)}"
-            assert ("is damaged" in left.damage) == (how == "flipped"), f"{how} at {at - last}: {left.damage!r}"
+            reopened.close()
+            assert actual == values[:-1], f"{how} at {at} of {len(whole)}"
+            assert ("is damaged" in reopened.damage) == (how == "flipped"), f"{how} at {at - last}: {reopened.damage!r}"
             shutil.rmtree(target)
     print(f"figure: spool: torn and flipped at {len(whole) - last} places of the last record: the others are there")
 
@@ -210,7 +214,7 @@ def test_spool_torn_at_any_byte_of_its_last_record_keeps_earlier_batches(disks: 
 # -- the log -----------------------------------------------------------------------------------------------------------
 
 
-def _segments(directory: Path) -> list[bytes]:
+def _build_partition(directory: Path) -> list[bytes]:
     """A partition of several segments with seals; its batches in order, as they are read."""
     partition = make_partition(directory, segment_bytes=4096)
     for number in range(30):
@@ -219,13 +223,13 @@ def _segments(directory: Path) -> list[bytes]:
         sync(partition)
     partition.checkpoint()
     partition.close()
-    return _read(directory)[0]
+    return _read_partition(directory)[0]
 
 
-def _read(directory: Path) -> tuple[list[bytes], str]:
+def _read_partition(directory: Path) -> tuple[list[bytes], str]:
     """Batches in order of what a reader gets whose checks are those of any Kafka client; how it ended."""
     partition = make_partition(directory, segment_bytes=4096)
-    found: list[bytes] = []
+    batches: list[bytes] = []
     try:
         offset = partition.log_start_offset
         while offset < partition.synced_offset:
@@ -233,47 +237,52 @@ def _read(directory: Path) -> tuple[list[bytes], str]:
             position = 0
             while position < len(data):
                 header = parse_header(data, position)
-                one = data[position : position + header.size]
-                if compute_checksum(one, 0, header.size) != header.crc:
-                    return found, "refused by the reader's checksum"
+                record_batch = data[position : position + header.size]
+                if compute_checksum(record_batch, 0, header.size) != header.crc:
+                    return batches, "refused by the reader's checksum"
                 if header.base_offset != offset:
-                    return found, "refused: an offset is missing"
-                found.append(one)
+                    return batches, "refused: an offset is missing"
+                batches.append(record_batch)
                 offset = header.next_offset
                 position += header.size
             if not data:
-                return found, "refused: nothing is there"
+                return batches, "refused: nothing is there"
     except ProtocolError:
-        return found, "refused by the log"
+        return batches, "refused by the log"
     finally:
         partition.close()
-    return found, "set aside" if partition.set_aside else "cut" if partition.bytes_cut else "whole"
+    return batches, "set aside" if partition.set_aside else "cut" if partition.bytes_cut else "whole"
 
 
 @pytest.mark.extended
 def test_flipped_bit_in_a_segment_is_detected_or_harmless(disks: Path, seed: int) -> None:
-    batches = _segments(disks / "t-0")
+    batches = _build_partition(disks / "t-0")
     assert len(batches) == 30
     generator = random.Random(seed)
-    fates: Counter[str] = Counter()
+    outcomes: Counter[str] = Counter()
     for number in range(FLIPS):
         target = disks / "flipped"
         shutil.copytree(disks / "t-0", target)
         victim = generator.choice([path for path in sorted(target.iterdir()) if path.stat().st_size])
-        victim.write_bytes(_flipped(victim.read_bytes(), generator))
-        found, fate = _read(target)
+        victim.write_bytes(_flip_bit(victim.read_bytes(), generator))
+        batches_read, outcome = _read_partition(target)
         # The leader epoch, before byte 16, is not covered by a batch's checksum, and nobody reads it.
-        got, wanted = [one[16:] for one in found], [one[16:] for one in batches]
-        same = got == wanted
-        assert got == wanted[: len(got)], f"flip {number} in {victim}"
-        assert same or fate != "whole", f"flip {number} in {victim.name}: {len(found)} batches, and nothing is said"
-        fates[fate if not same else "harmless"] += 1
+        actual, expected = (
+            [record_batch[16:] for record_batch in batches_read],
+            [record_batch[16:] for record_batch in batches],
+        )
+        same = actual == expected
+        assert actual == expected[: len(actual)], f"flip {number} in {victim}"
+        assert same or outcome != "whole", (
+            f"flip {number} in {victim.name}: {len(batches_read)} batches, and nothing is said"
+        )
+        outcomes[outcome if not same else "harmless"] += 1
         shutil.rmtree(target)
-    print(f"figure: log: {FLIPS} bits flipped: {dict(fates)}, 0 silent")
+    print(f"figure: log: {FLIPS} bits flipped: {dict(outcomes)}, 0 silent")
 
 
 def test_segment_torn_at_any_byte_of_its_last_batch_keeps_earlier_batches(disks: Path, seed: int) -> None:
-    batches = _segments(disks / "t-0")
+    batches = _build_partition(disks / "t-0")
     last = max(path for path in (disks / "t-0").glob("*.log") if path.stat().st_size)
     for seal in (disks / "t-0").glob("*.seal"):
         seal.unlink()
@@ -285,8 +294,8 @@ def test_segment_torn_at_any_byte_of_its_last_batch_keeps_earlier_batches(disks:
         target = disks / "torn"
         shutil.copytree(disks / "t-0", target)
         (target / last.name).write_bytes(data[:cut] + (generator.randbytes(20) if cut % 2 else b""))
-        found, _ = _read(target)
-        assert found == batches[:-1], f"cut at {cut} of {len(data)}"
+        batches_read, _ = _read_partition(target)
+        assert batches_read == batches[:-1], f"cut at {cut} of {len(data)}"
         partition = make_partition(target, segment_bytes=4096)
         assert partition.append(validate_batch(batches[-1]), batches[-1], None).base_offset == 29
         partition.close()
@@ -297,16 +306,16 @@ def test_segment_torn_at_any_byte_of_its_last_batch_keeps_earlier_batches(disks:
 # -- the transaction log -----------------------------------------------------------------------------------------------
 
 
-def _transactions(directory: Path) -> LogState:
+def _build_transaction_log(directory: Path) -> LogState:
     log = open_log(directory)
     for number in range(6):
         log.add(lambda _, number=number: decision(f"s{number}", adds=(f"f{number}",)), "test")
     storage = DirectoryStorage(directory)
-    storage.create(paths.checkpoint_path(3), encode_checkpoint(_folded(directory, 3)), "test")
+    storage.create(paths.checkpoint_path(3), encode_checkpoint(_replay_records(directory, 3)), "test")
     return log.refresh()
 
 
-def _folded(directory: Path, through: int) -> LogState:
+def _replay_records(directory: Path, through: int) -> LogState:
     log_state = LogState(LakeParameters())
     for number in range(1, through + 1):
         content = (directory / paths.transaction_path(number)).read_bytes()
@@ -315,15 +324,15 @@ def _folded(directory: Path, through: int) -> LogState:
 
 
 def test_corrupt_transaction_log_file_is_rejected_by_name_or_never_read(disks: Path, seed: int) -> None:
-    whole = encode_checkpoint(_transactions(disks / "lake"))
+    whole = encode_checkpoint(_build_transaction_log(disks / "lake"))
     generator = random.Random(seed)
     records = sorted((disks / "lake" / "transactions").rglob("*.json"))
     last = disks / "lake" / paths.transaction_path(6)
     torn = [(last, last.read_bytes()[:cut]) for cut in range(len(last.read_bytes()))]
-    flips = [(path := generator.choice(records), _flipped(path.read_bytes(), generator)) for _ in range(FLIPS)]
-    fates: Counter[str] = Counter()
+    flips = [(path := generator.choice(records), _flip_bit(path.read_bytes(), generator)) for _ in range(FLIPS)]
+    outcomes: Counter[str] = Counter()
     for path, data in (*torn, *flips):
-        kept = path.read_bytes()
+        original = path.read_bytes()
         path.write_bytes(data)
         try:
             log_state = TransactionLog(
@@ -331,11 +340,11 @@ def test_corrupt_transaction_log_file_is_rejected_by_name_or_never_read(disks: P
             ).refresh()
         except StopError as error:
             named = re.search(r"(record|transaction|checkpoint) ?\d+", str(error))
-            fates["refused" if named else f"refused without a name: {error}"] += 1
+            outcomes["refused" if named else f"refused without a name: {error}"] += 1
         else:
             assert encode_checkpoint(log_state) == whole, f"{path.name} with {data[:40]!r} was taken"
-            fates["not read, or the same"] += 1
-        path.write_bytes(kept)
-    print(f"figure: transaction log: {len(torn)} cuts and {len(flips)} flips: {dict(fates)}, 0 silent")
-    assert fates["refused"] >= len(torn)
-    assert set(fates) <= {"refused", "not read, or the same"}
+            outcomes["not read, or the same"] += 1
+        path.write_bytes(original)
+    print(f"figure: transaction log: {len(torn)} cuts and {len(flips)} flips: {dict(outcomes)}, 0 silent")
+    assert outcomes["refused"] >= len(torn)
+    assert set(outcomes) <= {"refused", "not read, or the same"}

@@ -19,7 +19,7 @@ import pytest
 from edge_agent.deployments import bytecode, downloads
 from edgewater.protocol.deployments import TrialOptions
 from tests.support.fakes.deployed_device import NAME, TRIAL, DeployedDevice, ReleaseServer, build_wheel
-from tests.support.faults.failing_files import Call, watched
+from tests.support.faults.failing_files import Call, watch_files
 from tests.support.faults.power_disk import PowerDisk
 
 STEPS: tuple[tuple[int, TrialOptions | None], ...] = ((1, None), (2, TRIAL), (3, TRIAL), (1, None), (4, None))
@@ -98,7 +98,7 @@ def cut_power(disks: Path, seed: int, every: int, ignore: Callable[[Call], bool]
             disk.cut(disks / str(len(cuts)), generator)
             cuts.append((call, workload.passed, workload.desired))
 
-    with PowerDisk(root, ignore) as disk, watched(root, disk.hook):
+    with PowerDisk(root, ignore) as disk, watch_files(root, disk.hook):
         disk.before = cut
         workload.play(root / "deployments")
     for number, (call, passed, desired) in enumerate(cuts):
@@ -134,7 +134,7 @@ def test_device_converges_whichever_call_finds_the_disk_full(disks: Path) -> Non
                 raise OSError(errno.ENOSPC, "No space left on device")
             return True
 
-        with watched(disks, fail_once):
+        with watch_files(disks, fail_once):
             DeploymentWorkload().play(disks / "deployments")
         shutil.rmtree(disks / "deployments")
         if next(calls) <= failing:

@@ -21,11 +21,11 @@ from edgewater.errors import EdgewaterError, RetryError
 from edgewater_server.log_server.catalog import TopicCatalog
 from edgewater_server.log_server.error_codes import ProtocolError
 from tests.support.data.lake_rows import readings
-from tests.support.faults.failing_files import Call, watched
-from tests.support.faults.failing_run import Tally, check_text, fail_each_call, shown
+from tests.support.faults.failing_files import Call, watch_files
+from tests.support.faults.failing_run import FailureCounts, check_error_message, fail_each_call, format_for_user
 from tests.support.faults.power_run import Violation
 
-from .failing_storage import VERBS, FailingStorage
+from .failing_storage import OPERATIONS, FailingStorage
 from .lake_workload import LakeWorkload
 from .log_workload import LogWorkload
 from .spool_workload import SpoolWorkload
@@ -36,10 +36,10 @@ _STEPLESS = r"^\w+ing .* failed: |^cannot make a lake in "
 HOW = [pytest.param(errno.EIO, True, id="EIO once"), pytest.param(errno.ENOSPC, False, id="ENOSPC from then on")]
 
 
-def _say(what: str, tally: Tally) -> None:
-    print(f"figure: {what}: {tally.runs} calls failed, {tally.told} told, {tally.untold} harmless; nothing lost")
+def _say(what: str, tally: FailureCounts) -> None:
+    print(f"figure: {what}: {tally.runs} calls failed, {tally.reported} told, {tally.harmless} harmless; nothing lost")
     assert tally.runs > 50
-    assert tally.told > tally.untold
+    assert tally.reported > tally.harmless
 
 
 @pytest.mark.extended
@@ -107,21 +107,25 @@ def test_lake_commits_each_transaction_once_when_any_store_operation_fails(
             break
         failed.append(stores[1].failed)
     print(f"figure: store: {len(failed)} verbs failed, each transaction landed once")
-    assert {what.partition(" ")[0] for what in failed} >= set(VERBS) - {"delete", "size"}
+    assert {what.partition(" ")[0] for what in failed} >= set(OPERATIONS) - {"delete", "size"}
 
 
 def test_error_clarity_check_requires_what_failed_and_a_next_step(tmp_path: Path) -> None:
     failed = [f"{tmp_path}/log/a-0/0.log", f"{tmp_path}/log/catalog.sqlite-journal"]
     full = OSError(errno.ENOSPC, "No space left on device", failed[0])
-    for clear in (shown(full), "append to a-0 failed; check the disk", "catalog.sqlite is full: free some space"):
-        check_text(clear, failed, tmp_path)
+    for clear in (
+        format_for_user(full),
+        "append to a-0 failed; check the disk",
+        "catalog.sqlite is full: free some space",
+    ):
+        check_error_message(clear, failed, tmp_path)
     for text, why in (
         ("something went wrong in /var/log/messages; check the disk", "say where"),
         (str(full), "without a next step"),
         ("append to a-0 failed; it is tried again", "without a next step"),
     ):
         with pytest.raises(Violation, match=why):
-            check_text(text, failed, tmp_path)
+            check_error_message(text, failed, tmp_path)
 
 
 def test_database_failure_message_names_the_file(disks: Path) -> None:
@@ -138,7 +142,7 @@ def _refusal(directory: Path) -> str:
         return True
 
     catalog.close()
-    with watched(directory, full):
+    with watch_files(directory, full):
         try:
             catalog = TopicCatalog(directory)
             catalog.create_topic("t", 1, {})

@@ -31,7 +31,7 @@ VALUES = [math.nan, math.inf, -math.inf, 1.7976931348623157e308, 5e-324, -0.0]
 TIMES = [0, -1, YEAR_2200_US, 86_400_000_000]
 
 
-def _patched(message: bytes, at: int, data: bytes) -> bytes:
+def _patch_header(message: bytes, at: int, data: bytes) -> bytes:
     """`message` with bytes of its header replaced, and the header's checksum made right."""
     (size,) = struct.unpack_from("<H", message, 2)
     head = bytearray(message[: size - 4])
@@ -90,7 +90,7 @@ class Poisoner(ScriptedDevice):
             changed[damage] ^= 1
             message = bytes(changed)
         if patch is not None:
-            message = _patched(message, *patch)
+            message = _patch_header(message, *patch)
         self.cases.append((message, reason or ("?" if refused else "")))
 
     def message(self, seq: int) -> bytes:
@@ -98,9 +98,9 @@ class Poisoner(ScriptedDevice):
 
 
 def _query(directory: Path, sql: str) -> list[dict[str, Any]]:
-    with lake.open(directory) as here:
-        found: list[dict[str, Any]] = here.snapshot().query(sql).arrow().to_pylist()
-        return found
+    with lake.open(directory) as data_lake:
+        rows: list[dict[str, Any]] = data_lake.snapshot().query(sql).arrow().to_pylist()
+        return rows
 
 
 @pytest.mark.extended
@@ -111,8 +111,8 @@ def test_poison_message_is_written_correctly_or_dead_lettered(tmp_path: Path) ->
         bridge = edgewater("bridge", "run", "--mqtt", services.mqtt_url, *address, "--partitions", "2")
         target = tmp_path / "lake"
         worker = edgewater("worker", "run", "--lake", target, *address, "--commit-interval-s", "0.1")
-        with Product(run_dir, "bridge", bridge), Product(run_dir, "worker", worker) as landing:
-            landing.ready()
+        with Product(run_dir, "bridge", bridge), Product(run_dir, "worker", worker) as worker_process:
+            worker_process.ready()
             with Poisoner(services.mqtt_url) as device:
                 headless = [b"", b"\x00" * 50, device.cases[0][0][:30], "\u00fc".encode("latin-1") * 9]
                 for payload in headless:
@@ -121,12 +121,12 @@ def test_poison_message_is_written_correctly_or_dead_lettered(tmp_path: Path) ->
                 until(lambda: device.drained, what="the watermark of the last batch")
                 cases = device.cases
             bad = [(seq, case) for seq, case in enumerate(cases, 1) if case[1]]
-            wanted = len(bad) + len(headless)
+            expected_letters = len(bad) + len(headless)
             last = f"SELECT count(*) AS n FROM readings WHERE seq = {len(cases)}"
             until(lambda: _query(target, last)[0]["n"] == 1, what="the batch behind all of them")
             letters = _query(target, 'SELECT * FROM dead_letters ORDER BY seq, "offset"')
     by_seq = {row["seq"]: row for row in letters if row["seq"] is not None}
-    assert len(letters) == wanted, [row["reason"][:80] for row in letters]
+    assert len(letters) == expected_letters, [row["reason"][:80] for row in letters]
     for seq, (message, reason) in bad:
         row = by_seq.pop(seq)
         assert bytes(row["payload"]) == message
@@ -144,4 +144,7 @@ def test_poison_message_is_written_correctly_or_dead_lettered(tmp_path: Path) ->
     assert [row["text"] for row in _query(target, "SELECT text FROM notes ORDER BY seq")] == ["h\u00e9llo"] * 2
     landed = {row["seq"] for row in _query(target, "SELECT DISTINCT seq FROM readings")}
     assert landed == {seq for seq, case in enumerate(cases, 1) if not case[1] and seq not in (13, 15)}
-    print(f"figure: poison: {len(cases)} batches and {len(headless)} payloads: {wanted} dead letters, the rest landed")
+    print(
+        f"figure: poison: {len(cases)} batches and {len(headless)} payloads: "
+        f"{expected_letters} dead letters, the rest landed"
+    )

@@ -21,15 +21,15 @@ from lake.stores.storage import DirectoryStorage
 from lake.tables.delta import DeltaLog, read_file_list
 from lake.tables.schema import columns_from_schema
 from lake.transaction_log.records import File, TableChange
-from tests.support.faults.failing_files import Call, watched
-from tests.support.faults.power_disk import PowerDisk, mixed
-from tests.support.faults.power_run import Outcome, Workload, run, seeds_until_found
+from tests.support.faults.failing_files import Call, watch_files
+from tests.support.faults.power_disk import PowerDisk, tear_write
+from tests.support.faults.power_run import Outcome, Workload, run, search_for_violation
 
 from .lake_workload import LakeWorkload
 from .log_workload import LogWorkload
 from .spool_workload import SpoolWorkload
 
-Make = Callable[[random.Random], Workload]
+WorkloadFactory = Callable[[random.Random], Workload]
 
 _NOT_PROMISED = "commits of consumer groups may be lost with the power, and the records are read again (catalog.py)"
 _BETWEEN = (
@@ -54,26 +54,28 @@ HARMLESS = {
 """Syncs whose absence breaks no promise that these workloads can see, and why."""
 
 
-def _runs(make: Make, first: int, seeds: int, directory: Path, lives: int, steps: int) -> str:
+def _run_seeds(
+    create_workload: WorkloadFactory, first: int, seeds: int, directory: Path, lives: int, steps: int
+) -> str:
     total = Outcome()
     for number in range(first, first + seeds):
-        total.add(run(make, number, directory / str(number), lives=lives, steps=steps))
+        total.add(run(create_workload, number, directory / str(number), lives=lives, steps=steps))
     assert total.cuts > seeds * lives, "power was lost in the middle too"
     return f"{total.cuts} losses of power in {total.lives} lives, {total.calls} calls: nothing lost, nothing half"
 
 
 def test_spool_keeps_accepted_batches_after_power_loss(disks: Path, seed: int) -> None:
-    total = _runs(SpoolWorkload, seed, 8, disks, 4, 25)
+    total = _run_seeds(SpoolWorkload, seed, 8, disks, 4, 25)
     print(f"figure: spool: {total}")
 
 
 def test_kafka_log_keeps_acknowledged_records_after_power_loss(disks: Path, seed: int) -> None:
-    total = _runs(LogWorkload, seed, 6, disks, 4, 40)
+    total = _run_seeds(LogWorkload, seed, 6, disks, 4, 40)
     print(f"figure: log: {total}")
 
 
 def test_lake_keeps_committed_transactions_after_power_loss(disks: Path, seed: int) -> None:
-    total = _runs(LakeWorkload, seed, 3, disks, 3, 10)
+    total = _run_seeds(LakeWorkload, seed, 3, disks, 3, 10)
     print(f"figure: lake: {total}")
 
 
@@ -81,7 +83,7 @@ def test_offsets_deleted_with_a_topic_stay_deleted_after_power_loss(disks: Path,
     """If they came back, consumer groups would skip the first records of a new topic with the same name."""
     root, generator = disks / "log", random.Random(seed)
     root.mkdir()
-    with PowerDisk(root) as disk, watched(root, disk.hook):
+    with PowerDisk(root) as disk, watch_files(root, disk.hook):
         offsets = OffsetStore(root)
         offsets.commit("readers", [CommittedOffset("t", 0, 500)])
         offsets.close()  # which syncs
@@ -91,9 +93,9 @@ def test_offsets_deleted_with_a_topic_stay_deleted_after_power_loss(disks: Path,
             disk.cut(disks / str(number), generator)
         offsets.close()
     for number in range(40):
-        left = OffsetStore(disks / str(number))
-        assert left.load_committed("readers") == {}, f"cut {number}"
-        left.close()
+        recovered = OffsetStore(disks / str(number))
+        assert recovered.load_committed("readers") == {}, f"cut {number}"
+        recovered.close()
 
 
 def test_table_is_readable_after_power_loss_during_a_delta_checkpoint(
@@ -117,49 +119,59 @@ def test_table_is_readable_after_power_loss_during_a_delta_checkpoint(
         assert log.commit(columns, {number: change}, number, 0) == number
         log.start_from(number)
         cuts.clear()
-        with PowerDisk(root) as disk, watched(root, disk.hook):
+        with PowerDisk(root) as disk, watch_files(root, disk.hook):
             disk.before = cut
             assert log.checkpoint_if_due() is (number in (3, 6))
-        for each in cuts:
-            assert len(read_file_list(DirectoryStorage(each), "tables/t", number)) == number
-            shutil.rmtree(each)
+        for image in cuts:
+            assert len(read_file_list(DirectoryStorage(image), "tables/t", number)) == number
+            shutil.rmtree(image)
     assert cuts
 
 
-def _sites(make: Make, directory: Path, seeds: int, lives: int, steps: int) -> list[str]:
+def _list_sync_sites(
+    create_workload: WorkloadFactory, directory: Path, seeds: int, lives: int, steps: int
+) -> list[str]:
     total = Outcome()
     for number in range(seeds):
-        total.add(run(make, number, directory / f"sites-{number}", lives=lives, steps=steps))
+        total.add(run(create_workload, number, directory / f"sites-{number}", lives=lives, steps=steps))
     return sorted(total.sites)
 
 
-def _each_is_needed(make: Make, directory: Path, seeds: int, seeds_max: int, lives: int, steps: int) -> str:
+def _check_each_sync_is_needed(
+    create_workload: WorkloadFactory, directory: Path, seeds: int, seeds_max: int, lives: int, steps: int
+) -> str:
     """Leave out one sync of the product at a time; how many seeds each took to be missed."""
     needed = {}
-    for site in _sites(make, directory, seeds, lives, steps):
+    for site in _list_sync_sites(create_workload, directory, seeds, lives, steps):
         if site in HARMLESS:
             continue
 
         def ignore(call: Call, site: str = site) -> bool:
             return f"{call.site} ({'folder' if call.operation == 'sync-folder' else 'file'})" == site
 
-        found, violation = seeds_until_found(
-            make, directory / "without", first_seed=0, seeds_max=seeds_max, lives=lives, steps=steps, ignore=ignore
+        seeds_tried, violation = search_for_violation(
+            create_workload,
+            directory / "without",
+            first_seed=0,
+            seeds_max=seeds_max,
+            lives=lives,
+            steps=steps,
+            ignore=ignore,
         )
-        assert found, f"nobody misses the sync by {site} within {seeds_max} seeds"
-        needed[site] = found
+        assert seeds_tried, f"nobody misses the sync by {site} within {seeds_max} seeds"
+        needed[site] = seeds_tried
         assert violation
     return "\n".join(f"  {count:>3} seeds without {site}" for site, count in needed.items())
 
 
 @pytest.mark.extended
 def test_spool_loses_data_if_any_sync_is_removed(disks: Path) -> None:
-    print(f"figure: spool:\n{_each_is_needed(SpoolWorkload, disks, 1, 20, 4, 25)}")
+    print(f"figure: spool:\n{_check_each_sync_is_needed(SpoolWorkload, disks, 1, 20, 4, 25)}")
 
 
 @pytest.mark.extended
 def test_kafka_log_loses_or_tears_data_if_any_sync_is_removed(disks: Path) -> None:
-    print(f"figure: log:\n{_each_is_needed(LogWorkload, disks, 3, 60, 4, 40)}")
+    print(f"figure: log:\n{_check_each_sync_is_needed(LogWorkload, disks, 3, 60, 4, 40)}")
 
 
 def test_simulated_disk_guarantees_only_synced_bytes_and_names(tmp_path: Path) -> None:
@@ -173,10 +185,10 @@ def test_simulated_disk_guarantees_only_synced_bytes_and_names(tmp_path: Path) -
         for number in range(60):
             target = tmp_path / str(number)
             disk.cut(target, random.Random(number))
-            kept = (target / "kept").read_bytes()
-            assert set(kept) <= set(range(256))
-            assert 2000 <= len(kept) <= 3000
-            states.add((kept[:1], len(kept), (target / "new").exists()))
+            content = (target / "kept").read_bytes()
+            assert set(content) <= set(range(256))
+            assert 2000 <= len(content) <= 3000
+            states.add((content[:1], len(content), (target / "new").exists()))
         assert len(states) > 6
         disk.hook(Call("sync", str(root / "kept"), "test"))
         disk.hook(Call("sync", str(root / "new"), "test"))
@@ -191,7 +203,7 @@ def test_simulated_torn_write_mixes_old_and_new_bytes() -> None:
     old, new = b"\0" * 4096, b"\0" * 700 + b"\xff" * 2000 + b"\0" * 1396
     seen = set()
     for number in range(300):
-        result = mixed(old, new, random.Random(number))
+        result = tear_write(old, new, random.Random(number))
         wrong = [at for at in range(len(result)) if result[at] not in (old[at], new[at])]
         assert len(wrong) <= 1
         assert result[:700] == old[:700]
@@ -201,7 +213,7 @@ def test_simulated_torn_write_mixes_old_and_new_bytes() -> None:
 
 
 def test_power_loss_failure_names_the_seed_run_and_call(disks: Path) -> None:
-    _, text = seeds_until_found(
+    _, text = search_for_violation(
         SpoolWorkload, disks, first_seed=0, seeds_max=20, lives=3, steps=10, ignore=lambda call: True
     )
     assert re.match(r"seed \d+, life \d+, power lost before .*accepted .* is None", text), text

@@ -36,16 +36,16 @@ GROUP = 10
 PAD = 4000
 
 
-def _offline(directory: Path, policy: str, bytes_max: int, seed: int) -> tuple[Spool, Counter[str], Counter[str]]:
+def _fill_offline(directory: Path, policy: str, bytes_max: int, seed: int) -> tuple[Spool, Counter[str], Counter[str]]:
     """The spool after its month; by stream how many rows were offered, and how many it refused."""
     generator = random.Random(seed)
     clock = ManualClock()
     settings = SpoolSettings(bytes_max, policy, compress=False)
 
-    def opened() -> Spool:
+    def open_spool() -> Spool:
         return Spool(directory, DEVICE, settings, clock, random_32=lambda: generator.getrandbits(32))
 
-    spool = opened()
+    spool = open_spool()
     content = body([1.0] * ROWS, PAD)
     offered: Counter[str] = Counter()
     refused: Counter[str] = Counter()
@@ -64,19 +64,19 @@ def _offline(directory: Path, policy: str, bytes_max: int, seed: int) -> tuple[S
         assert spool.bytes <= bytes_max, f"{spool.bytes} bytes after {number} groups"
         if number in reopened_at:
             spool.close()
-            spool = opened()
+            spool = open_spool()
             assert spool.bytes <= bytes_max
     return spool, offered, refused
 
 
-def _online(spool: Spool) -> tuple[Counter[str], Counter[str]]:
+def _deliver(spool: Spool) -> tuple[Counter[str], Counter[str]]:
     """What the lake gets: rows that land by stream, and rows that never came by stream."""
     messages = [
-        held.message for epoch in spool.list_sessions() for held in spool.read(epoch.epoch, 1, 1 << 40, 10_000_000)
+        entry.message for epoch in spool.list_sessions() for entry in spool.read(epoch.epoch, 1, 1 << 40, 10_000_000)
     ]
     dedups = {0: PartitionDedup(0, ALL_MINE)}
     landed: Counter[str] = Counter()
-    never: Counter[str] = Counter()
+    skipped: Counter[str] = Counter()
     for first in range(0, len(messages), 500):
         part = messages[first : first + 500]
         result = process_micro_batch(default_job, dedups, {0: records_of(0, part, first)}, PhaseTimer())
@@ -85,34 +85,34 @@ def _online(spool: Spool) -> tuple[Counter[str], Counter[str]]:
                 landed[table] += rows.num_rows
         if "skipped" in result.appends:
             for row in result.appends["skipped"].to_pylist():
-                never[row["stream"] or "unknown"] += row["rows"] or 0
-    return landed, never
+                skipped[row["stream"] or "unknown"] += row["rows"] or 0
+    return landed, skipped
 
 
-def _month(directory: Path, policy: str, bytes_max: int, seed: int) -> None:
-    began_s = time.monotonic()
-    spool, offered, refused = _offline(directory, policy, bytes_max, seed)
-    landed, never = _online(spool)
+def _check_month(directory: Path, policy: str, bytes_max: int, seed: int) -> None:
+    started_s = time.monotonic()
+    spool, offered, refused = _fill_offline(directory, policy, bytes_max, seed)
+    landed, skipped = _deliver(spool)
     database, log = ((directory / name).stat().st_size for name in (FILE_NAME, f"{FILE_NAME}-wal"))
     spool.close()
     for stream in STREAMS:
-        known = landed[stream] + never[stream] + refused[stream]
-        assert offered[stream] == known, f"{stream}: {offered}, {landed}, {never}, {refused}"
-    assert "unknown" not in never
+        accounted_for = landed[stream] + skipped[stream] + refused[stream]
+        assert offered[stream] == accounted_for, f"{stream}: {offered}, {landed}, {skipped}, {refused}"
+    assert "unknown" not in skipped
     assert database < bytes_max * DATABASE_SHARE_MAX, f"{database} bytes of database for {bytes_max}"
     assert log <= WAL_BYTES
     if policy == "reject":
-        assert not never
+        assert not skipped
     else:
         # What is less important than all that is there is refused: its function waits.
         assert not refused.total() or policy == "drop-lowest-priority"
-        assert never.total() + refused.total() > 0.9 * offered.total()
+        assert skipped.total() + refused.total() > 0.9 * offered.total()
     if policy == "drop-lowest-priority":
         assert landed["alarms"] >= landed["vibration"]
     print(
         f"\nfigure: month offline, {policy}: {offered.total()} rows for {bytes_max} bytes, {dict(landed)} landed, "
-        f"{dict(never)} reported, {dict(refused)} refused; {database} and {log} bytes on disk, "
-        f"{time.monotonic() - began_s:.0f} s"
+        f"{dict(skipped)} reported, {dict(refused)} refused; {database} and {log} bytes on disk, "
+        f"{time.monotonic() - started_s:.0f} s"
     )
 
 
@@ -121,11 +121,11 @@ def _month(directory: Path, policy: str, bytes_max: int, seed: int) -> None:
 def test_spool_offline_for_a_month_stays_bounded_and_accounts_for_every_row(
     disks: Path, seed: int, policy: str
 ) -> None:
-    _month(disks / "spool", policy, 200_000, seed)
+    _check_month(disks / "spool", policy, 200_000, seed)
 
 
 @pytest.mark.extended
 @pytest.mark.parametrize("policy", POLICIES[1:])
 def test_larger_spool_offline_for_a_month_accounts_for_every_row(disks: Path, seed: int, policy: str) -> None:
     """The spool holds 500 kB by default. EDGEWATER_SPOOL_BYTES=100000000 offers 10 GB to a 100 MB spool."""
-    _month(disks / "spool", policy, int(os.environ.get("EDGEWATER_SPOOL_BYTES", "500000")), seed)
+    _check_month(disks / "spool", policy, int(os.environ.get("EDGEWATER_SPOOL_BYTES", "500000")), seed)

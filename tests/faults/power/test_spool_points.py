@@ -9,7 +9,7 @@ import subprocess
 from pathlib import Path
 
 from edge_agent.spool_file import FILE_NAME
-from tests.support.data.spooled import accepted, batch, open_spool
+from tests.support.data.spooled import append_batches, batch, open_spool
 from tests.support.forked import run
 from tests.support.mistakes import environment_for
 from tests.support.processes import python_module
@@ -30,7 +30,7 @@ def test_spool_repair_gives_the_same_result_after_a_kill(disks: Path) -> None:
     other batches survive each kill.
     """
     spool = open_spool(disks)
-    accepted(spool, *(batch(float(number)) for number in range(1, BATCHES + 1)))
+    append_batches(spool, *(batch(float(number)) for number in range(1, BATCHES + 1)))
     spool.close()
     with contextlib.closing(sqlite3.connect(disks / FILE_NAME)) as database, database:
         database.execute("UPDATE messages SET message = zeroblob(length(message)) WHERE seq_first = 3")
@@ -38,7 +38,7 @@ def test_spool_repair_gives_the_same_result_after_a_kill(disks: Path) -> None:
     for point in POINTS:
         died = _read(disks, point)
         assert died.returncode == -signal.SIGKILL, f"{point}: {died.stdout}{died.stderr}"
-    wanted = [f"{seq} {seq} {'DAMAGED' if seq == 3 else float(seq)}" for seq in range(1, BATCHES + 1)]
+    expected = [f"{seq} {seq} {'DAMAGED' if seq == 3 else float(seq)}" for seq in range(1, BATCHES + 1)]
     for _ in range(2):
-        found = _read(disks)
-        assert found.stdout.splitlines() == wanted, found.stderr
+        result = _read(disks)
+        assert result.stdout.splitlines() == expected, result.stderr

@@ -74,8 +74,8 @@ def back_up(run: Command, *words: str | Path, folder: Path = COPIES) -> Path:
 
 def total(directory: str | Path, sql: str = "SELECT sum(x) FROM t") -> Any:
     """Return the single value of a query on the stack's lake."""
-    with lake.open(Path(directory) / "lake") as here:
-        return here.query(sql).arrow().column(0)[0].as_py()
+    with lake.open(Path(directory) / "lake") as data_lake:
+        return data_lake.query(sql).arrow().column(0)[0].as_py()
 
 
 def contents(folder: Path) -> dict[Path, bytes | None]:

@@ -55,9 +55,9 @@ TABLES = [
 VIEWS = ["device_readings", "devices", "latest", "readings_1h", "totals", "wide"]
 
 
-def fill_catalog_lake(here: lake.Lake) -> None:
+def fill_catalog_lake(data_lake: lake.Lake) -> None:
     """Write TABLES and define VIEWS. `pgxorders` matches the pattern `pg_orders` unless the underscore is escaped."""
     tables = {"readings": readings(4, names=("temperature", "Flow Rate")), "pg_orders": _ORDERS}
-    here._commits.write(tables | {"pgxorders": _ORDERS.select(["id"])}, [])
+    data_lake._commits.write(tables | {"pgxorders": _ORDERS.select(["id"])}, [])
     totals = "SELECT device, sum(seq) AS total, avg(value)::DECIMAL(9, 2) AS mean FROM readings GROUP BY device"
-    register_job(here._commits, build_job(kind="view", totals=totals))
+    register_job(data_lake._commits, build_job(kind="view", totals=totals))

@@ -107,9 +107,9 @@ class Authority:
         now = dt.datetime.now(dt.UTC)
         builder = x509.CertificateRevocationListBuilder().issuer_name(self._certificate.subject)
         builder = builder.last_update(now - _DAY).next_update(now + _DAY)
-        for each in revoked:
-            found = x509.load_pem_x509_certificate((each / "certificate.pem").read_bytes())
-            one = x509.RevokedCertificateBuilder().serial_number(found.serial_number).revocation_date(now)
-            builder = builder.add_revoked_certificate(one.build())
-        made = builder.sign(self._key, hashes.SHA256())
-        (directory / "revoked.pem").write_bytes(made.public_bytes(serialization.Encoding.PEM))
+        for identity in revoked:
+            certificate = x509.load_pem_x509_certificate((identity / "certificate.pem").read_bytes())
+            entry = x509.RevokedCertificateBuilder().serial_number(certificate.serial_number).revocation_date(now)
+            builder = builder.add_revoked_certificate(entry.build())
+        revocation_list = builder.sign(self._key, hashes.SHA256())
+        (directory / "revoked.pem").write_bytes(revocation_list.public_bytes(serialization.Encoding.PEM))

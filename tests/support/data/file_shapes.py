@@ -25,7 +25,7 @@ class Sample:
     has_names: bool = True
     """Whether the file gives exactly these names. Otherwise any names, or devices, may tell the series apart."""
     may_ask: bool = False
-    known: dict[str, str] = field(default_factory=dict)
+    user_options: dict[str, str] = field(default_factory=dict)
     """What the user can supply if an answer has a placeholder, by field of `FileOptions`."""
     also: tuple[str, ...] = ()
     """Names of further readings that do no harm."""
@@ -339,14 +339,14 @@ def _milliseconds_column(series: Series) -> Sample:
 @_shape
 def _times_of_day_only(series: Series) -> Sample:
     text = series.csv("Time|a|b", *series.rows("%H:%M"))
-    return Sample(text, series.points("a", "b"), may_ask=True, known={"start": f"{series.start:%Y-%m-%d}"})
+    return Sample(text, series.points("a", "b"), may_ask=True, user_options={"start": f"{series.start:%Y-%m-%d}"})
 
 
 @_shape
 def _unknown_zone(series: Series) -> Sample:
     text = series.csv("Time|a|b", *series.rows("%Y-%m-%d %H:%M GST"))
     shift = timedelta(hours=-4)
-    return Sample(text, series.points("a", "b", shift=shift), may_ask=True, known={"timezone": "+04:00"})
+    return Sample(text, series.points("a", "b", shift=shift), may_ask=True, user_options={"timezone": "+04:00"})
 
 
 @_shape

@@ -33,7 +33,7 @@ FIRST = datetime(2026, 1, 1, tzinfo=UTC)
 TOTALS = "SELECT total FROM totals ORDER BY device, row_ts, total"
 
 
-def made_job() -> Job:
+def build_changes_job() -> Job:
     """Return a job that reports each change of a value, twice for every third row, and fails for the value 13."""
     job = Job("changes")
 
@@ -45,44 +45,45 @@ def made_job() -> Job:
         if row["value"] is None:
             return None
         last, state["last"] = state["last"], row["value"]
-        found = [] if last is None else [{"by": row["value"] - last, "number": state["rows"]}]
-        return found * (2 if state["rows"] % 3 == 0 else 1)
+        results = [] if last is None else [{"by": row["value"] - last, "number": state["rows"]}]
+        return results * (2 if state["rows"] % 3 == 0 else 1)
 
     return job
 
 
-def rows_of(chance: random.Random, count: int) -> list[dict[str, Any]]:
+def rows_of(generator: random.Random, count: int) -> list[dict[str, Any]]:
     """Return readings of three devices with late and tied times. Some have no name, no value, or NaN."""
     seqs = dict.fromkeys("abc", 0)
     rows = []
     for number in range(count):
-        device = chance.choice("abc")
+        device = generator.choice("abc")
         seqs[device] += 1
-        late_s = chance.choice((0, 0, 0, 0, 0, 30, 200))
+        late_s = generator.choice((0, 0, 0, 0, 0, 30, 200))
         rows += [
             {
                 "ts": FIRST + timedelta(seconds=10 * number - late_s), "device": device, "epoch": 1,
-                "seq": seqs[device], "row": row, "name": chance.choice(("t", "t", "u", "u", None)),
-                "value": chance.choice((9.0, 10.0, 11.0, 12.0, 13.0, 14.0, 15.0, 16.0, math.nan, None)),
+                "seq": seqs[device], "row": row, "name": generator.choice(("t", "t", "u", "u", None)),
+                "value": generator.choice((9.0, 10.0, 11.0, 12.0, 13.0, 14.0, 15.0, 16.0, math.nan, None)),
             }
-            for row in range(chance.randrange(1, 4))
+            for row in range(generator.randrange(1, 4))
         ]  # fmt: skip
     return rows
 
 
-def expected(job: Job, rows: list[dict[str, Any]]) -> list[str]:
+def compute_expected_results(job: Job, rows: list[dict[str, Any]]) -> list[str]:
     """Return the results of a loop over all rows in the order of time."""
     (step,) = job.stateful_steps
-    states, found = {}, []
+    states, results = {}, []
     for row in sorted(rows, key=lambda row: tuple(row[name] for name in ("ts", "device", "epoch", "seq", "row"))):
         state = dict(states.get((row["device"], row["name"]), step.state))
         with contextlib.suppress(ValueError):
-            given = step.function(row, state) or []
+            returned = step.function(row, state) or []
             states[row["device"], row["name"]] = state
-            found += [
-                {**row, **one, ROW_TS_COLUMN: row["ts"]} for one in ([given] if isinstance(given, dict) else given)
+            results += [
+                {**row, **output, ROW_TS_COLUMN: row["ts"]}
+                for output in ([returned] if isinstance(returned, dict) else returned)
             ]
-    return sorted(map(result, found))
+    return sorted(map(result, results))
 
 
 def result(row: dict[str, Any]) -> str:
@@ -95,11 +96,11 @@ def table_of(rows: list[dict[str, Any]]) -> pa.Table:
     return pa.Table.from_pylist([dict.fromkeys(READINGS.names) | row for row in rows], READINGS)
 
 
-def parts(chance: random.Random, rows: list[dict[str, Any]]) -> Iterator[pa.Table]:
+def parts(generator: random.Random, rows: list[dict[str, Any]]) -> Iterator[pa.Table]:
     """Split `rows` into transactions of zero or more whole batches."""
     at = 0
     while at < len(rows):
-        after = min(len(rows), at + chance.randrange(12))
+        after = min(len(rows), at + generator.randrange(12))
         while after < len(rows) and rows[after]["row"]:
             after += 1
         yield table_of(rows[at:after])

@@ -37,15 +37,15 @@ __all__ = [
     "MemoryStorage",
     "decision",
     "lease",
+    "make_staging_id",
     "open_log",
-    "staging",
 ]
 
 AT_US = 1_790_000_000_000_000
 COLUMNS = (Column("ts", "timestamp"), Column("value", "double"))
 
 
-def staging(name: str, base: int = 0) -> str:
+def make_staging_id(name: str, base: int = 0) -> str:
     """Return a staging ID made of `base` and `name` in hexadecimal."""
     return f"{base:016x}-{name.encode().hex():0>32}"
 
@@ -67,7 +67,7 @@ def decision(
         removes=tuple(RemovedFile(path, 10) for path in removes),
     )
     links = () if origin is None else (StoredPositionUpdate("j", partition, origin, 7, "topic", JobState()),)
-    return Decision(staging(name, base), {"t": change} if adds or removes or schema else {}, links)
+    return Decision(make_staging_id(name, base), {"t": change} if adds or removes or schema else {}, links)
 
 
 def lease(replaces: int, holder: str = "h", duration_ms: int = 10_000) -> Lease:
@@ -82,7 +82,7 @@ class HandmadeLog:
         self.state = LogState(parameters or LakeParameters())
         self.at_us = AT_US
 
-    def give(self, body: RecordBody) -> str | None:
+    def apply_record(self, body: RecordBody) -> str | None:
         """Apply `body` as the next record. Return the reason if the record is void, otherwise None."""
         number = self.state.number + 1
         return self.state.apply(Record(RECORD_FORMAT, VERSION, number, f"{number:032x}", self.at_us, "test", body))
@@ -90,11 +90,13 @@ class HandmadeLog:
     def publish(self, through: int, lease_number: int | None = None) -> str | None:
         """Publish up to transaction `through`, under the current lease unless `lease_number` is given."""
         present = self.state.lease.number if self.state.lease else 0
-        return self.give(Publication(present if lease_number is None else lease_number, through, {"t": through}))
+        return self.apply_record(
+            Publication(present if lease_number is None else lease_number, through, {"t": through})
+        )
 
     def abort(self, name: str, base: int = 0) -> str | None:
         """Abort the staging id `name`."""
-        return self.give(Abort(staging(name, base)))
+        return self.apply_record(Abort(make_staging_id(name, base)))
 
 
 class FaultyStorage(DirectoryStorage):

@@ -14,29 +14,29 @@ from lake.stores import paths
 __all__ = ["all_rows", "in_block", "on_disk", "pairs"]
 
 
-def pairs(*given: tuple[int, str | None]) -> pa.Table:
+def pairs(*rows: tuple[int, str | None]) -> pa.Table:
     """Return a table with these IDs and strings."""
     return pa.table(
         {
-            "id": pa.array([pair[0] for pair in given], pa.int64()),
-            "x": pa.array([pair[1] for pair in given], pa.string()),
+            "id": pa.array([pair[0] for pair in rows], pa.int64()),
+            "x": pa.array([pair[1] for pair in rows], pa.string()),
         }
     )
 
 
-def all_rows(here: lake.Lake, table: str, at: int | None = None) -> list[tuple[Any, ...]]:
+def all_rows(data_lake: lake.Lake, table: str, at: int | None = None) -> list[tuple[Any, ...]]:
     """Return all rows of a table, sorted."""
-    found = here.snapshot(at).scan(table)
-    return sorted(zip(*(column.to_pylist() for column in found.columns), strict=True), key=repr)
+    rows = data_lake.snapshot(at).scan(table)
+    return sorted(zip(*(column.to_pylist() for column in rows.columns), strict=True), key=repr)
 
 
-def on_disk(here: lake.Lake, table: str) -> set[str]:
+def on_disk(data_lake: lake.Lake, table: str) -> set[str]:
     """Return the names of the Parquet files in the table's folder."""
-    return {path.name for path in (Path(here.location) / paths.table_folder(table)).glob("*.parquet")}
+    return {path.name for path in (Path(data_lake.location) / paths.table_folder(table)).glob("*.parquet")}
 
 
-def in_block(here: lake.Lake, work: Callable[[lake.Transaction], object]) -> lake.Transaction:
+def in_block(data_lake: lake.Lake, work: Callable[[lake.Transaction], object]) -> lake.Transaction:
     """Run `work` in a transaction and return the finished transaction."""
-    with here.transaction() as t:
+    with data_lake.transaction() as t:
         work(t)
     return t

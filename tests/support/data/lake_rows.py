@@ -50,5 +50,5 @@ def receive_on_time(rows: pa.Table) -> pa.Table:
 
 def landed_rows(directory: str | Path) -> int:
     """Return the number of readings in the latest snapshot. It uses file statistics, so it is cheap to poll."""
-    with lake.open(directory) as here:
-        return here.snapshot().rows("readings")
+    with lake.open(directory) as data_lake:
+        return data_lake.snapshot().rows("readings")

@@ -53,7 +53,7 @@ def landed_lake(directory: Path) -> lake.Lake:
     It has ten readings each from pi4 and pi5, and two dead letters and two gaps from pi4. One more dead letter is from
     pi6 itself, and one has no device.
     """
-    here = lake.open(directory, create=True)
+    data_lake = lake.open(directory, create=True)
     rows = pa.concat_tables([readings(10, device=device).cast(READINGS) for device in ("pi4", "pi5")])
     letters = pa.table(
         {
@@ -93,8 +93,8 @@ def landed_lake(directory: Path) -> lake.Lake:
         last_record_crc=None,
         state=dedup_of({"pi4": 5, "pi5": 1}).to_bytes(),
     )
-    here._commits.write(
+    data_lake._commits.write(
         {"readings": rows, "readings_1m": partials_from(rows), "dead_letters": letters, "skipped": gaps}, [link]
     )
-    here.close()
-    return here
+    data_lake.close()
+    return data_lake

@@ -18,13 +18,13 @@ from tests.support.oracle.reference import Reference
 __all__ = ["assert_minutes_match_readings", "ingest", "list_minutes", "open_lake_with_expired_readings"]
 
 
-def ingest(here: lake.Lake, rows: pa.Table) -> None:
+def ingest(data_lake: lake.Lake, rows: pa.Table) -> None:
     """Commit readings together with their partial rows."""
-    here.commit({"readings": rows, "readings_1m": partials_from(rows)})
+    data_lake.commit({"readings": rows, "readings_1m": partials_from(rows)})
 
 
-def assert_minutes_match_readings(here: lake.Lake) -> None:
-    snapshot = here.snapshot()
+def assert_minutes_match_readings(data_lake: lake.Lake) -> None:
+    snapshot = data_lake.snapshot()
     rows = snapshot.scan("readings")
     with closing(Reference()) as reference:
         reference.append("aggregated", rows)
@@ -39,15 +39,15 @@ def open_lake_with_expired_readings(folder: Path) -> lake.Lake:
 
     Minutes start at 40 s, 100 s and so on, so the third minute has lost half of its readings.
     """
-    here = lake.open(folder, create=True, clock=ManualClock(START_US + 3725 * 1_000_000))
+    data_lake = lake.open(folder, create=True, clock=ManualClock(START_US + 3725 * 1_000_000))
     rows = readings(30, names=["a"], step_us=10_000_000, values=[1.0] * 30)
-    ingest(here, rows.slice(0, 13))
-    ingest(here, rows.slice(13))
-    here.maintain({"readings": 3600})
-    assert here.snapshot().rows("readings") == 17
-    return here
+    ingest(data_lake, rows.slice(0, 13))
+    ingest(data_lake, rows.slice(13))
+    data_lake.maintain({"readings": 3600})
+    assert data_lake.snapshot().rows("readings") == 17
+    return data_lake
 
 
-def list_minutes(here: lake.Lake) -> list[tuple[int, float]]:
+def list_minutes(data_lake: lake.Lake) -> list[tuple[int, float]]:
     """Return the count and the mean of each minute, in order."""
-    return [(row["count"], row["mean"]) for row in here.query("FROM readings_1m ORDER BY minute").dicts()]
+    return [(row["count"], row["mean"]) for row in data_lake.query("FROM readings_1m ORDER BY minute").dicts()]

@@ -15,7 +15,7 @@ import pyarrow as pa
 import pyarrow.dataset
 from deltalake import DeltaTable
 
-__all__ = ["READERS", "counted", "files_of"]
+__all__ = ["READERS", "count_rows", "files_of"]
 
 Rows = Iterable[Mapping[str, Any]]
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -35,7 +35,7 @@ def _value(value: object) -> object:
     return (type(value).__name__, value)
 
 
-def counted(rows: Rows) -> Counter[frozenset[tuple[str, object]]]:
+def count_rows(rows: Rows) -> Counter[frozenset[tuple[str, object]]]:
     """Count how often each row occurs."""
     return Counter(frozenset((name, _value(value)) for name, value in row.items()) for row in rows)
 
@@ -65,11 +65,11 @@ def _duckdb(folder: Path, version: int | None) -> Rows:
     """Read with `union_by_name`, because older files may have fewer columns."""
     with duckdb.connect() as connection:
         connection.execute("SET TimeZone = 'UTC'")
-        found = connection.sql(
+        relation = connection.sql(
             "SELECT * FROM read_parquet($files, union_by_name = true, hive_partitioning = false)",
             params={"files": files_of(folder, version)},
         )
-        rows: Rows = found.to_arrow_table().to_pylist()
+        rows: Rows = relation.to_arrow_table().to_pylist()
         return rows
 
 

@@ -8,22 +8,22 @@ from typing import Any
 from edge_agent.file_import.replay.replay_file import ReplayFile
 from edgewater.file_formats import FileOptions, Plan
 
-__all__ = ["opened", "reasons", "values", "written"]
+__all__ = ["open_replay_file", "reasons", "values", "write_input_file"]
 
 
-def written(folder: Path, content: bytes | str, name: str = "data.csv") -> Path:
+def write_input_file(folder: Path, content: bytes | str, name: str = "data.csv") -> Path:
     """Write `content` to a file in `folder`, and return its path."""
     file = folder / name
     file.write_bytes(content.encode() if isinstance(content, str) else content)
     return file
 
 
-def opened(
+def open_replay_file(
     folder: Path, content: bytes | str, name: str = "data.csv", format: str = "", **options: Any
 ) -> tuple[ReplayFile, Plan]:
     """Write and open a file, and return it with its plan. By default, the timestamps are in the column `t`."""
-    found = ReplayFile(str(written(folder, content, name)))
-    return found, found.plan(FileOptions(**{"time": ("t",), **options}), format)
+    file = ReplayFile(str(write_input_file(folder, content, name)))
+    return file, file.plan(FileOptions(**{"time": ("t",), **options}), format)
 
 
 def values(file: ReplayFile) -> list[tuple[int, int, list[float | None]]]:

@@ -9,7 +9,7 @@ from edge_agent.spool.spool import NewBatch, Spool, SpoolPosition, SpoolSettings
 from edgewater.protocol import columns, wire
 from edgewater.system.clock import Clock, ManualClock
 
-__all__ = ["DEVICE", "accepted", "batch", "body", "open_spool", "value_of"]
+__all__ = ["DEVICE", "append_batches", "batch", "body", "open_spool", "value_of"]
 
 DEVICE = "pump-7"
 
@@ -36,8 +36,8 @@ def batch(value: float = 0.0, *, rows: int = 1, priority: int = 1, stream: str =
 
 def value_of(message: bytes) -> float:
     """Return the first value in a batch message."""
-    header, found = wire.decode_header(message)
-    (value,) = (column for column in wire.decode_columns(header, found) if column.name == "value")
+    header, content = wire.decode_header(message)
+    (value,) = (column for column in wire.decode_columns(header, content) if column.name == "value")
     return float(memoryview(value.buffers[0]).cast("d")[0])
 
 
@@ -56,10 +56,10 @@ def open_spool(
     )
 
 
-def accepted(spool: Spool, *batches: NewBatch) -> list[SpoolPosition]:
+def append_batches(spool: Spool, *batches: NewBatch) -> list[SpoolPosition]:
     """Append the batches, assert that all are accepted, and return their positions."""
-    places = []
+    positions = []
     for answer in spool.append(batches):
         assert isinstance(answer, SpoolPosition), answer
-        places.append(answer)
-    return places
+        positions.append(answer)
+    return positions

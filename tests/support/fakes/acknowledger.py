@@ -76,7 +76,7 @@ class Acknowledger:
         self._client.on_connect = self._client.on_message = self._client.on_subscribe = None
 
     def _on_connect(self, client: paho.Client, *_: Any) -> None:
-        client.subscribe([(found, 1) for found in topics.shard_filters()])
+        client.subscribe([(topic_filter, 1) for topic_filter in topics.shard_filters()])
 
     def _on_message(self, _client: paho.Client, _userdata: Any, message: paho.MQTTMessage) -> None:
         kind, device = topics.split_device_topic(message.topic)
@@ -90,8 +90,8 @@ class Acknowledger:
                 hello = acknowledgements.decode_hello(payload)
                 self.hellos += 1
                 self._nonces[device] = hello.nonce
-                for held in hello.epochs:
-                    self._marks.setdefault(device, {})[held.epoch] = self.dedup.acknowledged(device, held.epoch)
+                for session in hello.epochs:
+                    self._marks.setdefault(device, {})[session.epoch] = self.dedup.acknowledged(device, session.epoch)
                 return
             if self.rows >= self.rows_max:
                 return

@@ -98,8 +98,8 @@ class ScriptedDevice:
         self._hello()
 
     def _hello(self) -> None:
-        held = SpooledEpoch(self.epoch, max(self.first_seq, self.trimmed + 1), self.maker)
-        self._client.publish(hello_topic(self.name), encode(make_hello(self._nonce, (held,))), qos=1)
+        session = SpooledEpoch(self.epoch, max(self.first_seq, self.trimmed + 1), self.maker)
+        self._client.publish(hello_topic(self.name), encode(make_hello(self._nonce, (session,))), qos=1)
 
     def _on_message(self, client: paho.Client, userdata: Any, message: paho.MQTTMessage) -> None:
         try:

@@ -49,13 +49,15 @@ class Device:
         self._start()
 
     def _start(self) -> None:
-        self._desk = desk = CallDispatcher(self.name, 1.0, self._publish)
+        self._dispatcher = dispatcher = CallDispatcher(self.name, 1.0, self._publish)
         self._client = client = OneShotMqttClient(self.name, None, 5)
         client.on_socket_open = lambda _c, _u, sock: sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # type: ignore[attr-defined]
-        client.on_connect = lambda *_: client.subscribe([(one, 1) for one in desk.get_topic_filters(self._functions)])  # type: ignore[assignment]
+        client.on_connect = lambda *_: client.subscribe(
+            [(item, 1) for item in dispatcher.get_topic_filters(self._functions)]
+        )  # type: ignore[assignment]
         client.on_subscribe = lambda *_: self._loop.call_soon_threadsafe(self.listens.set)  # type: ignore[assignment]
-        client.on_message = lambda _c, _u, one: self._loop.call_soon_threadsafe(
-            self._take, one.topic, bytes(one.payload)
+        client.on_message = lambda _c, _u, item: self._loop.call_soon_threadsafe(
+            self._receive, item.topic, bytes(item.payload)
         )  # type: ignore[assignment]
         client.connect("127.0.0.1", self._port)
         client.loop_start()
@@ -68,28 +70,28 @@ class Device:
             self._client.loop_stop()
         elif before == "killed":
             self._start()
-        self._turn()
+        self._dispatch()
 
     def _publish(self, topic: str, payload: bytes) -> None:
         if self.state not in ("cut", "killed", "mute", "stopped"):
             self._client.publish(topic, payload)
 
-    def _take(self, topic: str, payload: bytes) -> None:
+    def _receive(self, topic: str, payload: bytes) -> None:
         if self.state not in ("cut", "killed"):
-            self._desk.enqueue_message(topic, payload)
-            self._turn()
+            self._dispatcher.enqueue_message(topic, payload)
+            self._dispatch()
 
-    def _turn(self) -> None:
+    def _dispatch(self) -> None:
         if self.state not in ("stopped", "killed"):
-            self._desk.dispatch(dict.fromkeys(self._functions, CallTarget(1, 4, self._run)))
+            self._dispatcher.dispatch(dict.fromkeys(self._functions, CallTarget(1, 4, self._run)))
 
     def _run(self, call: Call) -> None:
         self.ran[call.query].append(time.monotonic())
         self._loop.call_later(self.slow_s if self.state == "slow" else 0.002, self._done, call)
 
     def _done(self, call: Call) -> None:
-        self._desk.on_reply(json_reply(call.id, self.name, 500 if self.state == "failing" else 200))
-        self._turn()
+        self._dispatcher.on_reply(json_reply(call.id, self.name, 500 if self.state == "failing" else 200))
+        self._dispatch()
 
 
 @contextlib.asynccontextmanager
@@ -110,7 +112,7 @@ class Answer(NamedTuple):
     status: int
     headers: dict[str, str]
     body: bytes
-    began_s: float
+    started_s: float
     took_s: float
 
 
@@ -130,9 +132,9 @@ class Caller:
 
     async def get(self, path: str) -> Answer:
         """Send a GET request and return the response."""
-        began_s = time.monotonic()
+        started_s = time.monotonic()
         self._writer.write(f"GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode())
         first, *lines = (await self._reader.readuntil(b"\r\n\r\n")).decode().strip().split("\r\n")
         headers = {name.lower(): value for name, _, value in (line.partition(": ") for line in lines)}
         body = await self._reader.readexactly(int(headers["content-length"]))
-        return Answer(int(first.split()[1]), headers, body, began_s, time.monotonic() - began_s)
+        return Answer(int(first.split()[1]), headers, body, started_s, time.monotonic() - started_s)

@@ -17,10 +17,10 @@ class FakeConnection(UplinkConnection):
     def __init__(self, url: str, carry: Callable[[str, bytes], None]) -> None:
         self.url = self.name = url
         self._carry = carry
-        self.asked: list[str] = []
+        self.subscribed_filters: list[str] = []
         self.open = True
         self.refused = ""
-        self.takes: int | None = None
+        self.payload_limit: int | None = None
         self.connect_refused = False
         self.was_rejected = False
         self.keepalive_s = KEEPALIVE_S
@@ -35,8 +35,8 @@ class FakeConnection(UplinkConnection):
         self.open = False
 
     def payload_bytes_max(self, topic: str) -> int | None:
-        """Return the limit that the test has set in `takes`."""
-        return self.takes
+        """Return the limit that the test has set in `payload_limit`."""
+        return self.payload_limit
 
     def has_room(self) -> bool:
         """Return True while the connection is open. Flow control is not simulated."""
@@ -44,11 +44,11 @@ class FakeConnection(UplinkConnection):
 
     def listen(self, filters: tuple[str, ...]) -> None:
         """Record the filters that have not been subscribed to yet."""
-        self.asked += [each for each in filters if each not in self.asked]
+        self.subscribed_filters += [name for name in filters if name not in self.subscribed_filters]
 
     def settled(self, answer: SubscriptionResult) -> list[str]:
         """Return the filter that a SUBACK refers to. Message IDs count the subscriptions from 1."""
-        return [self.asked[answer.message_id - 1]]
+        return [self.subscribed_filters[answer.message_id - 1]]
 
     def leave(self) -> None:
         self.open = False

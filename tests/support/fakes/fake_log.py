@@ -264,7 +264,7 @@ class FakeLogProducer:
 
     def land(self, count_max: int = 1000) -> None:
         """Deliver up to `count_max` appends to the log's page cache, without syncing them."""
-        for request in self._undelivered()[:count_max]:
+        for request in self._list_undelivered()[:count_max]:
             record = self._log.append(request.topic, request.partition, request.key, request.value, synced=False)
             request.offset, request.time_ms = record.offset, record.append_time_ms
         if not self._log.rules.synced_before_acknowledged:
@@ -299,7 +299,7 @@ class FakeLogProducer:
 
     def lose(self, rng: random.Random) -> None:
         """Fail the oldest undelivered append of a random partition. It never reaches the log."""
-        if self._undelivered():
+        if self._list_undelivered():
             self._pop_next(rng).fail("not delivered")
 
     def break_connection(self, rng: random.Random) -> None:
@@ -312,11 +312,11 @@ class FakeLogProducer:
                 resent.append(request)
         self.waiting = resent
 
-    def _undelivered(self) -> list[AppendRequest]:
+    def _list_undelivered(self) -> list[AppendRequest]:
         return [request for request in self.waiting if request.offset < 0]
 
     def _pop_next(self, rng: random.Random | None) -> AppendRequest:
-        undelivered = self._undelivered()
+        undelivered = self._list_undelivered()
         chosen = rng.choice(undelivered) if rng else undelivered[0]
         first = next(r for r in undelivered if (r.topic, r.partition) == (chosen.topic, chosen.partition))
         self.waiting.remove(first)

@@ -88,8 +88,8 @@ class FakeStack:
         self._rows += 250
         if self.writes:
             run = self.directory / "run"
-            counts = {"known": len(self.devices), "silent": sum(bool(one.get("silent")) for one in self.devices)}
-            counts["with_problem"] = sum(bool(one["problem"]) for one in self.devices)
+            counts = {"known": len(self.devices), "silent": sum(bool(device.get("silent")) for device in self.devices)}
+            counts["with_problem"] = sum(bool(device["problem"]) for device in self.devices)
             services = [{"name": name, "pid": 0, "restarts": 0} for name in _PARTS]
             up = {"state": "running", "mqtt_url": "mqtt://127.0.0.1:1883", "services": services}
             StatusFile(run, "up").write(directory=str(self.directory), lake=str(self.directory / "lake"), **up)
@@ -98,8 +98,8 @@ class FakeStack:
                     continue
                 counted = {_COUNTS[name]: self._rows} if name in _COUNTS else {}
                 StatusFile(run, name).write(**fields, **counted, warnings=self.warnings if name == "worker" else [])
-            told = sorted(self.devices, key=lambda one: not one.get("silent"))[:500]
-            StatusFile(run, "bridge-devices").write(**counts, devices=told)
+            listed_devices = sorted(self.devices, key=lambda device: not device.get("silent"))[:500]
+            StatusFile(run, "bridge-devices").write(**counts, devices=listed_devices)
         self.watch.poll()
 
     def _play(self) -> None:

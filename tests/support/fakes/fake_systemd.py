@@ -64,10 +64,10 @@ class FakeSystemd:
         if self.process is not None and self.process.poll() is not None:
             self.start()
 
-    def told(self, text: str, timeout_s: float = 2 * DEADLINE_S) -> None:
+    def wait_for_notification(self, text: str, timeout_s: float = 2 * DEADLINE_S) -> None:
         """Wait until the service has sent the notification `text`."""
 
-        def heard() -> bool:
+        def has_arrived() -> bool:
             self._listen()
             assert self.process is not None, "started"
             assert self.process.poll() is None or text in self._messages, (
@@ -75,7 +75,7 @@ class FakeSystemd:
             )
             return any(message.startswith(text) for message in self._messages)
 
-        until(heard, timeout_s, f"{text} from the service, which said {self._messages}")
+        until(has_arrived, timeout_s, f"{text} from the service, which said {self._messages}")
 
     def _listen(self) -> None:
         while True:
@@ -84,7 +84,7 @@ class FakeSystemd:
             except BlockingIOError:
                 return
 
-    def ended(self, timeout_s: float = 2 * DEADLINE_S) -> int:
+    def wait_for_exit(self, timeout_s: float = 2 * DEADLINE_S) -> int:
         """Wait for the service to exit and return its exit status."""
         assert self.process is not None, "started"
         return self.process.wait(timeout_s)
@@ -94,7 +94,7 @@ class FakeSystemd:
         assert self.process is not None, "started"
         if self.process.poll() is None:
             self.process.send_signal(signal.SIGTERM)
-        return self.ended()
+        return self.wait_for_exit()
 
     def kill(self) -> None:
         """Send SIGKILL and wait for the process to exit."""

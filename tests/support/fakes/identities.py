@@ -33,48 +33,48 @@ from edgewater.tls.identity_files import install_staged_identity as adopt_files
 from edgewater_server.ca.authority import CertificateAuthority
 from edgewater_server.ca.x509 import derive_public_key, generate_key
 
-__all__ = ["DAY_S", "LIFE_S", "TestedAuthority", "asked_directly", "request_for", "write_identity"]
+__all__ = ["DAY_S", "LIFE_S", "TestedAuthority", "request_for", "route_enrollment_to_new_ca", "write_identity"]
 
 DAY_S = 24 * 3600
 LIFE_S = 90 * DAY_S
 URL = "https://127.0.0.1:8443"
 
 
-def asked_directly(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> TestedAuthority:
+def route_enrollment_to_new_ca(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> TestedAuthority:
     """Route enrollment requests to a new CA without a network, and return that CA.
 
     Keys and signing requests are created in this process. Renewals present the certificate in `tmp_path/identity`.
     """
-    found = TestedAuthority(tmp_path)
+    ca = TestedAuthority(tmp_path)
 
     def ask(context: ssl.SSLContext, url: str, path: str, body: bytes | None, proxy: object) -> CertificateGrant:
         if path == "/authorities":
-            return CertificateGrant("", found.authority.authorities, "")
+            return CertificateGrant("", ca.authority.authorities, "")
         assert body is not None
         try:
             if path == "/enrol":
-                wanted = decode(body, EnrollRequest)
-                return found.authority.enroll(wanted.secret, wanted.request, found.now_s, wanted.name)
-            shown = (tmp_path / "identity" / "certificate.pem").read_text()
+                request = decode(body, EnrollRequest)
+                return ca.authority.enroll(request.secret, request.request, ca.now_s, request.name)
+            certificate = (tmp_path / "identity" / "certificate.pem").read_text()
             trusts = decode(body, RenewRequest).trusts
-            return found.authority.renew(ssl.PEM_cert_to_DER_cert(shown), trusts, found.now_s)
+            return ca.authority.renew(ssl.PEM_cert_to_DER_cert(certificate), trusts, ca.now_s)
         except RejectError as error:
             raise StopError(str(error)) from None
 
     monkeypatch.setattr(client, "_ask", ask)
     monkeypatch.setattr(client, "make_key", generate_key)
     monkeypatch.setattr(client, "make_request", lambda key: request_for(key.read_text()))
-    monkeypatch.setattr(time, "time", lambda: found.now_s)
-    return found
+    monkeypatch.setattr(time, "time", lambda: ca.now_s)
+    return ca
 
 
 def request_for(key: str) -> str:
     """Return a certificate signing request like the one that a device creates with openssl."""
-    found = load_pem_private_key(key.encode(), None)
-    assert isinstance(found, ec.EllipticCurvePrivateKey)
+    private_key = load_pem_private_key(key.encode(), None)
+    assert isinstance(private_key, ec.EllipticCurvePrivateKey)
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "whatever the device says")])
-    made = x509.CertificateSigningRequestBuilder(subject).sign(found, hashes.SHA256())
-    return made.public_bytes(Encoding.PEM).decode()
+    request = x509.CertificateSigningRequestBuilder(subject).sign(private_key, hashes.SHA256())
+    return request.public_bytes(Encoding.PEM).decode()
 
 
 class TestedAuthority:
@@ -98,8 +98,8 @@ class TestedAuthority:
 
     def renew(self, certificate: str, *, trusts: str | None = None) -> CertificateGrant:
         """Renew a certificate. `trusts` lists the CAs that its holder trusts, and None means all."""
-        known = self.authority.authorities if trusts is None else trusts
-        return self.authority.renew(_der(certificate), authorities_digest(known), self.now_s)
+        trusted = self.authority.authorities if trusts is None else trusts
+        return self.authority.renew(_der(certificate), authorities_digest(trusted), self.now_s)
 
     def identity(self, directory: Path, name: str, *hosts: str) -> Path:
         """Create an identity folder for `name` and return it."""
@@ -111,10 +111,10 @@ class TestedAuthority:
 
 def write_identity(directory: Path, key: str, granted: CertificateGrant) -> None:
     """Write an identity folder, as enrollment does."""
-    waiting = make_staging_folder(directory)
+    staging_folder = make_staging_folder(directory)
     files = {KEY: key, REVOKED: granted.revoked, AUTHORITIES: granted.authorities, CERTIFICATE: granted.certificate}
     for name, text in files.items():
-        replace_file(waiting / name, text)
+        replace_file(staging_folder / name, text)
     adopt_files(directory)
 
 

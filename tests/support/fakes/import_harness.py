@@ -147,7 +147,7 @@ class ImportHarness:
 
     def delete_live(self, device: str) -> None:
         """Delete a device's live readings in a transaction, of which the importer is not notified."""
-        with lake.open(self.directory / "lake") as opened, opened.transaction() as transaction:
+        with lake.open(self.directory / "lake") as data_lake, data_lake.transaction() as transaction:
             for table in ("readings", "readings_text"):
                 transaction.delete(table, f"device = '{device}' AND function IS NULL")
 
@@ -230,10 +230,10 @@ class MemoryImportHarness(ImportHarness):
         return []
 
     def delete(self, ranges: Mapping[RowRange, Counter[RowKey]]) -> None:
-        for (*source, first, last), kept in ranges.items():
+        for (*source, first, last), rows_to_keep in ranges.items():
             for row in [row for row in self._rows if [*row[:3]] == source and first <= row[3][1] <= last]:
-                kept[row[3]] -= 1
-                if kept[row[3]] < 0:
+                rows_to_keep[row[3]] -= 1
+                if rows_to_keep[row[3]] < 0:
                     self._rows.remove(row)
 
     def send_live(self, *rows: Row) -> None:

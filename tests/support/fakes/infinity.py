@@ -44,13 +44,15 @@ class Dashboard:
 
     def address(self, target: Mapping[str, Any]) -> str:
         """Return the path and parameters that Infinity requests for a panel's query."""
-        parameters = [(one["key"], self._filled(one["value"])) for one in target["url_options"]["params"]]
-        return self._filled(target["url"]) + (f"?{urlencode(sorted(parameters))}" if parameters else "")
+        parameters = [
+            (parameter["key"], self._substitute(parameter["value"])) for parameter in target["url_options"]["params"]
+        ]
+        return self._substitute(target["url"]) + (f"?{urlencode(sorted(parameters))}" if parameters else "")
 
-    def _filled(self, text: str) -> str:
+    def _substitute(self, text: str) -> str:
         def variable(match: re.Match[str]) -> str:
             value = self.variables.get(match[1] or match[3])
-            return match[0] if value is None else _written(value, match[2])
+            return match[0] if value is None else _format_variable(value, match[2])
 
         def time(match: re.Match[str]) -> str:
             at_ms = self.from_ms if match[1] == "From" else self.to_ms
@@ -61,9 +63,9 @@ class Dashboard:
         return _TIME.sub(time, _VARIABLE.sub(variable, text))
 
 
-def _written(value: Value, form: str | None) -> str:
+def _format_variable(value: Value, form: str | None) -> str:
     if form == "sqlstring":
-        return ",".join("'" + one.replace("'", "''") + "'" for one in ([value] if isinstance(value, str) else value))
+        return ",".join("'" + item.replace("'", "''") + "'" for item in ([value] if isinstance(value, str) else value))
     if isinstance(value, str):
         return value
     return msgspec.json.encode(value).decode() if form == "json" else "{" + ",".join(value) + "}"
@@ -71,10 +73,10 @@ def _written(value: Value, form: str | None) -> str:
 
 def columns_of(rows: list[dict[str, Any]], target: Mapping[str, Any]) -> dict[str, list[Any]]:
     """Return a panel's columns. Raise AssertionError if a row lacks a column or has a value of the wrong type."""
-    found: dict[str, list[Any]] = {}
+    columns: dict[str, list[Any]] = {}
     for column in target["columns"]:
         values = [row[column["selector"]] for row in rows]
-        wrong = [one for one in values if one is not None and not isinstance(one, _TYPES[column["type"]])]
+        wrong = [item for item in values if item is not None and not isinstance(item, _TYPES[column["type"]])]
         assert not wrong, f"{column['selector']} is no {column['type']}: {wrong[:3]}"
-        found[column["text"]] = values
-    return found
+        columns[column["text"]] = values
+    return columns

@@ -1,7 +1,7 @@
 """Run a file replay into real spools without a network, and simulate kills at chosen commits.
 
-`Died` is raised before or after a commit, which leaves the spools as SIGKILL would. The tests in tests/e2e kill
-real processes.
+`SimulatedKill` is raised before or after a commit, which leaves the spools as SIGKILL would. The tests in
+tests/e2e kill real processes.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ from edge_agent.uplink.spool_writer import SubmittedBatch
 from edgewater.protocol import wire
 from edgewater.system.clock import ManualClock
 
-__all__ = ["Died", "Reading", "Site", "readings_of"]
+__all__ = ["Reading", "SimulatedKill", "Site", "readings_of"]
 
 Reading = tuple[str, int, str, float]
 """A reading as a tuple of device, Unix time in microseconds, name and value."""
 
 
-class Died(BaseException):
+class SimulatedKill(BaseException):
     """Raised to simulate SIGKILL."""
 
 
@@ -57,11 +57,11 @@ class _DirectSender:
         """Append the batch and report success, unless the simulated kill is due."""
         self._pool.submitted_batches += 1
         if self._pool.submitted_batches == self._pool.die_at and not self._pool.die_after:
-            raise Died
+            raise SimulatedKill
         (answer,) = self.spool.append([submitted.batch])
         assert isinstance(answer, SpoolPosition), answer
         if self._pool.submitted_batches == self._pool.die_at:
-            raise Died
+            raise SimulatedKill
         self.start()
         self._pool._on_submit_result(submitted.token, "")
 
@@ -69,7 +69,8 @@ class _DirectSender:
 class DirectSenderPool(DeviceSenderPool):
     """A pool of senders that need no network.
 
-    `Died` is raised at batch number `die_at` (0 means never): before its commit, or after it if `die_after` is true.
+    `SimulatedKill` is raised at batch number `die_at` (0 means never): before its commit,
+    or after it if `die_after` is true.
     """
 
     submitted_batches = 0
@@ -106,17 +107,17 @@ class Site:
 
     def readings(self) -> list[Reading]:
         """Return all readings that the spools accepted, in order for each device."""
-        return [found for message in self.ledger() for found in readings_of(message)]
+        return [reading for message in self.ledger() for reading in readings_of(message)]
 
     def letters(self) -> list[tuple[str, str, str, str]]:
         """Return the accepted dead letters as tuples of device, payload, reason and place."""
-        found = []
+        letters = []
         for message in self.ledger():
             header, columns = columns_of(message)
             if header.stream == "dead_letters":
                 texts = [_texts(columns[name]) for name in ("payload", "reason", "place")]
-                found += [(header.device, *each) for each in zip(*texts, strict=True)]
-        return found
+                letters += [(header.device, *fields) for fields in zip(*texts, strict=True)]
+        return letters
 
 
 def columns_of(message: bytes) -> tuple[wire.Header, dict[str, Any]]:

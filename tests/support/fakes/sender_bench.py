@@ -43,7 +43,7 @@ class Bench:
         self.reports: list[HealthReport] = []
         self.subscriptions: list[tuple[str, str]] = []
         self.connections: list[FakeConnection] = []
-        self.takes: int | None = None
+        self.payload_limit: int | None = None
         self.spool = open_spool(directory, settings=settings, clock=self.clock)
         self.sender = Sender(
             self.spool,
@@ -61,7 +61,7 @@ class Bench:
     def connect(self, url: str, deliver: Any) -> FakeConnection:
         """Return a fake connection that records what is published."""
         self.connections.append(FakeConnection(url, self.carry))
-        self.connections[-1].takes = self.takes
+        self.connections[-1].payload_limit = self.payload_limit
         return self.connections[-1]
 
     def carry(self, topic: str, payload: bytes) -> None:
@@ -71,7 +71,7 @@ class Bench:
         else:
             self.published.append((topic, payload))
 
-    def connected(self) -> FakeConnection:
+    def complete_handshake(self) -> FakeConnection:
         """Open a connection, and let a bridge respond to its hello."""
         self.sender.run_once([])
         connection = self.connections[-1]
@@ -80,7 +80,7 @@ class Bench:
         self.sender.run_once([MessageReceived(connection, answer)])
         return connection
 
-    def told(self, connection: FakeConnection, *marks: tuple[int, int]) -> None:
+    def acknowledge(self, connection: FakeConnection, *marks: tuple[int, int]) -> None:
         """Deliver a bridge's acknowledgements, and advance the clock until they are trimmed."""
         answer = acknowledgements.make_acknowledgement(b"noncenon", marks, 0)
         self.sender.run_once([MessageReceived(connection, acknowledgements.encode(answer))])

@@ -30,12 +30,12 @@ class TraceReceiver:
 
     def __init__(self) -> None:
         self.traces: defaultdict[str, list[Span]] = defaultdict(list)
-        received = self
+        receiver = self
 
         class Handler(BaseHTTPRequestHandler):
             def do_POST(self) -> None:
                 body = self.rfile.read(int(self.headers["content-length"]))
-                received.take(ExportTraceServiceRequest.FromString(body))
+                receiver.store_spans(ExportTraceServiceRequest.FromString(body))
                 self.send_response(200 if self.path == "/v1/traces" else 404)
                 self.send_header("content-length", "0")
                 self.end_headers()
@@ -58,12 +58,15 @@ class TraceReceiver:
         self._thread.join()
         self._server.server_close()
 
-    def take(self, request: ExportTraceServiceRequest) -> None:
+    def store_spans(self, request: ExportTraceServiceRequest) -> None:
         """Store the spans of an export request."""
         for resource in request.resource_spans:
-            about = {one.key: one.value.string_value for one in resource.resource.attributes}
+            about = {attribute.key: attribute.value.string_value for attribute in resource.resource.attributes}
             for span in (span for scope in resource.scope_spans for span in scope.spans):
-                attributes = {one.key: one.value.string_value or one.value.int_value for one in span.attributes}
+                attributes = {
+                    attribute.key: attribute.value.string_value or attribute.value.int_value
+                    for attribute in span.attributes
+                }
                 self.traces[span.trace_id.hex()].append(
                     Span(
                         about["service.name"], span.name, span.start_time_unix_nano, span.end_time_unix_nano, attributes

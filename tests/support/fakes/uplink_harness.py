@@ -42,29 +42,29 @@ class Bridge:
         self.closed: set[int] = set()
         self.appends = 0
         self._nonce: bytes | None = None
-        self._known: set[int] = set()
+        self._epochs: set[int] = set()
 
     def restart(self) -> None:
         """Forget the device's hello, but keep the deduplication state."""
         self._nonce = None
-        self._known = set()
+        self._epochs = set()
 
     def take(self, topic: str, payload: bytes, now_ms: int) -> bytes | None:
         """Process a message from the device. Return the reply if the message is a hello."""
         if "/hello/" in topic:
             hello = acknowledgements.decode_hello(payload)
             self._nonce = hello.nonce
-            self._known |= {held.epoch for held in hello.epochs}
-            for held in hello.epochs:
-                mark = self.dedup.acknowledged(DEVICE, held.epoch)
-                assert held.first_seq <= mark + 1, "the device trimmed above the fold's watermark"
+            self._epochs |= {session.epoch for session in hello.epochs}
+            for session in hello.epochs:
+                mark = self.dedup.acknowledged(DEVICE, session.epoch)
+                assert session.first_seq <= mark + 1, "the device trimmed above the fold's watermark"
             return self.answer()
         if "/report/" in topic:
             return None
         header, _ = decode_header(payload)
         self.appends += 1
         verdict = self.dedup.apply(self.appends, now_ms, header)
-        self._known.add(header.epoch)
+        self._epochs.add(header.epoch)
         if header.kind is Kind.CLOSE:
             self.closed.add(header.epoch)
         if verdict.outcome is Outcome.ACCEPTED:
@@ -77,7 +77,7 @@ class Bridge:
         """Return the current acknowledgements, or None if no hello has arrived."""
         if self._nonce is None:
             return None
-        marks = tuple((epoch, self.dedup.acknowledged(DEVICE, epoch)) for epoch in sorted(self._known)[-64:])
+        marks = tuple((epoch, self.dedup.acknowledged(DEVICE, epoch)) for epoch in sorted(self._epochs)[-64:])
         return acknowledgements.encode(acknowledgements.make_acknowledgement(self._nonce, marks, 0))
 
 
@@ -126,7 +126,7 @@ class UplinkHarness:
         self.down: list[bytes] = []
         self._directory = directory
         self._copies = 0
-        self._made = 0
+        self._batch_count = 0
         self.device = Device(self, directory / "device")
         self.others: list[Device] = []
 
@@ -145,7 +145,7 @@ class UplinkHarness:
             if self.random.random() < self.faults / 3:
                 self.up.append((topic, payload))
 
-    def _taken(self, waiting: list[tuple[str, bytes]] | list[bytes]) -> int:
+    def _choose_next_index(self, waiting: list[tuple[str, bytes]] | list[bytes]) -> int:
         """Return the index of the message that arrives next: the first one, or with faults a random one."""
         return self.random.randrange(len(waiting)) if self.random.random() < self.faults else 0
 
@@ -164,12 +164,12 @@ class UplinkHarness:
     def append(self, device: Device) -> None:
         """Submit a few batches with random priorities."""
         count = self.random.randrange(1, 4)
-        things = []
+        submissions = []
         for _ in range(count):
-            self._made += 1
-            new = batch(float(self._made), priority=self.random.randrange(3), pad=self.random.randrange(0, 900))
-            things.append(SubmittedBatch(None, new))
-        device.sender.run_once(things)
+            self._batch_count += 1
+            new = batch(float(self._batch_count), priority=self.random.randrange(3), pad=self.random.randrange(0, 900))
+            submissions.append(SubmittedBatch(None, new))
+        device.sender.run_once(submissions)
 
     def turn(self, device: Device) -> None:
         """Let the sender do the work that is due."""
@@ -183,7 +183,7 @@ class UplinkHarness:
     def arrive_up(self, _device: Device) -> None:
         """Deliver some messages to the bridge."""
         for _ in range(min(len(self.up), self.random.randrange(1, 6))):
-            topic, payload = self.up.pop(self._taken(self.up))
+            topic, payload = self.up.pop(self._choose_next_index(self.up))
             answer = self.bridge.take(topic, payload, self.clock.time_us() // 1000)
             if answer is not None:
                 self.down.append(answer)
@@ -192,7 +192,7 @@ class UplinkHarness:
         """Deliver an acknowledgement to every connected device, including clones. It may be lost or repeated."""
         if not self.down:
             return
-        at = self._taken(self.down)
+        at = self._choose_next_index(self.down)
         payload = self.down[at] if self.random.random() < self.faults / 4 else self.down.pop(at)
         del self.down[:-50]
         if self.random.random() < self.faults / 3:
@@ -268,17 +268,17 @@ class UplinkHarness:
 
         There is no guarantee for a spool that was replaced by an older image. Fail if two batches share a key.
         """
-        found: dict[tuple[int, int], bytes] = {}
+        messages: dict[tuple[int, int], bytes] = {}
         promised = set()
         living = {device.directory for device in [self.device, *self.others]}
         for directory in sorted(self._directory.iterdir()):
             for message in read_ledger(directory):
                 header, _ = decode_header(message)
-                place = header.epoch, header.seq_first
-                assert found.setdefault(place, message) == message, f"{place} was used for two batches"
+                key = header.epoch, header.seq_first
+                assert messages.setdefault(key, message) == message, f"{key} was used for two batches"
                 if directory in living:
-                    promised.add(place)
-        return found, promised
+                    promised.add(key)
+        return messages, promised
 
     def close(self) -> None:
         """Close the spools."""

@@ -19,7 +19,7 @@ from tests.support.ports import free_port
 from tests.support.processes import Product, edgewater
 from tests.support.services.mqtt_client import MqttClient
 from tests.support.services.receivers import web_server
-from tests.support.services.running_stack import Running
+from tests.support.services.running_stack import RunningStack
 from tests.support.wait import until
 
 HOST = "127.0.0.1"
@@ -140,7 +140,7 @@ def pictures():
 
 
 @contextmanager
-def repeating(action: Callable[[], None], interval_s: float) -> Iterator[None]:
+def repeat_in_background(action: Callable[[], None], interval_s: float) -> Iterator[None]:
     stopping = threading.Event()
 
     def repeat() -> None:
@@ -187,7 +187,7 @@ class Plant:
         settings.write_text(SETTINGS.format(receiver=self._receiver.address))
         files = [self._write(name, text) for name, text in SERVER_FILES.items()]
         options = ["--config", str(settings), "--device", "cellar", "--mqtt-port", str(self._port), "--http-port", "0"]
-        self.up = Running(directory, *files, *options)
+        self.up = RunningStack(directory, *files, *options)
         exits.callback(self.up.product.kill)
         self._meters = exits.enter_context(ExitStack())
 
@@ -231,7 +231,7 @@ class Plant:
                     client.publish(f"sensors/{meter}/power", b"1", qos=0, wait=False)
             self._meter_rounds += 1
 
-        self._meters.enter_context(repeating(send, METER_INTERVAL_S))
+        self._meters.enter_context(repeat_in_background(send, METER_INTERVAL_S))
 
     def _define_tariff(self, column: str) -> None:
         text = f'from edgewater import Job\njob = Job("tariff")\njob.sql("tariff", "SELECT 0.3 AS {column}")\n'
@@ -297,6 +297,6 @@ class Plant:
                     while file.write(bytes(1 << 20)):
                         pass
 
-            with repeating(fill, 0.02):
+            with repeat_in_background(fill, 0.02):
                 yield
         ballast.unlink()

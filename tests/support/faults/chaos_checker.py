@@ -28,7 +28,15 @@ from edgewater_server.demo.verify import compare_with_ledgers
 from stream_jobs.checkpoints.restore import try_decode_header
 from stream_jobs.kafka_client import LogClient
 
-__all__ = ["End", "LogFacts", "SnapshotWatch", "end_violations", "log_facts", "snapshot_violations", "spool_epochs"]
+__all__ = [
+    "FinalCheck",
+    "LogFacts",
+    "SnapshotWatch",
+    "end_violations",
+    "log_facts",
+    "snapshot_violations",
+    "spool_epochs",
+]
 
 JOB = "readings"
 SQL_EVERY = 10
@@ -61,18 +69,19 @@ def snapshot_violations(snapshot: lake.Snapshot) -> tuple[list[str], int]:
     """Return the inconsistencies within one snapshot, and its number of rows in `readings`."""
     if "readings" not in snapshot.tables:
         return [], 0
-    (folded,) = snapshot.query(_AGGREGATES).arrow().to_pylist()
+    (aggregates,) = snapshot.query(_AGGREGATES).arrow().to_pylist()
     (batches,) = snapshot.query(_BATCHES).arrow().to_pylist()
     where = f"snapshot of transaction {snapshot.transaction}"
-    found = []
-    if folded["rows"] != folded["folded_rows"]:
-        found.append(
-            f"{where}: readings has {folded['rows']} rows, readings_1m counts {folded['folded_rows']}: one is ahead"
+    violations = []
+    if aggregates["rows"] != aggregates["folded_rows"]:
+        violations.append(
+            f"{where}: readings has {aggregates['rows']} rows, "
+            f"readings_1m counts {aggregates['folded_rows']}: one is ahead"
         )
-    found += [
-        f"{where}: {name} of {folded[name]} minutes in readings_1m are not those of readings"
+    violations += [
+        f"{where}: {name} of {aggregates[name]} minutes in readings_1m are not those of readings"
         for name in ("counts", "extremes", "sums")
-        if folded[name]
+        if aggregates[name]
     ]
     for name, text in (
         ("doubled", "batches have a row twice"),
@@ -82,8 +91,8 @@ def snapshot_violations(snapshot: lake.Snapshot) -> tuple[list[str], int]:
         ("skipped", "skip records, where no device dropped anything"),
     ):
         if batches[name]:
-            found.append(f"{where}: {batches[name]} {text}")
-    return found, int(folded["rows"])
+            violations.append(f"{where}: {batches[name]} {text}")
+    return violations, int(aggregates["rows"])
 
 
 Batch = tuple[str, int, int]
@@ -92,7 +101,7 @@ Minute = tuple[str, str, int]
 
 
 @dataclass(slots=True)
-class _Facts:
+class _Summary:
     """A small summary of one file or a whole table, so that checking a snapshot reads only its new files."""
 
     minutes: dict[Minute, tuple[int, float, float, float]] = field(default_factory=dict)
@@ -104,9 +113,9 @@ class _Facts:
 
     @property
     def rows(self) -> int:
-        return sum(each[0] for each in self.minutes.values())
+        return sum(aggregate[0] for aggregate in self.minutes.values())
 
-    def take(self, other: _Facts) -> None:
+    def merge(self, other: _Summary) -> None:
         """Merge the summary of another file into this one."""
         for minute, (n, total, low, high) in other.minutes.items():
             n0, total0, low0, high0 = self.minutes.get(minute, (0, 0.0, math.inf, -math.inf))
@@ -114,27 +123,27 @@ class _Facts:
         for batch, (n, indexes, last) in other.batches.items():
             n0, indexes0, last0 = self.batches.get(batch, (0, 0, -1))
             if not n0:
-                held, highest = self.epochs.get(batch[:2], (0, 0))
-                self.epochs[batch[:2]] = (held + 1, max(highest, batch[2]))
+                batch_count, highest = self.epochs.get(batch[:2], (0, 0))
+                self.epochs[batch[:2]] = (batch_count + 1, max(highest, batch[2]))
             self.batches[batch] = (n0 + n, indexes0 + indexes, max(last0, last))
 
 
-def _facts(path: str, table: str) -> _Facts:
+def _summarize_file(path: str, table: str) -> _Summary:
     """Summarize one data file of `readings` or `readings_1m`."""
     if table == "readings_1m":
         rows = pq.read_table(path, columns=["device", "name", "minute", "count", "sum", "min", "max"]).to_pylist()
-        found = _Facts()
+        summary = _Summary()
         for row in rows:
             minute = (row["device"], row["name"], _us(row["minute"]))
-            found.take(_Facts({minute: (row["count"], row["sum"], row["min"], row["max"])}))
-        return found
+            summary.merge(_Summary({minute: (row["count"], row["sum"], row["min"], row["max"])}))
+        return summary
     rows = pq.read_table(path, columns=["device", "name", "ts", "value", "epoch", "seq", "row"])
     minutes = rows.append_column("minute", pc.floor_temporal(rows["ts"], unit="minute"))
     by_minute = minutes.group_by(["device", "name", "minute"]).aggregate(
         [("value", "count"), ("value", "sum"), ("value", "min"), ("value", "max")]
     )
     by_batch = rows.group_by(["device", "epoch", "seq"]).aggregate([("row", "count"), ("row", "sum"), ("row", "max")])
-    return _Facts(
+    return _Summary(
         {
             (row["device"], row["name"], _us(row["minute"])): (
                 row["value_count"], row["value_sum"], row["value_min"], row["value_max"]
@@ -163,43 +172,45 @@ class SnapshotWatch:
     snapshots: int = 0
     transactions: int = 0
     """The number of distinct transactions among the snapshots."""
-    asked: int = 0
+    sql_checks: int = 0
     """The number of transactions that were checked with SQL."""
     rows: int = 0
     highest: dict[tuple[str, int], int] = field(default_factory=dict)
     """The last seq in the previous snapshot, by (device, epoch)."""
     _last: int = -1
     _versions: dict[str, int] = field(default_factory=dict)
-    _files: dict[str, _Facts] = field(default_factory=dict)
-    _totals: dict[str, tuple[set[str], _Facts]] = field(default_factory=dict)
+    _files: dict[str, _Summary] = field(default_factory=dict)
+    _totals: dict[str, tuple[set[str], _Summary]] = field(default_factory=dict)
     """The files of the previous snapshot and their summary, by table."""
     _listed: dict[str, tuple[int, dict[str, int]]] = field(default_factory=dict)
     """The previously checked version and the sizes of its files, by table."""
 
     def violations(self, snapshot: lake.Snapshot) -> list[str]:
         """Return the violations within `snapshot` and between it and earlier snapshots."""
-        here = f"snapshot of transaction {snapshot.transaction}"
-        found = [f"{here}: {text}" for text in self._lost_files(snapshot)]
+        where = f"snapshot of transaction {snapshot.transaction}"
+        violations = [f"{where}: {text}" for text in self._lost_files(snapshot)]
         self.snapshots += 1
-        if found or (snapshot.transaction == self._last and snapshot.versions == self._versions):
-            return found  # nothing to read, or the same rows as a moment ago
+        if violations or (snapshot.transaction == self._last and snapshot.versions == self._versions):
+            return violations  # nothing to read, or the same rows as a moment ago
         if self.transactions % SQL_EVERY == 0:
-            found += snapshot_violations(snapshot)[0]
-            self.asked += 1
-        raw, changed = self._all(snapshot, "readings")
-        folded, _ = self._all(snapshot, "readings_1m")
-        found += [f"{here}: {text}" for text in _disagreements(raw, folded, changed)]
+            violations += snapshot_violations(snapshot)[0]
+            self.sql_checks += 1
+        raw, changed = self._summarize_table(snapshot, "readings")
+        aggregates, _ = self._summarize_table(snapshot, "readings_1m")
+        violations += [f"{where}: {text}" for text in _disagreements(raw, aggregates, changed)]
         if snapshot.transaction < self._last:
-            found.append(f"{here} came after that of {self._last}")
+            violations.append(f"{where} came after that of {self._last}")
         if raw.rows < self.rows:
-            found.append(f"{here} has {raw.rows} rows, the one before had {self.rows}")
+            violations.append(f"{where} has {raw.rows} rows, the one before had {self.rows}")
         for table, version in self._versions.items():
             if snapshot.versions.get(table, -1) < version:
-                found.append(f"{here}: table {table} went from version {version} to {snapshot.versions.get(table)}")
+                violations.append(
+                    f"{where}: table {table} went from version {version} to {snapshot.versions.get(table)}"
+                )
         self.transactions += 1
         self.highest = {key: highest for key, (_, highest) in raw.epochs.items()}
         self.rows, self._last, self._versions = raw.rows, snapshot.transaction, snapshot.versions
-        return found
+        return violations
 
     def _lost_files(self, snapshot: lake.Snapshot) -> Iterator[str]:
         """Yield a message for each file of any table that is missing or has changed since it was added."""
@@ -209,32 +220,32 @@ class SnapshotWatch:
                 self._listed[table] = version, dict(zip(snapshot.files(table), sizes, strict=True))
             for path, size in self._listed[table][1].items():
                 try:
-                    found = Path(path).stat().st_size
+                    actual_size = Path(path).stat().st_size
                 except FileNotFoundError:
                     yield f"{path} is gone"
                     continue
-                if found != size:
-                    yield f"{path} has {found} bytes, the table says {size}"
+                if actual_size != size:
+                    yield f"{path} has {actual_size} bytes, the table says {size}"
 
-    def _all(self, snapshot: lake.Snapshot, table: str) -> tuple[_Facts, Iterable[Batch]]:
+    def _summarize_table(self, snapshot: lake.Snapshot, table: str) -> tuple[_Summary, Iterable[Batch]]:
         """Return the summary of all files of the table, and the batches in its new files."""
         paths = set(snapshot.files(table) if table in snapshot.tables else ())
-        before, total = self._totals.get(table, (set(), _Facts()))
+        before, total = self._totals.get(table, (set(), _Summary()))
         if not before <= paths:  # files were merged: nothing can be taken out of a total
-            before, total = set(), _Facts()
+            before, total = set(), _Summary()
         for path in paths - before:
             if path not in self._files:
-                self._files[path] = _facts(path, table)
-            total.take(self._files[path])
+                self._files[path] = _summarize_file(path, table)
+            total.merge(self._files[path])
         self._totals[table] = paths, total
         return total, [batch for path in paths - before for batch in self._files[path].batches]
 
 
-def _disagreements(raw: _Facts, folded: _Facts, changed: Iterable[Batch]) -> Iterator[str]:
-    if raw.rows != folded.rows:
-        yield f"readings has {raw.rows} rows, readings_1m counts {folded.rows}: one is ahead"
-    for minute in raw.minutes.keys() | folded.minutes.keys():
-        left, right = raw.minutes.get(minute), folded.minutes.get(minute)
+def _disagreements(raw: _Summary, aggregates: _Summary, changed: Iterable[Batch]) -> Iterator[str]:
+    if raw.rows != aggregates.rows:
+        yield f"readings has {raw.rows} rows, readings_1m counts {aggregates.rows}: one is ahead"
+    for minute in raw.minutes.keys() | aggregates.minutes.keys():
+        left, right = raw.minutes.get(minute), aggregates.minutes.get(minute)
         if left is None or right is None or (left[0], *left[2:]) != (right[0], *right[2:]):
             yield f"minute {minute}: readings say {left}, readings_1m says {right}"
         elif not math.isclose(left[1], right[1], rel_tol=1e-9, abs_tol=1e-9):
@@ -243,9 +254,9 @@ def _disagreements(raw: _Facts, folded: _Facts, changed: Iterable[Batch]) -> Ite
         n, indexes, last = raw.batches[batch]
         if n != last + 1 or indexes != last * (last + 1) // 2:
             yield f"batch {batch} has {n} rows up to {last}: doubled, or not whole"
-    for key, (held, highest) in raw.epochs.items():
-        if held != highest:
-            yield f"epoch {key} has {held} batches up to {highest}"
+    for key, (batch_count, highest) in raw.epochs.items():
+        if batch_count != highest:
+            yield f"epoch {key} has {batch_count} batches up to {highest}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -291,7 +302,7 @@ def spool_epochs(spool: Path) -> dict[int, tuple[int, int]]:
 
 
 @dataclass(frozen=True, slots=True)
-class End:
+class FinalCheck:
     """The result of the final check: the violations, and the number of rows accepted and stored exactly once."""
 
     violations: tuple[str, ...]
@@ -299,27 +310,27 @@ class End:
     landed_once: int
 
 
-def end_violations(spools: Mapping[str, Path], directory: Path, log: LogFacts) -> End:
+def end_violations(spools: Mapping[str, Path], directory: Path, log: LogFacts) -> FinalCheck:
     """Compare the ledgers of `spools` (by device), the log and the lake. Call this after everything has drained."""
-    found: list[str] = []
+    violations: list[str] = []
     comparison = compare_with_ledgers(spools.values(), directory)
     if not comparison.equal or comparison.dropped:
-        found.append(f"ledgers and lake differ: {comparison}")
-    with lake.open(directory) as here:
-        in_snapshot, _ = snapshot_violations(here.snapshot())
-        found += in_snapshot
-        heads = {number: here._commits.read_position(JOB, number) for number in log.ends}
+        violations.append(f"ledgers and lake differ: {comparison}")
+    with lake.open(directory) as data_lake:
+        in_snapshot, _ = snapshot_violations(data_lake.snapshot())
+        violations += in_snapshot
+        heads = {number: data_lake._commits.read_position(JOB, number) for number in log.ends}
     for number, end in log.ends.items():
         head = heads[number]
         if head.offset > end:
-            found.append(f"partition {number}: the lake is at offset {head.offset}, the log ends at {end}")
+            violations.append(f"partition {number}: the lake is at offset {head.offset}, the log ends at {end}")
         elif head.offset < end:
-            found.append(f"partition {number}: the lake is at offset {head.offset} of {end} though all is drained")
+            violations.append(f"partition {number}: the lake is at offset {head.offset} of {end} though all is drained")
         elif head.state and PartitionDedup.from_bytes(head.state).to_bytes() != log.dedups[number].to_bytes():
-            found.append(f"partition {number}: the lake's dedup state differs from that of the log's records")
+            violations.append(f"partition {number}: the lake's dedup state differs from that of the log's records")
     for device, spool in spools.items():
-        found += _spool_violations(device, spool_epochs(spool), log.acknowledgements)
-    return End(tuple(found), comparison.accepted, comparison.landed_once)
+        violations += _spool_violations(device, spool_epochs(spool), log.acknowledgements)
+    return FinalCheck(tuple(violations), comparison.accepted, comparison.landed_once)
 
 
 def _spool_violations(

@@ -15,7 +15,7 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
-__all__ = ["filled", "small_disk"]
+__all__ = ["full_disk", "small_disk"]
 
 
 @contextlib.contextmanager
@@ -31,7 +31,7 @@ def small_disk(folder: Path, size: str) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def filled(folder: Path) -> Iterator[None]:
+def full_disk(folder: Path) -> Iterator[None]:
     """Use up all free space in `folder` with one file until the block ends."""
     ballast = folder / "ballast"
     with ballast.open("wb", buffering=0) as file:

@@ -22,8 +22,8 @@ _Event = tuple[str, str, int]
 
 
 def count_pictures(directory: Path) -> int:
-    with lake.open(directory) as here:
-        snapshot = here.snapshot()
+    with lake.open(directory) as data_lake:
+        snapshot = data_lake.snapshot()
         return snapshot.scan(STREAM, columns=["number"]).num_rows if STREAM in snapshot.tables else 0
 
 
@@ -41,7 +41,7 @@ def picture_violations(spools: Iterable[Path], directory: Path) -> list[str]:
     """Return a sentence for each changed value, and for each row that the lake does not have exactly once."""
     violations = []
     stored: Counter[_Event] = Counter()
-    with lake.open(directory) as here, here.snapshot().stream(f"FROM {STREAM}") as result:
+    with lake.open(directory) as data_lake, data_lake.snapshot().stream(f"FROM {STREAM}") as result:
         for row in (row for batch in result for row in batch.to_pylist()):
             event = (row["device"], row["run"], row["number"])
             stored[event] += 1

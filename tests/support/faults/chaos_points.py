@@ -20,7 +20,7 @@ from tests.support.processes import ROOT
 
 __all__ = ["CrashPoint", "crash_points", "points_in"]
 
-ROOMS = ("edgewater", "edge_agent", "stream_jobs", "lake", "edgewater_server")
+PACKAGES = ("edgewater", "edge_agent", "stream_jobs", "lake", "edgewater_server")
 _POINT = re.compile(r"[a-z_]+\.[a-z_]+")
 _MAY_HAVE_POINTS = re.compile(r'crash_point\(|"[a-z_]+\.[a-z_]+",?\s*\)')
 """Selects the files that are worth parsing, because parsing the whole source takes seconds."""
@@ -38,15 +38,15 @@ class CrashPoint:
 @functools.cache
 def crash_points() -> list[CrashPoint]:
     """Return all crash points, sorted by name."""
-    sources = {path: path.read_text("utf-8") for room in ROOMS for path in sorted((ROOT / room).rglob("*.py"))}
+    sources = {path: path.read_text("utf-8") for package in PACKAGES for path in sorted((ROOT / package).rglob("*.py"))}
     return points_in({path: text for path, text in sources.items() if _MAY_HAVE_POINTS.search(text)})
 
 
 def points_in(sources: dict[Path, str]) -> list[CrashPoint]:
     """Return the crash points in these sources. Raise ValueError for a call whose names cannot be determined."""
     trees = {path: ast.parse(text) for path, text in sources.items()}
-    prefixes = sorted(set(itertools.chain.from_iterable(map(_given_as_point, trees.values()))))
-    found: dict[str, set[str]] = {}
+    prefixes = sorted(set(itertools.chain.from_iterable(map(_find_prefixes, trees.values()))))
+    files_by_point: dict[str, set[str]] = {}
     for path, tree in trees.items():
         for call in _calls(tree, "crash_point"):
             try:
@@ -54,8 +54,8 @@ def points_in(sources: dict[Path, str]) -> list[CrashPoint]:
             except ValueError as error:
                 raise ValueError(f"{path}:{call.lineno}: {error}") from None
             for name in names:
-                found.setdefault(name, set()).add(path.relative_to(ROOT).as_posix())
-    return [CrashPoint(name, tuple(sorted(files))) for name, files in sorted(found.items())]
+                files_by_point.setdefault(name, set()).add(path.relative_to(ROOT).as_posix())
+    return [CrashPoint(name, tuple(sorted(files))) for name, files in sorted(files_by_point.items())]
 
 
 def _calls(tree: ast.AST, name: str) -> Iterator[ast.Call]:
@@ -64,7 +64,7 @@ def _calls(tree: ast.AST, name: str) -> Iterator[ast.Call]:
             yield node
 
 
-def _given_as_point(tree: ast.AST) -> Iterator[str]:
+def _find_prefixes(tree: ast.AST) -> Iterator[str]:
     """Yield the crash point prefixes, such as `lake.decide`, that are the last argument of `add` or `create`."""
     for node in ast.walk(tree):
         if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute) and node.func.attr in ("add", "create"):
@@ -92,4 +92,4 @@ def _names(argument: ast.expr, prefixes: list[str]) -> Iterator[str]:
                 f"crash_point with {{{text}}}: say in tests/support/faults/chaos_points.py what that may be"
             )
         parts.append(values)
-    yield from ("".join(each) for each in itertools.product(*parts))
+    yield from ("".join(combination) for combination in itertools.product(*parts))

@@ -41,7 +41,7 @@ class ReaderReport:
 
     snapshots: int = 0
     transactions: int = 0
-    asked: int = 0
+    sql_checks: int = 0
     rows: int = 0
     violations: list[str] = field(default_factory=list)
     check_s_max: float = 0.0
@@ -51,7 +51,7 @@ class ReaderReport:
         mean_ms = 1000 * self.check_s_total / max(1, self.snapshots)
         return (
             f"{self.snapshots} snapshots of {self.transactions} transactions checked while faults ran "
-            f"({mean_ms:.0f} ms each; {self.asked} by SQL), {len(self.violations)} violations"
+            f"({mean_ms:.0f} ms each; {self.sql_checks} by SQL), {len(self.violations)} violations"
         )
 
 
@@ -67,8 +67,8 @@ class SnapshotReader:
     @property
     def report(self) -> ReaderReport:
         """The latest report. Raises AssertionError if the reader has found a violation or has failed."""
-        found: dict[str, Any] = json.loads(self._path.read_text("utf-8")) if self._path.exists() else {}
-        report = ReaderReport(**found)
+        fields: dict[str, Any] = json.loads(self._path.read_text("utf-8")) if self._path.exists() else {}
+        report = ReaderReport(**fields)
         assert not report.violations, "\n".join(report.violations)
         return report
 
@@ -105,7 +105,7 @@ def _write(path: Path, report: ReaderReport) -> None:
     os.replace(temporary, path)
 
 
-def _opened(directory: Path, stopping: threading.Event) -> lake.Lake | None:
+def _wait_for_lake(directory: Path, stopping: threading.Event) -> lake.Lake | None:
     """Wait until the lake exists and open it. Return None if the reader is stopped first."""
     while not stopping.wait(_WAIT_S):
         with contextlib.suppress(StopError):
@@ -119,14 +119,14 @@ def main(directory: Path, path: Path, interval_s: float) -> None:
     signal.signal(signal.SIGTERM, lambda *_: stopping.set())
     report, watch = ReaderReport(), SnapshotWatch()
     _write(path, report)
-    here = _opened(directory, stopping)
-    while here is not None and not stopping.wait(_WAIT_S):
-        began_s = time.monotonic()
-        report.violations += watch.violations(here.snapshot())
+    data_lake = _wait_for_lake(directory, stopping)
+    while data_lake is not None and not stopping.wait(_WAIT_S):
+        started_s = time.monotonic()
+        report.violations += watch.violations(data_lake.snapshot())
         del report.violations[VIOLATIONS_MAX:]
-        took_s = time.monotonic() - began_s
+        took_s = time.monotonic() - started_s
         report.snapshots, report.transactions, report.rows = watch.snapshots, watch.transactions, watch.rows
-        report.asked = watch.asked
+        report.sql_checks = watch.sql_checks
         report.check_s_max = max(report.check_s_max, took_s)
         report.check_s_total += took_s
         _write(path, report)

@@ -17,11 +17,11 @@ from collections import defaultdict
 from collections.abc import Iterable
 from pathlib import Path
 
-__all__ = ["CALLS_UNDER_WAY_MAX", "RUNS_VARIABLE", "Run", "RunWatch"]
+__all__ = ["CALLS_IN_FLIGHT_MAX", "RUNS_VARIABLE", "Run", "RunWatch"]
 
 RUNS_VARIABLE = "KNOWN_RUNS"
 """The folder for the files of one device's runs."""
-CALLS_UNDER_WAY_MAX = 36
+CALLS_IN_FLIGHT_MAX = 36
 """The nine batches that docs/reference/guarantees.md allows, of at most four calls each."""
 WAVE = "wave"
 """Row n of this series has the value n / 7, which uses all bits of a float. In other series it has the value n."""
@@ -33,7 +33,7 @@ class Run:
     def __init__(self) -> None:
         self._file = -1
         self._number = 0
-        self._made = 0
+        self._row_count = 0
 
     def _begin(self) -> None:
         # With the first row: a file of functions is loaded more often than it runs.
@@ -50,9 +50,9 @@ class Run:
         """Reserve and return the numbers of the next `rows` rows."""
         if self._file < 0:
             self._begin()
-        numbers = range(self._made, self._made + rows)
-        self._made = numbers.stop
-        os.pwrite(self._file, f"{self._made:12} {rows:6}".encode(), 0)
+        numbers = range(self._row_count, self._row_count + rows)
+        self._row_count = numbers.stop
+        os.pwrite(self._file, f"{self._row_count:12} {rows:6}".encode(), 0)
         return numbers
 
     def name(self, series: str) -> str:
@@ -68,12 +68,12 @@ class RunWatch:
 
     def holes(self, rows: Iterable[tuple[str, str, float]]) -> list[str]:
         """Add rows of (device, name, value), and return a message for each run with missing or duplicate rows."""
-        found = defaultdict(list)
+        numbers_by_run = defaultdict(list)
         for device, name, value in rows:
             series, _, run = name.rpartition("-")
-            found[device, int(run)].append(round(value * 7) if series == WAVE else int(value))
+            numbers_by_run[device, int(run)].append(round(value * 7) if series == WAVE else int(value))
         problems = []
-        for key, numbers in found.items():
+        for key, numbers in numbers_by_run.items():
             first = self._landed.get(key, 0)
             expected = range(first, first + len(numbers))
             if missing := set(expected).difference(numbers):
@@ -92,8 +92,8 @@ class RunWatch:
         problems = []
         for file in sorted(directory.glob("*/*")):
             # Empty: killed before its first rows.
-            made, a_call = map(int, file.read_text("ascii").split() or (0, 0))
+            produced, rows_per_call = map(int, file.read_text("ascii").split() or (0, 0))
             landed = self._landed.get((file.parent.name, int(file.name)), 0)
-            if not made - CALLS_UNDER_WAY_MAX * a_call <= landed <= made:
-                problems.append(f"run {file.name} of {file.parent.name} made {made} rows, {landed} have landed")
+            if not produced - CALLS_IN_FLIGHT_MAX * rows_per_call <= landed <= produced:
+                problems.append(f"run {file.name} of {file.parent.name} made {produced} rows, {landed} have landed")
         return problems

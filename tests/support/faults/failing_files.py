@@ -1,6 +1,6 @@
 """Intercept the file system calls of unmodified product code.
 
-Inside a `watched` block, calls that open or change files under one directory go to a hook first. The hook can allow the
+Inside `watch_files`, calls that open or change files under one directory go to a hook first. The hook can allow the
 call, skip it or raise OSError. Writes by native libraries (deltalake, DuckDB) are seen only when the product syncs
 them. Reads are not intercepted, and only one watch can be active at a time.
 """
@@ -19,11 +19,11 @@ from types import FrameType
 from typing import Any
 from unittest.mock import patch
 
-from tests.support.faults.failing_sqlite import watched_sqlite
+from tests.support.faults.failing_sqlite import watch_sqlite
 
-__all__ = ["Call", "Hook", "watched"]
+__all__ = ["Call", "Hook", "watch_files"]
 
-_ROOMS = ("edgewater", "edge_agent", "stream_jobs", "lake", "edgewater_server")
+_PACKAGES = ("edgewater", "edge_agent", "stream_jobs", "lake", "edgewater_server")
 _HELPERS = frozenset({"_sync_path", "sync_path", "sync_folder", "_write_synced", "open_replacement", "_create_file"})
 
 
@@ -48,10 +48,10 @@ def _site() -> str:
     frame: FrameType | None = sys._getframe(2)
     best = ""
     while frame is not None:
-        room = str(frame.f_globals.get("__name__", ""))
+        module = str(frame.f_globals.get("__name__", ""))
         name = frame.f_code.co_qualname
-        if room.partition(".")[0] in _ROOMS:
-            best = f"{room}:{name}"
+        if module.partition(".")[0] in _PACKAGES:
+            best = f"{module}:{name}"
             if frame.f_code.co_name not in _HELPERS:
                 return best
         frame = frame.f_back
@@ -74,7 +74,7 @@ class _Layer:
         self.lock = threading.RLock()
         self.inside = False
 
-    def ask(self, operation: str, path: str, site: str = "") -> bool:
+    def allows(self, operation: str, path: str, site: str = "") -> bool:
         """Return True if the call should be made. Calls that the hook itself makes are always allowed."""
         if not path.startswith(self.root) and f"{path}/" != self.root:
             return True
@@ -87,65 +87,65 @@ class _Layer:
             finally:
                 self.inside = False
 
-    def ask_sqlite(self, operation: str, path: str) -> bool:
-        """Like `ask`, but for a call that SQLite makes."""
+    def allows_sqlite(self, operation: str, path: str) -> bool:
+        """Like `allows`, but for a call that SQLite makes."""
         if path.endswith("-shm"):
             return True
         where = os.path.dirname(path) if operation == "sync-folder" else path
-        return self.ask(operation, where, f"sqlite {os.path.basename(path)}")
+        return self.allows(operation, where, f"sqlite {os.path.basename(path)}")
 
     def on_descriptor(self, operation: str, real: Callable[..., Any]) -> Callable[..., Any]:
-        def replaced(descriptor: int, *rest: Any) -> Any:
+        def wrapper(descriptor: int, *rest: Any) -> Any:
             path = _descriptor_path(descriptor)
             name = operation
             if operation == "sync" and os.path.isdir(path):
                 name = "sync-folder"
-            if self.ask(name, path):
+            if self.allows(name, path):
                 return real(descriptor, *rest)
             return None
 
-        return replaced
+        return wrapper
 
     def on_path(self, operation: str, real: Callable[..., Any]) -> Callable[..., Any]:
-        def replaced(path: Any, *rest: Any, **named: Any) -> Any:
+        def wrapper(path: Any, *rest: Any, **keywords: Any) -> Any:
             if isinstance(path, int):
-                return real(path, *rest, **named)
-            folder = named.get("dir_fd", named.get("src_dir_fd"))
+                return real(path, *rest, **keywords)
+            folder = keywords.get("dir_fd", keywords.get("src_dir_fd"))
             where = os.path.join(_descriptor_path(folder), os.fspath(path)) if folder is not None else os.fspath(path)
             if isinstance(where, bytes):
                 where = os.fsdecode(where)
             # Where a new name comes to be is what matters; the old one is gone with it.
             where = os.fspath(rest[0]) if operation in ("rename", "link") and rest else where
-            if self.ask(operation, os.path.abspath(where)):
-                return real(path, *rest, **named)
+            if self.allows(operation, os.path.abspath(where)):
+                return real(path, *rest, **keywords)
             return None
 
-        return replaced
+        return wrapper
 
     def open_file(self, real: Callable[..., Any]) -> Callable[..., Any]:
         layer = self
 
-        class Watched(io.FileIO):
+        class WatchedFile(io.FileIO):
             def write(self, data: Any) -> int:
-                return super().write(data) if layer.ask("write", _descriptor_path(self.fileno())) else len(data)
+                return super().write(data) if layer.allows("write", _descriptor_path(self.fileno())) else len(data)
 
-        def replaced(file: Any, mode: str = "r", buffering: int = -1, *rest: Any, **named: Any) -> Any:
+        def wrapper(file: Any, mode: str = "r", buffering: int = -1, *rest: Any, **keywords: Any) -> Any:
             is_descriptor = isinstance(file, int)
             path = _descriptor_path(file) if is_descriptor else os.path.abspath(os.fspath(file))
             if not path.startswith(self.root):
-                return real(file, mode, buffering, *rest, **named)
+                return real(file, mode, buffering, *rest, **keywords)
             if not is_descriptor:
-                self.ask("open", path)
+                self.allows("open", path)
             if "b" not in mode or not set(mode) & set("wxa"):
-                return real(file, mode, buffering, *rest, **named)
-            raw = Watched(file if is_descriptor else path, mode.replace("b", ""))
+                return real(file, mode, buffering, *rest, **keywords)
+            raw = WatchedFile(file if is_descriptor else path, mode.replace("b", ""))
             return raw if buffering == 0 else io.BufferedWriter(raw)
 
-        return replaced
+        return wrapper
 
 
 @contextmanager
-def watched(root: Path, hook: Hook) -> Iterator[None]:
+def watch_files(root: Path, hook: Hook) -> Iterator[None]:
     """Pass every call on files below `root`, from any thread of this process, through `hook` first."""
     layer = _Layer(root, hook)
     with ExitStack() as stack:
@@ -160,5 +160,5 @@ def watched(root: Path, hook: Hook) -> Iterator[None]:
         ):  # fmt: skip
             stack.enter_context(patch.object(os, name, layer.on_path(operation, getattr(os, name))))
         stack.enter_context(patch.object(io, "open", layer.open_file(io.open)))
-        stack.enter_context(watched_sqlite(layer.ask_sqlite))
+        stack.enter_context(watch_sqlite(layer.allows_sqlite))
         yield

@@ -16,10 +16,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from edgewater.cli.error_messages import explain_error
-from tests.support.faults.failing_files import Call, watched
+from tests.support.faults.failing_files import Call, watch_files
 from tests.support.faults.power_run import Violation, Workload
 
-__all__ = ["Failing", "Tally", "check_text", "fail_each_call", "shown"]
+__all__ = ["FailureCounts", "FailureInjector", "check_error_message", "fail_each_call", "format_for_user"]
 
 CALLS_MAX = 5000
 STEPS_AFTER = 5
@@ -29,15 +29,15 @@ _PARTITION = re.compile(r"-\d+$")
 
 
 @dataclass
-class Tally:
+class FailureCounts:
     """The number of runs, of those that reported the failure, and of those that had no error to report."""
 
     runs: int = 0
-    told: int = 0
-    untold: int = 0
+    reported: int = 0
+    harmless: int = 0
 
 
-class Failing:
+class FailureInjector:
     """A hook that fails the `nth` call and, unless `once` is set, all later ones until `healed` is set."""
 
     def __init__(self, nth: int, number: int, *, once: bool) -> None:
@@ -47,7 +47,7 @@ class Failing:
         self.failed: list[Call] = []
 
     def hook(self, call: Call) -> bool:
-        """Count the call and fail it if it is due. Pass this method to `watched`."""
+        """Count the call and fail it if it is due. Pass this method to `watch_files`."""
         self._calls += 1
         if not self.healed and (self._calls == self._nth or (self._calls > self._nth and not self._once)):
             self.failed.append(call)
@@ -56,7 +56,7 @@ class Failing:
 
 
 def fail_each_call(
-    make: Callable[[random.Random], Workload],
+    create_workload: Callable[[random.Random], Workload],
     seed: int,
     directory: Path,
     *,
@@ -66,61 +66,61 @@ def fail_each_call(
     errors: tuple[type[Exception], ...],
     stride: int = 1,
     stepless: str = "",
-) -> Tally:
+) -> FailureCounts:
     """Fail every `stride`-th call in turn with errno `number`. Raise Violation if a guarantee is broken.
 
-    `errors` are the exceptions that the component may raise. For `stepless`, see `check_text`.
+    `errors` are the exceptions that the component may raise. For `stepless`, see `check_error_message`.
     """
-    tally = Tally()
+    counts = FailureCounts()
     for nth in range(1, CALLS_MAX, stride):
-        failing = Failing(nth, number, once=once)
+        injector = FailureInjector(nth, number, once=once)
         try:
-            error = _one(make, seed, directory / "run", failing, steps, errors, stepless)
+            error = _run_once(create_workload, seed, directory / "run", injector, steps, errors, stepless)
         except Exception as problem:
-            call = failing.failed[0] if failing.failed else None
+            call = injector.failed[0] if injector.failed else None
             raise Violation(
                 f"seed {seed}, call {nth} failed ({call}): {type(problem).__name__}: {problem}"
             ) from problem
         finally:
             shutil.rmtree(directory / "run", ignore_errors=True)
-        if not failing.failed:
-            return tally
-        tally.runs += 1
-        tally.told += error is not None
-        tally.untold += error is None
+        if not injector.failed:
+            return counts
+        counts.runs += 1
+        counts.reported += error is not None
+        counts.harmless += error is None
     raise Violation(f"seed {seed}: more than {CALLS_MAX} calls in one run")
 
 
-def _one(
-    make: Callable[[random.Random], Workload],
+def _run_once(
+    create_workload: Callable[[random.Random], Workload],
     seed: int,
     directory: Path,
-    failing: Failing,
+    injector: FailureInjector,
     steps: int,
     errors: tuple[type[Exception], ...],
     stepless: str,
 ) -> Exception | None:
     """Run the component once, and return the error that it raised, if any."""
-    workload = make(random.Random(seed))
+    workload = create_workload(random.Random(seed))
     root = directory / "disk"
     root.mkdir(parents=True)
-    told: Exception | None = None
+    raised_error: Exception | None = None
 
     def check(error: Exception) -> None:
-        check_text(shown(error), [call.path for call in failing.failed], root, stepless)
+        check_error_message(format_for_user(error), [call.path for call in injector.failed], root, stepless)
 
     try:
-        with watched(root, failing.hook):
+        with watch_files(root, injector.hook):
             try:
                 workload.open(root)
                 for _ in range(steps):
                     workload.step()
             except errors as error:
-                told = error
+                raised_error = error
                 check(error)
-            failing.healed = True
+            injector.healed = True
             _check(workload, root, directory / "killed")
-            if told is not None and workload.is_open:
+            if raised_error is not None and workload.is_open:
                 try:
                     for _ in range(STEPS_AFTER):
                         workload.step()
@@ -131,29 +131,29 @@ def _one(
         workload.abandon()
     again = directory / "again"
     shutil.copytree(root, again)
-    workload.settle(again, workload.promised())
+    workload.adopt_state(again, workload.copy_guarantees())
     try:
         workload.open(again)
         for _ in range(STEPS_AFTER):
             workload.step()
     finally:
         workload.abandon()
-    workload.check(again, workload.promised())
-    return told
+    workload.check(again, workload.copy_guarantees())
+    return raised_error
 
 
 def _check(workload: Workload, root: Path, copy: Path) -> None:
     shutil.copytree(root, copy, ignore=shutil.ignore_patterns("*-shm"))
-    workload.check(copy, workload.promised())
+    workload.check(copy, workload.copy_guarantees())
 
 
-def shown(error: Exception) -> str:
+def format_for_user(error: Exception) -> str:
     """Return the message that a user would see. Commands reword operating system errors."""
-    found = explain_error(error)
-    return str(error) if found is None else found[0]
+    explanation = explain_error(error)
+    return str(error) if explanation is None else explanation[0]
 
 
-def check_text(text: str, failed: Sequence[str], root: Path, stepless: str = "") -> None:
+def check_error_message(text: str, failed: Sequence[str], root: Path, stepless: str = "") -> None:
     """Raise Violation unless the message names the location that failed and the next step.
 
     `failed` lists the failed paths below `root`. A message that matches `stepless` needs no next step.

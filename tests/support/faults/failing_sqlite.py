@@ -17,7 +17,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any
 
-__all__ = ["SqliteHook", "watched_sqlite"]
+__all__ = ["SqliteHook", "watch_sqlite"]
 
 SqliteHook = Callable[[str, str], bool]
 """Called with (operation, path) before each operation. True allows it, False skips it, and OSError fails it.
@@ -63,13 +63,13 @@ class _Shim:
     error: BaseException | None = None
     files: dict[int, _File] = field(default_factory=dict)
     tables: dict[int, Any] = field(default_factory=dict)
-    kept: list[Any] = field(default_factory=list)
+    live_buffers: list[Any] = field(default_factory=list)
     library: Any = None
     real: Any = None
     vfs: Any = None
     directory_call: int = 0
 
-    def allowed(self, operation: str, path: str) -> int | None:
+    def call_hook(self, operation: str, path: str) -> int | None:
         """Return 0 to perform the operation, None to skip it and report success, or an SQLite error code."""
         if self.hook is None:
             return 0
@@ -89,7 +89,7 @@ def _pointers(address: int, count: int) -> Any:
     return (ctypes.c_void_p * count).from_address(address)
 
 
-def _opened(file: int, path: str) -> None:
+def _intercept_file(file: int, path: str) -> None:
     """Replace the method table of a newly opened file with the intercepting one."""
     slot = _pointers(file, 1)
     real = slot[0]
@@ -112,18 +112,18 @@ def _method(file: int, index: int, prototype: Any) -> Any:
 @_Open  # type: ignore[untyped-decorator]
 def _open(_vfs: int, name: int | None, file: int, flags: int, out: int) -> int:
     path = ctypes.string_at(name).decode() if name else ""
-    if path and _shim.allowed("open", path):
+    if path and _shim.call_hook("open", path):
         _pointers(file, 1)[0] = None
         return _CANTOPEN
     code = int(_Open(_pointers(_shim.real, _VFS_POINTERS)[_OPEN])(_shim.real, name, file, flags, out))
     if code == 0 and path:
-        _opened(file, path)
+        _intercept_file(file, path)
     return code
 
 
 @_Delete  # type: ignore[untyped-decorator]
 def _delete(_vfs: int, name: bytes, sync: int) -> int:
-    refused = _shim.allowed("unlink", name.decode())
+    refused = _shim.call_hook("unlink", name.decode())
     if refused != 0:
         return refused or 0
     return int(_Delete(_pointers(_shim.real, _VFS_POINTERS)[_DELETE])(_shim.real, name, sync))
@@ -131,40 +131,40 @@ def _delete(_vfs: int, name: bytes, sync: int) -> int:
 
 @_Close  # type: ignore[untyped-decorator]
 def _close(file: int) -> int:
-    known = _shim.files[file]
+    open_file = _shim.files[file]
     call = _method(file, _CLOSE, _Close)
-    _pointers(file, 1)[0] = known.methods
+    _pointers(file, 1)[0] = open_file.methods
     del _shim.files[file]
     return int(call(file))
 
 
 @_Write  # type: ignore[untyped-decorator]
 def _write(file: int, data: int, count: int, offset: int) -> int:
-    refused = _shim.allowed("write", _shim.files[file].path)
+    refused = _shim.call_hook("write", _shim.files[file].path)
     return (refused or 0) if refused != 0 else int(_method(file, _WRITE, _Write)(file, data, count, offset))
 
 
 @_Truncate  # type: ignore[untyped-decorator]
 def _truncate(file: int, size: int) -> int:
-    refused = _shim.allowed("truncate", _shim.files[file].path)
+    refused = _shim.call_hook("truncate", _shim.files[file].path)
     return (refused or 0) if refused != 0 else int(_method(file, _TRUNCATE, _Truncate)(file, size))
 
 
 @_Sync  # type: ignore[untyped-decorator]
 def _sync(file: int, flags: int) -> int:
-    refused = _shim.allowed("sync", _shim.files[file].path)
+    refused = _shim.call_hook("sync", _shim.files[file].path)
     return (refused or 0) if refused != 0 else int(_method(file, _SYNC, _Sync)(file, flags))
 
 
 @_OpenDirectory  # type: ignore[untyped-decorator]
 def _open_directory(name: bytes, descriptor: Any) -> int:
     # SQLite goes on when a folder cannot be opened, so that what is refused here is a sync that was left out.
-    if _shim.allowed("sync-folder", name.decode()) != 0:
+    if _shim.call_hook("sync-folder", name.decode()) != 0:
         return _CANTOPEN
     return int(_OpenDirectory(_shim.directory_call)(name, descriptor))
 
 
-def _registered() -> _Shim:
+def _get_shim() -> _Shim:
     if _shim.library is None:
         library = _shim.library = ctypes.CDLL(_sqlite3.__file__)
         library.sqlite3_vfs_find.restype = _P
@@ -175,7 +175,7 @@ def _registered() -> _Shim:
         # iVersion and szOsFile share the first word, mxPathname and padding the second; then pNext, zName, pAppData.
         vfs[2], vfs[3] = None, ctypes.addressof(name)
         vfs[_OPEN], vfs[_DELETE] = ctypes.cast(_open, _P).value, ctypes.cast(_delete, _P).value
-        _shim.vfs, _shim.kept = vfs, [name]
+        _shim.vfs, _shim.live_buffers = vfs, [name]
         real = _pointers(_shim.real, _VFS_POINTERS)
         _shim.directory_call = int(_GetCall(real[_GET_CALL])(_shim.real, b"openDirectory"))
     return _shim
@@ -186,9 +186,9 @@ def _set_directory_call(address: int | None) -> None:
 
 
 @contextmanager
-def watched_sqlite(hook: SqliteHook) -> Iterator[None]:
+def watch_sqlite(hook: SqliteHook) -> Iterator[None]:
     """Pass all file operations of connections opened in this block through `hook`, from any thread."""
-    shim = _registered()
+    shim = _get_shim()
     assert shim.hook is None, "one watch at a time"
     shim.hook, shim.error = hook, None
     shim.library.sqlite3_vfs_register(ctypes.addressof(shim.vfs), 1)

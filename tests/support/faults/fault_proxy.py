@@ -62,7 +62,7 @@ class Faults:
     """The maximum number of faults, or None for no limit."""
     conditions: bool = True
 
-    def drawn(self, generator: random.Random, request: str) -> str:
+    def draw(self, generator: random.Random, request: str) -> str:
         """Choose the fault for a request. Return an empty string for no fault."""
         if self.only not in request or self.times == 0:
             return ""
@@ -84,7 +84,7 @@ class _Message:
     def value(self, name: str) -> str:
         return next((value for key, value in self.headers if key.lower() == name), "")
 
-    def encoded(self) -> bytes:
+    def to_bytes(self) -> bytes:
         lines = [self.first, *(f"{name}: {value}" for name, value in self.headers)]
         return "\r\n".join(lines).encode("latin-1") + b"\r\n\r\n" + self.body
 
@@ -112,7 +112,7 @@ class FaultProxy:
     def __enter__(self) -> Self:
         self._thread.start()
         self._server = asyncio.run_coroutine_threadsafe(
-            asyncio.start_server(self._connected, "127.0.0.1", 0), self._loop
+            asyncio.start_server(self._serve_connection, "127.0.0.1", 0), self._loop
         ).result(DEADLINE_S)
         self.port = self._server.sockets[0].getsockname()[1]
         return self
@@ -131,60 +131,60 @@ class FaultProxy:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    async def _connected(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _serve_connection(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         task = asyncio.current_task()
         assert task is not None, "called as a task"
         self._tasks.add(task)
         try:
             # A client that has gone, and an end of the test, are no news.
             with contextlib.suppress(ConnectionError, asyncio.IncompleteReadError, asyncio.CancelledError):
-                while await self._exchanged(reader, writer):
+                while await self._handle_request(reader, writer):
                     pass
         finally:
             self._tasks.discard(task)
             writer.close()
 
-    async def _exchanged(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> bool:
+    async def _handle_request(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> bool:
         """Handle one request. Return True if the connection stays open."""
-        request = await _message(reader, writer)
+        request = await _read_message(reader, writer)
         self.requests.append(request.first)
-        fault = self.faults.drawn(self._random, request.first)
+        fault = self.faults.draw(self._random, request.first)
         self.counts[fault or "passed"] += 1
         if fault == "errors":
-            return await _answered(writer, *self._random.choice([(500, "InternalError"), (503, "SlowDown")]), request)
+            return await _send_error(writer, *self._random.choice([(500, "InternalError"), (503, "SlowDown")]), request)
         if fault == "refused":
-            return await _answered(writer, *self.faults.refusal, request)
+            return await _send_error(writer, *self.faults.refusal, request)
         if fault == "reset":
             raw: socket.socket = writer.get_extra_info("socket")
             raw.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
             return False
         if not self.faults.conditions:
-            request.headers = [each for each in request.headers if each[0].lower() != "if-none-match"]
-        answer = await self._stored(request)
+            request.headers = [header for header in request.headers if header[0].lower() != "if-none-match"]
+        answer = await self._forward(request)
         if fault == "lost":
             return False
         if fault == "late":
-            return await _answered(writer, 500, "InternalError", request)
+            return await _send_error(writer, 500, "InternalError", request)
         if fault == "slow":
             await asyncio.sleep(self.faults.slow_s)
         writer.write(answer)
         await writer.drain()
         return True
 
-    async def _stored(self, request: _Message) -> bytes:
+    async def _forward(self, request: _Message) -> bytes:
         """Forward the request to the store and return its raw response."""
-        kept = [each for each in request.headers if each[0].lower() not in ("connection", "expect")]
+        headers = [header for header in request.headers if header[0].lower() not in ("connection", "expect")]
         reader, writer = await asyncio.open_connection("127.0.0.1", self._store_port)
         try:
-            writer.write(_Message(request.first, [*kept, ("Connection", "close")], request.body).encoded())
-            answer = await _message(reader, None, head_only=request.first.startswith("HEAD "))
+            writer.write(_Message(request.first, [*headers, ("Connection", "close")], request.body).to_bytes())
+            answer = await _read_message(reader, None, head_only=request.first.startswith("HEAD "))
         finally:
             writer.close()
-        answer.headers = [each for each in answer.headers if each[0].lower() != "connection"]
-        return answer.encoded()
+        answer.headers = [header for header in answer.headers if header[0].lower() != "connection"]
+        return answer.to_bytes()
 
 
-async def _message(
+async def _read_message(
     reader: asyncio.StreamReader, writer: asyncio.StreamWriter | None, *, head_only: bool = False
 ) -> _Message:
     head = await reader.readuntil(b"\r\n\r\n")
@@ -203,7 +203,7 @@ async def _message(
     return message
 
 
-async def _answered(writer: asyncio.StreamWriter, status: int, code: str, request: _Message) -> bool:
+async def _send_error(writer: asyncio.StreamWriter, status: int, code: str, request: _Message) -> bool:
     """Send an error in S3's format, which includes the access key ID for some codes."""
     key_id = request.value("authorization").partition("Credential=")[2].partition("/")[0]
     body = (

@@ -27,7 +27,17 @@ from lake.tables.staging import PositionUpdate
 from lake.transaction_log.coordinator import Coordinator
 from tests.support.data.lake_rows import readings
 
-__all__ = ["EVENTS_KEPT", "RETENTION_S", "ROWS", "ClockAhead", "append", "in_need", "keep", "keeper", "run"]
+__all__ = [
+    "EVENTS_KEPT",
+    "RETENTION_S",
+    "ROWS",
+    "ClockAhead",
+    "append",
+    "create_maintenance",
+    "create_unmaintained_lake",
+    "run",
+    "run_maintenance",
+]
 
 ROWS = 20
 RETENTION_S = {"events": 6 * 3600}
@@ -49,9 +59,9 @@ class ClockAhead:
         return self._clock.monotonic_s()
 
 
-def append(here: lake.Lake, count: int) -> None:
+def append(data_lake: lake.Lake, count: int) -> None:
     """Commit `count` transactions for job `readings`, each with ROWS readings and their aggregates."""
-    head = here._commits.read_position("readings", 0)
+    head = data_lake._commits.read_position("readings", 0)
     origin, offset = head.transaction, head.offset
     for _ in range(count):
         offset += 1
@@ -65,10 +75,10 @@ def append(here: lake.Lake, count: int) -> None:
             last_record_crc=offset,
             state=bytes([offset % 256]) * 20_000,
         )
-        origin = here._commits.commit(
-            here._commits.prepare({"readings": rows, "readings_1m": partials_from(rows)}, [link])
+        origin = data_lake._commits.commit(
+            data_lake._commits.prepare({"readings": rows, "readings_1m": partials_from(rows)}, [link])
         )
-        here._commits.publish()
+        data_lake._commits.publish()
 
 
 def _events(ages_h: list[float]) -> pa.Table:
@@ -76,28 +86,28 @@ def _events(ages_h: list[float]) -> pa.Table:
     return pa.table({"ts": pa.array([now - timedelta(hours=age) for age in ages_h], pa.timestamp("us", tz="UTC"))})
 
 
-def in_need(directory: Path) -> None:
+def create_unmaintained_lake(directory: Path) -> None:
     """Create a lake that needs maintenance. With the clock two hours ahead, events over four hours old expire."""
-    with lake.open(directory, create=True) as here:
-        here.commit({"events": _events([5.0] * 10)})
-        here.commit({"events": _events([5.0] * 8 + [1.0] * 2)})
-        here.commit({"events": _events([1.0] * 10)})
-        here._commits.prepare({"readings": readings(ROWS, seq=1_000_000)})
-        append(here, 8)
-        keep(Maintenance(here._commits))
-        append(here, 8)
+    with lake.open(directory, create=True) as data_lake:
+        data_lake.commit({"events": _events([5.0] * 10)})
+        data_lake.commit({"events": _events([5.0] * 8 + [1.0] * 2)})
+        data_lake.commit({"events": _events([1.0] * 10)})
+        data_lake._commits.prepare({"readings": readings(ROWS, seq=1_000_000)})
+        append(data_lake, 8)
+        run_maintenance(Maintenance(data_lake._commits))
+        append(data_lake, 8)
 
 
-def keeper(here: lake.Lake) -> Maintenance:
-    """Return the maintenance for a lake from `in_need`. It checks for deletable files at every step."""
+def create_maintenance(data_lake: lake.Lake) -> Maintenance:
+    """Return maintenance with this module's retention. It checks for deletable files at every step."""
     file_deletion.INTERVAL_S = 0.0
-    return Maintenance(here._commits, RETENTION_S)
+    return Maintenance(data_lake._commits, RETENTION_S)
 
 
-def keep(upkeep: Maintenance) -> list[str]:
+def run_maintenance(maintenance: Maintenance) -> list[str]:
     """Run maintenance until nothing is left to do, and return the steps that it took."""
     done = []
-    while (step := upkeep.step()) is not None:
+    while (step := maintenance.step()) is not None:
         done.append(step)
     return done
 
@@ -106,11 +116,11 @@ def run(directory: str, hours: float, zombie: bool) -> None:
     """Run maintenance until nothing is left to do. This is the entry point of a separate process."""
     if zombie:
         Coordinator.may_lead = Coordinator.try_acquire_lease = lambda self: True  # type: ignore[method-assign]
-    here = lake.open(directory, clock=ClockAhead(hours))
-    upkeep = keeper(here)
+    data_lake = lake.open(directory, clock=ClockAhead(hours))
+    maintenance = create_maintenance(data_lake)
     while True:
         try:
-            keep(upkeep)
+            run_maintenance(maintenance)
         except (RetryError, FencedError):
             continue
         return

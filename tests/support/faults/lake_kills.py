@@ -32,7 +32,7 @@ from tests.support.faults import lake_keeper, lake_writer
 from tests.support.processes import ROOT
 from tests.support.wait import DEADLINE_S
 
-__all__ = ["KILLED_S", "Counts", "Forked", "Forks", "crash_points", "forks", "killed", "read_while"]
+__all__ = ["KILLED_S", "Counts", "ForkedChild", "Forks", "crash_points", "forks", "read_until_killed", "read_while"]
 
 KILLED_S = 2 * DEADLINE_S
 _PAUSE_S = 0.02
@@ -68,12 +68,12 @@ class Counts:
 
 def crash_points() -> set[str]:
     """Return the names of all crash points in `lake/`."""
-    found: set[str] = set()
+    points: set[str] = set()
     for path in (ROOT / "lake").rglob("*.py"):
         source = path.read_text("utf-8")
-        found |= set(_CALL.findall(source))
-        found |= {f"{name}.{end}" for name in _CREATED.findall(source) for end in _OF_CREATE if name != _BEFORE_A_LAKE}
-    return found
+        points |= set(_CALL.findall(source))
+        points |= {f"{name}.{end}" for name in _CREATED.findall(source) for end in _OF_CREATE if name != _BEFORE_A_LAKE}
+    return points
 
 
 class Forks:
@@ -82,30 +82,30 @@ class Forks:
     def __init__(self, server: subprocess.Popen[str]) -> None:
         self._server = server
 
-    def ask(self, *question: Any) -> Any:
+    def ask(self, *request: Any) -> Any:
         """Send one line of JSON to the server and return its reply."""
         assert self._server.stdin is not None
         assert self._server.stdout is not None
-        self._server.stdin.write(json.dumps(question) + "\n")
+        self._server.stdin.write(json.dumps(request) + "\n")
         self._server.stdin.flush()
         return json.loads(self._server.stdout.readline())
 
-    def start(self, point: str, name: str, *arguments: Any) -> Forked:
+    def start(self, point: str, name: str, *arguments: Any) -> ForkedChild:
         """Start a process that runs `name` (see `_RUNS`) and crashes at `point`, unless that is empty."""
-        return Forked(self, self.ask(point, name, *arguments))
+        return ForkedChild(self, self.ask(point, name, *arguments))
 
 
 @dataclass(frozen=True, slots=True)
-class Forked:
+class ForkedChild:
     """A process that the fork server has started."""
 
     forks: Forks
     pid: int
 
-    def ended(self) -> int | None:
+    def poll(self) -> int | None:
         """Return the exit status. It is negative after a signal and None while the process runs."""
-        found = self.forks.ask(self.pid)
-        return None if found is None else int(found)
+        status = self.forks.ask(self.pid)
+        return None if status is None else int(status)
 
 
 @contextmanager
@@ -121,7 +121,9 @@ def forks() -> Iterator[Forks]:
             os.killpg(server.pid, signal.SIGKILL)
 
 
-def killed(process: Forked, directory: str, check: Callable[[lake.Lake], object], counts: Counts, point: str) -> None:
+def read_until_killed(
+    process: ForkedChild, directory: str, check: Callable[[lake.Lake], object], counts: Counts, point: str
+) -> None:
     """Call `read_while`, and assert that the process killed itself at `point`."""
     code = read_while(process, directory, check, counts)
     assert code == -signal.SIGKILL, f"{point} was not passed: exit code {code}"
@@ -129,12 +131,12 @@ def killed(process: Forked, directory: str, check: Callable[[lake.Lake], object]
     counts.kills += 1
 
 
-def read_while(process: Forked, directory: str, check: Callable[[lake.Lake], object], counts: Counts) -> int:
+def read_while(process: ForkedChild, directory: str, check: Callable[[lake.Lake], object], counts: Counts) -> int:
     """Pin and check snapshots until the process exits, and once afterwards. Return its exit status."""
     ends_s = time.monotonic() + KILLED_S
     reader: lake.Lake | None = None
     while True:
-        code = process.ended()
+        code = process.poll()
         try:
             reader = reader or lake.open(directory)
         except StopError:
@@ -150,14 +152,14 @@ def read_while(process: Forked, directory: str, check: Callable[[lake.Lake], obj
 
 def _serve() -> None:
     for line in sys.stdin:
-        question = json.loads(line)
-        if len(question) == 1:
-            pid, status = os.waitpid(question[0], os.WNOHANG)
+        request = json.loads(line)
+        if len(request) == 1:
+            pid, status = os.waitpid(request[0], os.WNOHANG)
             print(json.dumps(os.waitstatus_to_exitcode(status) if pid else None), flush=True)
             continue
         pid = os.fork()
         if pid == 0:
-            _run(*question)
+            _run(*request)
         print(pid, flush=True)
 
 

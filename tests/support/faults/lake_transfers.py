@@ -35,38 +35,38 @@ APPENDS = 6
 
 def accounts(directory: str) -> lake.Lake:
     """Create a lake in which `accounts_a` and `accounts_b` each have ACCOUNTS accounts with AMOUNT in each."""
-    here = lake.open(directory, create=True)
+    data_lake = lake.open(directory, create=True)
     rows = pa.table({"id": list(range(ACCOUNTS)), "amount": [AMOUNT] * ACCOUNTS})
-    with here.transaction() as t:
+    with data_lake.transaction() as t:
         t.append("accounts_a", rows)
         t.append("accounts_b", rows)
         t.append("moves", _move("", 0, 0, 0, 0).slice(0, 0))
-    return here
+    return data_lake
 
 
 def _move(name: str, n: int, source: int, target: int, amount: int) -> pa.Table:
     return pa.table({"name": [name], "n": [n], "source": [source], "target": [target], "amount": [amount]})
 
 
-def _moved(t: lake.Transaction, name: str, n: int, source: int, target: int, amount: int) -> None:
+def _transfer(t: lake.Transaction, name: str, n: int, source: int, target: int, amount: int) -> None:
     """Move `amount` from account `source` in `accounts_a` to `target` in `accounts_b`, within one transaction."""
     for table, account, change in (("accounts_a", source, -amount), ("accounts_b", target, amount)):
-        (held,) = t.query(f"SELECT amount FROM {table} WHERE id = ?", [account]).arrow()["amount"].to_pylist()
-        t.overwrite(table, pa.table({"id": [account], "amount": [held + change]}), "id = ?", [account])
+        (balance,) = t.query(f"SELECT amount FROM {table} WHERE id = ?", [account]).arrow()["amount"].to_pylist()
+        t.overwrite(table, pa.table({"id": [account], "amount": [balance + change]}), "id = ?", [account])
     t.append("moves", _move(name, n, source, target, amount))
 
 
 def _moves(directory: str, name: str, count: int, seed: int) -> None:
     generator = random.Random(seed)
-    with lake.open(directory) as here:
+    with lake.open(directory) as data_lake:
         # What this one had decided before it was killed has to be visible before it counts.
-        while here._commits.progress().waiting:
-            here._commits.publish()
+        while data_lake._commits.progress().waiting:
+            data_lake._commits.publish()
             time.sleep(0.02)
-        done = here.query("SELECT count(*) AS done FROM moves WHERE name = ?", [name]).arrow()["done"][0].as_py()
+        done = data_lake.query("SELECT count(*) AS done FROM moves WHERE name = ?", [name]).arrow()["done"][0].as_py()
         for n in range(done, count):
             source, target, amount = (generator.randrange(ACCOUNTS) for _ in range(3))
-            here.transact(lambda t: _moved(t, name, n, source, target, amount), timeout_s=2 * DEADLINE_S)  # noqa: B023 - called here
+            data_lake.transact(lambda t: _transfer(t, name, n, source, target, amount), timeout_s=2 * DEADLINE_S)  # noqa: B023 - called here
             print(n, flush=True)
 
 
@@ -80,7 +80,7 @@ class _Disturbance:
         self.connected = threading.Event()
         self.connected.set()
 
-    def passed(self, name: str) -> None:
+    def on_crash_point(self, name: str) -> None:
         """Stand in for `crash_point`."""
         if name != self._point:
             return
@@ -92,14 +92,14 @@ class _Disturbance:
             os.kill(os.getpid(), signal.SIGSTOP)
         else:
             self.connected.clear()
-            threading.Thread(target=self._reconnected, daemon=True).start()
+            threading.Thread(target=self._reconnect_on_input, daemon=True).start()
 
-    def _reconnected(self) -> None:
+    def _reconnect_on_input(self) -> None:
         sys.stdin.readline()
         self.connected.set()
 
 
-def _insisted(step: Callable[[], int], least: int) -> int:
+def _retry_until(step: Callable[[], int], least: int) -> int:
     """Call `step` until it returns at least `least`, ignoring RetryError, and return that result."""
     while True:
         try:
@@ -112,7 +112,7 @@ def _insisted(step: Callable[[], int], least: int) -> int:
 
 def _hold(directory: str, point: str, how: str) -> None:
     disturbance = _Disturbance(point, how)
-    delta.crash_point = disturbance.passed  # type: ignore[attr-defined]
+    delta.crash_point = disturbance.on_crash_point  # type: ignore[attr-defined]
     real = DirectoryStorage.create
 
     def create(self: DirectoryStorage, path: str, content: bytes, point: str) -> bool:
@@ -121,11 +121,11 @@ def _hold(directory: str, point: str, how: str) -> None:
         return real(self, path, content, point)
 
     DirectoryStorage.create = create  # type: ignore[method-assign]
-    with lake.open(directory) as here:
+    with lake.open(directory) as data_lake:
         for n in range(APPENDS):
-            prepared = here._commits.prepare({"held": pa.table({"n": [n]})})
-            number = _insisted(lambda: here._commits.commit(prepared), 1)  # noqa: B023 - called here
-            _insisted(here._commits.publish, number)
+            prepared = data_lake._commits.prepare({"held": pa.table({"n": [n]})})
+            number = _retry_until(lambda: data_lake._commits.commit(prepared), 1)  # noqa: B023 - called here
+            _retry_until(data_lake._commits.publish, number)
             print(n, flush=True)
 
 

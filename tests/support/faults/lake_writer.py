@@ -28,9 +28,9 @@ STATE_BYTES = 20_000
 
 def fill(directory: str, transactions: int) -> None:
     """Commit until the job's offset reaches `transactions`."""
-    here = lake.open(directory, create=True)
-    here._commits.publish()
-    head = here._commits.read_position("readings", 0)
+    data_lake = lake.open(directory, create=True)
+    data_lake._commits.publish()
+    head = data_lake._commits.read_position("readings", 0)
     origin, offset = head.transaction, head.offset
     while offset < transactions:
         rows = readings(ROWS, seq=offset)
@@ -45,9 +45,9 @@ def fill(directory: str, transactions: int) -> None:
             last_record_crc=offset,
             state=bytes([offset % 256]) * STATE_BYTES,
         )
-        prepared = here._commits.prepare({"readings": rows, "readings_1m": partials_from(rows)}, [link])
-        origin, offset = here._commits.commit(prepared), offset + 1
-        here._commits.publish()
+        prepared = data_lake._commits.prepare({"readings": rows, "readings_1m": partials_from(rows)}, [link])
+        origin, offset = data_lake._commits.commit(prepared), offset + 1
+        data_lake._commits.publish()
 
 
 def run(directory: str, transactions: int) -> None:

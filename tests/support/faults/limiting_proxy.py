@@ -58,7 +58,7 @@ class LimitingProxy(socketserver.ThreadingTCPServer):
             _shut_down(broker)
             replies.join()
 
-    def _forward_requests(self, stream: BinaryIO, broker: socket.socket, held: set[str]) -> None:
+    def _forward_requests(self, stream: BinaryIO, broker: socket.socket, filters: set[str]) -> None:
         is_version_5 = False
         while True:
             header, body = _read_packet(stream)
@@ -67,9 +67,9 @@ class LimitingProxy(socketserver.ThreadingTCPServer):
                 is_version_5 = body[6] == 5
             elif kind in (_SUBSCRIBE, _UNSUBSCRIBE):
                 names = _parse_filters(body[3 + body[2] :] if is_version_5 else body[2:], int(kind == _SUBSCRIBE))
-                (held.update if kind == _SUBSCRIBE else held.difference_update)(names)
-                if len(names) > self._per_packet or len(held) > self._per_connection:
-                    self.violations.append(f"{len(names)} filters in a packet, {len(held)} on the connection")
+                (filters.update if kind == _SUBSCRIBE else filters.difference_update)(names)
+                if len(names) > self._per_packet or len(filters) > self._per_connection:
+                    self.violations.append(f"{len(names)} filters in a packet, {len(filters)} on the connection")
                     return
             broker.sendall(header + body)
 

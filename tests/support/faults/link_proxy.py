@@ -81,7 +81,7 @@ class LinkProxy:
 
     def __enter__(self) -> Self:
         self._thread.start()
-        self._server = self._run(asyncio.start_server(self._connected, self.host, self.port))
+        self._server = self._run(asyncio.start_server(self._serve_connection, self.host, self.port))
         return self
 
     def __exit__(
@@ -159,7 +159,7 @@ class LinkProxy:
 
     # -- data --------------------------------------------------------------------------------------------------
 
-    async def _connected(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _serve_connection(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         task = asyncio.current_task()
         assert task is not None, "called as a task"
         link = _Link()

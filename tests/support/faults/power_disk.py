@@ -28,7 +28,7 @@ from typing import Self
 
 from tests.support.faults.failing_files import Call
 
-__all__ = ["SECTOR", "PowerDisk", "mixed"]
+__all__ = ["SECTOR", "PowerDisk", "tear_write"]
 
 SECTOR = 512
 _NOT_KEPT = "-shm"
@@ -36,7 +36,7 @@ _NOT_KEPT = "-shm"
 _BITS_FLIPPED = 0.25
 
 
-def mixed(synced: bytes, present: bytes, generator: random.Random) -> bytes:
+def tear_write(synced: bytes, present: bytes, generator: random.Random) -> bytes:
     """Return one possible content of a file after a power loss, given its `synced` and its `present` bytes."""
     if synced == present:
         return synced
@@ -45,10 +45,10 @@ def mixed(synced: bytes, present: bytes, generator: random.Random) -> bytes:
         return synced
     length = max(len(synced), len(present))
     old, new = synced.ljust(length, b"\0"), present.ljust(length, b"\0")
-    taken = [at for at in range(0, length, SECTOR) if old[at : at + SECTOR] != new[at : at + SECTOR]]
+    sectors = [at for at in range(0, length, SECTOR) if old[at : at + SECTOR] != new[at : at + SECTOR]]
     result = bytearray(old)
     if how == "prefix":
-        first = taken[0] if taken else len(synced)
+        first = sectors[0] if sectors else len(synced)
         end = generator.randint(first, length)
         result[:end] = new[:end]
         if len(present) > len(synced):
@@ -58,13 +58,13 @@ def mixed(synced: bytes, present: bytes, generator: random.Random) -> bytes:
             del result[len(present) :]
     else:
         if how == "sectors":
-            taken = [at for at in taken if generator.random() < 0.5]
-        for at in taken:
+            sectors = [at for at in sectors if generator.random() < 0.5]
+        for at in sectors:
             result[at : at + SECTOR] = new[at : at + SECTOR]
         shortest = min(len(synced), len(present)) if how == "sectors" else len(present)
         size = generator.choice((len(present), generator.randint(shortest, length))) if how == "sectors" else shortest
         del result[size:]
-    changed = [at for at in taken if at < len(result)]
+    changed = [at for at in sectors if at < len(result)]
     if changed and generator.random() < _BITS_FLIPPED:
         at = generator.choice(changed)
         spot = generator.randrange(at, min(at + SECTOR, len(result)))
@@ -122,22 +122,22 @@ class PowerDisk:
         # SQLite syncs a folder within its sync of a file; others need no real sync.
         return call.site.startswith("sqlite ")
 
-    def _keep(self, path: str) -> int:
-        found = os.stat(path, follow_symlinks=False)
-        if found.st_ino not in self._open:
-            is_link = stat.S_ISLNK(found.st_mode)
-            self._open[found.st_ino] = os.open(path, os.O_PATH | os.O_NOFOLLOW if is_link else os.O_RDONLY)
-        return found.st_ino
+    def _track(self, path: str) -> int:
+        status = os.stat(path, follow_symlinks=False)
+        if status.st_ino not in self._open:
+            is_link = stat.S_ISLNK(status.st_mode)
+            self._open[status.st_ino] = os.open(path, os.O_PATH | os.O_NOFOLLOW if is_link else os.O_RDONLY)
+        return status.st_ino
 
     def _sync_file(self, path: str) -> None:
         with suppress(FileNotFoundError):  # deleted meanwhile: nothing of it is wanted
-            inode = self._keep(path)
+            inode = self._track(path)
             self._contents[inode] = self._present(inode)
 
     def _sync_folder(self, path: str) -> None:
         with suppress(FileNotFoundError):
-            names = {entry.name: self._keep(entry.path) for entry in os.scandir(path)}
-            self._names[self._keep(path)] = {name: at for name, at in names.items() if not name.endswith(_NOT_KEPT)}
+            names = {entry.name: self._track(entry.path) for entry in os.scandir(path)}
+            self._names[self._track(path)] = {name: at for name, at in names.items() if not name.endswith(_NOT_KEPT)}
 
     def _present(self, inode: int) -> bytes:
         descriptor = self._open[inode]
@@ -145,24 +145,24 @@ class PowerDisk:
 
     def cut(self, target: Path, generator: random.Random) -> None:
         """Write to `target` one state that the disk could have if the power failed now."""
-        self._build(self._keep(str(self.root)), self.root, target, generator)
+        self._build(self._track(str(self.root)), self.root, target, generator)
 
     def _build(self, inode: int, folder: Path | None, target: Path, generator: random.Random) -> None:
         target.mkdir(parents=True)
         synced = self._names.get(inode, {})
-        present = {} if folder is None else {entry.name: self._keep(entry.path) for entry in os.scandir(folder)}
+        present = {} if folder is None else {entry.name: self._track(entry.path) for entry in os.scandir(folder)}
         present = {name: at for name, at in present.items() if not name.endswith(_NOT_KEPT)}
-        for name, at in self._chosen(synced, present, generator).items():
+        for name, at in self._choose_entries(synced, present, generator).items():
             if stat.S_ISDIR(os.fstat(self._open[at]).st_mode):
                 self._build(at, folder / name if folder and present.get(name) == at else None, target / name, generator)
             elif stat.S_ISLNK(os.fstat(self._open[at]).st_mode):
                 (target / name).symlink_to(os.readlink("", dir_fd=self._open[at]))
             else:
-                content = mixed(self._contents.get(at, b""), self._present(at), generator)
+                content = tear_write(self._contents.get(at, b""), self._present(at), generator)
                 (target / name).write_bytes(content)
 
     @staticmethod
-    def _chosen(synced: dict[str, int], present: dict[str, int], generator: random.Random) -> dict[str, int]:
+    def _choose_entries(synced: dict[str, int], present: dict[str, int], generator: random.Random) -> dict[str, int]:
         """Choose the directory entries that survive a power loss.
 
         Unchanged entries always do. The others are taken from either the synced or the present state. All names of one
@@ -180,9 +180,9 @@ class PowerDisk:
                 for at in {synced.get(other), present.get(other)} - {None}:
                     groups[at] = together  # type: ignore[index]
         # Every change at once, none, or each by lot.
-        lot = generator.choice((0.0, 1.0, 0.5, 0.5))
+        survival_chance = generator.choice((0.0, 1.0, 0.5, 0.5))
         for names in sorted({tuple(sorted(names)) for names in groups.values()}):
-            source = present if generator.random() < lot else synced
+            source = present if generator.random() < survival_chance else synced
             chosen |= {name: source[name] for name in names if name in source}
         return chosen
 

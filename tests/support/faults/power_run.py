@@ -17,12 +17,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Protocol
 
-from tests.support.faults.failing_files import Call, watched
+from tests.support.faults.failing_files import Call, watch_files
 from tests.support.faults.power_disk import PowerDisk
 
-__all__ = ["Outcome", "Violation", "Workload", "run", "seeds_until_found"]
+__all__ = ["Outcome", "Violation", "Workload", "run", "search_for_violation"]
 
-CUTS_A_LIFE = 12
+CUTS_PER_LIFE = 12
 
 
 class Workload(Protocol):
@@ -41,15 +41,15 @@ class Workload(Protocol):
         """Perform one operation, and record what is guaranteed once it has returned."""
         ...
 
-    def promised(self) -> Any:
+    def copy_guarantees(self) -> Any:
         """Return a copy of what is guaranteed now and what is still in flight."""
         ...
 
-    def check(self, root: Path, promised: Any) -> None:
-        """Open another instance in `root` and compare it with `promised`. Raise AssertionError or a product error."""
+    def check(self, root: Path, guarantees: Any) -> None:
+        """Open another instance in `root`. Raise AssertionError or a product error if it breaks `guarantees`."""
         ...
 
-    def settle(self, root: Path, promised: Any) -> None:
+    def adopt_state(self, root: Path, guarantees: Any) -> None:
         """Adopt the contents of `root` as the state from which the next life starts."""
         ...
 
@@ -81,7 +81,7 @@ class Outcome:
 @dataclass
 class _Cut:
     root: Path
-    promised: Any
+    guarantees: Any
     before: str
 
 
@@ -96,18 +96,18 @@ class _Life:
 
     def before(self, call: Call) -> None:
         """Possibly simulate a power loss before this call."""
-        if call.operation != "open" and len(self.cuts) < CUTS_A_LIFE and self._generator.random() < self._rate:
+        if call.operation != "open" and len(self.cuts) < CUTS_PER_LIFE and self._generator.random() < self._rate:
             self.cut(f"{call.operation} of {Path(call.path).relative_to(self._root)} by {call.site}")
 
     def cut(self, before: str) -> None:
         """Save a state that a power loss could leave now."""
         target = self._images / str(len(self.cuts))
         self._disk.cut(target, self._generator)
-        self.cuts.append(_Cut(target, self._workload.promised(), before))
+        self.cuts.append(_Cut(target, self._workload.copy_guarantees(), before))
 
 
 def run(
-    make: Callable[[random.Random], Workload],
+    create_workload: Callable[[random.Random], Workload],
     seed: int,
     directory: Path,
     *,
@@ -120,7 +120,7 @@ def run(
     `ignore` selects the syncs that are skipped.
     """
     generator = random.Random(seed)
-    workload = make(generator)
+    workload = create_workload(generator)
     outcome = Outcome()
     root = directory / "0"
     root.mkdir(parents=True)
@@ -131,7 +131,7 @@ def run(
             disk.before = life.before
             where = f"seed {seed}, life {number}"
             try:
-                with watched(root, disk.hook):
+                with watch_files(root, disk.hook):
                     workload.open(root)
                     for _ in range(generator.randrange(1, steps + 1)):
                         workload.step()
@@ -146,9 +146,9 @@ def run(
             try:
                 copy = cut.root.with_suffix(".checked")
                 shutil.copytree(cut.root, copy)
-                workload.check(copy, cut.promised)
+                workload.check(copy, cut.guarantees)
                 if cut is life.cuts[-1]:
-                    workload.settle(copy, cut.promised)
+                    workload.adopt_state(copy, cut.guarantees)
             except Exception as error:
                 raise Violation(f"{where}, power lost before {cut.before}: {type(error).__name__}: {error}") from error
         root = life.cuts[-1].root
@@ -156,8 +156,8 @@ def run(
     return outcome
 
 
-def seeds_until_found(
-    make: Callable[[random.Random], Workload],
+def search_for_violation(
+    create_workload: Callable[[random.Random], Workload],
     directory: Path,
     *,
     first_seed: int,
@@ -172,7 +172,7 @@ def seeds_until_found(
     """
     for number in range(seeds_max):
         try:
-            run(make, first_seed + number, directory / str(number), lives=lives, steps=steps, ignore=ignore)
+            run(create_workload, first_seed + number, directory / str(number), lives=lives, steps=steps, ignore=ignore)
         except Violation as violation:
             return number + 1, str(violation)
         finally:

@@ -20,10 +20,10 @@ def main(directory: str) -> None:
     """Read the spool in `directory` and print its messages."""
     spool = open_spool(Path(directory), first_random=9)
     for epoch in spool.list_sessions():
-        for held in spool.read(epoch.epoch, 1, 1 << 30, 100_000):
-            header, _ = wire.decode_header(held.message)
-            what = value_of(held.message) if header.kind is Kind.BATCH else header.reason.name
-            print(held.seq_first, held.seq_last, what)
+        for entry in spool.read(epoch.epoch, 1, 1 << 30, 100_000):
+            header, _ = wire.decode_header(entry.message)
+            what = value_of(entry.message) if header.kind is Kind.BATCH else header.reason.name
+            print(entry.seq_first, entry.seq_last, what)
     spool.close()
 
 

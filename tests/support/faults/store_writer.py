@@ -21,7 +21,7 @@ from lake.tables.staging import PositionUpdate
 from lake.transaction_log import checkpoint
 from tests.support.data.lake_rows import readings
 
-__all__ = ["ROWS", "fill", "whole"]
+__all__ = ["ROWS", "check_snapshot", "fill"]
 
 ROWS = 20
 STATE_BYTES = 20_000
@@ -30,7 +30,7 @@ _TRIES = 10
 T = TypeVar("T")
 
 
-def _patiently(step: Callable[[], T]) -> T:
+def _retry(step: Callable[[], T]) -> T:
     for left in reversed(range(_TRIES)):
         try:
             return step()
@@ -41,10 +41,10 @@ def _patiently(step: Callable[[], T]) -> T:
     raise AssertionError("the last try returns or raises")
 
 
-def fill(place: str, partition: int, transactions: int) -> None:
+def fill(location: str, partition: int, transactions: int) -> None:
     """Commit until the offset of `partition` reaches `transactions`."""
-    here = _patiently(lambda: lake.open(place, create=True))
-    head = _patiently(lambda: here._commits.read_position("readings", partition))
+    data_lake = _retry(lambda: lake.open(location, create=True))
+    head = _retry(lambda: data_lake._commits.read_position("readings", partition))
     origin, offset = head.transaction, head.offset
     while offset < transactions:
         rows = readings(ROWS, seq=offset, device=f"pi{partition}")
@@ -58,14 +58,14 @@ def fill(place: str, partition: int, transactions: int) -> None:
             state=bytes([offset % 256]) * STATE_BYTES,
         )
         appends = {"readings": rows, "readings_1m": partials_from(rows)}
-        prepared = _patiently(lambda: here._commits.prepare(appends, [link]))  # noqa: B023 - called at once
-        origin = _patiently(lambda: here._commits.commit(prepared))  # noqa: B023 - called at once
+        prepared = _retry(lambda: data_lake._commits.prepare(appends, [link]))  # noqa: B023 - called at once
+        origin = _retry(lambda: data_lake._commits.commit(prepared))  # noqa: B023 - called at once
         offset += 1
-        _patiently(here._commits.publish)
-    _patiently(here.close)
+        _retry(data_lake._commits.publish)
+    _retry(data_lake.close)
 
 
-def whole(snapshot: lake.Snapshot) -> int:
+def check_snapshot(snapshot: lake.Snapshot) -> int:
     """Assert that the snapshot's rows and aggregates agree, and return its number of transactions."""
     (row,) = snapshot.query(
         "SELECT count(*) AS rows, count(DISTINCT (device, seq, row)) AS identities, "

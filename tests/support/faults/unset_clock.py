@@ -8,10 +8,10 @@ from collections.abc import Iterable
 from edgewater.protocol import wire
 from edgewater.protocol.batch_to_rows import decode_rows
 
-__all__ = ["fates"]
+__all__ = ["classify_timestamps"]
 
 
-def fates(messages: Iterable[bytes], tolerance_us: int, known_boot: str = "") -> Counter[str]:
+def classify_timestamps(messages: Iterable[bytes], tolerance_us: int, known_boot: str = "") -> Counter[str]:
     """Count the rows that are correct, marked with a correction, and marked without one.
 
     The column `true` holds each row's true time in microseconds since 1970. Raise AssertionError if a wrong timestamp
@@ -22,11 +22,11 @@ def fates(messages: Iterable[bytes], tolerance_us: int, known_boot: str = "") ->
         header, body = wire.decode_header(message)
         if header.kind is not wire.Kind.BATCH:
             continue
-        found = decode_rows(wire.batch_body(header, body), header.rows)
+        batch_rows = decode_rows(wire.batch_body(header, body), header.rows)
         if header.stream == "clock_corrections":
-            shifts.update({row["clock"]: row["shift_us"] for row in found})
+            shifts.update({row["clock"]: row["shift_us"] for row in batch_rows})
         else:
-            rows += found
+            rows += batch_rows
     counts: Counter[str] = Counter()
     for row in rows:
         mark = row.get("unset_clock")

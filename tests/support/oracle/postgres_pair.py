@@ -33,18 +33,18 @@ class _Answer:
 class PostgresPair:
     """Connections to PostgreSQL and to the port."""
 
-    theirs: psycopg.Connection
-    ours: psycopg.Connection
+    reference_connection: psycopg.Connection
+    lake_connection: psycopg.Connection
     port: PostgresPort
 
     def set_timezone(self, zone: str) -> None:
-        for connection in (self.theirs, self.ours):
+        for connection in (self.reference_connection, self.lake_connection):
             connection.execute(f"SET TIME ZONE '{zone}'")
 
     def find_difference(self, sql: str, parameters: Sequence[object] | None = None, *, is_ordered: bool = True) -> str:
         """Return how the port's answer differs, or "". Where PostgreSQL fails, the port has to fail too."""
-        expected = _ask(self.theirs, sql, parameters)
-        actual = _ask(self.ours, sql, parameters)
+        expected = _ask(self.reference_connection, sql, parameters)
+        actual = _ask(self.lake_connection, sql, parameters)
         if isinstance(expected, psycopg.Error) and isinstance(actual, psycopg.Error):
             # An error of the class 42 would mean that the test's SQL is wrong.
             is_same = str(expected.sqlstate).startswith("22") and actual.sqlstate != "XX000"
@@ -58,9 +58,9 @@ class PostgresPair:
         if not is_ordered:
             for answer in (expected, actual):
                 answer.rows.sort(key=str)
-        for number, (wanted, row) in enumerate(zip(expected.rows, actual.rows, strict=True)):
-            if not all(map(_is_same_value, expected.kinds, wanted, row)):
-                return f"{sql}\n  row {number} is {row}, not {wanted}"
+        for number, (expected_row, row) in enumerate(zip(expected.rows, actual.rows, strict=True)):
+            if not all(map(_is_same_value, expected.kinds, expected_row, row)):
+                return f"{sql}\n  row {number} is {row}, not {expected_row}"
         return ""
 
 
@@ -92,19 +92,19 @@ def _name_type(arrow_type: pa.DataType) -> str:
 @contextlib.contextmanager
 def open_pair(directory: Path, rows: pa.Table, table: str = "meters") -> Iterator[PostgresPair]:
     """Serve `rows` as `table` from both servers. The port has PostgreSQL's dialect."""
-    with lake.open(directory, create=True) as here:
-        here.commit({table: rows})
+    with lake.open(directory, create=True) as data_lake:
+        data_lake.commit({table: rows})
     with (
         Postgres() as server,
         serve_postgres(directory, "postgresql") as port,
-        psycopg.connect(server.url, autocommit=True, prepare_threshold=None) as theirs,
-        psycopg.connect(port.uri, autocommit=True, prepare_threshold=None) as ours,
+        psycopg.connect(server.url, autocommit=True, prepare_threshold=None) as reference_connection,
+        psycopg.connect(port.uri, autocommit=True, prepare_threshold=None) as lake_connection,
     ):
         columns = ", ".join(f'"{field.name}" {_name_type(field.type)}' for field in rows.schema)
-        theirs.execute(f"CREATE TABLE {table} ({columns})")
-        with theirs.cursor().copy(f"COPY {table} FROM STDIN") as copy:
+        reference_connection.execute(f"CREATE TABLE {table} ({columns})")
+        with reference_connection.cursor().copy(f"COPY {table} FROM STDIN") as copy:
             for row in rows.to_pylist():
                 copy.write_row(list(row.values()))
-        pair = PostgresPair(theirs, ours, port)
+        pair = PostgresPair(reference_connection, lake_connection, port)
         pair.set_timezone("UTC")
         yield pair

@@ -57,15 +57,15 @@ class Browser:
     def __init__(self, directory: Path) -> None:
         program = chromium()
         assert program is not None, HOW_TO_INSTALL
-        to_it, self._write = os.pipe()
-        self._read, from_it = os.pipe()
+        browser_input, self._write = os.pipe()
+        self._read, browser_output = os.pipe()
         command = [program, *_OPTIONS, f"--user-data-dir={directory / 'chromium'}", "about:blank"]
         # Chromium reads at descriptor 3 and writes at 4. Other shells know descriptors of one digit only.
-        piped = ["bash", "-c", f'exec "$@" 3<&{to_it} 4>&{from_it}', "bash", *command]
+        piped = ["bash", "-c", f'exec "$@" 3<&{browser_input} 4>&{browser_output}', "bash", *command]
         with (directory / "chromium.log").open("wb") as log:
-            self._process = subprocess.Popen(piped, pass_fds=(to_it, from_it), stdout=log, stderr=log)
-        os.close(to_it)
-        os.close(from_it)
+            self._process = subprocess.Popen(piped, pass_fds=(browser_input, browser_output), stdout=log, stderr=log)
+        os.close(browser_input)
+        os.close(browser_output)
         self._number = 0
         self._buffer = b""
         self._session = ""
@@ -99,14 +99,14 @@ class Browser:
         os.write(self._write, json.dumps(message).encode() + b"\0")
         deadline_s = time.monotonic() + DEADLINE_S
         while True:
-            found = self._next(deadline_s)
-            if found.get("id") == self._number:
-                if found.get("error", {}).get("message") == _NAVIGATED:
+            reply = self._next(deadline_s)
+            if reply.get("id") == self._number:
+                if reply.get("error", {}).get("message") == _NAVIGATED:
                     raise _NavigatedError(method)
-                assert "error" not in found, found["error"]
-                result: dict[str, Any] = found["result"]
+                assert "error" not in reply, reply["error"]
+                result: dict[str, Any] = reply["result"]
                 return result
-            self._note(found)
+            self._note(reply)
 
     def _next(self, deadline_s: float) -> dict[str, Any]:
         while b"\0" not in self._buffer:
@@ -116,17 +116,17 @@ class Browser:
             assert piece, "Chromium has ended"
             self._buffer += piece
         text, _, self._buffer = self._buffer.partition(b"\0")
-        found: dict[str, Any] = json.loads(text)
-        return found
+        message: dict[str, Any] = json.loads(text)
+        return message
 
     def _note(self, event: dict[str, Any]) -> None:
-        told = event.get("params", {})
+        parameters = event.get("params", {})
         if event.get("method") == "Runtime.exceptionThrown":
-            self.errors.append(json.dumps(told["exceptionDetails"]))
-        elif event.get("method") == "Log.entryAdded" and told["entry"]["level"] in ("error", "warning"):
-            self.errors.append(f"{told['entry']['text']} {told['entry'].get('url', '')}")
-        elif event.get("method") == "Runtime.consoleAPICalled" and told["type"] in ("error", "warning", "assert"):
-            self.errors.append(json.dumps(told["args"]))
+            self.errors.append(json.dumps(parameters["exceptionDetails"]))
+        elif event.get("method") == "Log.entryAdded" and parameters["entry"]["level"] in ("error", "warning"):
+            self.errors.append(f"{parameters['entry']['text']} {parameters['entry'].get('url', '')}")
+        elif event.get("method") == "Runtime.consoleAPICalled" and parameters["type"] in ("error", "warning", "assert"):
+            self.errors.append(json.dumps(parameters["args"]))
 
     def open(self, url: str, *, width: int, height: int) -> None:
         """Load a page on a screen of this size. A width below 600 pixels emulates a phone."""

@@ -28,7 +28,7 @@ from tests.support.processes import ROOT
 from tests.support.services.container_images import agent_image, base_image, build_image, server_image
 from tests.support.services.containers import Container, Podman, containers_cache
 from tests.support.services.minio_server import minio_binary
-from tests.support.services.old_clients import fetched
+from tests.support.services.old_clients import fetch_once
 from tests.support.services.seaweedfs_server import seaweedfs_binary
 from tests.support.wait import DEADLINE_S, until
 
@@ -68,12 +68,12 @@ def _build_images() -> dict[str, str]:
 def _link_alone(program: Path) -> Path:
     """Return a folder that holds only a copy of `program`, as the context of a build."""
     folder = containers_cache() / f"{program.name}-{program.stat().st_size}"
-    return fetched(folder, lambda made: ["install", "-D", "-t", made, program])
+    return fetch_once(folder, lambda output_dir: ["install", "-D", "-t", output_dir, program])
 
 
 def _install_podman_compose() -> Path:
     pip = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", *_PODMAN_COMPOSE]
-    return fetched(containers_cache() / "+".join(_PODMAN_COMPOSE), lambda made: [*pip, "--target", made])
+    return fetch_once(containers_cache() / "+".join(_PODMAN_COMPOSE), lambda output_dir: [*pip, "--target", output_dir])
 
 
 @contextlib.contextmanager

@@ -21,7 +21,7 @@ from packaging.markers import Marker
 
 from tests.support.processes import ROOT
 from tests.support.services.containers import Podman, containers_cache
-from tests.support.services.old_clients import fetched
+from tests.support.services.old_clients import fetch_once
 from tests.support.wait import DEADLINE_S
 
 __all__ = ["DOCKERFILE", "agent_image", "base_image", "build_image", "context_files", "server_image", "systemd_image"]
@@ -50,7 +50,7 @@ def base_image(*packages: str) -> str:
             assert done.returncode == 0, f"mmdebstrap failed:\n{done.stderr}"
             podman.run("import", "--change", f"ENV PATH={_PATH}", archive, name, timeout_s=BUILD_TIMEOUT_S)
 
-    return _cached("base", _digest([included]), build)
+    return _ensure_image("base", _digest([included]), build)
 
 
 def systemd_image() -> str:
@@ -79,15 +79,15 @@ def build_image(name: str, dockerfile: str, context: Path | None = None) -> str:
             Path(folder, "Dockerfile").write_text(dockerfile)
             _build(podman, tag, ["--file", Path(folder, "Dockerfile"), context or folder])
 
-    return _cached(name, _digest([dockerfile, *_read_files(context, files)]), build)
+    return _ensure_image(name, _digest([dockerfile, *_read_files(context, files)]), build)
 
 
 def context_files() -> list[Path]:
     """Return the files that .dockerignore lets into a build. It excludes everything, and then names what is needed."""
     lines = (ROOT / ".dockerignore").read_text().splitlines()
     allowed = [ROOT / line.removeprefix("!") for line in lines if line.startswith("!")]
-    found = (file for path in allowed for file in (path, *path.rglob("*")))
-    return sorted(file for file in found if file.is_file() and "__pycache__" not in file.parts)
+    candidates = (file for path in allowed for file in (path, *path.rglob("*")))
+    return sorted(file for file in candidates if file.is_file() and "__pycache__" not in file.parts)
 
 
 def _build_target(target: str) -> str:
@@ -95,25 +95,25 @@ def _build_target(target: str) -> str:
 
     def build(podman: Podman, name: str) -> None:
         lists = ("build", "agent", "server")
-        links = " ".join(f"/wheels/{_download_wheels(ROOT / 'requirements' / f'{one}.txt').name}" for one in lists)
+        links = " ".join(f"/wheels/{_download_wheels(ROOT / 'requirements' / f'{stem}.txt').name}" for stem in lists)
         pip_conf = containers_cache() / "pip.conf"
         pip_conf.write_text(f"[global]\nno-index = true\nfind-links = {links}\n")
         mounts = [f"--volume={containers_cache() / 'wheels'}:/wheels:ro", f"--volume={pip_conf}:/etc/pip.conf:ro"]
         _build(podman, name, [*mounts, f"--build-arg=BASE={base}", f"--target={target}", f"--file={DOCKERFILE}", ROOT])
 
-    return _cached(target, _digest([base, *_read_files(ROOT, [DOCKERFILE, *context_files()])]), build)
+    return _ensure_image(target, _digest([base, *_read_files(ROOT, [DOCKERFILE, *context_files()])]), build)
 
 
 def _download_wheels(requirements: Path) -> Path:
-    def command(made: Path) -> list[str | Path]:
+    def command(output_dir: Path) -> list[str | Path]:
         # pip would evaluate the markers for its own Python, which need not be the image's.
-        selected = made.with_name("requirements.txt")
+        selected = output_dir.with_name("requirements.txt")
         selected.write_text("\n".join(_select_for_base(requirements.read_text())))
         options = ["--quiet", "--no-deps", "--require-hashes", "--only-binary=:all:", f"--python-version={_PYTHON}"]
-        return [sys.executable, "-m", "pip", "download", *options, "--dest", made, "--requirement", selected]
+        return [sys.executable, "-m", "pip", "download", *options, "--dest", output_dir, "--requirement", selected]
 
     name = f"{requirements.stem}-{_digest([requirements.read_bytes()])}"
-    return fetched(containers_cache() / "wheels" / name, command)
+    return fetch_once(containers_cache() / "wheels" / name, command)
 
 
 def _select_for_base(requirements: str) -> Iterable[str]:
@@ -130,7 +130,7 @@ def _build(podman: Podman, name: str, arguments: Sequence[str | Path]) -> None:
     podman.run("build", *options, *arguments, timeout_s=BUILD_TIMEOUT_S)
 
 
-def _cached(kind: str, digest: str, build: Callable[[Podman, str], None]) -> str:
+def _ensure_image(kind: str, digest: str, build: Callable[[Podman, str], None]) -> str:
     """Return the image's name, after building it if the cache lacks it. Only one process builds at a time."""
     name = f"localhost/edgewater-test-{kind}:{digest}"
     marker = containers_cache() / "images" / f"built-{kind}-{digest}"

@@ -32,7 +32,7 @@ from tests.support.processes import Product, edgewater
 from tests.support.required import requires
 from tests.support.services.mosquitto import Mosquitto
 from tests.support.services.mqtt_client import MqttClient
-from tests.support.services.running_stack import Running
+from tests.support.services.running_stack import RunningStack
 from tests.support.services.servers import EmbeddedLog
 from tests.support.wait import DEADLINE_S, until
 
@@ -196,7 +196,7 @@ def fleet_under_up(directory: Path, more_settings: str = "") -> Iterator[Fleet]:
             f'[ca]\nport = {ca_port}\nurl = "https://{_HOST}:{ca_port}"\n'
             f"[controller]\nport = {free_port()}\n[gateway]\nport = {free_port()}\n{more_settings}",
         )
-        up = Running(
+        up = RunningStack(
             fleet.data_dir, "--host", "0.0.0.0", "--mqtt-port", str(fleet.mqtt_port), "--config", str(settings)
         )
         exits.callback(up.product.kill)

@@ -26,7 +26,7 @@ class GroupConsumer(KafkaConsumer):
 
 
 @contextmanager
-def polled(consumer: KafkaConsumer) -> Iterator[KafkaConsumer]:
+def poll_in_background(consumer: KafkaConsumer) -> Iterator[KafkaConsumer]:
     """Poll the consumer in a thread during the block, and then close it."""
     ended = threading.Event()
 
@@ -59,4 +59,4 @@ def wait_for_partitions(consumer: KafkaConsumer, count: int) -> None:
 
 def shares(consumers: list[KafkaConsumer]) -> list[int]:
     """Return the number of partitions assigned to each consumer, sorted."""
-    return sorted(len(each.assignment()) for each in consumers)
+    return sorted(len(consumer.assignment()) for consumer in consumers)

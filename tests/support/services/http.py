@@ -76,14 +76,14 @@ class HttpCaller:
     def _until(self, end: bytes) -> bytes:
         while end not in self._buffer:
             self._receive()
-        found, self._buffer = self._buffer.split(end, 1)
-        return found
+        data, self._buffer = self._buffer.split(end, 1)
+        return data
 
     def _exactly(self, size: int) -> bytes:
         while len(self._buffer) < size:
             self._receive()
-        found, self._buffer = self._buffer[:size], self._buffer[size:]
-        return found
+        data, self._buffer = self._buffer[:size], self._buffer[size:]
+        return data
 
     def answer(self, *, head_only: bool = False) -> Answer:
         """Read the next response. Raise EOFError if the server closes the connection before it is complete."""

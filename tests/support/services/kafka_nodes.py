@@ -27,7 +27,7 @@ __all__ = ["KafkaNodes", "kafka_nodes"]
 T = TypeVar("T")
 
 
-class _Managed(KafkaCluster):
+class _ManagedCluster(KafkaCluster):
     """Nodes that give new topics one replica by default, as a managed cluster may."""
 
     def _configure_and_format(self, node: KafkaNode) -> None:
@@ -60,13 +60,13 @@ class KafkaNodes:
             reconnect_backoff_max_ms=500,
         )  # fmt: skip
 
-    def _asked(self, question: Callable[[Any], T]) -> T:
-        """Call `question` with an admin client until a node responds. The cluster may still advertise dead nodes."""
+    def _call_admin(self, request: Callable[[Any], T]) -> T:
+        """Call `request` with an admin client until a node responds. The cluster may still advertise dead nodes."""
 
         def answer() -> tuple[T] | None:
             try:
                 with closing(self.admin()) as admin:
-                    return (question(admin),)
+                    return (request(admin),)
             except kafka_errors.KafkaConnectionError:
                 return None
 
@@ -74,18 +74,20 @@ class KafkaNodes:
 
     def quorum_leader(self) -> int:
         """Return the node that leads the controller quorum."""
-        return self._asked(
+        return self._call_admin(
             lambda admin: int(admin.describe_metadata_quorum()["topics"][0]["partitions"][0]["leader_id"])
         )
 
     def partitions(self, topic: str = LOG_BATCHES) -> list[dict[str, Any]]:
         """Return Kafka's metadata for each partition of the topic."""
-        found: list[dict[str, Any]] = self._asked(lambda admin: admin.describe_topics([topic])[0]["partitions"])
-        return sorted(found, key=lambda one: int(one["partition_index"]))
+        partitions: list[dict[str, Any]] = self._call_admin(
+            lambda admin: admin.describe_topics([topic])[0]["partitions"]
+        )
+        return sorted(partitions, key=lambda partition: int(partition["partition_index"]))
 
     def in_sync(self, topic: str = LOG_BATCHES) -> bool:
         """Return True if every partition of the topic has three in-sync replicas."""
-        return all(len(one["isr_nodes"]) == 3 for one in self.partitions(topic))
+        return all(len(partition["isr_nodes"]) == 3 for partition in self.partitions(topic))
 
     def kill(self, *numbers: int) -> float:
         """Send SIGKILL to these nodes at once, and return the monotonic time of the kill."""
@@ -102,7 +104,7 @@ def kafka_nodes(directory: Path) -> Iterator[KafkaNodes]:
     """Start three new nodes and Mosquitto in `directory`. Skip the test if they cannot run."""
     requires("mosquitto")
     requires("kafka")
-    cluster = _Managed(directory / "kafka", KafkaSettings(nodes=3))
+    cluster = _ManagedCluster(directory / "kafka", KafkaSettings(nodes=3))
     with Mosquitto(directory / "mosquitto") as mqtt:
         try:
             cluster.start()

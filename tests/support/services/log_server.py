@@ -58,14 +58,14 @@ class LogServer:
 
     def status(self) -> dict[str, Any]:
         """Return the latest status."""
-        found = self.product.status()
-        assert found is not None
-        return found
+        status = self.product.status()
+        assert status is not None
+        return status
 
     def fresh_status(self) -> dict[str, Any]:
         """Wait for a status written after this call and return it."""
         now = time.time()
-        return until(lambda: found if (found := self.status())["at"] > now else None, what="a status")
+        return until(lambda: status if (status := self.status())["at"] > now else None, what="a status")
 
     def __enter__(self) -> Self:
         return self.start()

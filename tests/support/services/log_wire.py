@@ -58,14 +58,14 @@ def fetch(
 ) -> bytes:
     """Encode a Fetch request for one partition."""
     kind = FetchRequest.FetchTopic
-    wanted = kind.FetchPartition(
+    fetch_partition = kind.FetchPartition(
         partition=partition,
         current_leader_epoch=-1,
         fetch_offset=offset,
         log_start_offset=-1,
         partition_max_bytes=bytes_max,
     )
-    topics = [kind(topic=topic, partitions=[wanted])]
+    topics = [kind(topic=topic, partitions=[fetch_partition])]
     request = FetchRequest(
         replica_id=-1,
         max_wait_ms=wait_ms,

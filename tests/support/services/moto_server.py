@@ -76,7 +76,7 @@ class Moto:
         request = urllib.request.Request(f"{self.endpoint}/{name}", method="PUT")  # noqa: S310 - our own server
         urllib.request.urlopen(request, timeout=DEADLINE_S).close()  # noqa: S310 - our own server
 
-    def listing(self, bucket: str, of: str = "list-type=2") -> bytes:
+    def list_bucket(self, bucket: str, of: str = "list-type=2") -> bytes:
         """Return the server's XML listing of a bucket's objects, or of its unfinished uploads if `of` is "uploads"."""
         with urllib.request.urlopen(f"{self.endpoint}/{bucket}?{of}", timeout=DEADLINE_S) as answer:  # noqa: S310 - our own
             return bytes(answer.read())
@@ -110,13 +110,13 @@ class Moto:
 def _one_put_at_a_time(app: Callable[..., Iterable[bytes]]) -> Callable[..., Iterable[bytes]]:
     lock = threading.Lock()
 
-    def guarded(environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
+    def locking_app(environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
         if environ["REQUEST_METHOD"] != "PUT":
             return app(environ, start_response)
         with lock:
             return list(app(environ, start_response))
 
-    return guarded
+    return locking_app
 
 
 def _serve(port_file: Path) -> None:

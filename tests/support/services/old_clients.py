@@ -19,7 +19,7 @@ from pathlib import Path
 from edgewater_server.kafka.jars import cache_dir
 from tests.support.processes import ROOT
 
-__all__ = ["JAVA_VERSIONS", "PYTHON_LISTS", "fetched", "java_class_path", "missing_clients", "python_folder"]
+__all__ = ["JAVA_VERSIONS", "PYTHON_LISTS", "fetch_once", "java_class_path", "missing_clients", "python_folder"]
 
 LISTS = ROOT / "tests" / "compatibility" / "kafka" / "old-clients"
 POM = ROOT / "tests" / "compatibility" / "kafka" / "java" / "pom.xml"
@@ -35,7 +35,7 @@ def _folder(name: str, source: Path) -> Path:
     return cache_dir() / f"old-clients-{name}-{digest[:12]}"
 
 
-def fetched(target: Path, command: Callable[[Path], Sequence[str | Path]]) -> Path:
+def fetch_once(target: Path, command: Callable[[Path], Sequence[str | Path]]) -> Path:
     """Create `target` by running a command on a temporary folder and renaming that.
 
     If the command fails, raise OSError with the end of its output.
@@ -44,16 +44,16 @@ def fetched(target: Path, command: Callable[[Path], Sequence[str | Path]]) -> Pa
         return target
     target.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="old-clients-", dir=target.parent) as folder:
-        made = Path(folder, "made")
+        output_dir = Path(folder, "made")
         done = subprocess.run(
-            [str(part) for part in command(made)],
+            [str(part) for part in command(output_dir)],
             cwd=folder, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=FETCH_TIMEOUT_S, check=False,
         )  # fmt: skip
         if done.returncode != 0:
             raise OSError("\n".join((done.stdout + done.stderr).strip().splitlines()[-5:]))
         # A second process may have been quicker; both copies are the same.
         if not target.is_dir():
-            shutil.move(made, target)
+            shutil.move(output_dir, target)
     return target
 
 
@@ -61,18 +61,18 @@ def python_folder(name: str) -> Path:
     """Return the folder with the clients of list `name`, for PYTHONPATH. Raise OSError if the download fails."""
     source = LISTS / f"{name}.txt"
     pip = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--require-hashes", "--only-binary", ":all:"]
-    return fetched(_folder(name, source), lambda made: [*pip, "--target", made, "--requirement", source])
+    return fetch_once(_folder(name, source), lambda output_dir: [*pip, "--target", output_dir, "--requirement", source])
 
 
 def java_class_path(version: str) -> str:
     """Return the class path of the Java client `version`. Raise OSError if the download fails."""
 
-    def command(made: Path) -> list[str | Path]:
+    def command(output_dir: Path) -> list[str | Path]:
         repository = f"-Dmaven.repo.local={cache_dir() / 'old-clients-repository'}"
         options = ["--batch-mode", "--quiet", "--strict-checksums", f"-DkafkaVersion={version}", repository]
-        return ["mvn", *options, "--file", POM, f"-DoutputDirectory={made}", "dependency:copy-dependencies"]
+        return ["mvn", *options, "--file", POM, f"-DoutputDirectory={output_dir}", "dependency:copy-dependencies"]
 
-    return str(fetched(_folder(f"java-{version}", POM), command) / "*")
+    return str(fetch_once(_folder(f"java-{version}", POM), command) / "*")
 
 
 def missing_clients() -> str:

@@ -19,8 +19,8 @@ _USER = "postgres"
 
 def _programs() -> Path | None:
     """Return the folder with PostgreSQL's programs, or None. Debian has one folder per version."""
-    found = sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"), key=lambda one: int(one.parts[-3]))
-    return found[-1].parent if found else None
+    candidates = sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"), key=lambda path: int(path.parts[-3]))
+    return candidates[-1].parent if candidates else None
 
 
 def missing_postgres() -> str:
@@ -45,8 +45,8 @@ class Postgres:
         if user:
             shutil.chown(self._directory, user)
         data, log = self._directory / "data", self._directory / "log"
-        made: list[str | Path] = [programs / "initdb", "--auth=trust", f"--username={_USER}", "--no-sync", "-D", data]
-        subprocess.run([*made, "-E", "UTF8"], check=True, stdout=subprocess.DEVNULL, user=user, cwd=self._directory)
+        initdb: list[str | Path] = [programs / "initdb", "--auth=trust", f"--username={_USER}", "--no-sync", "-D", data]
+        subprocess.run([*initdb, "-E", "UTF8"], check=True, stdout=subprocess.DEVNULL, user=user, cwd=self._directory)
         command: list[str | Path] = [programs / "postgres", "-D", data, "-k", self._directory]
         command += ["-c", "listen_addresses=", "-F"]
         with log.open("wb") as file:

@@ -44,7 +44,7 @@ class PostgresPort:
 def serve_postgres(directory: Path, dialect: str = "duckdb") -> Iterator[PostgresPort]:
     """Add a viewer and a certificate to `directory`, which is a stack's directory or a lake, and serve its lake."""
     with contextlib.ExitStack() as stack:
-        here = stack.enter_context(lake.open(locate_lake(directory) or directory))
+        data_lake = stack.enter_context(lake.open(locate_lake(directory) or directory))
         listener = stack.enter_context(open_listener(PostgresPort.host, 0))
         port = PostgresPort(listener.getsockname()[1], directory / "console" / "authorities.pem")
         set_password(directory, port.user, port.password, "look")
@@ -54,7 +54,7 @@ def serve_postgres(directory: Path, dialect: str = "duckdb") -> Iterator[Postgre
 
         def get_snapshot() -> InternalSnapshot:
             with lock:
-                return unwrap_snapshot(here.snapshot())
+                return unwrap_snapshot(data_lake.snapshot())
 
         async def serve() -> None:
             async with postgres_port.serve_postgres(listener, tls, directory, access, get_snapshot, dialect):

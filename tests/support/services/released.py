@@ -30,8 +30,8 @@ def released_program(commit: str) -> Path:
     target = unpacked_release(commit)
     # Else a mixture would be two of today's.
     command = [sys.executable, "-P", "-c", "import stream_jobs; print(stream_jobs.__file__)"]
-    found = subprocess.run(command, env=os.environ | released_environment(target), capture_output=True, check=True)
-    assert Path(os.fsdecode(found.stdout)).is_relative_to(target)
+    result = subprocess.run(command, env=os.environ | released_environment(target), capture_output=True, check=True)
+    assert Path(os.fsdecode(result.stdout)).is_relative_to(target)
     return target
 
 
@@ -65,10 +65,10 @@ def runs_release(product: Product, program: Path) -> bool:
 def wheel_of(version: str, folder: Path, change: tuple[str, str] | None = None) -> Path:
     """Build a wheel of the current code with another version number and a change to its agent."""
     program = running_program()
-    made = write_wheel(program, "edgewater", folder)
-    made = made.rename(made.with_suffix(".zip"))  # The new wheel has the same name if `version` is today's.
+    original = write_wheel(program, "edgewater", folder)
+    original = original.rename(original.with_suffix(".zip"))  # The new wheel has the same name if `version` is today's.
     wheel = folder / f"edgewater-{version}-py3-none-any.whl"
-    with zipfile.ZipFile(made) as old, zipfile.ZipFile(wheel, "w", zipfile.ZIP_DEFLATED) as new:
+    with zipfile.ZipFile(original) as old, zipfile.ZipFile(wheel, "w", zipfile.ZIP_DEFLATED) as new:
         for name in old.namelist():
             data = old.read(name).decode() if name.endswith((".py", "METADATA", "RECORD")) else ""
             if name.endswith("METADATA"):
@@ -80,5 +80,5 @@ def wheel_of(version: str, folder: Path, change: tuple[str, str] | None = None) 
             new.writestr(
                 renamed, data.replace(f"-{program.version}.dist-info", f"-{version}.dist-info") or old.read(name)
             )
-    made.unlink()
+    original.unlink()
     return wheel

@@ -13,10 +13,10 @@ from tests.support.forked import run
 from tests.support.processes import Product, edgewater
 from tests.support.wait import until
 
-__all__ = ["Running"]
+__all__ = ["RunningStack"]
 
 
-class Running:
+class RunningStack:
     """An `edgewater up` process on one directory. It can be started repeatedly."""
 
     def __init__(self, directory: Path, *options: str) -> None:
@@ -24,7 +24,7 @@ class Running:
         self.product = Product(directory / "run", "up", edgewater("up", "--dir", directory, *options))
         self._output_start = 0
 
-    def start(self) -> Running:
+    def start(self) -> RunningStack:
         """Start, and wait until everything is ready."""
         self._output_start = len(self.all_output)
         self.product.start()
@@ -60,7 +60,7 @@ class Running:
 
     def processes(self) -> list[str]:
         """Return the command lines of the running processes that mention the directory."""
-        found = []
+        commands = []
         for entry in Path("/proc").iterdir():
             if entry.name.isdigit() and int(entry.name) != os.getpid():
                 try:
@@ -68,5 +68,5 @@ class Running:
                 except (FileNotFoundError, ProcessLookupError):
                     continue
                 if str(self.directory) in command:
-                    found.append(command)
-        return found
+                    commands.append(command)
+        return commands

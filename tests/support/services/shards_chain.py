@@ -78,7 +78,7 @@ class ShardsChain:
         )  # fmt: skip
         return Product(self.run_dir, name, command)
 
-    def beside(self, product: Product) -> Product:
+    def start_process(self, product: Product) -> Product:
         """Start another process, which is stopped when the block ends."""
         self._others.append(product.start())
         return product
@@ -96,7 +96,7 @@ class ShardsChain:
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout
 
-    def started(self, *arguments: str) -> subprocess.Popen[str]:
+    def start_shards_command(self, *arguments: str) -> subprocess.Popen[str]:
         """Start `edgewater shards ...` in the background."""
         command = edgewater("shards", *arguments, "--bootstrap-servers", self.services.bootstrap_servers)
         return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, cwd=ROOT)
@@ -127,13 +127,13 @@ class ShardsChain:
         finally:
             client.close()
 
-    def landed(self) -> int:
+    def count_lake_rows(self) -> int:
         """Return the number of rows in the lake."""
         return landed_rows(self.lake)
 
     def _query(self, sql: str) -> list[dict[str, Any]]:
-        with lake.open(self.lake) as here:
-            rows: list[dict[str, Any]] = here.snapshot().query(sql).arrow().to_pylist()
+        with lake.open(self.lake) as data_lake:
+            rows: list[dict[str, Any]] = data_lake.snapshot().query(sql).arrow().to_pylist()
             return rows
 
     def drain(self) -> None:
@@ -152,11 +152,11 @@ class ShardsChain:
             device.accept(batches)
         self.drain()
 
-    def rest(self) -> int:
+    def drain_to_lake(self) -> int:
         """Drain, wait until all accepted rows are in the lake, and return their number."""
         self.drain()
         rows = sum(device.accepted for device in self.devices) * ROWS
-        until(lambda: self.landed() >= rows, what=f"{rows} rows in the lake", poll_s=0.2)
+        until(lambda: self.count_lake_rows() >= rows, what=f"{rows} rows in the lake", poll_s=0.2)
         return rows
 
     def resume(self) -> None:
@@ -172,7 +172,7 @@ class ShardsChain:
             what=f"devices to drain: {[(d.name, d.trimmed, d.accepted) for d in self.devices if not d.drained]}",
         )  # fmt: skip
 
-    def go_on(self) -> None:
+    def restart_producing(self) -> None:
         """Let the devices produce batches again after `quiet`."""
         self._quiet.clear()
         self._accepting = threading.Thread(target=self._accept, name="accept", daemon=True)
@@ -180,17 +180,17 @@ class ShardsChain:
 
     def check(self) -> int:
         """Assert that the lake has every row exactly once, in seq order per device. Return the number of rows."""
-        wanted = sorted(
+        expected = sorted(
             (device.name, device.epoch, seq, row, value_of(device.name, seq, row))
             for device in self.devices for seq in range(1, device.accepted + 1) for row in range(ROWS)
         )  # fmt: skip
-        until(lambda: self.landed() >= len(wanted), what=f"{len(wanted)} rows in the lake", poll_s=0.3)
-        found = self._query("SELECT device, epoch, seq, row, value, received_at FROM readings ORDER BY ALL")
-        assert [(r["device"], r["epoch"], r["seq"], r["row"], r["value"]) for r in found] == wanted
-        for before, after in pairwise(found):
+        until(lambda: self.count_lake_rows() >= len(expected), what=f"{len(expected)} rows in the lake", poll_s=0.3)
+        rows = self._query("SELECT device, epoch, seq, row, value, received_at FROM readings ORDER BY ALL")
+        assert [(r["device"], r["epoch"], r["seq"], r["row"], r["value"]) for r in rows] == expected
+        for before, after in pairwise(rows):
             if (before["device"], before["epoch"]) == (after["device"], after["epoch"]):
                 assert before["received_at"] <= after["received_at"], (before, after)
-        return len(wanted)
+        return len(expected)
 
     def __enter__(self) -> Self:
         self.bridge.start()

@@ -13,7 +13,7 @@ from tests.support.fakes.worker_world import readings_message
 from tests.support.processes import Product, edgewater
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["KEYED_JOB", "identities", "join_step_group", "landed"]
+__all__ = ["KEYED_JOB", "identities", "join_step_group", "send_through_pipeline"]
 
 ROWS = 3
 KEYED_JOB = """
@@ -41,7 +41,7 @@ def identities(ca: Authority, directory: Path) -> dict[str, str]:
     return {role: str(ca.identity(directory / role, name)) for role, name in roles.items()}
 
 
-def landed(
+def send_through_pipeline(
     directory: Path, mqtt_url: str, bootstrap_servers: str, own: dict[str, str], tls: ssl.SSLContext | None = None,
     *, batches: int = 50, before_sending: Callable[[Product, Product], None] = lambda *_: None,
 ) -> int:  # fmt: skip
@@ -49,20 +49,20 @@ def landed(
 
     All batches must be acknowledged. `before_sending` is called with the running bridge and worker.
     """
-    run_dir, place = directory / "run", directory / "lake"
+    run_dir, lake_dir = directory / "run", directory / "lake"
     bridge = edgewater(
         "bridge", "run", "--mqtt", mqtt_url, "--bootstrap-servers", bootstrap_servers, "--run-dir", run_dir,
         "--identity", own["bridge"], "--partitions", "2",
     )  # fmt: skip
     worker = edgewater(
-        "worker", "run", "--bootstrap-servers", bootstrap_servers, "--run-dir", run_dir, "--lake", place,
+        "worker", "run", "--bootstrap-servers", bootstrap_servers, "--run-dir", run_dir, "--lake", lake_dir,
         "--identity", own["worker"], "--commit-interval-s", "0.1", "--session-timeout-s", "6",
     )  # fmt: skip
 
     def rows() -> int:
-        if not (place / "lake.json").exists():
+        if not (lake_dir / "lake.json").exists():
             return 0
-        return landed_rows(place)
+        return landed_rows(lake_dir)
 
     with (
         Product(run_dir, "bridge", bridge) as first,
@@ -80,7 +80,7 @@ def landed(
 
 
 def join_step_group(directory: Path, bootstrap_servers: str, own: dict[str, str]) -> None:
-    """After `landed()`, wait until a worker's engine process has joined the group of a job with a `key=` step."""
+    """Wait until a worker's engine has joined the group of a `key=` step. Call `send_through_pipeline()` first."""
     run_dir, file = directory / "run", directory / "counter.py"
     file.write_text(KEYED_JOB)
     command = (

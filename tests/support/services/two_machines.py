@@ -33,7 +33,7 @@ class Machine:
         """The command prefix that runs a command on this machine."""
         return ["nsenter", "--target", str(self.holder), "--net", "--uts"]
 
-    def does(self, *command: str) -> None:
+    def run(self, *command: str) -> None:
         """Run a command on this machine. It must succeed."""
         subprocess.run([*self.inside, *command], check=True, capture_output=True, timeout=DEADLINE_S)
 
@@ -41,35 +41,37 @@ class Machine:
 @contextlib.contextmanager
 def two_machines() -> Iterator[tuple[Machine, Machine]]:
     """Yield the server and the device. Raise CalledProcessError if the kernel forbids namespaces."""
-    with contextlib.ExitStack() as ending:
-        found = []
+    with contextlib.ExitStack() as cleanup:
+        machines = []
         for name, address in HOSTS.items():
             script = f"hostname {name} && echo there && exec sleep infinity"
             holder = subprocess.Popen(
                 ["unshare", "--net", "--uts", "sh", "-c", script], stdout=subprocess.PIPE, stderr=subprocess.PIPE
             )
-            ending.callback(holder.communicate)
-            ending.callback(holder.kill)
+            cleanup.callback(holder.communicate)
+            cleanup.callback(holder.kill)
             assert holder.stdout is not None
             if holder.stdout.readline() != b"there\n":
                 raise subprocess.CalledProcessError(
                     holder.wait(), "unshare --net --uts", stderr=holder.communicate()[1]
                 )
-            found.append(Machine(name, address, holder.pid))
-        server, device = found
-        server.does("ip", "link", "add", "cable", "type", "veth", "peer", "name", "cable", "netns", str(device.holder))
-        for one in found:
-            one.does("ip", "address", "add", f"{one.address}/24", "dev", "cable")
-            one.does("ip", "link", "set", "lo", "up")
-            one.does("ip", "link", "set", "cable", "up")
+            machines.append(Machine(name, address, holder.pid))
+        server, device = machines
+        server.run("ip", "link", "add", "cable", "type", "veth", "peer", "name", "cable", "netns", str(device.holder))
+        for machine in machines:
+            machine.run("ip", "address", "add", f"{machine.address}/24", "dev", "cable")
+            machine.run("ip", "link", "set", "lo", "up")
+            machine.run("ip", "link", "set", "cable", "up")
         until(lambda: _reaches(device, server), what="the cable")
         yield server, device
 
 
-def _reaches(one: Machine, other: Machine) -> bool:
-    """Return True if `one` can reach `other`. A refused connection proves that it can."""
+def _reaches(source: Machine, other: Machine) -> bool:
+    """Return True if `source` can reach `other`. A refused connection proves that it can."""
     script = f"import socket; print(socket.socket().connect_ex(('{other.address}', 9)))"
-    done = subprocess.run([*one.inside, "python3", "-c", script], capture_output=True, timeout=DEADLINE_S, check=False)
+    done = subprocess.run(
+        [*source.inside, "python3", "-c", script], capture_output=True, timeout=DEADLINE_S, check=False
+    )
     return done.stdout == b"111\n"
 
 

@@ -74,18 +74,18 @@ class Chain:
 
     def query(self, sql: str) -> list[dict[str, Any]]:
         """Run a query on the latest published snapshot and return its rows."""
-        with lake.open(self.lake) as here:
-            rows: list[dict[str, Any]] = here.snapshot().query(sql).arrow().to_pylist()
+        with lake.open(self.lake) as data_lake:
+            rows: list[dict[str, Any]] = data_lake.snapshot().query(sql).arrow().to_pylist()
             return rows
 
     def expect_everything(self, timeout_s: float = DEADLINE_S) -> None:
         """Wait until the lake has as many rows as the ledger, then assert that their keys and values match."""
-        wanted = expected_rows(self.ledger)
+        expected = expected_rows(self.ledger)
         until(
-            lambda: landed_rows(self.lake) >= len(wanted), timeout_s,
-            f"{len(wanted)} rows in the lake",
+            lambda: landed_rows(self.lake) >= len(expected), timeout_s,
+            f"{len(expected)} rows in the lake",
         )  # fmt: skip
-        found = self.query("SELECT device, epoch, seq, row, value FROM readings ORDER BY ALL")
-        assert [tuple(row.values()) for row in found] == wanted
+        rows = self.query("SELECT device, epoch, seq, row, value FROM readings ORDER BY ALL")
+        assert [tuple(row.values()) for row in rows] == expected
         (counted,) = self.query("SELECT sum(count)::BIGINT AS n FROM readings_1m")
-        assert counted["n"] == len(wanted)
+        assert counted["n"] == len(expected)

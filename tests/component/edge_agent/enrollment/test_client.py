@@ -16,7 +16,7 @@ from edge_agent.enrollment.client import enroll, renew
 from edgewater.errors import StopError
 from edgewater.tls.enrollment_messages import CertificateGrant
 from edgewater.tls.identity import client_context, read_certificate_info
-from tests.support.fakes.identities import DAY_S, LIFE_S, TestedAuthority, asked_directly
+from tests.support.fakes.identities import DAY_S, LIFE_S, TestedAuthority, route_enrollment_to_new_ca
 from tests.support.required import requires
 
 
@@ -27,7 +27,7 @@ class PowerCut(BaseException):
 @pytest.fixture
 def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> TestedAuthority:
     """A CA that devices reach without a network. Keys and signing requests are generated in this process."""
-    return asked_directly(tmp_path, monkeypatch)
+    return route_enrollment_to_new_ca(tmp_path, monkeypatch)
 
 
 def cuts(monkeypatch: pytest.MonkeyPatch, identity: Path, run: Callable[[], object]) -> Iterator[None]:

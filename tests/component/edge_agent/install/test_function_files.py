@@ -17,7 +17,7 @@ from edgewater.cli.main import main
 from tests.support.data.certificates import Authority
 from tests.support.data.spooled import open_spool
 from tests.support.data.wheels import build_wheel
-from tests.support.faults.failing_files import Call, watched
+from tests.support.faults.failing_files import Call, watch_files
 
 SENSOR = "from edgewater import config, every\n{}\n@every(1)\ndef f():\n    return 1\n"
 
@@ -238,9 +238,9 @@ def test_launcher_finds_a_complete_file_at_every_moment_of_an_interrupted_and_re
             raise OSError(errno.EIO, "the power is cut")
         return start(call)
 
-    with watched(functions, interrupt):
+    with watch_files(functions, interrupt):
         device.install("sensor.py", "--no-check", status=1)
-    with watched(functions, start):
+    with watch_files(functions, start):
         device.install("sensor.py", "--no-check")
     assert list(dict.fromkeys(models)) == ["old", "new"]
     assert sorted(os.listdir(functions)) == ["sensor.d", "sensor.py"]

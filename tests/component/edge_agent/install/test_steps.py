@@ -35,7 +35,7 @@ from edgewater.cli.dispatch import command_parser
 from edgewater.cli.main import main
 from edgewater.errors import SettingsError, StopError
 from edgewater.settings.loading import load_settings
-from tests.support.data.spooled import accepted, batch, open_spool
+from tests.support.data.spooled import append_batches, batch, open_spool
 
 PLATFORM = {"armv7l": "armv7"}.get(open_bundle.machine_architecture(), open_bundle.machine_architecture())
 
@@ -161,7 +161,7 @@ def test_installation_interrupted_after_any_step_is_completed_by_the_next_run(
 
 def test_uninstall_needs_a_stopped_agent_and_confirmation_to_delete_unsent_rows(tmp_path: Path) -> None:
     spool = open_spool(tmp_path)
-    accepted(spool, batch(rows=3), batch(rows=4))
+    append_batches(spool, batch(rows=3), batch(rows=4))
     with pytest.raises(StopError, match="still runs"):
         stop_agent(user_layout({"HOME": str(tmp_path)}, 0), tmp_path)
     spool.close()
@@ -268,7 +268,7 @@ def test_doctor_without_an_installation_suggests_install(capsys: pytest.CaptureF
 def test_uninstall_removes_a_spool_outside_the_state_folder(tmp_path: Path) -> None:
     layout = user_layout({"HOME": str(tmp_path), "XDG_RUNTIME_DIR": str(tmp_path / "run")}, os.getuid())
     spool = open_spool(tmp_path / "elsewhere")
-    accepted(spool, batch())
+    append_batches(spool, batch())
     spool.close()
     write_file(tmp_path / "elsewhere" / "deployments" / "state.json", "{}", 0o600)
     for step in removal_steps(layout, tmp_path / "elsewhere", keep_data=False):

@@ -22,7 +22,7 @@ from edgewater_server.backup.create import back_up
 from lake.commits import Commits, open_commits
 from lake.maintenance.scheduler import Maintenance
 from tests.support.fakes.import_harness import ImportHarness
-from tests.support.fakes.replay_harness import Died
+from tests.support.fakes.replay_harness import SimulatedKill
 
 NUMBER = 987654.3125
 TEXT = "zzsecret"
@@ -136,7 +136,7 @@ def test_erase_fails_if_the_import_store_cannot_be_cleaned(tmp_path: Path, capsy
 
 def test_interrupted_import_does_not_bring_an_erased_device_back(harness: ImportHarness) -> None:
     harness.die_at = 1
-    with pytest.raises(Died):
+    with pytest.raises(SimulatedKill):
         import_day(harness, "anna", 3)
     harness.die_at = 0
     erase(harness)

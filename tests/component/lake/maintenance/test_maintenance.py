@@ -50,9 +50,9 @@ from lake.transaction_log.log import TransactionLog
 from lake.transaction_log.log_state import LakeParameters
 from lake.transaction_log.records import Decision, File, Record, RemovedFile, TableChange
 from stream_jobs.worker.maintenance_thread import MaintenanceThread
-from tests.support.data.lake_log import AT_US, HandmadeLog, decision, lease, staging
+from tests.support.data.lake_log import AT_US, HandmadeLog, decision, lease, make_staging_id
 from tests.support.data.lake_rows import readings
-from tests.support.faults.lake_keeper import keep
+from tests.support.faults.lake_keeper import run_maintenance
 from tests.support.wait import DEADLINE_S, until
 
 HOUR_US = 3_600_000_000
@@ -128,7 +128,7 @@ def test_expired_files_are_split_into_whole_and_straddling() -> None:
 
 def path(name: str, base: int = 0, table: str = "t") -> str:
     """Return the path of a data file of the staging id `name`."""
-    return f"tables/{table}/{staging(name, base)}-0.parquet"
+    return f"tables/{table}/{make_staging_id(name, base)}-0.parquet"
 
 
 def file_name(name: str, base: int = 0) -> str:
@@ -138,11 +138,11 @@ def file_name(name: str, base: int = 0) -> str:
 
 def test_vacuum_keeps_live_recently_removed_and_open_files() -> None:
     handmade = HandmadeLog()
-    handmade.give(lease(0))
-    handmade.give(decision("a", adds=(file_name("a"),)))
-    handmade.give(decision("b", adds=(file_name("b"),)))
+    handmade.apply_record(lease(0))
+    handmade.apply_record(decision("a", adds=(file_name("a"),)))
+    handmade.apply_record(decision("b", adds=(file_name("b"),)))
     handmade.publish(3)
-    handmade.give(decision("c", adds=(file_name("c"),), removes=(file_name("a"),)))
+    handmade.apply_record(decision("c", adds=(file_name("c"),), removes=(file_name("a"),)))
     assert plan_vacuum(handmade.state, [path(name) for name in "abcd"], handmade.at_us + HOUR_US // 2).files == ()
     handmade.publish(5)
     found = plan_vacuum(handmade.state, [path(name) for name in "abcd"], handmade.at_us)
@@ -152,13 +152,13 @@ def test_vacuum_keeps_live_recently_removed_and_open_files() -> None:
 
 def test_removed_file_is_deletable_after_an_hour() -> None:
     handmade = HandmadeLog()
-    handmade.give(lease(0))
-    handmade.give(decision("a", adds=(file_name("a"),)))
+    handmade.apply_record(lease(0))
+    handmade.apply_record(decision("a", adds=(file_name("a"),)))
     handmade.publish(2)
-    handmade.give(decision("b", adds=(file_name("b"),), removes=(file_name("a"),)))
+    handmade.apply_record(decision("b", adds=(file_name("b"),), removes=(file_name("a"),)))
     handmade.publish(4)
     handmade.at_us += HOUR_US + 1
-    handmade.give(decision("c", removes=(file_name("b"),)))
+    handmade.apply_record(decision("c", removes=(file_name("b"),)))
     handmade.state.removed.clear()  # as after another hour without a publication
     found = plan_vacuum(handmade.state, [path(name) for name in "ab"], handmade.at_us)
     assert found.files == (path("a"),)
@@ -166,30 +166,35 @@ def test_removed_file_is_deletable_after_an_hour() -> None:
 
 def test_retention_of_a_removed_file_starts_at_publication() -> None:
     handmade = HandmadeLog()
-    handmade.give(lease(0))
-    handmade.give(decision("a", adds=(file_name("a"),)))
+    handmade.apply_record(lease(0))
+    handmade.apply_record(decision("a", adds=(file_name("a"),)))
     handmade.publish(2)
-    handmade.give(decision("b", removes=(file_name("a"),)))
+    handmade.apply_record(decision("b", removes=(file_name("a"),)))
     handmade.at_us += 2 * HOUR_US
     handmade.publish(4)
     assert plan_vacuum(handmade.state, [path("a")], handmade.at_us).files == ()
     for minutes, files in ((59, ()), (2, (path("a"),))):
         handmade.at_us += minutes * 60_000_000
-        handmade.give(decision(f"c{minutes}", base=handmade.state.number))
+        handmade.apply_record(decision(f"c{minutes}", base=handmade.state.number))
         handmade.publish(handmade.state.number)
         assert plan_vacuum(handmade.state, [path("a")], handmade.at_us).files == files
 
 
 def test_orphan_is_aborted_after_an_hour_and_only_then_deleted() -> None:
     handmade = HandmadeLog()
-    handmade.give(lease(0))
-    handmade.give(decision("a"))
+    handmade.apply_record(lease(0))
+    handmade.apply_record(decision("a"))
     handmade.publish(2)
     old, young = path("x", 2), path("y", 3)
     found = plan_vacuum(handmade.state, [old, young], handmade.at_us)
     assert (found.to_abort, found.undated, found.next_abort_us) == ((), True, handmade.at_us + HOUR_US)
     found = plan_vacuum(handmade.state, [old, young], handmade.at_us + HOUR_US + 1)
-    assert (found.files, found.to_abort, found.undated, found.next_abort_us) == ((), (staging("x", 2),), True, None)
+    assert (found.files, found.to_abort, found.undated, found.next_abort_us) == (
+        (),
+        (make_staging_id("x", 2),),
+        True,
+        None,
+    )
     assert handmade.abort("x", 2) is None
     found = plan_vacuum(handmade.state, [old, young], handmade.at_us)
     assert (found.orphans, found.files) == ((old,), ())
@@ -234,7 +239,7 @@ def test_compaction_preserves_and_sorts_rows(here: lake.Lake, tmp_path: Path) ->
     folded = sorted_rows(here.query("SELECT * EXCLUDE (m2), round(m2, 6) AS m2 FROM readings_1m").arrow())
     old = here.snapshot()
     upkeep = Maintenance(here._commits)
-    done = keep(upkeep)
+    done = run_maintenance(upkeep)
     assert len(done) == 2
     assert all("merged into" in text for text in done)
     assert sorted_rows(here.table("readings").scan().arrow()) == before
@@ -260,7 +265,7 @@ def test_compaction_preserves_values_in_a_table_without_device_and_time(here: la
         more = {"d": pa.array([index] * 3, pa.int8())} if index >= 4 else {}
         here.commit({"t": pa.table({**dict(zip("abc", values.columns, strict=True)), **more})})
     before = repr(sorted_rows(here.query("FROM t").arrow()))
-    keep(Maintenance(here._commits))
+    run_maintenance(Maintenance(here._commits))
     assert len(here.snapshot().files("t")) == 1
     assert repr(sorted_rows(here.query("FROM t").arrow())) == before
 
@@ -276,7 +281,7 @@ def test_partial_rows_with_null_first_or_last_values_are_not_merged(here: lake.L
     )
     for index in range(FILES_MIN):
         here.commit({"t": pa.table({"k": ["x"], "i": [index], "v": [None if index == 3 else index]}, schema)})
-    keep(Maintenance(here._commits))
+    run_maintenance(Maintenance(here._commits))
     assert here.query("SELECT i, v FROM t_partials ORDER BY i").arrow().to_pylist() == [
         {"i": 0, "v": 0}, {"i": 3, "v": None},
     ]  # fmt: skip
@@ -287,7 +292,7 @@ def test_merging_partial_rows_in_chunks_gives_the_same_result(here: lake.Lake, m
     for seq in range(1, FILES_MIN + 1):
         here.commit({"readings_1m": partials_from(readings(6, seq=seq, device=f"d{seq % 2}", step_us=60_000_000))})
     folded = sorted_rows(here.query("SELECT * EXCLUDE (m2), round(m2, 6) AS m2 FROM readings_1m").arrow())
-    keep(Maintenance(here._commits))
+    run_maintenance(Maintenance(here._commits))
     assert sorted_rows(here.query("SELECT * EXCLUDE (m2), round(m2, 6) AS m2 FROM readings_1m").arrow()) == folded
     (merged,) = here.snapshot().files("readings_1m")
     rows = pq.read_table(merged).select(["device", "minute"]).to_pylist()
@@ -306,7 +311,7 @@ def test_merge_with_missing_rows_fails_and_suspends_the_table(here: lake.Lake, m
     assert len(list(Path(files[0]).parent.glob("*.parquet"))) == FILES_MIN
     with pytest.raises(RetryError, match=f"readings_1m: {2 * FILES_MIN} rows were read"):
         upkeep.step()
-    assert keep(upkeep) == []
+    assert run_maintenance(upkeep) == []
 
 
 def test_unreadable_table_is_suspended_with_backoff(
@@ -342,7 +347,7 @@ def test_merge_of_long_strings_limits_parts_by_bytes(here: lake.Lake, monkeypatc
     for seq in range(1, FILES_MIN + 1):
         here.commit({"readings": readings(500, seq=seq, names=names)})
     before = sorted_rows(here.table("readings").scan().arrow())
-    keep(Maintenance(here._commits))
+    run_maintenance(Maintenance(here._commits))
     assert sorted_rows(here.table("readings").scan().arrow()) == before
     assert len(sizes) > 5
     assert max(sizes) < 1_400_000
@@ -364,7 +369,7 @@ def test_merge_is_discarded_if_an_input_file_was_removed(here: lake.Lake) -> Non
         size = os.path.getsize(folder / paths[0])
         removal = TableChange(removes=(RemovedFile(paths[0], size),))
         base = coordinator.read_state(lambda log_state: log_state.number)
-        coordinator.commit(Decision(staging("gone", base), {name: removal}))
+        coordinator.commit(Decision(make_staging_id("gone", base), {name: removal}))
 
     done = upkeep.step(meanwhile)
     assert done is not None
@@ -414,7 +419,7 @@ def test_only_the_leader_does_maintenance(here: lake.Lake, clock: ManualClock, t
     assert other.step() is None
     assert not other.report.elected
     here.close()
-    assert keep(other) != []
+    assert run_maintenance(other) != []
     assert other.report.elected
 
 
@@ -430,14 +435,14 @@ def test_retention_removes_expired_files_and_rewrites_mostly_expired_ones(here: 
     here.commit({"kept": hours_ago(30, 30)})
     before = here.snapshot()
     upkeep = Maintenance(here._commits, {"t": 24 * 3600, "absent": 3600})
-    done = keep(upkeep)
+    done = run_maintenance(upkeep)
     assert len(done) == 3, done
     assert upkeep.report.rows_expired == 7
     assert sorted(here.query("SELECT n FROM t").arrow()["n"].to_pylist()) == [0, 0, 0, 1, 1, 2, 2, 3, 3]
     assert here.snapshot().rows("kept") == 2
     assert before.query("SELECT count(*) AS n FROM t").arrow()["n"].to_pylist() == [16]
     clock.advance(24 * 3600)
-    keep(upkeep)
+    run_maintenance(upkeep)
     assert here.query("SELECT ts FROM t").arrow()["ts"].to_pylist() == [None]
 
 
@@ -457,11 +462,11 @@ def test_rows_with_an_unset_clock_expire_by_their_receive_time(here: lake.Lake, 
     for times_us in ([1, 2], [3, old_us, old_us], [4, now_us], [old_us]):
         here.commit({"readings": landed(*times_us)})
     upkeep = Maintenance(here._commits, {"readings": 24 * 3600})
-    keep(upkeep)
+    run_maintenance(upkeep)
     left = "SELECT epoch_us(ts) AS ts FROM readings ORDER BY ts"
     assert here.query(left).arrow()["ts"].to_pylist() == [1, 2, 3, 4, now_us]
     clock.advance(24 * 3600 + 1)
-    keep(upkeep)
+    run_maintenance(upkeep)
     assert here.query(left).arrow()["ts"].to_pylist() == []
 
 
@@ -477,7 +482,7 @@ def test_partial_rows_expire_by_their_time_key(here: lake.Lake, clock: ManualClo
     here.commit({"readings_1m": partials_from(rows)})
     clock.advance(4 * 3600)
     upkeep = Maintenance(here._commits, {"readings_1m": 3600})
-    keep(upkeep)
+    run_maintenance(upkeep)
     left = here.query("SELECT min(minute) AS low, count(*) AS n FROM readings_1m").arrow().to_pylist()
     assert upkeep.report.rows_expired + left[0]["n"] == 300
     assert left[0]["low"] is None or left[0]["low"].timestamp() * 1e6 >= clock.time_us() - HOUR_US
@@ -495,22 +500,22 @@ def test_unneeded_files_are_deleted_after_an_hour_even_in_an_idle_lake(
         )  # fmt: skip
         origin = here._commits.write({"readings": readings(4, seq=seq)}, [link])
     upkeep = Maintenance(here._commits)
-    keep(upkeep)
+    run_maintenance(upkeep)
     files = lambda: len(list((tmp_path / "lake/tables/readings").glob("*.parquet")))  # noqa: E731
     states = lambda: len(list((tmp_path / "lake/states").glob("*")))  # noqa: E731
     assert (files(), states()) == (FILES_MIN + 2, 1)
     clock.advance(1800)
-    assert keep(upkeep) == []
+    assert run_maintenance(upkeep) == []
     clock.advance(1801)
-    assert keep(upkeep) != []
+    assert run_maintenance(upkeep) != []
     clock.advance(61)
-    keep(upkeep)
+    run_maintenance(upkeep)
     assert (files(), states()) == (1, 1)
     assert (upkeep.report.files_deleted, upkeep.report.orphans_deleted) == (2 * FILES_MIN - 1, 1)
     assert here._commits.read_position("j", 0).state == b"x" * 20_000
     assert here.snapshot().rows("readings") == 4 * FILES_MIN
     clock.advance(7200)
-    assert keep(upkeep) == []
+    assert run_maintenance(upkeep) == []
 
 
 def test_removed_files_still_expire_after_a_writers_clock_was_far_ahead(
@@ -522,16 +527,16 @@ def test_removed_files_still_expire_after_a_writers_clock_was_far_ahead(
     wrong.close()
     fill(here, FILES_MIN)
     upkeep = Maintenance(here._commits)
-    keep(upkeep)
+    run_maintenance(upkeep)
     files = lambda: len(list((tmp_path / "lake/tables/readings").glob("*.parquet")))  # noqa: E731
     assert files() == FILES_MIN + 1
     clock.advance(3500)
-    keep(upkeep)
+    run_maintenance(upkeep)
     assert files() == FILES_MIN + 1
     clock.advance(161)
-    keep(upkeep)
+    run_maintenance(upkeep)
     clock.advance(61)
-    keep(upkeep)
+    run_maintenance(upkeep)
     assert files() == 1
     assert here.snapshot().rows("readings") == 4 * FILES_MIN
 
@@ -541,9 +546,9 @@ def test_orphan_in_an_idle_lake_is_deleted_at_most_15_minutes_late(
 ) -> None:
     here.commit({"t": pa.table({"a": [1]})})
     upkeep = Maintenance(here._commits)
-    keep(upkeep)
+    run_maintenance(upkeep)
     clock.advance(3600)
-    keep(upkeep)
+    run_maintenance(upkeep)
     before = len(here._commits.records())
     here._commits.prepare({"t": pa.table({"a": [2]})})
     (orphan,) = set((tmp_path / "lake/tables/t").glob("*.parquet")) - {Path(here.snapshot().files("t")[0])}
@@ -551,7 +556,7 @@ def test_orphan_in_an_idle_lake_is_deleted_at_most_15_minutes_late(
     while seconds < 4 * 3600:
         clock.advance(60)
         seconds += 60
-        keep(upkeep)
+        run_maintenance(upkeep)
         gone_s = gone_s or (0 if orphan.exists() else seconds)
     assert 3600 < gone_s <= 3600 + 900
     kinds = [type(record.body).__name__ for record, _ in here._commits.records()[before:]]
@@ -604,7 +609,9 @@ def test_old_temporary_files_are_deleted_and_recent_ones_kept(
     old = [staged / "old", tmp_path / "edgewater-query-old", *whole, *(log / name for name in half)]
     for path in old:
         os.utime(path, (two_days_ago, two_days_ago))
-    assert keep(Maintenance(here._commits)) == ["deleted 0 files that nothing needs, 0 orphans, 6 temporary files"]
+    assert run_maintenance(Maintenance(here._commits)) == [
+        "deleted 0 files that nothing needs, 0 orphans, 6 temporary files"
+    ]
     assert [path.name for path in staged.iterdir()] == ["new"]
     assert sorted(log.iterdir()) == [*whole, log / "00000000000000000008.json#1"]
     assert [path.name for path in tmp_path.glob("edgewater-query-*")] == ["edgewater-query-new"]

@@ -27,7 +27,7 @@ from lake.query.engine import run_query
 from lake.tables import parquet_writer
 from lake.user_transactions.predicates import parse_predicate
 from lake.user_transactions.row_deletion import plan_deletion
-from tests.support.faults.lake_keeper import keep
+from tests.support.faults.lake_keeper import run_maintenance
 
 _NAN, _INF = math.nan, math.inf
 _FILES: dict[str, list[list[float | None]]] = {
@@ -168,7 +168,7 @@ def test_nan_survives_deletes_compaction_and_widening(
         with here.transaction() as t:
             t.delete("t", where="NOT isnan(v) AND id < 6")
         assert t.removed == {"t": 4}
-        keep(Maintenance(here._commits))
+        run_maintenance(Maintenance(here._commits))
         assert len(here.snapshot().files("t")) == 1
         with here.transaction() as t:
             t.append("t", pa.table({"id": [100], "v": pa.array([_NAN], pa.float64())}))
@@ -190,7 +190,7 @@ def test_file_with_nan_has_no_parquet_or_delta_bounds_for_that_column(
     with lake.open(tmp_path / "lake", create=True) as here:
         for at in range(8 if is_merged else 1):
             here.commit({"t": pa.table({"id": [at, at, at], "v": pa.array([1.0, _NAN, 3.0], kind)})})
-        keep(Maintenance(here._commits))
+        run_maintenance(Maintenance(here._commits))
         (file,) = here.snapshot().files("t")
         listed = here.snapshot().file_list("t").to_pylist()
     assert [(each["min.id"], each.get("min.v"), each.get("max.v")) for each in listed] == [(0, None, None)]

@@ -34,7 +34,14 @@ from stream_jobs.worker.hosting.runner_socket import RemoteRunner, RunnerServer
 from stream_jobs.worker.hosting.status_files import list_table_failures
 from stream_jobs.worker.hosting.table_watch import FAR_BEHIND_S, TableWatch
 from stream_jobs.worker.settings import WorkerSettings
-from tests.support.data.keyed_steps import catch_up, expected, made_job, result, rows_of, table_of
+from tests.support.data.keyed_steps import (
+    build_changes_job,
+    catch_up,
+    compute_expected_results,
+    result,
+    rows_of,
+    table_of,
+)
 from tests.support.ports import free_port
 from tests.support.wait import DEADLINE_S, until
 
@@ -55,15 +62,15 @@ def register_sums(lake: Commits, aggregate: str = "count(*)") -> None:
 
 
 def test_steps_behind_a_socket_give_the_results_of_a_plain_loop(lake: Commits) -> None:
-    register_job(lake, job := made_job())
+    register_job(lake, job := build_changes_job())
     with closing(RemoteRunner(json.loads(json.dumps(RunnerServer(LocalRunner(job)).fields)))) as runner:
         catch_up(StepEngine(lake, SystemClock(), runner))
     results = lake.snapshot().query("FROM changes").dicts()
-    assert sorted(map(result, results)) == expected(job, rows_of(random.Random(1), 20))
+    assert sorted(map(result, results)) == compute_expected_results(job, rows_of(random.Random(1), 20))
 
 
 def test_remote_runner_without_its_process_asks_for_a_retry() -> None:
-    fields = RunnerServer(LocalRunner(made_job())).fields
+    fields = RunnerServer(LocalRunner(build_changes_job())).fields
     with pytest.raises(RetryError, match="job changes"):
         RemoteRunner({**fields, "address": f"{fields['address']}-gone"}).run(RunRequest("changes", b"", []))
 

@@ -12,7 +12,7 @@ import subprocess
 from pathlib import Path
 
 from edgewater_server.kafka.jars import cache_dir
-from tests.support.services.old_clients import fetched
+from tests.support.services.old_clients import fetch_once
 
 __all__ = ["ODBC_DRIVER", "jdbc_class_path", "missing_jdbc", "missing_odbc", "missing_psql"]
 
@@ -23,13 +23,13 @@ _POM = Path(__file__).with_name("pom.xml")
 def jdbc_class_path() -> str:
     """Return the class path of the JDBC driver. Raise OSError if the download fails."""
 
-    def command(made: Path) -> list[str | Path]:
+    def command(output_dir: Path) -> list[str | Path]:
         repository = f"-Dmaven.repo.local={cache_dir() / 'old-clients-repository'}"
         options = ["--batch-mode", "--quiet", "--strict-checksums", repository]
-        return ["mvn", *options, "--file", _POM, f"-DoutputDirectory={made}", "dependency:copy-dependencies"]
+        return ["mvn", *options, "--file", _POM, f"-DoutputDirectory={output_dir}", "dependency:copy-dependencies"]
 
     digest = hashlib.sha256(_POM.read_bytes()).hexdigest()
-    return str(fetched(cache_dir() / f"postgres-jdbc-{digest[:12]}", command) / "*")
+    return str(fetch_once(cache_dir() / f"postgres-jdbc-{digest[:12]}", command) / "*")
 
 
 def missing_jdbc() -> str:

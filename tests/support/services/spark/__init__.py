@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from edgewater_server.kafka.jars import cache_dir, java_command
-from tests.support.services.old_clients import fetched
+from tests.support.services.old_clients import fetch_once
 
 __all__ = ["SparkTable", "missing_spark", "read_with_spark"]
 
@@ -47,18 +47,18 @@ def _python() -> Path:
     """Return the folder with PySpark, for PYTHONPATH. Raise OSError if the download fails."""
     pip: list[str | Path] = [sys.executable, "-m", "pip", "install", "--quiet"]
     options: list[str | Path] = ["--no-deps", "--no-compile", "--require-hashes", "--requirement", _REQUIREMENTS]
-    return fetched(_folder("python", _REQUIREMENTS), lambda made: [*pip, "--target", made, *options])
+    return fetch_once(_folder("python", _REQUIREMENTS), lambda output_dir: [*pip, "--target", output_dir, *options])
 
 
 def _jars() -> Path:
     """Return the folder with Delta's jars. Raise OSError if the download fails."""
 
-    def command(made: Path) -> list[str | Path]:
+    def command(output_dir: Path) -> list[str | Path]:
         repository = f"-Dmaven.repo.local={cache_dir() / 'spark-repository'}"
         options: list[str | Path] = ["--batch-mode", "--quiet", "--strict-checksums", repository, "--file", _POM]
-        return ["mvn", *options, f"-DoutputDirectory={made}", "dependency:copy-dependencies"]
+        return ["mvn", *options, f"-DoutputDirectory={output_dir}", "dependency:copy-dependencies"]
 
-    return fetched(_folder("delta", _POM), command)
+    return fetch_once(_folder("delta", _POM), command)
 
 
 def missing_spark() -> str:
@@ -85,17 +85,17 @@ def read_with_spark(
 
     `tables` maps each name to a folder and a Delta version (None for the latest). `queries` refer to these names.
     """
-    wanted, answer = directory / "wanted.json", directory / "answer.pickle"
+    request, answer = directory / "wanted.json", directory / "answer.pickle"
     plain = {name: (str(folder), version) for name, (folder, version) in tables.items()}
-    wanted.write_text(json.dumps({"tables": plain, "queries": list(queries)}))
+    request.write_text(json.dumps({"tables": plain, "queries": list(queries)}))
     environment = os.environ | {"PYTHONPATH": str(_python()), "SPARK_LOCAL_DIRS": str(directory), "TZ": "UTC"}
     java = Path(java_command() or "java").resolve()
     environment |= {"JAVA_HOME": str(java.parent.parent), "SPARK_LOCAL_IP": "127.0.0.1"}
     done = subprocess.run(
-        [sys.executable, "-P", _HERE / "reader.py", _jars(), wanted, answer],
+        [sys.executable, "-P", _HERE / "reader.py", _jars(), request, answer],
         env=environment, cwd=directory, stdin=subprocess.DEVNULL, capture_output=True, text=True,
         timeout=READ_TIMEOUT_S, check=False,
     )  # fmt: skip
     assert done.returncode == 0, f"Spark ended with {done.returncode}:\n{done.stdout[-2000:]}\n{done.stderr[-6000:]}"
-    found = pickle.loads(answer.read_bytes())  # noqa: S301 - written by our own process just now
-    return {name: SparkTable(*table) for name, table in found["tables"].items()}, found["answers"]
+    result = pickle.loads(answer.read_bytes())  # noqa: S301 - written by our own process just now
+    return {name: SparkTable(*table) for name, table in result["tables"].items()}, result["answers"]

@@ -35,21 +35,21 @@ def _rows(frame: Any) -> list[dict[str, Any]]:
     return [{name: _plain(value) for name, value in row.asDict().items()} for row in frame.collect()]
 
 
-def main(jars: str, wanted_file: str, answer_file: str) -> None:
-    """Read the tables and run the queries that `wanted_file` lists."""
-    wanted = json.loads(Path(wanted_file).read_text())
+def main(jars: str, request_file: str, answer_file: str) -> None:
+    """Read the tables and run the queries that `request_file` lists."""
+    request = json.loads(Path(request_file).read_text())
     builder = SparkSession.builder.master("local[1]").config("spark.jars", ",".join(map(str, Path(jars).iterdir())))
     for name, value in _SETTINGS.items():
         builder = builder.config(name, value)
     spark = builder.getOrCreate()
     try:
         tables = {}
-        for name, (folder, version) in wanted["tables"].items():
+        for name, (folder, version) in request["tables"].items():
             reader = spark.read.format("delta")
             frame = (reader if version is None else reader.option("versionAsOf", version)).load(folder)
             tables[name] = (dict(frame.dtypes), _rows(frame))
             frame.createOrReplaceTempView(name)
-        answers = [_rows(spark.sql(query)) for query in wanted["queries"]]
+        answers = [_rows(spark.sql(query)) for query in request["queries"]]
     finally:
         spark.stop()
     Path(answer_file).write_bytes(pickle.dumps({"tables": tables, "answers": answers}))

@@ -12,7 +12,7 @@ import sys
 from pathlib import Path
 
 from edgewater_server.kafka.jars import cache_dir
-from tests.support.services.old_clients import fetched
+from tests.support.services.old_clients import fetch_once
 
 __all__ = ["NODE_SCRIPT", "aiospb_folder", "encode_field", "encode_metric", "encode_payload", "missing_aiospb"]
 
@@ -52,9 +52,9 @@ def aiospb_folder() -> Path:
     """Return the folder with aiospb, for PYTHONPATH. Raise OSError if the download fails."""
     digest = hashlib.sha256(_REQUIREMENTS.read_bytes()).hexdigest()[:12]
     pip = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--require-hashes", "--only-binary", ":all:"]
-    return fetched(
+    return fetch_once(
         cache_dir() / f"aiospb-{digest}",
-        lambda made: [*pip, "--ignore-requires-python", "--target", made, "--requirement", _REQUIREMENTS],
+        lambda output_dir: [*pip, "--ignore-requires-python", "--target", output_dir, "--requirement", _REQUIREMENTS],
     )
 
 

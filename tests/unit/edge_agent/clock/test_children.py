@@ -13,7 +13,7 @@ from edge_agent.spool.spool import NewBatch, Spool
 from edgewater.protocol import wire
 from edgewater.protocol.batch_to_rows import decode_rows
 from tests.support.data.child_batches import children_body
-from tests.support.data.spooled import accepted, open_spool
+from tests.support.data.spooled import append_batches, open_spool
 
 TRUE_US = EARLIEST_US + 10**13
 WRONG_US = 10**12
@@ -62,7 +62,9 @@ def test_childrens_rows_are_corrected_or_get_a_correction_each_also_after_a_rest
         corrector = create_clock_corrector(spool, clocks, WAIT_S)
         assert corrector is not None
         corrector.step(0, answered=was_sent)
-        accepted(spool, corrector.flag_or_correct(NewBatch("readings", 2, children_body(["a", "b"], time_us=WRONG_US))))
+        append_batches(
+            spool, corrector.flag_or_correct(NewBatch("readings", 2, children_body(["a", "b"], time_us=WRONG_US)))
+        )
         corrector.step(WAIT_S, answered=was_sent)
     with closing(open_spool(tmp_path, clock=clocks, first_random=9)) as spool:
         corrector = create_clock_corrector(spool, clocks, WAIT_S)

@@ -16,7 +16,7 @@ from edgewater.errors import StopError
 from edgewater.protocol.deployments import DEPLOYMENTS_MAX
 from edgewater.protocol.releases import Blob, Platform
 from tests.support.fakes.deployed_device import NAME, TRIAL, DeployedDevice, ReleaseServer, build_wheel
-from tests.support.faults.failing_files import Call, watched
+from tests.support.faults.failing_files import Call, watch_files
 
 GOOD, BETTER, RAISES = b"# good", b"# better", b"raise KeyError"
 
@@ -203,7 +203,7 @@ def test_full_disk_starts_no_trial_but_allows_a_rollback(
 ) -> None:
     device.assign(2, release(files, BETTER))
     device.run()
-    with watched(tmp_path, refuse_writes):
+    with watch_files(tmp_path, refuse_writes):
         device.assign(3, release(files, GOOD), TRIAL)
         device.run(60)
         assert (device.report.state, device.code) == ("blocked", BETTER)
@@ -228,7 +228,7 @@ def test_release_that_fills_the_disk_loses_its_own_files_once_it_has_stopped(
     folder = Path(device.supervisor.sources[NAME].path).parent
     dump = folder / "lib" / "dump"
     dump.touch()
-    with watched(tmp_path, lambda call: not dump.exists() or refuse_writes(call)):
+    with watch_files(tmp_path, lambda call: not dump.exists() or refuse_writes(call)):
         device.reconciler.accept("next", {})
         device.run(3)
         assert device.reconciler.problem

@@ -15,12 +15,12 @@ from edgewater.tls.identity import read_certificate_info
 from edgewater.tls.join_token import JoinToken
 from edgewater.tls.login_token import LoginToken
 from edgewater_server.ca.x509 import generate_key
-from tests.support.fakes.identities import DAY_S, TestedAuthority, asked_directly, request_for
+from tests.support.fakes.identities import DAY_S, TestedAuthority, request_for, route_enrollment_to_new_ca
 
 
 @pytest.fixture
 def ca(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> TestedAuthority:
-    return asked_directly(tmp_path, monkeypatch)
+    return route_enrollment_to_new_ca(tmp_path, monkeypatch)
 
 
 @pytest.mark.parametrize(

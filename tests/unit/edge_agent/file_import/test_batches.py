@@ -17,7 +17,7 @@ from edge_agent.file_import.batches import (
 from edgewater import limits
 from edgewater.file_formats import DeviceReadings, RejectedRow
 from edgewater.protocol.streams import DEAD_LETTER_CHARACTERS_MAX, IMPORTED
-from tests.support.data.spooled import accepted, open_spool
+from tests.support.data.spooled import append_batches, open_spool
 from tests.support.fakes.replay_harness import readings_of
 
 
@@ -30,7 +30,7 @@ def test_row_with_many_columns_keeps_each_name_and_value(tmp_path: Path, count: 
     batches = [build_readings_batch([part], IMPORTED) for part in split_readings(row)]
     assert [batch.rows for batch in batches] == batch_rows
     spool = open_spool(tmp_path)
-    position, *_ = accepted(spool, *batches)
+    position, *_ = append_batches(spool, *batches)
     readings = [reading for held in spool.read(position.epoch, 1, 1 << 30, 10) for reading in readings_of(held.message)]
     spool.close()
     assert [(name, value) for *_, name, value in readings] == [(f"c{number}", number) for number in range(count)]

@@ -10,12 +10,12 @@ import pytest
 from edge_agent.spool.spool import SpoolSettings
 from edgewater.errors import StopError
 from edgewater_server.ca import database
-from tests.support.data.spooled import accepted, batch, open_spool
+from tests.support.data.spooled import append_batches, batch, open_spool
 
 
 def test_drained_file_shrinks_in_slices_and_keeps_some_free_space(tmp_path: Path) -> None:
     spool = open_spool(tmp_path, settings=SpoolSettings(compress=False))
-    places = accepted(spool, *[batch(pad=400_000) for _ in range(60)])
+    places = append_batches(spool, *[batch(pad=400_000) for _ in range(60)])
     while spool.trim(places[0].epoch, places[-1].seq):
         pass
     slices = 1

@@ -18,7 +18,7 @@ from edge_agent.spool.spool import SpoolSettings
 from edge_agent.spool_file import FILE_NAME, SpoolFile, read_ledger
 from edgewater.cli.main import main
 from edgewater.errors import StopError
-from tests.support.data.spooled import DEVICE, accepted, batch, open_spool
+from tests.support.data.spooled import DEVICE, append_batches, batch, open_spool
 
 
 def contents(folder: Path) -> dict[str, bytes]:
@@ -28,8 +28,8 @@ def contents(folder: Path) -> dict[str, bytes]:
 
 def test_open_spool_shows_its_backlog_and_is_not_modified(tmp_path: Path) -> None:
     spool = open_spool(tmp_path, settings=SpoolSettings(bytes_max=2_000, policy="drop-oldest", compress=False))
-    (first, *_) = accepted(spool, *(batch(float(number), rows=number) for number in range(1, 9)))
-    accepted(spool, batch(1.0, priority=0, stream="alarms"))
+    (first, *_) = append_batches(spool, *(batch(float(number), rows=number) for number in range(1, 9)))
+    append_batches(spool, batch(1.0, priority=0, stream="alarms"))
     before = contents(tmp_path)
     view = read_spool(tmp_path)
     assert contents(tmp_path) == before
@@ -44,13 +44,13 @@ def test_open_spool_shows_its_backlog_and_is_not_modified(tmp_path: Path) -> Non
     assert readings.oldest_row_us == 1_700_000_000_000_000
     (alarms,) = [epoch for epoch in view.epochs if epoch.priority == 0]
     assert alarms.streams == (StreamBacklog("alarms", 1, 1, alarms.bytes),)
-    accepted(spool, batch(2.0))
+    append_batches(spool, batch(2.0))
     spool.close()
 
 
 def test_closed_spool_is_read_without_creating_or_changing_files(tmp_path: Path) -> None:
     spool = open_spool(tmp_path)
-    (place,) = accepted(spool, batch(1.0))
+    (place,) = append_batches(spool, batch(1.0))
     spool.trim(place.epoch, place.seq)
     spool.close()
     before = contents(tmp_path)
@@ -130,7 +130,7 @@ def test_command_prints_the_backlog_as_text_and_as_json(tmp_path: Path, capsys: 
     assert main(["agent", "spool", "--dir", str(folder)]) == 0
     assert "no backlog" in capsys.readouterr().out
     spool = open_spool(folder, settings=SpoolSettings(bytes_max=2_000, policy="drop-oldest", compress=False))
-    accepted(spool, *(batch(float(number), rows=2) for number in range(8)))
+    append_batches(spool, *(batch(float(number), rows=2) for number in range(8)))
     assert main(["agent", "spool", "--dir", str(folder)]) == 0
     text = capsys.readouterr().out
     assert "device pump-7: has a backlog" in text

@@ -17,7 +17,7 @@ from edgewater.protocol import wire
 from edgewater.protocol.names import epoch_created_s
 from edgewater.protocol.wire import GapReason, Kind, SkippedBatch
 from edgewater.system.clock import ManualClock
-from tests.support.data.spooled import DEVICE, accepted, batch, body, open_spool, value_of
+from tests.support.data.spooled import DEVICE, append_batches, batch, body, open_spool, value_of
 
 MANY = 1000
 
@@ -56,7 +56,7 @@ def damage(directory: Path, sql: str) -> None:
 class TestAppend:
     def test_batches_of_one_priority_get_consecutive_seqs_from_one(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path)
-        places = accepted(spool, batch(1.0), batch(2.0)) + accepted(spool, batch(3.0))
+        places = append_batches(spool, batch(1.0), batch(2.0)) + append_batches(spool, batch(3.0))
         assert [place.seq for place in places] == [1, 2, 3]
         (epoch,) = {place.epoch for place in places}
         assert values(spool, epoch) == {1: 1.0, 2: 2.0, 3: 3.0}
@@ -65,7 +65,7 @@ class TestAppend:
     def test_message_header_has_device_position_stream_and_function(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path)
         new = NewBatch("alarms", 2, body([1.0, 2.0]), "siren", b"12345678", 0)
-        (place,) = accepted(spool, new)
+        (place,) = append_batches(spool, new)
         ((_, _, message),) = messages(spool, place.epoch)
         header = wire.parse_message_header(message)
         assert (header.device, header.epoch, header.seq_first) == (DEVICE, place.epoch, 1)
@@ -76,7 +76,7 @@ class TestAppend:
     def test_each_priority_gets_its_own_session_on_first_use(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path)
         assert spool.list_sessions() == []
-        low, high = accepted(spool, batch(1.0, priority=3), batch(2.0, priority=0))
+        low, high = append_batches(spool, batch(1.0, priority=3), batch(2.0, priority=0))
         assert low.epoch != high.epoch
         assert (low.seq, high.seq) == (1, 1)
         assert [(found.epoch, found.priority) for found in spool.list_sessions()] == [(low.epoch, 3), (high.epoch, 0)]
@@ -103,37 +103,37 @@ class TestAppend:
 
     def test_full_disk_rejects_the_whole_append_and_consumes_no_seqs(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path, settings=SpoolSettings(compress=False))
-        accepted(spool, batch(1.0))
+        append_batches(spool, batch(1.0))
         (pages,) = spool._execute("PRAGMA page_count").fetchone()
         spool._execute(f"PRAGMA max_page_count = {pages + 4}")
         with pytest.raises(RetryError, match="free space"):
             spool.append([batch(2.0, pad=100_000), batch(3.0)])
         assert spool.counts.accepted_batches == 1
         spool._execute("PRAGMA max_page_count = 1000000")
-        (place,) = accepted(spool, batch(4.0))
+        (place,) = append_batches(spool, batch(4.0))
         assert place.seq == 2
         assert values(spool, place.epoch) == {1: 1.0, 2: 4.0}
         spool.close()
 
     def test_trim_works_on_a_full_disk_and_frees_space(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path, settings=SpoolSettings(compress=False))
-        (place,) = accepted(spool, batch(1.0, pad=100_000))
+        (place,) = append_batches(spool, batch(1.0, pad=100_000))
         (pages,) = spool._execute("PRAGMA page_count").fetchone()
         spool._execute(f"PRAGMA max_page_count = {pages}")
         with pytest.raises(RetryError):
             spool.append([batch(2.0, pad=50_000)])
         spool.trim(place.epoch, 1)
-        assert accepted(spool, batch(2.0, pad=50_000))[0].seq == 2
+        assert append_batches(spool, batch(2.0, pad=50_000))[0].seq == 2
         spool.close()
 
 
 class TestReopen:
     def test_reopened_spool_appends_to_a_new_session(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path)
-        (old,) = accepted(spool, batch(1.0))
+        (old,) = append_batches(spool, batch(1.0))
         spool.close()
         spool = open_spool(tmp_path, first_random=1)
-        (new,) = accepted(spool, batch(2.0))
+        (new,) = append_batches(spool, batch(2.0))
         assert (new.seq, new.epoch > old.epoch) == (1, True)
         assert [(found.epoch, found.own) for found in spool.list_sessions()] == [(old.epoch, False), (new.epoch, True)]
         assert values(spool, old.epoch) == {1: 1.0}
@@ -144,7 +144,7 @@ class TestReopen:
         created = []
         for _ in range(3):
             spool = open_spool(tmp_path, clock=clock)
-            created.append(epoch_created_s(accepted(spool, batch())[0].epoch))
+            created.append(epoch_created_s(append_batches(spool, batch())[0].epoch))
             spool.close()
             clock.jump(-365 * 86_400)
         assert created == sorted(set(created))
@@ -152,28 +152,28 @@ class TestReopen:
     def test_epochs_increase_after_all_sessions_were_deleted(self, tmp_path: Path) -> None:
         clock = ManualClock()
         spool = open_spool(tmp_path, clock=clock)
-        (first,) = accepted(spool, batch())
+        (first,) = append_batches(spool, batch())
         spool.trim(first.epoch, 1)
         spool.close()
         clock.jump(-1000)
         spool = open_spool(tmp_path, clock=clock)
         spool.delete_session(first.epoch)
-        assert epoch_created_s(accepted(spool, batch())[0].epoch) > epoch_created_s(first.epoch)
+        assert epoch_created_s(append_batches(spool, batch())[0].epoch) > epoch_created_s(first.epoch)
         spool.close()
 
     def test_spool_and_its_copy_use_different_epochs(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path / "a")
-        accepted(spool, batch(1.0))
+        append_batches(spool, batch(1.0))
         spool.close()
         shutil.copytree(tmp_path / "a", tmp_path / "b")
         one, two = open_spool(tmp_path / "a", first_random=10), open_spool(tmp_path / "b", first_random=20)
-        assert accepted(one, batch(2.0))[0].epoch != accepted(two, batch(3.0))[0].epoch
+        assert append_batches(one, batch(2.0))[0].epoch != append_batches(two, batch(3.0))[0].epoch
         one.close()
         two.close()
 
     def test_acknowledged_seq_survives_a_restart(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path)
-        (place, *_) = accepted(spool, batch(1.0), batch(2.0), batch(3.0))
+        (place, *_) = append_batches(spool, batch(1.0), batch(2.0), batch(3.0))
         spool.trim(place.epoch, 2)
         spool.close()
         spool = open_spool(tmp_path)
@@ -185,7 +185,7 @@ class TestReopen:
 
     def test_drained_session_is_kept_until_it_is_deleted(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path)
-        (place,) = accepted(spool, batch())
+        (place,) = append_batches(spool, batch())
         with pytest.raises(RejectError, match="not to be forgotten"):
             spool.delete_session(place.epoch)
         spool.trim(place.epoch, 1)
@@ -205,7 +205,7 @@ class TestNewEpochs:
         clock = ManualClock()
         settings = SpoolSettings(compress=False, ledger=True, bytes_max=6000, policy="drop-oldest")
         spool = open_spool(tmp_path, clock=clock, settings=settings)
-        old = accepted(spool, *(batch(float(seq), pad=1000) for seq in range(1, 7)))[0].epoch
+        old = append_batches(spool, *(batch(float(seq), pad=1000) for seq in range(1, 7)))[0].epoch
         assert skips(spool, old)
         spool._execute("UPDATE messages SET crc32 = 1 WHERE seq_first = 4")
         before = spool.bytes
@@ -214,7 +214,7 @@ class TestNewEpochs:
         (new,) = spool.list_sessions()
         assert (new.own, new.last_seq, spool.bytes) == (True, 6, before)
         assert epoch_created_s(new.epoch) == clock.time_us() // 1_000_000
-        assert accepted(spool, batch(7.0))[0].seq == 7
+        assert append_batches(spool, batch(7.0))[0].seq == 7
         spool.close()
         spool = open_spool(tmp_path, clock=clock, settings=settings)
         assert [epoch.epoch for epoch in spool.list_sessions()] == [new.epoch]
@@ -230,7 +230,7 @@ class TestNewEpochs:
         """Rewriting a large spool on an SD card would block the agent for minutes."""
         monkeypatch.setattr("edge_agent.spool.batch_rewriting.RENUMBER_BYTES_MAX", 100)
         spool = open_spool(tmp_path)
-        (place,) = accepted(spool, batch(1.0))
+        (place,) = append_batches(spool, batch(1.0))
         with pytest.raises(RetryError, match="at most 100 at once"):
             spool.rewriter.renumber_sessions([place.epoch], {"clock:x": "1"})
         assert (values(spool, place.epoch), spool.properties("clock:")) == ({1: 1.0}, {})
@@ -238,9 +238,9 @@ class TestNewEpochs:
 
     def test_ended_session_gets_no_more_batches_and_can_be_deleted_once_drained(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path)
-        (first,) = accepted(spool, batch(1.0))
+        (first,) = append_batches(spool, batch(1.0))
         spool.end_session(first.epoch)
-        (second,) = accepted(spool, batch(2.0))
+        (second,) = append_batches(spool, batch(2.0))
         assert (second.epoch > first.epoch, second.seq) == (True, 1)
         spool.trim(first.epoch, 1)
         spool.delete_session(first.epoch)
@@ -251,7 +251,7 @@ class TestNewEpochs:
 class TestTrim:
     def test_trim_deletes_256_messages_per_call_and_reports_whether_more_remain(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path)
-        (place, *_) = accepted(spool, *(batch(float(i)) for i in range(600)))
+        (place, *_) = append_batches(spool, *(batch(float(i)) for i in range(600)))
         more = [spool.trim(place.epoch, 599), spool.trim(place.epoch, 599), spool.trim(place.epoch, 599)]
         assert more == [True, True, False]
         assert values(spool, place.epoch) == {600: 599.0}
@@ -260,20 +260,20 @@ class TestTrim:
 
     def test_acknowledged_seq_never_decreases_or_exceeds_the_last_seq(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path)
-        (place, *_) = accepted(spool, batch(1.0), batch(2.0), batch(3.0))
+        (place, *_) = append_batches(spool, batch(1.0), batch(2.0), batch(3.0))
         spool.trim(place.epoch, 2)
         spool.trim(place.epoch, 1)
         assert spool.list_sessions()[0].acknowledged == 2
         spool.trim(place.epoch, 1000)
         assert (spool.list_sessions()[0].acknowledged, spool.drained, spool.bytes) == (3, True, 0)
-        assert accepted(spool, batch(4.0))[0].seq == 4
+        assert append_batches(spool, batch(4.0))[0].seq == 4
         spool.close()
 
     def test_file_does_not_grow_under_steady_traffic(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path, settings=SpoolSettings(compress=False))
         sizes = []
         for _ in range(10):
-            (place, *_) = accepted(spool, *(batch(pad=10_000) for _ in range(20)))
+            (place, *_) = append_batches(spool, *(batch(pad=10_000) for _ in range(20)))
             spool.trim(place.epoch, 1 << 40)
             spool._execute("PRAGMA wal_checkpoint")
             sizes.append((tmp_path / FILE_NAME).stat().st_size)
@@ -297,13 +297,13 @@ class TestOverflow:
         epoch = spool.list_sessions()[0].epoch
         assert len(values(spool, epoch)) == 10
         spool.trim(epoch, 1)
-        assert accepted(spool, batch(99.0, pad=1000))[0].seq == 11
+        assert append_batches(spool, batch(99.0, pad=1000))[0].seq == 11
         assert spool.counts.dropped_batches == 0
         spool.close()
 
     def test_blocked_batch_holds_back_only_later_batches_of_its_function_and_priority(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path, settings=SpoolSettings(compress=False, bytes_max=4000))
-        accepted(spool, batch(0.0, pad=2500))
+        append_batches(spool, batch(0.0, pad=2500))
         others = dataclasses.replace(batch(3.0), function="level")
         answers = spool.append([batch(1.0, pad=2500), batch(2.0), others, batch(4.0, priority=0)])
         assert [isinstance(answer, RetryError) for answer in answers] == [True, True, False, False]
@@ -311,7 +311,7 @@ class TestOverflow:
 
     def test_drop_oldest_drops_the_minimum_and_writes_a_gap_record(self, tmp_path: Path) -> None:
         spool = self.small(tmp_path, "drop-oldest")
-        places = accepted(spool, *(batch(float(i), pad=1000, rows=1) for i in range(15)))
+        places = append_batches(spool, *(batch(float(i), pad=1000, rows=1) for i in range(15)))
         epoch = places[0].epoch
         held = values(spool, epoch)
         assert set(held) == set(range(16 - len(held), 16))
@@ -324,20 +324,20 @@ class TestOverflow:
 
     def test_batches_in_flight_are_not_dropped(self, tmp_path: Path) -> None:
         spool = self.small(tmp_path, "drop-oldest")
-        (place, *_) = accepted(spool, *(batch(float(i), pad=1000) for i in range(10)))
+        (place, *_) = append_batches(spool, *(batch(float(i), pad=1000) for i in range(10)))
         spool.protect_in_flight({place.epoch: 4})
-        accepted(spool, batch(10.0, pad=1000), batch(11.0, pad=1000))
+        append_batches(spool, batch(10.0, pad=1000), batch(11.0, pad=1000))
         assert {1, 2, 3, 4} < set(values(spool, place.epoch))
         assert [item.seq for item in skips(spool, place.epoch)[0][1]] == [5, 6]
         spool.close()
 
     def test_drop_lowest_priority_never_drops_a_higher_priority(self, tmp_path: Path) -> None:
         spool = self.small(tmp_path, "drop-lowest-priority")
-        (low, *_) = accepted(spool, *(batch(float(i), pad=1000, priority=3) for i in range(5)))
-        (high, *_) = accepted(spool, *(batch(float(i), pad=1000, priority=0) for i in range(8)))
+        (low, *_) = append_batches(spool, *(batch(float(i), pad=1000, priority=3) for i in range(5)))
+        (high, *_) = append_batches(spool, *(batch(float(i), pad=1000, priority=0) for i in range(8)))
         assert len(values(spool, high.epoch)) == 8
         assert set(values(spool, low.epoch)) == {4, 5}
-        accepted(spool, *(batch(float(i), pad=1000, priority=0) for i in range(2)))
+        append_batches(spool, *(batch(float(i), pad=1000, priority=0) for i in range(2)))
         assert values(spool, low.epoch) == {}
         (refused,) = spool.append([batch(pad=1000, priority=2)])
         assert isinstance(refused, RetryError)
@@ -348,8 +348,8 @@ class TestOverflow:
         spool = open_spool(
             tmp_path, settings=SpoolSettings(compress=False, bytes_max=10_000, policy="drop-lowest-priority")
         )
-        accepted(spool, batch(0.0, priority=0, pad=7500))
-        accepted(spool, *(batch(float(seq), priority=2) for seq in range(5)))
+        append_batches(spool, batch(0.0, priority=0, pad=7500))
+        append_batches(spool, *(batch(float(seq), priority=2) for seq in range(5)))
         written = Path(f"{spool._file.path}-wal")
         before = spool.bytes, written.stat().st_size
         (answer,) = spool.append([batch(9.0, priority=2, pad=pad)])
@@ -362,7 +362,7 @@ class TestOverflow:
         spool = open_spool(tmp_path, settings=SpoolSettings(bytes_max=9000, policy="drop-oldest", compress=False))
         streams = [f"s{number}" for number in range(300)]
         for number in range(1200):
-            accepted(spool, batch(stream=streams[number % 300], pad=300))
+            append_batches(spool, batch(stream=streams[number % 300], pad=300))
         epoch = spool.list_sessions()[0].epoch
         assert spool.bytes <= 9000
         covered = [seq for first, last, _ in messages(spool, epoch) for seq in range(first, last + 1)]
@@ -374,7 +374,7 @@ class TestOverflow:
 class TestDamage:
     def test_corrupt_batch_becomes_a_gap_record_with_its_row_count(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path)
-        (place, *_) = accepted(spool, batch(1.0), batch(2.0, rows=7), batch(3.0))
+        (place, *_) = append_batches(spool, batch(1.0), batch(2.0, rows=7), batch(3.0))
         spool.close()
         damage(tmp_path, "UPDATE messages SET message = zeroblob(40) WHERE seq_first = 2")
         spool = open_spool(tmp_path)
@@ -390,7 +390,7 @@ class TestDamage:
     @pytest.mark.parametrize(("lost", "gap"), [("seq_first IN (2, 3)", (2, 3)), ("seq_first = 1", (1, 1))])
     def test_missing_rows_become_a_gap_record(self, tmp_path: Path, lost: str, gap: tuple[int, int]) -> None:
         spool = open_spool(tmp_path)
-        (place, *_) = accepted(spool, *(batch(float(i)) for i in range(5)))
+        (place, *_) = append_batches(spool, *(batch(float(i)) for i in range(5)))
         spool.close()
         damage(tmp_path, f"DELETE FROM messages WHERE {lost}")
         spool = open_spool(tmp_path)
@@ -402,7 +402,7 @@ class TestDamage:
 
     def test_row_with_a_corrupt_epoch_becomes_a_gap_in_its_session(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path)
-        epoch = accepted(spool, *(batch(float(n), rows=7) for n in range(3)))[0].epoch
+        epoch = append_batches(spool, *(batch(float(n), rows=7) for n in range(3)))[0].epoch
         spool.close()
         damage(tmp_path, "UPDATE messages SET epoch = 'x' WHERE seq_first = 2")
         spool = open_spool(tmp_path, first_random=9)
@@ -413,7 +413,7 @@ class TestDamage:
 
     def test_non_numeric_epoch_in_the_session_table_raises_stop_error(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path)
-        accepted(spool, batch(1.0))
+        append_batches(spool, batch(1.0))
         spool.close()
         damage(tmp_path, "UPDATE epochs SET watermark = 'x'")
         with pytest.raises(StopError, match="an epoch is not a number"):
@@ -421,7 +421,7 @@ class TestDamage:
 
     def test_corrupt_gap_record_is_rewritten_without_its_list(self, tmp_path: Path) -> None:
         spool = TestOverflow.small(tmp_path, "drop-oldest")
-        (place, *_) = accepted(spool, *(batch(float(i), pad=1000) for i in range(15)))
+        (place, *_) = append_batches(spool, *(batch(float(i), pad=1000) for i in range(15)))
         ((_, listed),) = skips(spool, place.epoch)
         spool.close()
         damage(tmp_path, "UPDATE messages SET crc32 = crc32 + 1 WHERE kind = 2")
@@ -433,7 +433,7 @@ class TestDamage:
 
     def test_corrupt_database_raises_stop_error_with_recovery_advice(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path, settings=SpoolSettings(compress=False))
-        accepted(spool, *(batch(pad=3000) for _ in range(50)))
+        append_batches(spool, *(batch(pad=3000) for _ in range(50)))
         spool.close()
         data = bytearray((tmp_path / FILE_NAME).read_bytes())
         data[4096:] = b"\xff" * (len(data) - 4096)
@@ -445,7 +445,7 @@ class TestDamage:
 class TestRead:
     def test_read_respects_byte_and_count_limits_but_returns_at_least_one_message(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path, settings=SpoolSettings(compress=False))
-        (place, *_) = accepted(spool, *(batch(float(i), pad=1000) for i in range(10)))
+        (place, *_) = append_batches(spool, *(batch(float(i), pad=1000) for i in range(10)))
         size = place.bytes
         assert [held.seq_first for held in spool.read(place.epoch, 3, 3 * size, MANY)] == [3, 4, 5]
         assert [held.seq_first for held in spool.read(place.epoch, 3, 1, MANY)] == [3]
@@ -456,7 +456,7 @@ class TestRead:
     def test_read_from_inside_a_gap_record_returns_the_whole_record(self, tmp_path: Path) -> None:
         """A record may be merged after a part of it was sent. Deduplication then accepts only the new part."""
         spool = TestOverflow.small(tmp_path, "drop-oldest")
-        (place, *_) = accepted(spool, *(batch(float(i), pad=1000) for i in range(15)))
+        (place, *_) = append_batches(spool, *(batch(float(i), pad=1000) for i in range(15)))
         ((_, listed),) = skips(spool, place.epoch)
         held = spool.read(place.epoch, len(listed) - 1, 1 << 20, 1)
         assert (held[0].seq_first, held[0].seq_last) == (1, len(listed))
@@ -516,7 +516,7 @@ class TestFile:
 class TestLedger:
     def test_ledger_keeps_trimmed_batches_and_is_readable_while_the_spool_is_open(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path, settings=SpoolSettings(ledger=True))
-        (place, *_) = accepted(spool, batch(1.0), batch(2.0))
+        (place, *_) = append_batches(spool, batch(1.0), batch(2.0))
         sent = [message for _, _, message in messages(spool, place.epoch)]
         spool.trim(place.epoch, 2)
         assert list(read_ledger(tmp_path)) == sent
@@ -525,7 +525,7 @@ class TestLedger:
 
     def test_ledger_is_empty_by_default(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path)
-        accepted(spool, batch())
+        append_batches(spool, batch())
         spool.close()
         assert list(read_ledger(tmp_path)) == []
 
@@ -538,7 +538,7 @@ class TestLedger:
 def test_batch_followers_and_properties_are_appended_atomically(tmp_path: Path) -> None:
     spool = open_spool(tmp_path, settings=SpoolSettings(bytes_max=8_000, compress=False))
     unit = dataclasses.replace(batch(1.0), followers=(batch(2.0), batch(3.0)), properties={"replay:a": "1"})
-    (place,) = accepted(spool, unit)
+    (place,) = append_batches(spool, unit)
     assert (place.seq, spool.batches, spool.counts.accepted_batches) == (3, 3, 3)
     held = spool.read(place.epoch, 1, 1 << 20, 10)
     assert [value_of(each.message) for each in held] == [1.0, 2.0, 3.0]
@@ -546,7 +546,7 @@ def test_batch_followers_and_properties_are_appended_atomically(tmp_path: Path) 
     (refused,) = spool.append([dataclasses.replace(large, followers=(*large.followers, batch(6.0)))])
     assert isinstance(refused, EdgewaterError)
     assert (spool.batches, spool.properties("replay:")) == (3, {"replay:a": "1"})
-    accepted(spool, dataclasses.replace(batch(7.0), properties={"replay:a": None, "replay:b": "3"}))
+    append_batches(spool, dataclasses.replace(batch(7.0), properties={"replay:a": None, "replay:b": "3"}))
     spool.close()
     spool = open_spool(tmp_path)
     assert spool.properties("replay:") == {"replay:b": "3"}

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from edge_agent.spool.spool import NewBatch, SpooledMessage, SpoolSettings
 from edgewater.protocol import columns, wire
-from tests.support.data.spooled import accepted, body, open_spool
+from tests.support.data.spooled import append_batches, body, open_spool
 
 TARGET = 16_384
 
@@ -16,7 +16,7 @@ TARGET = 16_384
 def append(folder: Path, batch: NewBatch) -> list[SpooledMessage]:
     with closing(open_spool(folder, settings=SpoolSettings(compress=False))) as spool:
         spool.message_bytes_target = TARGET
-        (position,) = accepted(spool, batch)
+        (position,) = append_batches(spool, batch)
         return spool.read(position.epoch, 1, 1 << 30, 1000)
 
 

@@ -49,7 +49,7 @@ class Device:
 
     def __init__(self, directory: Path, send_interval_s: float = 0.0) -> None:
         self.bench = Bench(directory, SpoolSettings(compress=False), send_interval_s=send_interval_s)
-        self.connection = self.bench.connected()
+        self.connection = self.bench.complete_handshake()
         self.messages = [(0, "report")]
         self._second = 0
 
@@ -63,7 +63,9 @@ class Device:
             if batch_every_s and self._second % batch_every_s == 3 % batch_every_s:
                 bench.sender.run_once([SubmittedBatch(0, batch())])
                 self.messages.append((self._second, "batch"))
-            bench.told(self.connection, *((session.epoch, session.last_seq) for session in bench.spool.list_sessions()))
+            bench.acknowledge(
+                self.connection, *((session.epoch, session.last_seq) for session in bench.spool.list_sessions())
+            )
             self.messages += [(self._second, "report")] * (len(bench.reports) - reports)
         return [second for second, kind in self.messages[first:] if kind == "report"]
 

@@ -115,7 +115,7 @@ class TestSender:
         bench.spool.close()
 
     def test_old_connection_keeps_sending_until_the_new_certificate_is_accepted(self, bench: Bench) -> None:
-        old = bench.connected()
+        old = bench.complete_handshake()
         bench.sender.request_reconnect()
         bench.sender.run_once([SubmittedBatch(0, batch())])
         new = bench.connections[-1]
@@ -128,7 +128,7 @@ class TestSender:
         assert bench.batches() == 2, "sent again: nobody has said that it is durable"
 
     def test_rejected_new_certificate_keeps_the_old_connection_and_is_retried(self, bench: Bench) -> None:
-        old = bench.connected()
+        old = bench.complete_handshake()
         bench.sender.request_reconnect()
         bench.sender.run_once([])
         bench.sender.run_once([Disconnected(bench.connections[-1], "unknown ca")])
@@ -144,18 +144,18 @@ class TestSender:
     def test_batches_are_sent_only_after_a_bridge_responds(self, bench: Bench) -> None:
         bench.sender.run_once([SubmittedBatch(0, batch())])
         assert bench.batches() == 0
-        bench.connected()
+        bench.complete_handshake()
         assert bench.batches() == 1
         bench.sender.run_once([SubmittedBatch(1, batch())])
         assert bench.batches() == 2
         assert bench.sender.status.rows_sent == 2
 
     def test_resent_message_is_not_counted_as_new_rows(self, bench: Bench) -> None:
-        connection = bench.connected()
+        connection = bench.complete_handshake()
         bench.sender.run_once([SubmittedBatch(0, batch())])
         bench.sender.run_once([Disconnected(connection, "cut")])
         bench.clock.advance(60)
-        connection = bench.connected()
+        connection = bench.complete_handshake()
         hello = acknowledgements.decode_hello(bench.published[-1][1])
         marks = tuple((held.epoch, 0) for held in hello.epochs)
         answer = acknowledgements.encode(acknowledgements.make_acknowledgement(b"noncenon", marks, 0))
@@ -164,16 +164,16 @@ class TestSender:
         assert (bench.sender.status.rows_sent, bench.sender.status.messages_resent) == (1, 1)
 
     def test_events_from_an_earlier_connection_are_ignored(self, bench: Bench) -> None:
-        first = bench.connected()
+        first = bench.complete_handshake()
         bench.sender.run_once([Disconnected(first, "cut")])
         bench.clock.advance(60)
-        bench.connected()
+        bench.complete_handshake()
         bench.sender.run_once([Disconnected(first, "again"), Connected(first)])
         assert bench.sender.status.connected_url == "mqtt://user:secret@a"
         assert len(bench.connections) == 2
 
     def test_each_problem_is_cleared_when_its_own_cause_is_resolved(self, bench: Bench) -> None:
-        connection = bench.connected()
+        connection = bench.complete_handshake()
         assert bench.sender.status.last_error == ""
         bench.sender.run_once([SubmittedBatch(0, batch())])
         (pages,) = bench.spool._execute("PRAGMA page_count").fetchone()
@@ -183,7 +183,7 @@ class TestSender:
         bench.sender.run_once([Disconnected(connection, "cut")])
         assert "cut" in bench.sender.status.last_error
         bench.clock.advance(60)
-        connection = bench.connected()
+        connection = bench.complete_handshake()
         assert "free space" in bench.sender.status.last_error
         bench.spool._execute("PRAGMA max_page_count = 1000000")
         bench.clock.advance(1)
@@ -203,7 +203,7 @@ class TestSender:
     def test_health_reports_are_sent_on_connect_periodically_and_on_change(self, bench: Bench) -> None:
         bench.sender.run_once([SubmittedBatch(0, batch(rows=3))])
         assert bench.reports == []
-        bench.connected()
+        bench.complete_handshake()
         (first,) = bench.reports
         assert (first.backlog_batches, first.problem, first.time_us) == (1, "", bench.clock.time_us())
         assert first.backlog_bytes == bench.spool.bytes > 0
@@ -227,26 +227,26 @@ class TestSender:
 
     def test_topics_are_subscribed_once_per_connection_and_denials_are_forwarded(self, bench: Bench) -> None:
         bench.sender.set_topic_filters(("a/+",))
-        connection = bench.connected()
+        connection = bench.complete_handshake()
         bench.sender.set_topic_filters(("a/+", "b"))
         for _ in range(3):
             bench.sender.run_once([])
-        assert connection.asked == ["a/+", "b"]
+        assert connection.subscribed_filters == ["a/+", "b"]
         bench.sender.run_once(
             [SubscriptionResult(connection, 1, "Not authorized"), SubscriptionResult(connection, 2, "")]
         )
         assert bench.subscriptions == [("a/+", "Not authorized"), ("b", "")]
         bench.sender.run_once([Disconnected(connection, "cut")])
         bench.clock.advance(60)
-        assert bench.connected().asked == ["a/+", "b"]
+        assert bench.complete_handshake().subscribed_filters == ["a/+", "b"]
 
     def test_undecodable_acknowledgement_is_reported_and_ignored(self, bench: Bench) -> None:
-        connection = bench.connected()
+        connection = bench.complete_handshake()
         bench.sender.run_once([MessageReceived(connection, b"nonsense")])
         assert "a bridge's answer" in bench.sender.status.last_error
 
     def test_full_inbox_drops_only_send_queue_hints(self, bench: Bench) -> None:
-        connection = bench.connected()
+        connection = bench.complete_handshake()
         for _ in range(INBOX_MAX + 10):
             bench.sender.deliver(SendQueueReady(connection))
         answer = MessageReceived(connection, b"")
@@ -258,7 +258,7 @@ class TestSender:
         assert len(taken) == INBOX_MAX + 1
 
     def test_idle_requires_all_submitted_batches_to_be_spooled_and_acknowledged(self, bench: Bench) -> None:
-        connection = bench.connected()
+        connection = bench.complete_handshake()
         assert bench.sender.idle
         bench.sender.submit(SubmittedBatch(0, batch()))
         assert not bench.sender.idle
@@ -287,7 +287,7 @@ def test_close_record_is_sent_only_if_closes_is_set(tmp_path: Path, closes: bool
     before.spool.close()
     bench = Bench(tmp_path, SpoolSettings(), closes=closes)
     (epoch,) = bench.spool.list_sessions()
-    bench.told(bench.connected(), (epoch.epoch, 1))
+    bench.acknowledge(bench.complete_handshake(), (epoch.epoch, 1))
     assert bench.closes() == [epoch.epoch] * closes
     assert bench.spool.list_sessions() == []
     bench.spool.close()
@@ -303,40 +303,40 @@ class TestNewEpochs:
         bench.sender.run_once([])
         (epoch,) = bench.spool.list_sessions()
         assert epoch_created_s(epoch.epoch) == bench.clock.time_us() // 1_000_000 > epoch_created_s(wrong.epoch)
-        bench.connected()
+        bench.complete_handshake()
         bench.sender.run_once([SubmittedBatch(1, batch(2.0))])
         sent = [parse_message_header(payload) for topic, payload in bench.published if "/batch/" in topic]
         assert [(header.epoch, header.seq_first) for header in sent] == [(epoch.epoch, 1), (epoch.epoch, 2)]
 
     def test_misdated_session_that_was_sent_is_ended_and_closed(self, bench: Bench) -> None:
-        connection = bench.connected()
+        connection = bench.complete_handshake()
         bench.sender.run_once([SubmittedBatch(0, batch(1.0))])
         (wrong,) = bench.spool.list_sessions()
         bench.clock.jump(40 * DAY_S)
         bench.sender.run_once([SubmittedBatch(1, batch(2.0))])
         assert [(epoch.last_seq, epoch.own) for epoch in bench.spool.list_sessions()] == [(1, False), (1, True)]
-        bench.told(connection, *((epoch.epoch, 1) for epoch in bench.spool.list_sessions()))
+        bench.acknowledge(connection, *((epoch.epoch, 1) for epoch in bench.spool.list_sessions()))
         assert bench.closes() == [wrong.epoch]
 
     def test_session_that_is_idle_for_days_is_ended(self, bench: Bench) -> None:
         """A copy of the spool may have closed it, after which deduplication forgets it."""
-        connection = bench.connected()
+        connection = bench.complete_handshake()
         bench.sender.run_once([SubmittedBatch(0, batch(1.0))])
         bench.sender.run_once([])
         (idle,) = bench.spool.list_sessions()
         bench.clock.advance(EPOCH_IDLE_S)
         bench.sender.run_once([])
         assert bench.spool.active_sessions == [idle], "what it holds is not durable yet"
-        bench.told(connection, (idle.epoch, 1))
+        bench.acknowledge(connection, (idle.epoch, 1))
         assert (bench.spool.list_sessions(), bench.closes()) == ([], [idle.epoch])
         bench.sender.run_once([SubmittedBatch(1, batch(2.0))])
         assert [epoch.last_seq for epoch in bench.spool.active_sessions] == [1]
 
     def test_snapshot_rollback_starts_new_sessions_and_is_reported(self, bench: Bench) -> None:
-        connection = bench.connected()
+        connection = bench.complete_handshake()
         bench.sender.run_once([SubmittedBatch(0, batch(1.0, priority=0)), SubmittedBatch(0, batch(1.0, priority=1))])
         first, second = bench.spool.list_sessions()
-        bench.told(connection, (first.epoch, 1), (second.epoch, 7))
+        bench.acknowledge(connection, (first.epoch, 1), (second.epoch, 7))
         assert "went back to a snapshot" in bench.sender.status.last_error
         bench.sender.run_once([SubmittedBatch(1, batch(2.0, priority=0)), SubmittedBatch(2, batch(2.0, priority=1))])
         assert [(epoch.own, epoch.last_seq) for epoch in bench.spool.list_sessions()] == [(True, 1)] * 2
@@ -355,13 +355,13 @@ class TestSmallBrokers:
     """The broker announces a maximum message size."""
 
     @staticmethod
-    def connected(bench: Bench, takes: int | None) -> FakeConnection:
+    def complete_handshake(bench: Bench, takes: int | None) -> FakeConnection:
         """Connect to a broker with the given size limit, while the log is still empty."""
-        bench.takes = takes
+        bench.payload_limit = takes
         for earlier in bench.connections:
-            earlier.takes = takes
-        connection = bench.connected()
-        bench.told(connection, *((epoch.epoch, 0) for epoch in bench.spool.list_sessions()))
+            earlier.payload_limit = takes
+        connection = bench.complete_handshake()
+        bench.acknowledge(connection, *((epoch.epoch, 0) for epoch in bench.spool.list_sessions()))
         return connection
 
     @staticmethod
@@ -373,7 +373,7 @@ class TestSmallBrokers:
     def test_unsent_batches_are_split_to_the_brokers_limit_even_after_a_restart(self, bench: Bench) -> None:
         bench.spool.message_bytes_target = 1 << 20  # As after a connection over a fast link.
         bench.sender.run_once([SubmittedBatch(0, batch(rows=10_000)), SubmittedBatch(1, batch(rows=1))])
-        self.connected(bench, 70_000)
+        self.complete_handshake(bench, 70_000)
         for _ in range(4):
             bench.sender.run_once([])
         assert self.sent(bench) == [(1, 2500), (2, 1), (3, 2500), (4, 2500), (5, 2500)]
@@ -384,10 +384,10 @@ class TestSmallBrokers:
     def test_row_with_oversized_picture_is_sent_with_a_warning(self, bench: Bench, is_limit_known: bool) -> None:
         body = encode_columns([bytes_column("photo", [random.Random(1).randbytes(80_000)])])
         if is_limit_known:
-            self.connected(bench, 70_000)
+            self.complete_handshake(bench, 70_000)
         bench.sender.run_once([SubmittedBatch(0, NewBatch("camera", 1, body))])
         if not is_limit_known:
-            self.connected(bench, 70_000)
+            self.complete_handshake(bench, 70_000)
         for _ in range(2):
             bench.sender.run_once([])
         assert self.sent(bench) == [(1, 1)]
@@ -395,12 +395,12 @@ class TestSmallBrokers:
 
     def test_oversized_batch_that_may_have_been_sent_is_held_back_while_new_rows_flow(self, bench: Bench) -> None:
         """If it were split, the log could get both the original and the parts."""
-        connection = self.connected(bench, None)
+        connection = self.complete_handshake(bench, None)
         bench.sender.run_once([SubmittedBatch(0, batch(rows=10_000))])
         bench.sender.run_once([Disconnected(connection, "gone")])
         bench.clock.advance(60)
         bench.published.clear()
-        connection = self.connected(bench, 70_000)
+        connection = self.complete_handshake(bench, 70_000)
         bench.sender.run_once([SubmittedBatch(1, batch(rows=10))])
         bench.sender.run_once([])
         assert self.sent(bench) == [(1, 10)]
@@ -408,7 +408,7 @@ class TestSmallBrokers:
         bench.sender.run_once([Disconnected(connection, "gone")])
         bench.clock.advance(60)
         bench.published.clear()
-        self.connected(bench, None)
+        self.complete_handshake(bench, None)
         bench.sender.run_once([])
         assert self.sent(bench) == [(1, 10_000), (1, 10)]
         assert not bench.sender.status.last_error
@@ -425,7 +425,7 @@ class TestSlowLinks:
     def test_batches_are_split_only_until_the_link_is_known_to_be_fast(self, bench: Bench) -> None:
         bench.sender.run_once([SubmittedBatch(0, batch(rows=10_000))])
         assert bench.spool.batches == 12
-        bench.connected()
+        bench.complete_handshake()
         bench.sender.run_once([SubmittedBatch(1, batch(rows=10_000))])
         assert bench.spool.batches == 13
 
@@ -436,16 +436,16 @@ class TestSlowLinks:
             bench.sender.run_once([])
             return bench.connections[-1].keepalive_s
 
-        self.start_transfer(bench, bench.connected())
+        self.start_transfer(bench, bench.complete_handshake())
         assert reconnect() == 15, "the message had hardly waited"
         for expected_s in (30, 60, 120, 240, 480, 960, 1200, 1200):
-            self.start_transfer(bench, bench.connected())
+            self.start_transfer(bench, bench.complete_handshake())
             bench.clock.advance(1.5 * bench.connections[-1].keepalive_s)
             assert reconnect() == expected_s
         assert reconnect() == 1200, "the broker was unreachable"
         bench.connections[-1].connect_refused = True
         assert reconnect() == 600
-        bench.connected()
+        bench.complete_handshake()
         assert reconnect() == 300
 
     def test_failover_and_failback_wait_for_a_slow_transfer(self, tmp_path: Path) -> None:
@@ -465,7 +465,7 @@ class TestSlowLinks:
         bench.spool.close()
 
     def test_waiting_batches_are_reported_after_30_s_until_one_is_acknowledged(self, bench: Bench) -> None:
-        connection = bench.connected()
+        connection = bench.complete_handshake()
         bench.clock.advance(3600)
         bench.sender.run_once([SubmittedBatch(0, batch()), SubmittedBatch(1, batch())])
         assert bench.sender.delivery.stalled == ""
@@ -473,7 +473,7 @@ class TestSlowLinks:
         bench.sender.run_once([])
         assert bench.sender.delivery.stalled == "nothing was delivered for 31 s"
         assert "no rows were delivered" in bench.reports[-1].problem
-        bench.told(connection, (bench.spool.active_sessions[0].epoch, 1))
+        bench.acknowledge(connection, (bench.spool.active_sessions[0].epoch, 1))
         assert (bench.sender.delivery.stalled, bench.reports[-1].problem) == ("", "")
 
 
@@ -542,10 +542,10 @@ class TestSeveralBrokers:
     @staticmethod
     def fail_over(bench: Bench) -> tuple[str, FakeConnection]:
         """Disconnect the first broker, and return its URL and the connection to the second one."""
-        first = bench.connected()
+        first = bench.complete_handshake()
         bench.sender.run_once([Disconnected(first, "gone")])
         bench.clock.advance(1.0)
-        return first.url, bench.connected()
+        return first.url, bench.complete_handshake()
 
     def test_broker_without_a_responding_bridge_is_abandoned(self, bench: Bench) -> None:
         bench.sender.run_once([])
@@ -583,7 +583,7 @@ class TestSeveralBrokers:
         assert bench.sender.status.connected_url == home, "the end of the one it left changes nothing"
 
     def test_publish_rejection_is_reported_until_an_acknowledgement_advances(self, bench: Bench) -> None:
-        connection = bench.connected()
+        connection = bench.complete_handshake()
         connection.refused = "the broker refuses messages: Not authorized"
         bench.sender.run_once([SubmittedBatch("a", batch())])
         assert "Not authorized" in bench.sender.status.last_error
@@ -627,11 +627,11 @@ class TestCommitsTogether:
 
     def test_acknowledged_batches_are_trimmed_without_delay_at_shutdown(self, tmp_path: Path) -> None:
         bench = Bench(tmp_path, SpoolSettings(), commit_interval_s=10)
-        connection = bench.connected()
+        connection = bench.complete_handshake()
         for seq in (1, 2):
             bench.clock.advance(20)
             bench.sender.run_once([self.of("a")])
-            bench.told(connection, (bench.spool.list_sessions()[-1].epoch, seq))
+            bench.acknowledge(connection, (bench.spool.list_sessions()[-1].epoch, seq))
         assert bench.spool.batches == 1
         bench.sender.disable_commit_delay()
         bench.sender.run_once([])
@@ -670,14 +670,14 @@ class TestSendInterval:
             bench.sender.run_once([])
 
     def test_reports_name_the_interval_and_come_before_a_ping_is_due(self, metered: Bench) -> None:
-        connection = metered.connected()
+        connection = metered.complete_handshake()
         self.run_for(metered, 1800)
         assert [report.interval_s for report in metered.reports] == [600] * 4
         assert {report.agent_version for report in metered.reports} == {importlib.metadata.version("edgewater")}
         assert connection.keepalive_s == 615
 
     def test_new_problem_is_reported_at_once_but_one_that_flaps_only_four_times(self, metered: Bench) -> None:
-        metered.connected()
+        metered.complete_handshake()
         for number in range(100):
             metered.sender.health_reporter.other_problem = f"problem {number}"
             self.run_for(metered, 2)
@@ -686,9 +686,9 @@ class TestSendInterval:
         assert metered.reports[-1].problem == "problem 99"
 
     def test_reconnect_is_counted_and_reported_at_once(self, metered: Bench) -> None:
-        metered.sender.run_once([Disconnected(metered.connected(), "the carrier has dropped it")])
+        metered.sender.run_once([Disconnected(metered.complete_handshake(), "the carrier has dropped it")])
         metered.clock.advance(60)
-        metered.connected()
+        metered.complete_handshake()
         assert [report.reconnects for report in metered.reports] == [0, 1]
 
     @pytest.mark.parametrize(("was_rejected", "shortest_s", "longest_s"), [(True, 300, 600), (False, 0, 30)])

@@ -16,7 +16,7 @@ import lake
 from edge_agent.spool_file import FILE_NAME
 from edgewater.cli.main import main
 from tests.faults.fuzz.known import assert_safe_for_terminal
-from tests.support.data.spooled import accepted, batch, open_spool
+from tests.support.data.spooled import append_batches, batch, open_spool
 
 EVIL = "\x1b[2J\x1b]0;owned\x07\x9b31m\u202eevil\u2066\r\n2026-01-01 ERROR forged"
 """Clears the screen, sets its title, a C1 sequence, text from right to left, and a line that nobody logged."""
@@ -50,7 +50,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
         "functions": [{"name": EVIL, "state": EVIL, "last_error": EVIL, "url": EVIL}],
     }))  # fmt: skip
     spool = open_spool(folder / "spool")
-    accepted(spool, batch(1.0))
+    append_batches(spool, batch(1.0))
     spool.close()
     with sqlite3.connect(folder / "spool" / FILE_NAME) as database:
         database.execute("UPDATE messages SET stream = ?", (EVIL,))

@@ -14,7 +14,7 @@ from edgewater.errors import LimitError
 from edgewater.protocol import columns, wire
 from edgewater.protocol.batch_splitting import slice_column
 from edgewater.protocol.batch_to_rows import decode_column_values, decode_rows
-from tests.support.data.spooled import accepted, batch, open_spool
+from tests.support.data.spooled import append_batches, batch, open_spool
 
 ROWS = 21
 TYPES = [
@@ -61,7 +61,7 @@ def test_spool_accepts_oversized_batch_in_parts_and_rejects_oversized_row(tmp_pa
     settings = SpoolSettings(compress=False, ledger=True)
     spool = open_spool(tmp_path, settings=settings)
     spool.message_bytes_max = 40_000
-    (place,) = accepted(spool, notes(1000))
+    (place,) = append_batches(spool, notes(1000))
     assert place.seq == spool.batches == spool.counts.accepted_batches == len(list(read_ledger(tmp_path))) == 4
     (refused,) = spool.append([batch(pad=50_000)])
     assert isinstance(refused, LimitError)
@@ -76,7 +76,7 @@ def test_spool_accepts_oversized_batch_in_parts_and_rejects_oversized_row(tmp_pa
 def test_splitting_a_spooled_batch_keeps_first_part_in_place_and_appends_the_rest(tmp_path: Path) -> None:
     settings = SpoolSettings(compress=False, ledger=True)
     spool = open_spool(tmp_path, settings=settings)
-    accepted(spool, notes(1000), batch(7.0))
+    append_batches(spool, notes(1000), batch(7.0))
     (epoch,) = spool.list_sessions()
     assert not spool.rewriter.split_batch(epoch, 2, 100, spool.on_value_dropped), "a single row"
     assert spool.rewriter.split_batch(epoch, 1, 40_000, spool.on_value_dropped)
@@ -104,7 +104,7 @@ def test_row_over_the_brokers_limit_loses_only_its_largest_value(tmp_path: Path,
     spool = open_spool(tmp_path)
     spool.on_value_dropped = lambda *report: dropped.append(report)
     spool.message_bytes_max = 40_000 if is_limit_known else None
-    (place,) = accepted(spool, NewBatch("events", 3, body))
+    (place,) = append_batches(spool, NewBatch("events", 3, body))
     if not is_limit_known:
         assert spool.rewriter.split_batch(spool.list_sessions()[0], 1, 40_000, spool.on_value_dropped)
     messages = [wire.decode_header(held.message) for held in spool.read(place.epoch, 1, 1 << 30, 100)]

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from edgewater.system.atomic_files import Sync, open_replacement
-from tests.support.faults.failing_files import Call, watched
+from tests.support.faults.failing_files import Call, watch_files
 
 
 @pytest.fixture
@@ -35,7 +35,7 @@ def test_replacement_makes_its_system_calls_in_order(path: Path, sync: Sync, exp
         return True
 
     with (
-        watched(path.parent, record),
+        watch_files(path.parent, record),
         open_replacement(path, sync, before_rename=lambda _: calls.append("before_rename")) as file,
     ):
         file.write(b"new")
@@ -53,7 +53,7 @@ def test_failed_system_call_leaves_only_the_old_file(path: Path, failing: str) -
 
     with (
         pytest.raises(OSError, match="the disk is full"),
-        watched(path.parent, fail),
+        watch_files(path.parent, fail),
         open_replacement(path, Sync.FILE) as file,
     ):
         file.write(b"new")

@@ -10,7 +10,7 @@ import pytest
 
 from edgewater.errors import LimitError
 from edgewater.system.status_file import STATUS_BYTES_MAX, StatusFile, read_status
-from tests.support.faults.failing_files import Call, watched
+from tests.support.faults.failing_files import Call, watch_files
 
 
 def test_status_is_read_back_with_name_pid_and_times(tmp_path: Path) -> None:
@@ -37,7 +37,7 @@ def test_full_disk_keeps_the_old_status_and_warns_once(tmp_path: Path, caplog: p
         return True
 
     assert status.path is not None
-    with watched(status.path.resolve().parent, full):
+    with watch_files(status.path.resolve().parent, full):
         status.write(number=2)
         status.write(number=3)
     assert (read_status(tmp_path, "x") or {})["number"] == 1

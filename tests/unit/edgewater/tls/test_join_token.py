@@ -22,7 +22,7 @@ from edgewater_server.ca.join_token import create_join_command
 from edgewater_server.ca.server_certificate import CaServerCertificate
 from edgewater_server.ca.settings import CaSettings
 from edgewater_server.ca.x509 import generate_key
-from tests.support.fakes.identities import DAY_S, LIFE_S, TestedAuthority, asked_directly, request_for
+from tests.support.fakes.identities import DAY_S, LIFE_S, TestedAuthority, request_for, route_enrollment_to_new_ca
 
 HOUR_S = 3600
 
@@ -30,7 +30,7 @@ HOUR_S = 3600
 @pytest.fixture
 def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> TestedAuthority:
     """A CA that devices can call without a network."""
-    return asked_directly(tmp_path, monkeypatch)
+    return route_enrollment_to_new_ca(tmp_path, monkeypatch)
 
 
 def line_of(place: TestedAuthority, broker: str = "10.0.0.5:8883") -> JoinToken:

@@ -18,7 +18,7 @@ from edgewater_server.kafka import class_data_archive, cluster, jars
 from edgewater_server.kafka.cluster import KafkaCluster, KafkaSettings
 from edgewater_server.kafka.server_properties import KafkaNode, node_properties, tls_properties
 from tests.support.data.certificates import Authority
-from tests.support.faults.failing_files import watched
+from tests.support.faults.failing_files import watch_files
 from tests.support.faults.power_disk import PowerDisk
 from tests.support.wait import until
 
@@ -69,7 +69,7 @@ def test_cluster_id_and_ports_survive_a_power_loss(tmp_path: Path, seed: int) ->
     root, generator = tmp_path / "disk", random.Random(seed)
     root.mkdir()
     with PowerDisk(root) as disk:
-        with watched(root, disk.hook):
+        with watch_files(root, disk.hook):
             first = KafkaCluster(root / "kafka", KafkaSettings())
         for attempt in range(20):
             disk.cut(tmp_path / str(attempt), generator)

@@ -26,7 +26,7 @@ from edgewater_server.status.data_directory import (
     clean_up_previous_run,
     find_free_ports,
 )
-from tests.support.faults.failing_files import watched
+from tests.support.faults.failing_files import watch_files
 from tests.support.faults.power_disk import PowerDisk
 from tests.support.wait import DEADLINE_S
 
@@ -60,7 +60,7 @@ def test_saved_ports_are_loaded_again(tmp_path: Path) -> None:
 def test_saved_ports_survive_a_power_loss(tmp_path: Path, seed: int) -> None:
     root, generator = tmp_path / "disk", random.Random(seed)
     with closing(DirectoryLock(root)) as lock, PowerDisk(root) as disk:
-        with watched(root, disk.hook):
+        with watch_files(root, disk.hook):
             lock.save_ports({"mqtt": 1883})
         for attempt in range(20):
             disk.cut(tmp_path / str(attempt), generator)

@@ -28,7 +28,7 @@ from lake.transaction_log.records import (
     RecordBody,
     encode_record,
 )
-from tests.support.data.lake_log import AT_US, FaultyStorage, HandmadeLog, decision, lease, open_log, staging
+from tests.support.data.lake_log import AT_US, FaultyStorage, HandmadeLog, decision, lease, make_staging_id, open_log
 from tests.support.wait import DEADLINE_S
 
 
@@ -253,12 +253,12 @@ def test_slow_reader_ignores_a_stray_record_in_the_cleaned_range(tmp_path: Path)
     slow = open_log(tmp_path)
     handmade = HandmadeLog()
     while handmade.state.number < first - 1:
-        handmade.give(decision(f"x{handmade.state.number}", base=handmade.state.number))
+        handmade.apply_record(decision(f"x{handmade.state.number}", base=handmade.state.number))
     slow.state = handmade.state
     stray = Record(RECORD_FORMAT, VERSION, first, "f" * 32, AT_US, "zombie", decision("stray", base=first - 1))
     storage.create(paths.transaction_path(first), encode_record(stray), "test")
     assert vars(slow.refresh()) == vars(writer.state)
-    assert staging("stray", first - 1) not in slow.state.decided
+    assert make_staging_id("stray", first - 1) not in slow.state.decided
 
 
 def test_retry_after_a_lost_response_and_cleanup_does_not_commit_twice(tmp_path: Path) -> None:
@@ -287,13 +287,13 @@ def test_damaged_record_stops_the_reader(tmp_path: Path) -> None:
 def test_records_lists_the_reason_for_each_rejected_record(tmp_path: Path) -> None:
     log = open_log(tmp_path)
     _decide(log, "a", 0)
-    log.add(lambda log_state: Decision(staging("b"), {}, decision("b", origin=0).links), "test")
+    log.add(lambda log_state: Decision(make_staging_id("b"), {}, decision("b", origin=0).links), "test")
     assert [(record.number, reason) for record, reason in log.records()] == [(1, None), (2, "chain")]
 
 
 def _watched(duration_ms: int = 10_000, place: str = "", process: str = "") -> HandmadeLog:
     handmade = HandmadeLog()
-    handmade.give(Lease(0, "holder", duration_ms, place, process))
+    handmade.apply_record(Lease(0, "holder", duration_ms, place, process))
     return handmade
 
 
@@ -304,7 +304,7 @@ def test_lease_expires_by_the_observers_monotonic_clock() -> None:
     assert not watch.is_free(handmade.state.lease)
     clock.advance(9)
     assert not watch.is_free(handmade.state.lease)
-    handmade.give(decision("a", adds=("x",)))
+    handmade.apply_record(decision("a", adds=("x",)))
     assert handmade.publish(2) is None
     assert not watch.is_free(handmade.state.lease)
     clock.advance(9)
@@ -331,7 +331,7 @@ def test_lease_of_a_dead_holder_stays_free_between_two_checks(monkeypatch: pytes
     monkeypatch.setattr("lake.transaction_log.lease.process_is_gone", lambda place, process: process == "1 1")
     handmade, watch = _watched(process="1 1"), LeaseMonitor(ManualClock(AT_US))
     assert [watch.is_free(handmade.state.lease) for _ in range(2)] == [True, True]
-    handmade.give(Lease(1, "next", 10_000, "", "2 2"))
+    handmade.apply_record(Lease(1, "next", 10_000, "", "2 2"))
     assert [watch.is_free(handmade.state.lease) for _ in range(2)] == [False, False]
 
 
@@ -347,7 +347,7 @@ def test_holder_liveness_check_is_rate_limited_per_lease(monkeypatch: pytest.Mon
     assert looks == ["1 1"]
     clock.advance(0.1)
     assert not watch.is_free(handmade.state.lease)
-    handmade.give(Lease(1, "next", 10_000, "", "2 2"))
+    handmade.apply_record(Lease(1, "next", 10_000, "", "2 2"))
     assert not watch.is_free(handmade.state.lease)
     assert looks == ["1 1", "1 1", "2 2"]
 

@@ -27,7 +27,7 @@ from edge_agent.spool.spool import Spool, read_ledger
 from edgewater.errors import StopError
 from edgewater.file_formats import FileOptions
 from edgewater.system.clock import ManualClock
-from tests.support.fakes.replay_harness import Died, DirectSenderPool, Reading, columns_of, readings_of
+from tests.support.fakes.replay_harness import DirectSenderPool, Reading, SimulatedKill, columns_of, readings_of
 
 HEADER = "time,room,temp,level\n"
 
@@ -183,7 +183,7 @@ def test_readings_older_than_the_retention_are_counted_per_table(site: Site, tmp
 def test_again_reimports_a_finished_file_but_resumes_an_unfinished_one(site: Site, tmp_path: Path) -> None:
     path = tmp_path / "house.csv"
     path.write_text(HEADER + "".join(map(line, range(9))))
-    with pytest.raises(Died):
+    with pytest.raises(SimulatedKill):
         site.run(path, die_at=1)
     site.run(path, again=True)
     assert site.streams()["readings"] == 9 * 2, "the run that had died goes on first"
@@ -241,7 +241,7 @@ def test_each_row_arrives_once_despite_crashes_around_every_commit(
     def die_here(_: str) -> None:
         passes[0] -= 1
         if passes[0] == 0:
-            raise Died
+            raise SimulatedKill
 
     monkeypatch.setattr(import_backlog, "crash_point", die_here)
     path = tmp_path / "house.csv"
@@ -256,7 +256,7 @@ def test_each_row_arrives_once_despite_crashes_around_every_commit(
         passes[0] = generator.choice([0, 1, 2, 3, 4])
         try:
             site.run(path, die_at=generator.randrange(8), die_after=generator.random() < 0.5, options=options)
-        except Died:
+        except SimulatedKill:
             deaths += 1
     passes[0] = 0
     site.run(path, options=options)
@@ -270,7 +270,7 @@ def test_resumed_import_drains_a_spool_that_had_accepted_all_its_rows(
     site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, deaths: int
 ) -> None:
     def die(*_: object) -> None:
-        raise Died
+        raise SimulatedKill
 
     path = tmp_path / "house.csv"
     path.write_text(HEADER + "".join(map(line, range(4))))
@@ -281,7 +281,7 @@ def test_resumed_import_drains_a_spool_that_had_accepted_all_its_rows(
         offline.setattr(Spool, "trim", lambda *_: None)
         offline.setattr(import_backlog.ImportBacklog, "delete_sent", die)
         for _ in range(deaths):
-            with pytest.raises(Died):
+            with pytest.raises(SimulatedKill):
                 site.run(path, options=FileOptions(columns=("temp", "level")))
     assert read_spool(spool).has_pending
     site.run(path)

@@ -12,44 +12,46 @@ from edge_agent.file_import.replay.replay_file import ReplayFile
 from edgewater.errors import EdgewaterError, StopError
 from edgewater.file_formats import FileOptions
 from edgewater.file_formats.reading import csv_rows
-from tests.support.data.replay_files import opened, reasons, values, written
+from tests.support.data.replay_files import open_replay_file, reasons, values, write_input_file
 
 
 def test_csv_with_bom_crlf_blank_lines_and_no_final_newline_is_read(tmp_path: Path) -> None:
-    file, plan = opened(tmp_path, b"\xef\xbb\xbft, a,b\r\n1,2,3\r\n\r\n4,,6")
+    file, plan = open_replay_file(tmp_path, b"\xef\xbb\xbft, a,b\r\n1,2,3\r\n\r\n4,,6")
     assert [column.name for column in plan.columns] == ["a", "b"]
     assert values(file) == [(2, 1, [2, 3]), (4, 4, [None, 6])]
-    file, _ = opened(tmp_path, b"\xef\xbb\xbft, a,b\r\n1,2,3\r\n\r\n4,,6", columns=("b",))
+    file, _ = open_replay_file(tmp_path, b"\xef\xbb\xbft, a,b\r\n1,2,3\r\n\r\n4,,6", columns=("b",))
     assert values(file) == [(2, 1, [3]), (4, 4, [6])]
 
 
 def test_numbers_of_a_requested_column_are_read_although_most_of_its_cells_are_words(tmp_path: Path) -> None:
-    file, _ = opened(tmp_path, "t,a\n0,1.5\n1,x\n2,x\n", columns=("a",))
+    file, _ = open_replay_file(tmp_path, "t,a\n0,1.5\n1,x\n2,x\n", columns=("a",))
     assert values(file) == [(2, 0, [1.5])]
     assert [*reasons(file).values()] == ["a: 'x' is no number"] * 2
 
 
 def test_quoted_cell_may_contain_delimiters_quotes_and_newlines(tmp_path: Path) -> None:
-    file, _ = opened(tmp_path, 't,n,a\n1,"x, ""y""",5\n2,"two\nlines",6\n3,5" pipe,7\n4,"z",8\n', columns=("a",))
+    file, _ = open_replay_file(
+        tmp_path, 't,n,a\n1,"x, ""y""",5\n2,"two\nlines",6\n3,5" pipe,7\n4,"z",8\n', columns=("a",)
+    )
     assert values(file) == [(2, 1, [5]), (3, 2, [6]), (5, 3, [7]), (6, 4, [8])]
 
 
 def test_unicode_line_separators_do_not_end_a_row(tmp_path: Path) -> None:
-    file, _ = opened(tmp_path, 't,n,a\n1,"x\u2028y",5\n2,x\u2028\x0by,6\n"3",\x1cz,7\n', columns=("a",))
+    file, _ = open_replay_file(tmp_path, 't,n,a\n1,"x\u2028y",5\n2,x\u2028\x0by,6\n"3",\x1cz,7\n', columns=("a",))
     assert values(file) == [(2, 1, [5]), (3, 2, [6]), (4, 3, [7])]
 
 
 def test_unclosed_quote_rejects_only_its_own_line(tmp_path: Path) -> None:
     body = "".join(f"{number},{number}\n" for number in range(200))
     for broken in (f't,a\n0,0\n1,"oops\n{body}', f't,a\n0,0\n1,"oops\n{body}7,"8"\n'):
-        file, _ = opened(tmp_path, broken)
+        file, _ = open_replay_file(tmp_path, broken)
         assert list(reasons(file)) == [3]
         assert len(values(file)) >= 200
 
 
 def test_each_kind_of_malformed_row_is_rejected_with_its_own_reason(tmp_path: Path) -> None:
     body = b"1,2\n" * 20
-    file, _ = opened(tmp_path, b"t,a\n" + body + b'1\n1,2,3\n1,\x002\n1,\xff\n1,"a"b\n"1,2\n3,4\n')
+    file, _ = open_replay_file(tmp_path, b"t,a\n" + body + b'1\n1,2,3\n1,\x002\n1,\xff\n1,"a"b\n"1,2\n3,4\n')
     assert [row for row in values(file) if row[0] > 21] == [(28, 3, [4])]
     for line, part in {22: "1 cell;", 23: "3 cells; the header has 2", 24: "a: ", 25: "a: ", 26: "a: "}.items():
         assert part in reasons(file)[line]
@@ -63,7 +65,7 @@ def test_oversized_line_is_rejected_and_later_positions_stay_correct(
     monkeypatch.setattr(csv_rows, "LINE_CHARACTERS_MAX", 100)
     monkeypatch.setattr("edgewater.limits.MIB", 64)
     content = b"t,a\n0,1\n1," + b"9" * 1000 + b"\n2,3\n"
-    file, _ = opened(tmp_path, content)
+    file, _ = open_replay_file(tmp_path, content)
     assert 3 in reasons(file)
     assert values(file) == [(2, 0, [1]), (4, 2, [3])]
     assert file.position_after(4) == (len(content), hashlib.sha256(content).hexdigest())
@@ -79,7 +81,7 @@ def test_positions_are_line_ends_with_the_digest_of_the_preceding_bytes(tmp_path
     else:
         content = '{"t":1,"a":2}\n\n{"t":3,"a":4}\nbad\n{"t":6,"a":7}\n'
     data = content.replace("\n", end).encode()
-    file, _ = opened(tmp_path, data, name, columns=("a",))
+    file, _ = open_replay_file(tmp_path, data, name, columns=("a",))
     parts = list(file.read_blocks(1))
     assert sum(len(part.rows) for part in parts) == 3
     ends = [file.position_after(part.line) for part in parts]
@@ -95,7 +97,7 @@ def test_positions_are_line_ends_with_the_digest_of_the_preceding_bytes(tmp_path
 
 
 def test_extended_last_line_is_detected_but_an_added_newline_is_not(tmp_path: Path) -> None:
-    file = ReplayFile(str(written(tmp_path, "t,a\n1,2\n3,45\n6,7\n")))
+    file = ReplayFile(str(write_input_file(tmp_path, "t,a\n1,2\n3,45\n6,7\n")))
     inside, whole = len("t,a\n1,2\n3,4"), len("t,a\n1,2")
     file.digests([inside, whole])
     assert (file.line_at(inside), file.has_line_grown(inside)) == (3, True)
@@ -103,7 +105,7 @@ def test_extended_last_line_is_detected_but_an_added_newline_is_not(tmp_path: Pa
 
 
 def test_data_appended_during_a_replay_is_left_for_the_next_run(tmp_path: Path) -> None:
-    file, _ = opened(tmp_path, "t,a\n1,2\n3,4\n")
+    file, _ = open_replay_file(tmp_path, "t,a\n1,2\n3,4\n")
     with (tmp_path / "data.csv").open("a") as more:
         more.write("5,6\n")
     assert values(file) == [(2, 1, [2]), (3, 3, [4])]
@@ -112,7 +114,7 @@ def test_data_appended_during_a_replay_is_left_for_the_next_run(tmp_path: Path) 
 
 def test_json_lines_treat_missing_keys_as_empty_and_true_as_one(tmp_path: Path) -> None:
     text = '{"t": 1, "a": 2.5}\n' * 300 + '{"t": 2, "b": true}\n"x"\n{"t": 3\n{"t": 4, "a": "2"}\n'
-    file, plan = opened(tmp_path, text, "data.ndjson")
+    file, plan = open_replay_file(tmp_path, text, "data.ndjson")
     assert [column.name for column in plan.columns] == ["a", "b"]
     assert values(file)[-2:] == [(301, 2, [None, 1]), (304, 4, [2, None])]
     assert set(reasons(file)) == {302, 303}
@@ -157,7 +159,7 @@ def test_unsupported_file_is_an_error_that_names_the_file_and_the_fix(
     tmp_path: Path, name: str, content: bytes, part: str
 ) -> None:
     with pytest.raises(StopError) as caught:
-        opened(tmp_path, content, name)
+        open_replay_file(tmp_path, content, name)
     assert part in str(caught.value)
     assert name in str(caught.value)
 
@@ -178,6 +180,6 @@ def test_stdin_folder_pipe_and_missing_file_are_rejected(tmp_path: Path) -> None
 
 
 def test_lookahead_after_an_unclosed_quote_is_bounded(tmp_path: Path) -> None:
-    file, _ = opened(tmp_path, "t,a\n0,1\n" + '1,"\n' + "2,3\n" * 200 + '4,"\n')
+    file, _ = open_replay_file(tmp_path, "t,a\n0,1\n" + '1,"\n' + "2,3\n" * 200 + '4,"\n')
     assert len(values(file)) == 201
     assert sorted(reasons(file)) == [3, 204]

@@ -29,10 +29,10 @@ from tests.support.data.keyed_steps import (
     TOTALS,
     StepHarness,
     Totals,
+    build_changes_job,
     catch_up,
-    expected,
+    compute_expected_results,
     expire,
-    made_job,
     parts,
     read_status,
     result,
@@ -127,11 +127,13 @@ def test_uncommitted_rows_in_any_order_give_the_results_of_a_loop(
     chance = random.Random(seed)
     rows = rows_of(chance, 16)
     harness.commit(rows[:1])
-    catch_up(engine := harness.start(job := made_job()))
+    catch_up(engine := harness.start(job := build_changes_job()))
     for part in parts(chance, rows[1:]):
         harness.hold(part.to_pylist())
         catch_up(engine)
-    assert sorted(map(result, harness.lake.snapshot().query("FROM changes").dicts())) == expected(job, rows)
+    assert sorted(map(result, harness.lake.snapshot().query("FROM changes").dicts())) == compute_expected_results(
+        job, rows
+    )
 
 
 def test_deleting_all_rows_of_a_key_removes_its_results_and_its_state(harness: StepHarness) -> None:

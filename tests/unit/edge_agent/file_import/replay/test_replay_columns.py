@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from edgewater.errors import StopError
-from tests.support.data.replay_files import opened, reasons, values
+from tests.support.data.replay_files import open_replay_file, reasons, values
 
 
 @pytest.mark.parametrize(
@@ -29,13 +29,13 @@ from tests.support.data.replay_files import opened, reasons, values
 def test_numeric_cell_becomes_a_float_and_empty_or_nan_is_skipped(
     tmp_path: Path, cell: str, value: float | None
 ) -> None:
-    file, _ = opened(tmp_path, f"t,a\n1,7\n2,7\n3,{cell}\n")
+    file, _ = open_replay_file(tmp_path, f"t,a\n1,7\n2,7\n3,{cell}\n")
     assert values(file)[-1] == (4, 3, [value])
 
 
 @pytest.mark.parametrize("cell", ["abc", "1_000", "0x10", "9007199254740993", "1e999", "1" * 400])
 def test_non_numeric_or_inexact_cell_rejects_the_whole_row(tmp_path: Path, cell: str) -> None:
-    file, _ = opened(tmp_path, f"t,a,b\n1,7,1\n2,7,1\n3,{cell},1\n")
+    file, _ = open_replay_file(tmp_path, f"t,a,b\n1,7,1\n2,7,1\n3,{cell},1\n")
     assert [line for line, _, _ in values(file)] == [2, 3]
     assert list(reasons(file)) == [4]
     assert reasons(file)[4].startswith("a: ")
@@ -45,7 +45,7 @@ def test_named_columns_that_are_at_least_half_numeric_become_readings(tmp_path: 
     text = "t,room,level,mixed,mostly,empty,\n" + "1,a,1,x,1,,1\n" + "2,b,,y,x,,2\n" + "3,c,3,3,3,,3\n"
 
     def chosen(**options: object) -> list[str]:
-        _, plan = opened(tmp_path, text, **options)  # type: ignore[arg-type]  # options of a file
+        _, plan = open_replay_file(tmp_path, text, **options)  # type: ignore[arg-type]  # options of a file
         return [column.name for column in plan.columns]
 
     assert chosen() == ["level", "mostly"]
@@ -71,18 +71,18 @@ def test_unknown_column_is_an_error_that_lists_the_existing_ones(
     tmp_path: Path, text: str, options: dict[str, object], part: str
 ) -> None:
     with pytest.raises(StopError) as caught:
-        opened(tmp_path, text, **options)  # type: ignore[arg-type]  # options of a file
+        open_replay_file(tmp_path, text, **options)  # type: ignore[arg-type]  # options of a file
     assert part in str(caught.value)
 
 
 def test_duplicate_column_names_get_a_number(tmp_path: Path) -> None:
-    _, plan = opened(tmp_path, "t,a,a\n1,2,3\n")
+    _, plan = open_replay_file(tmp_path, "t,a,a\n1,2,3\n")
     assert [column.name for column in plan.columns] == ["a", "a 2"]
 
 
 def test_row_with_an_invalid_device_name_is_rejected(tmp_path: Path) -> None:
     names = ("17", "", "a/b", "..", "x" * 200)
-    file, _ = opened(tmp_path, "t,d,a\n" + "".join(f"1,{name},2\n" for name in names), device_column="d")
+    file, _ = open_replay_file(tmp_path, "t,d,a\n" + "".join(f"1,{name},2\n" for name in names), device_column="d")
     assert [row.device for part in file.read_blocks(9) for row in part.rows] == ["17"]
     assert len(reasons(file)) == 4
     assert all("device name" in reason for reason in reasons(file).values())

@@ -14,7 +14,7 @@ from edgewater import limits
 from edgewater.errors import StopError
 from edgewater.file_formats import FileOptions
 from edgewater.protocol import wire
-from tests.support.fakes.replay_harness import Died, DirectSenderPool, Site
+from tests.support.fakes.replay_harness import DirectSenderPool, SimulatedKill, Site
 
 
 @pytest.fixture
@@ -93,7 +93,7 @@ def test_extended_last_line_becomes_one_dead_letter_and_no_row_is_repeated(
     site.file.write_text("t,a\n1,1\n2,2\n3,3")
     site.run()
     site.file.write_text("t,a\n1,1\n2,2\n3,35\n4,4\n")
-    with pytest.raises(Died):
+    with pytest.raises(SimulatedKill):
         site.run(die_at=1, die_after=True)
     site.run()
     assert [value for *_, value in site.readings()] == [1, 2, 3, 4]

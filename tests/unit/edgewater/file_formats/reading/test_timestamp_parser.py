@@ -8,7 +8,7 @@ import pytest
 
 from edgewater.errors import SettingsError, StopError
 from edgewater.file_formats.reading.timestamp_parser import parse_timezone
-from tests.support.data.replay_files import opened, reasons
+from tests.support.data.replay_files import open_replay_file, reasons
 
 NOON = 1_706_702_400_000_000
 """2024-01-31 12:00 UTC."""
@@ -16,7 +16,7 @@ NOON = 1_706_702_400_000_000
 
 def time_of(folder: Path, cell: str, **options: str) -> int:
     """Return a row's timestamp in microseconds. Raise ValueError with the reason if it is invalid."""
-    file, _ = opened(folder, f't,a\n"{cell}",1\n', **options)
+    file, _ = open_replay_file(folder, f't,a\n"{cell}",1\n', **options)
     (part,) = file.read_blocks(10)
     if part.bad:
         raise ValueError(part.bad[0].reason)
@@ -48,7 +48,7 @@ def test_iso_and_numeric_timestamps_are_parsed(tmp_path: Path, cell: str, us: in
     "cell", ["", "yesterday", "2024-13-01", "2024-01-31T25:00", "nan", "inf", "1_000", "--5", "9" * 70, "x" * 100]
 )
 def test_invalid_timestamp_rejects_its_row_with_a_reason(tmp_path: Path, cell: str) -> None:
-    file, _ = opened(tmp_path, f"t,a\n2024-01-31T12:00:00,1\n{cell},2\n2024-01-31T12:00:00,3\n")
+    file, _ = open_replay_file(tmp_path, f"t,a\n2024-01-31T12:00:00,1\n{cell},2\n2024-01-31T12:00:00,3\n")
     assert list(reasons(file)) == [3]
     assert "time" in reasons(file)[3]
 
