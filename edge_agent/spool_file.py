@@ -123,6 +123,7 @@ class SpoolFile:
             self._lock = _acquire_lock(directory / LOCK_NAME)
         except OSError as error:
             raise StopError(f"spool {directory} cannot be used: {error.strerror}; give another --dir") from None
+
         try:
             _check_magic(self.path)
             frames_written = find_last_commit_frame(self.path)
@@ -135,9 +136,8 @@ class SpoolFile:
                 raise
         except (sqlite3.Error, OSError, ValueError) as error:
             os.close(self._lock)
-            raise StopError(
-                f"spool {self.path} cannot be opened: {error}; {_get_open_advice(error, self.path)}"
-            ) from None
+            advice = _get_open_advice(error, self.path)
+            raise StopError(f"spool {self.path} cannot be opened: {error}; {advice}") from None
         except BaseException:
             os.close(self._lock)
             raise
@@ -154,6 +154,7 @@ class SpoolFile:
                 f"spool {self.path} has version {version}, but this agent supports {VERSION}; upgrade the agent, "
                 "or move the file away to start an empty spool"
             )
+
         run(f"PRAGMA cache_size = -{CACHE_KIB}")
         run("PRAGMA temp_store = MEMORY")
         if is_new:
@@ -164,6 +165,7 @@ class SpoolFile:
         run(f"PRAGMA journal_size_limit = {WAL_BYTES}")
         self.page_bytes: int = run("PRAGMA page_size").fetchone()[0]
         run(f"PRAGMA wal_autocheckpoint = {_CHECKPOINT_BYTES // self.page_bytes}")
+
         if is_new:
             self.database.executescript(
                 f"BEGIN;{SCHEMA}PRAGMA application_id = {APPLICATION_ID};PRAGMA user_version = {VERSION};COMMIT;"
@@ -264,6 +266,7 @@ def read_ledger(path: Path | str) -> Iterator[bytes]:
     file = spool_path(Path(path))
     if not file.is_file():
         raise StopError(f"there is no spool at {file}; give the folder that the agent has as --dir")
+
     uri = f"{file.resolve().as_uri()}?mode=ro"
     with contextlib.closing(sqlite3.connect(uri, uri=True)) as database:
         if has_rollback_journal(file) or not has_tables(database):

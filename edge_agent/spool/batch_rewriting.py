@@ -45,10 +45,10 @@ The batches that are held back until the device's clock is set rarely reach 1 % 
 class BatchRewriter:
     """Rewrites the unsent batches of an open spool."""
 
-    def __init__(self, file: SpoolFile, messages: MessageTable, epochs: SessionTable, *, compress: bool) -> None:
+    def __init__(self, file: SpoolFile, messages: MessageTable, sessions: SessionTable, *, compress: bool) -> None:
         self._file = file
         self._messages = messages
-        self._sessions = epochs
+        self._sessions = sessions
         self._compress = compress
 
     def rewrite_bodies(self, epoch: int, seq: int, bytes_max: int, transform: BodyTransform) -> int | None:
@@ -69,6 +69,7 @@ class BatchRewriter:
                     self._rewrite_body(stored, transform, change)
             crash_point("agent.clock.before_commit")
         crash_point("agent.clock.after_commit")
+
         self._messages.apply_committed(change)
         return None if next_seq is None else seq
 
@@ -78,9 +79,9 @@ class BatchRewriter:
         body = transform(header, old_body)
         if body is old_body:
             return
-        self._messages.update_message(
-            stored, self._encode_message(header, body, header.rows, stored.seq_first), header.rows, change
-        )
+
+        message = self._encode_message(header, body, header.rows, stored.seq_first)
+        self._messages.update_message(stored, message, header.rows, change)
 
     def _encode_message(self, header: wire.Header, body: bytes, rows: int, seq: int) -> bytes:
         return wire.encode_batch(
@@ -113,20 +114,23 @@ class BatchRewriter:
 
         dropped_columns: list[str] = []
         try:
-            (body, rows), *other_parts = split_body(
-                wire.batch_body(header, encoded_body), header.rows, encoded_size, bytes_max, dropped_columns.append
-            )
+            whole_body = wire.batch_body(header, encoded_body)
+            parts = split_body(whole_body, header.rows, encoded_size, bytes_max, dropped_columns.append)
+            (first_body, first_rows), *other_parts = parts
         except RejectError:
             return False
+
         change = PendingChanges()
         last_seq = session.last_seq
         with self._file.transaction():
-            self._messages.update_message(stored, self._encode_message(header, body, rows, seq), rows, change)
+            first_message = self._encode_message(header, first_body, first_rows, seq)
+            self._messages.update_message(stored, first_message, first_rows, change)
             for body, rows in other_parts:
                 last_seq += 1
                 part = self._encode_message(header, body, rows, last_seq)
                 values = (session.epoch, last_seq, last_seq, stored.kind, stored.stream, rows, zlib.crc32(part), part)
                 self._messages.insert(MessageRow(*values), change)
+
         change.counts.accepted_batches = len(other_parts)
         self._messages.apply_committed(change)
         session.last_seq = last_seq
@@ -149,10 +153,10 @@ class BatchRewriter:
             size = sum(self._messages.sum_message_bytes(session.epoch) for session in sessions)
             if size > RENUMBER_BYTES_MAX:
                 raise RetryError(f"{size} bytes wait in epochs to be renewed; at most {RENUMBER_BYTES_MAX} at once")
+
             for session in sessions:
-                new_session = replace(
-                    self._sessions.create(session.priority), last_seq=session.last_seq, own=session.own
-                )
+                empty_session = self._sessions.create(session.priority)
+                new_session = replace(empty_session, last_seq=session.last_seq, own=session.own)
                 self._sessions.insert(new_session)
                 self._messages.renumber(session.epoch, new_session.epoch)
                 self._sessions.delete(session.epoch)
@@ -160,6 +164,7 @@ class BatchRewriter:
             write_properties(database, properties)
             crash_point("agent.clock.before_renewal")
         crash_point("agent.clock.after_renewal")
+
         for session, new_session in replacements:
             # Add before deleting, because another thread may be checking whether the spool is drained.
             self._sessions.add(new_session)

@@ -39,7 +39,11 @@ def merge_gap_lists(
         earlier = wire.decode_skipped(header, body)
     except DecodeError:
         return None
+
     merged = [*earlier, *listed]
     if header.reason is not reason or not earlier or len(merged) > listed_max:
         return None
-    return merged if len({item.stream for item in merged}) <= _STREAMS_MAX else None
+    streams = {batch.stream for batch in merged}
+    if len(streams) > _STREAMS_MAX:
+        return None
+    return merged

@@ -133,6 +133,7 @@ def _open_snapshot(file: Path) -> Iterator[sqlite3.Connection | None]:
             if has_rollback_journal(file) or not has_tables(database):
                 yield None
                 return
+
             (application,) = database.execute("PRAGMA application_id").fetchone()
             (version,) = database.execute("PRAGMA user_version").fetchone()
             if application != APPLICATION_ID or version > VERSION:
@@ -159,35 +160,35 @@ def read_spool(path: Path) -> SpoolBacklog:
     file = spool_path(path)
     if not file.is_file():
         raise StopError(f"there is no spool at {file}; give the folder that the agent has as --dir")
+
     with _open_snapshot(file) as database:
         if database is None:
             return SpoolBacklog(str(path), "", ())
         device_row = database.execute("SELECT value FROM properties WHERE name = 'device'").fetchone()
         epochs = database.execute("SELECT epoch, priority, watermark FROM epochs ORDER BY epoch").fetchall()
-        views = tuple(_read_session_backlog(database, *epoch_row) for epoch_row in epochs)
-    return SpoolBacklog(str(path), device_row[0] if device_row else "", views)
+        sessions = tuple(_read_session_backlog(database, *epoch_row) for epoch_row in epochs)
+    return SpoolBacklog(str(path), device_row[0] if device_row else "", sessions)
 
 
 def _read_session_backlog(database: sqlite3.Connection, epoch: int, priority: int, acknowledged: int) -> SessionBacklog:
     (last_seq,) = database.execute("SELECT max(seq_last) FROM messages WHERE epoch = ?", (epoch,)).fetchone()
     streams = tuple(StreamBacklog(*row) for row in database.execute(_STREAMS, (epoch, acknowledged)).fetchall())
-    skips = tuple(
-        PendingGap(first, last, rows, _decode_gap_reason(message))
-        for first, last, rows, message in database.execute(_SKIPS, (epoch, acknowledged, SKIPS_MAX)).fetchall()
-    )
+    gap_rows = database.execute(_SKIPS, (epoch, acknowledged, SKIPS_MAX)).fetchall()
+    gaps = tuple(PendingGap(first, last, rows, _decode_gap_reason(message)) for first, last, rows, message in gap_rows)
     oldest = database.execute(_OLDEST, (epoch, acknowledged)).fetchone()
+
     return SessionBacklog(
-        epoch,
-        epoch_created_s(epoch),
-        priority,
-        acknowledged,
-        max(acknowledged, last_seq or 0),
-        sum(stream.batches for stream in streams),
-        sum(stream.rows for stream in streams),
-        sum(stream.bytes for stream in streams),
-        None if oldest is None else _decode_first_timestamp(oldest[0]),
-        streams,
-        skips,
+        epoch=epoch,
+        made_s=epoch_created_s(epoch),
+        priority=priority,
+        acknowledged=acknowledged,
+        last_seq=max(acknowledged, last_seq or 0),
+        batches=sum(stream.batches for stream in streams),
+        rows=sum(stream.rows for stream in streams),
+        bytes=sum(stream.bytes for stream in streams),
+        oldest_row_us=None if oldest is None else _decode_first_timestamp(oldest[0]),
+        streams=streams,
+        skips=gaps,
     )
 
 
@@ -205,5 +206,8 @@ def _decode_first_timestamp(message: bytes) -> int | None:
         columns = {column.name: column for column in wire.decode_columns(header, body)}
     except DecodeError:
         return None
+
     ts = columns.get("ts")
-    return None if ts is None or not ts.rows else int.from_bytes(ts.buffers[0][:8], "little", signed=True)
+    if ts is None or not ts.rows:
+        return None
+    return int.from_bytes(ts.buffers[0][:8], "little", signed=True)

@@ -132,11 +132,9 @@ class MessageRow:
         """
         if self.kind == Kind.BATCH.value:
             return self.seq_first
-        return (
-            self.seq_last
-            if zlib.crc32(self.message) != self.crc32
-            else wire.parse_message_header(self.message).seq_last
-        )
+        if zlib.crc32(self.message) != self.crc32:
+            return self.seq_last
+        return wire.parse_message_header(self.message).seq_last
 
     @property
     def as_spooled_message(self) -> SpooledMessage:
@@ -207,7 +205,8 @@ class MessageTable:
 
     def load_totals(self) -> None:
         """Compute the totals from the whole table. Call this when the file is opened."""
-        self.totals = SpoolTotals(*self._execute(_SUMS).fetchone()[:3])
+        size, gap_size, batches, _ = self._execute(_SUMS).fetchone()
+        self.totals = SpoolTotals(size, gap_size, batches)
 
     def apply_committed(self, change: PendingChanges) -> None:
         """Apply the changes of a transaction that has been committed."""
@@ -221,12 +220,15 @@ class MessageTable:
         """
         rows = {epoch: (count, last) for epoch, count, last in self._execute(_EXTENTS_BY_ROW)}
         entries = {epoch: (count, last) for epoch, count, last in self._execute(_EXTENTS_BY_ENTRY)}
-        absent = (0, 0)
-        last_seqs = {
-            epoch: max(rows.get(epoch, absent)[1], entries.get(epoch, absent)[1])
-            for epoch in {*rows, *entries}
-            if isinstance(epoch, int)  # A flipped bit can turn the epoch into NULL, text or a float.
-        }
+
+        last_seqs = {}
+        for epoch in {*rows, *entries}:
+            if not isinstance(epoch, int):  # A flipped bit can turn the epoch into NULL, text or a float.
+                continue
+            _, last_in_table = rows.get(epoch, (0, 0))
+            _, last_in_index = entries.get(epoch, (0, 0))
+            last_seqs[epoch] = max(last_in_table, last_in_index)
+
         row_counts = {epoch: count for epoch, (count, _) in rows.items()}
         entry_counts = {epoch: count for epoch, (count, _) in entries.items()}
         return last_seqs, row_counts == entry_counts
@@ -248,18 +250,22 @@ class MessageTable:
             stored.message,
         )
         self._execute(_INSERT, values)
+
         size = len(stored.message) + OVERHEAD_BYTES
-        is_batch = stored.kind == Kind.BATCH.value
-        change.totals.add(SpoolTotals(size, 0 if is_batch else size, int(is_batch)))
-        if is_batch and self._ledger:
+        if stored.kind != Kind.BATCH.value:
+            change.totals.add(SpoolTotals(bytes=size, gap_bytes=size))
+            return
+
+        change.totals.add(SpoolTotals(bytes=size, batches=1))
+        if self._ledger:
             self._execute("INSERT INTO ledger VALUES (?, ?, ?)", (stored.epoch, stored.seq_first, stored.message))
 
     def delete(self, epoch: int, first: int, last: int, change: PendingChanges) -> tuple[int, int]:
         """Delete the messages within these seqs, and return the number of batches and of rows that they contained."""
         within = (epoch, first, last, last)
-        size, skip_size, batches, rows = self._execute(_SUMS_WITHIN, within).fetchone()
+        size, gap_size, batches, rows = self._execute(_SUMS_WITHIN, within).fetchone()
         self._execute(_DELETE_WITHIN, within)
-        change.totals.add(SpoolTotals(-size, -skip_size, -batches))
+        change.totals.add(SpoolTotals(-size, -gap_size, -batches))
         return batches, rows
 
     def update_message(self, stored: MessageRow, message: bytes, rows: int, change: PendingChanges) -> None:
@@ -279,13 +285,17 @@ class MessageTable:
             seq = next_seq
             stored = self.find_covering(epoch, seq)
             assert stored is not None, "it was found in this transaction"
+
             # A corrupt message is left as it is, and is detected when it is read.
-            message = wire.replace_epoch(stored.message, new_epoch) if stored.is_intact else stored.message
-            crc32 = zlib.crc32(message) if stored.is_intact else stored.crc32
+            message, crc32 = stored.message, stored.crc32
+            if stored.is_intact:
+                message = wire.replace_epoch(message, new_epoch)
+                crc32 = zlib.crc32(message)
             values = (new_epoch, message, crc32, epoch, seq)
             self._execute(
                 "UPDATE messages SET epoch = ?, message = ?, crc32 = ? WHERE epoch = ? AND seq_first = ?", values
             )
+
         if self._ledger:
             for seq, message in self._execute("SELECT seq, message FROM ledger WHERE epoch = ?", (epoch,)).fetchall():
                 self._execute(
@@ -311,8 +321,8 @@ class MessageTable:
     def count_droppable_bytes(self, epoch: int, after: int, enough: int) -> int:
         """Return the size of the batches of `epoch` above seq `after`. Stop counting once it reaches `enough`."""
         size = 0
-        for (bytes_,) in self._execute(_SIZES_AFTER, (epoch, after)):
-            size += bytes_ + OVERHEAD_BYTES
+        for (message_bytes,) in self._execute(_SIZES_AFTER, (epoch, after)):
+            size += message_bytes + OVERHEAD_BYTES
             if size >= enough:
                 break
         return size
@@ -328,6 +338,7 @@ class MessageTable:
                 break
             skipped.append(SkippedBatch(batch_seq, stream, rows))
             missing -= size + OVERHEAD_BYTES
+
         self._write_merged_gap(epoch, skipped, GapReason.DROPPED, change)
         change.counts.dropped_batches += len(skipped)
         change.counts.dropped_rows += sum(item.rows for item in skipped)
@@ -338,13 +349,17 @@ class MessageTable:
         """Replace the batches `skipped` with a gap record, merged with the preceding one if they are compatible."""
         first = skipped[0].seq
         last = skipped[-1].seq
-        previous = self._execute(_SKIP_BEFORE, {"epoch": epoch, "seq": first - 1}).fetchone()
         listed = list(skipped)
-        if previous is not None and zlib.crc32(previous[1]) == previous[2]:
-            merged = merge_gap_lists(previous[1], reason, listed, SKIP_LISTED_MAX)
-            if merged is not None:
-                first = previous[0]
-                listed = merged
+
+        previous = self._execute(_SKIP_BEFORE, {"epoch": epoch, "seq": first - 1}).fetchone()
+        if previous is not None:
+            previous_first, previous_message, previous_crc32 = previous
+            if zlib.crc32(previous_message) == previous_crc32:
+                merged = merge_gap_lists(previous_message, reason, listed, SKIP_LISTED_MAX)
+                if merged is not None:
+                    first = previous_first
+                    listed = merged
+
         self.replace_with_gap(epoch, (first, last), reason, listed, change)
 
     def replace_with_gap(
@@ -370,7 +385,10 @@ class MessageTable:
     def find_covering(self, epoch: int, seq: int) -> MessageRow | None:
         """Return the row that covers `seq`, or None if it is missing."""
         row = self._execute(_AT_OR_BEFORE, (epoch, seq)).fetchone()
-        return None if row is None or row[2] < seq else MessageRow(*row)
+        if row is None:
+            return None
+        stored = MessageRow(*row)
+        return None if stored.seq_last < seq else stored
 
     def next_seq(self, epoch: int, after: int) -> int | None:
         """Return the first seq of the next message that starts above `after`, or None."""

@@ -41,7 +41,7 @@ class OverflowPolicy:
         """For each epoch, the seq up to which nothing is dropped. Those batches are in flight, and most will arrive."""
 
     def ensure_space(
-        self, needed: int, priority: int, epochs: Collection[SpoolSession], change: PendingChanges
+        self, needed: int, priority: int, sessions: Collection[SpoolSession], change: PendingChanges
     ) -> None:
         """Make space for a batch of `needed` bytes and this `priority`, by dropping batches if the policy allows it.
 
@@ -51,8 +51,10 @@ class OverflowPolicy:
             raise LimitError("batch bytes", needed, self._bytes_max, "raise spool_bytes_max")
         if (missing := self._count_missing_bytes(needed, change)) <= 0:
             return
-        lowest = {"reject": PRIORITIES, "drop-oldest": 0, "drop-lowest-priority": priority}[self._policy]
-        droppable = [epoch for epoch in epochs if epoch.priority >= lowest]
+
+        # A higher number is a lower priority. No session has the number PRIORITIES, so "reject" drops nothing.
+        droppable_from = {"reject": PRIORITIES, "drop-oldest": 0, "drop-lowest-priority": priority}[self._policy]
+        droppable = [session for session in sessions if session.priority >= droppable_from]
         if not self._can_free(missing, droppable) or not self._drop_until_fits(needed, droppable, change):
             used_bytes = self._messages.totals.bytes + change.totals.bytes
             raise RetryError(
@@ -66,9 +68,8 @@ class OverflowPolicy:
     def _can_free(self, missing: int, droppable: list[SpoolSession]) -> bool:
         """Return True if enough bytes may be dropped. Nothing is dropped for a batch that would still not fit."""
         for session in droppable:
-            missing -= self._messages.count_droppable_bytes(
-                session.epoch, self.protected.get(session.epoch, 0), missing
-            )
+            protected_seq = self.protected.get(session.epoch, 0)
+            missing -= self._messages.count_droppable_bytes(session.epoch, protected_seq, missing)
             if missing <= 0:
                 return True
         return False
@@ -86,10 +87,13 @@ class OverflowPolicy:
                 self._execute("ROLLBACK TO dropping")
                 change.totals, change.counts = saved
                 break
+
             epoch, seq = victim
             self._messages.drop_batches(epoch, seq, missing, _DROP_SLICE, change)
-            if (self._messages.totals.gap_bytes + change.totals.gap_bytes) * 8 > self._bytes_max:
+            gap_bytes = self._messages.totals.gap_bytes + change.totals.gap_bytes
+            if gap_bytes * 8 > self._bytes_max:
                 self._messages.compact_gap_records(epoch, change)
+
         self._execute("RELEASE dropping")
         return missing <= 0
 
@@ -97,8 +101,16 @@ class OverflowPolicy:
         """Return the (epoch, seq) of the batch to drop next, or None."""
         by_priority = self._policy == "drop-lowest-priority"
         candidates = []
-        for epoch in droppable:
-            first_batch = self._messages.find_first_batch(epoch.epoch, self.protected.get(epoch.epoch, 0))
+        for session in droppable:
+            protected_seq = self.protected.get(session.epoch, 0)
+            first_batch = self._messages.find_first_batch(session.epoch, protected_seq)
             if first_batch is not None:
-                candidates.append((-epoch.priority if by_priority else 0, first_batch[0], epoch.epoch, first_batch[1]))
-        return min(candidates)[2:] if candidates else None
+                row_id, seq = first_batch
+                importance = -session.priority if by_priority else 0
+                candidates.append((importance, row_id, session.epoch, seq))
+        if not candidates:
+            return None
+
+        # Among equally important batches, the one with the lowest row id is the oldest.
+        _, _, epoch, seq = min(candidates)
+        return epoch, seq

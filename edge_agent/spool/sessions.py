@@ -57,22 +57,22 @@ class SessionTable:
 
     def create(self, priority: int) -> SpoolSession:
         """Return a session with an epoch that was never used before. It is not stored yet."""
-        number = new_epoch(self._clock.time_us(), self._random_32(), self._last_created_s)
-        return SpoolSession(number, priority, acknowledged=0, last_seq=0, own=True)
+        epoch = new_epoch(self._clock.time_us(), self._random_32(), self._last_created_s)
+        return SpoolSession(epoch, priority, acknowledged=0, last_seq=0, own=True)
 
-    def insert(self, epoch: SpoolSession) -> None:
+    def insert(self, session: SpoolSession) -> None:
         """Write the session's row."""
         # This stays in effect if the transaction fails, so an epoch is never tried twice.
-        self._last_created_s = epoch_created_s(epoch.epoch)
-        self._execute("INSERT INTO epochs VALUES (?, ?, 0)", (epoch.epoch, epoch.priority))
+        self._last_created_s = epoch_created_s(session.epoch)
+        self._execute("INSERT INTO epochs VALUES (?, ?, 0)", (session.epoch, session.priority))
         self._execute("INSERT OR REPLACE INTO properties VALUES ('last_created_s', ?)", (self._last_created_s,))
 
     def delete(self, epoch: int) -> None:
         """Delete the session's row."""
         self._execute("DELETE FROM epochs WHERE epoch = ?", (epoch,))
 
-    def add(self, epoch: SpoolSession) -> None:
+    def add(self, session: SpoolSession) -> None:
         """Register a session in memory, after its row has been committed."""
-        self.by_epoch[epoch.epoch] = epoch
-        if epoch.own:
-            self.active_by_priority[epoch.priority] = epoch
+        self.by_epoch[session.epoch] = session
+        if session.own:
+            self.active_by_priority[session.priority] = session

@@ -114,18 +114,21 @@ class Spool:
         self._file = SpoolFile(directory, device)
         self.damage = self._file.damage
         """A description of the data that was found to be lost on opening, or an empty string."""
+
         self._execute = self._file.database.execute
         self._messages = MessageTable(self._file.database, device, ledger=settings.ledger)
         self._sessions = SessionTable(self._file.database, clock, random_32)
         self._overflow = OverflowPolicy(settings.policy, settings.bytes_max, self._messages, self._file.database)
         self.rewriter = BatchRewriter(self._file, self._messages, self._sessions, compress=settings.compress)
         """Rewrites batches that have never been sent."""
+
         self.message_bytes_max: int | None = None
         """The largest message that the brokers accept, if they announce a limit. Larger batches are split on append."""
         self.on_value_dropped: DroppedValueHandler = lambda *_: None
         """Called when a row loses an array or bytes to fit `message_bytes_max`. Set it together with that limit."""
         self.message_bytes_target = limits.BATCH_BYTES_MAX
         """Larger batches are split on append where that is possible, so that none occupies a slow link for long."""
+
         try:
             self._load()
         except sqlite3.Error as error:
@@ -142,15 +145,18 @@ class Spool:
         if not index_is_consistent:
             with self._file.transaction():
                 self._messages.rebuild_index()
+
         for epoch, priority, acknowledged in stored_sessions:
             last_seq = max(acknowledged, last_seqs.pop(epoch, 0))
             self._sessions.add(SpoolSession(epoch, priority, acknowledged, last_seq, own=False))
+
         for epoch, last_seq in last_seqs.items():
             # The session's own row is corrupt. Send its remaining messages; the bridge will report how far the log has
             # them.
             with self._file.transaction():
                 self._execute("INSERT INTO epochs VALUES (?, ?, 0)", (epoch, PRIORITIES - 1))
             self._sessions.add(SpoolSession(epoch, PRIORITIES - 1, 0, last_seq, own=False))
+
         self._messages.load_totals()
 
     @property
@@ -160,7 +166,7 @@ class Spool:
 
     def list_sessions(self) -> list[SpoolSession]:
         """Return all sessions that have not been deleted, oldest first."""
-        return sorted(self._sessions.by_epoch.values(), key=lambda epoch: epoch.epoch)
+        return sorted(self._sessions.by_epoch.values(), key=lambda session: session.epoch)
 
     @property
     def bytes(self) -> int:
@@ -176,7 +182,7 @@ class Spool:
     def drained(self) -> bool:
         """Whether every accepted batch has been acknowledged."""
         # Iterate over a copy, because another thread may read this property while a session is being added.
-        return all(epoch.acknowledged >= epoch.last_seq for epoch in list(self._sessions.by_epoch.values()))
+        return all(session.acknowledged >= session.last_seq for session in list(self._sessions.by_epoch.values()))
 
     # -- append ------------------------------------------------------------------------------------------------
 
@@ -198,11 +204,13 @@ class Spool:
                 self._execute("ROLLBACK")
             crash_point("agent.spool.before_commit")
         crash_point("agent.spool.after_commit")
+
+        # The state in memory changes only after the commit, so a failed transaction leaves nothing to undo.
         self._messages.apply_committed(change)
-        for epoch in change.new_sessions.values():
-            self._sessions.add(epoch)
-        for number, seq in change.last_seqs.items():
-            self._sessions.by_epoch[number].last_seq = seq
+        for session in change.new_sessions.values():
+            self._sessions.add(session)
+        for epoch, seq in change.last_seqs.items():
+            self._sessions.by_epoch[epoch].last_seq = seq
         return results
 
     def _append_in_order(
@@ -219,29 +227,31 @@ class Spool:
         return results
 
     def _append_one(self, batch: NewBatch, change: _AppendChanges) -> SpoolPosition | EdgewaterError:
-        existing_session = change.new_sessions.get(batch.priority) or self._sessions.active_by_priority.get(
-            batch.priority
-        )
-        epoch = existing_session or self._sessions.create(batch.priority)
-        first_seq = change.last_seqs.get(epoch.epoch, epoch.last_seq) + 1
+        active_session = self._sessions.active_by_priority.get(batch.priority)
+        existing_session = change.new_sessions.get(batch.priority) or active_session
+        session = existing_session or self._sessions.create(batch.priority)
+        first_seq = change.last_seqs.get(session.epoch, session.last_seq) + 1
+
         try:
             if not 0 <= batch.priority < PRIORITIES:
                 raise RejectError(f"priority {batch.priority}; use 0 (most important) to {PRIORITIES - 1}")
-            parts, messages = self._encode_parts(batch, epoch.epoch, first_seq)
+            parts, messages = self._encode_parts(batch, session.epoch, first_seq)
             needed_bytes = sum(len(message) + OVERHEAD_BYTES for message in messages)
-            epochs = (*self._sessions.by_epoch.values(), *change.new_sessions.values())
-            self._overflow.ensure_space(needed_bytes, batch.priority, epochs, change)
+            sessions = (*self._sessions.by_epoch.values(), *change.new_sessions.values())
+            self._overflow.ensure_space(needed_bytes, batch.priority, sessions, change)
         except (RejectError, RetryError) as error:
             return error
+
         if existing_session is None:
-            self._sessions.insert(epoch)
-            change.new_sessions[batch.priority] = epoch
-        for seq, (member, message) in enumerate(zip(parts, messages, strict=True), first_seq):
-            self._insert_batch(member, epoch.epoch, seq, message, change)
+            self._sessions.insert(session)
+            change.new_sessions[batch.priority] = session
+        for seq, (part, message) in enumerate(zip(parts, messages, strict=True), first_seq):
+            self._insert_batch(part, session.epoch, seq, message, change)
         write_properties(self._file.database, batch.properties)
+
         last_seq = first_seq + len(messages) - 1
-        change.last_seqs[epoch.epoch] = last_seq
-        return SpoolPosition(epoch.epoch, last_seq, batch.priority, sum(map(len, messages)))
+        change.last_seqs[session.epoch] = last_seq
+        return SpoolPosition(session.epoch, last_seq, batch.priority, sum(map(len, messages)))
 
     def _encode_parts(self, batch: NewBatch, epoch: int, first_seq: int) -> tuple[list[NewBatch], list[_Message]]:
         """Split a batch and its followers as needed, and return the parts and their messages."""
@@ -263,15 +273,13 @@ class Spool:
             return [batch]
 
         def encoded_size(body: _Message, rows: int) -> int:
-            return len(self._encode_part(batch, 1, body, rows, 1))
+            return len(self._encode_part(batch, epoch=1, body=body, rows=rows, seq=1))
 
         def report_dropped(column: str) -> None:
             self.on_value_dropped(batch.stream, column, bytes_max)
 
-        return [
-            replace(batch, body=body, rows=rows)
-            for body, rows in split_body(batch.body, batch.rows, encoded_size, bytes_max, report_dropped)
-        ]
+        parts = split_body(batch.body, batch.rows, encoded_size, bytes_max, report_dropped)
+        return [replace(batch, body=body, rows=rows) for body, rows in parts]
 
     def _encode_part(self, batch: NewBatch, epoch: int, body: _Message, rows: int, seq: int) -> _Message:
         return wire.encode_batch(
@@ -345,21 +353,27 @@ class Spool:
                 crash_point("agent.mend.before_commit")
             crash_point("agent.mend.after_commit")
             stored = self._messages.find_covering(session.epoch, seq)
+
         if stored is not None and stored.is_intact:
             return stored.as_spooled_message
+
         if stored is None:
+            # The row is missing, so the gap reaches to the next message or to the end of the session.
             next_seq = self._messages.next_seq(session.epoch, seq)
-            seqs = (seq, session.last_seq if next_seq is None else next_seq - 1)
+            first = seq
+            last = session.last_seq if next_seq is None else next_seq - 1
             listed = []
         else:
-            seqs = (stored.seq_first, stored.seq_last)
+            first, last = stored.seq_first, stored.seq_last
             listed = stored.gap_entries
+
         change = PendingChanges()
         with self._file.transaction():
-            self._messages.replace_with_gap(session.epoch, seqs, GapReason.DAMAGED, listed, change)
+            self._messages.replace_with_gap(session.epoch, (first, last), GapReason.DAMAGED, listed, change)
             crash_point("agent.skip.before_commit")
         crash_point("agent.skip.after_commit")
-        change.counts.damaged_batches = seqs[1] - seqs[0] + 1
+
+        change.counts.damaged_batches = last - first + 1
         change.counts.damaged_rows = sum(item.rows for item in listed)
         self._messages.apply_committed(change)
         return self._read_or_repair(session, seq)
@@ -388,6 +402,7 @@ class Spool:
         """
         session = self._sessions.by_epoch[epoch]
         acknowledged = max(session.acknowledged, min(acknowledged, session.last_seq))
+
         change = PendingChanges()
         with self._file.transaction():
             crash_point("agent.trim.before")
@@ -399,22 +414,26 @@ class Spool:
             self._execute("UPDATE epochs SET watermark = ? WHERE epoch = ?", (acknowledged, epoch))
             crash_point("agent.trim.before_commit")
         crash_point("agent.trim.after")
+
         session.acknowledged = acknowledged
         self._messages.apply_committed(change)
         return end is not None and end < acknowledged
 
     def shrink(self) -> bool:
         """Return a slice of free pages to the file system if there are many. Return True if more remain."""
-        pages = _VACUUM_BYTES // self._file.page_bytes
+        slice_pages = _VACUUM_BYTES // self._file.page_bytes
+        reserved_pages = _FREE_BYTES_KEPT // self._file.page_bytes
+
         try:
-            free = self._execute("PRAGMA freelist_count").fetchone()[0] - _FREE_BYTES_KEPT // self._file.page_bytes
-            if free > 0:
+            (free_pages,) = self._execute("PRAGMA freelist_count").fetchone()
+            surplus_pages = free_pages - reserved_pages
+            if surplus_pages > 0:
                 # This needs `executescript`: `execute` runs only one step of a statement without columns, and each step
                 # frees one page.
-                self._file.database.executescript(f"PRAGMA incremental_vacuum({min(free, pages)})")
+                self._file.database.executescript(f"PRAGMA incremental_vacuum({min(surplus_pages, slice_pages)})")
         except sqlite3.Error as error:
             raise self._file.classify_error(error) from None
-        return bool(free > pages)
+        return bool(surplus_pages > slice_pages)
 
     def delete_session(self, epoch: int) -> None:
         """Delete a drained session. Raise RejectError if it is still active or has unacknowledged batches."""
@@ -424,12 +443,14 @@ class Spool:
                 f"epoch {epoch} at watermark {session.acknowledged} of {session.last_seq} "
                 f"({'this' if session.own else 'an earlier'} opening) is not to be forgotten yet"
             )
+
         change = PendingChanges()
         with self._file.transaction():
             self._messages.delete(epoch, 0, session.last_seq, change)
             self._sessions.delete(epoch)
             crash_point("agent.forget.before_commit")
         crash_point("agent.forget.after_commit")
+
         self._messages.apply_committed(change)
         del self._sessions.by_epoch[epoch]
 

@@ -42,31 +42,41 @@ def _scan_frames(wal: BinaryIO, database_header: bytes) -> int:
     header = wal.read(_HEADER.size)
     if len(database_header) < _PAGE_SIZE_AT + 2 or len(header) < _HEADER.size:
         return 0
+
     # 1 stands for 65536.
     page_size = int.from_bytes(database_header[_PAGE_SIZE_AT:], "big")
     frame_bytes = _FRAME.size + (65536 if page_size == 1 else page_size)
+
     last_commit_frame = 0
     salts = (0, 0)
     frames = (wal.seek(0, SEEK_END) - _HEADER.size) // frame_bytes
     for number in range(1, min(frames, FRAMES_MAX) + 1):
         wal.seek(_HEADER.size + (number - 1) * frame_bytes)
         frame = wal.read(_FRAME.size)
-        _, pages, *frame_salts = _FRAME.unpack(frame)[:4]
+        _, pages_after_commit, first_salt, second_salt, _, _ = _FRAME.unpack(frame)
         if number == 1:
-            salts = _read_salts(header, (frame_salts[0], frame_salts[1]))
+            salts = _read_salts(header, (first_salt, second_salt))
+
         # One matching salt is enough, because the other may be corrupt. Frames of other generations match neither.
-        if pages and (frame_salts[0] == salts[0] or frame_salts[1] == salts[1]):
+        is_current = first_salt == salts[0] or second_salt == salts[1]
+        is_commit = pages_after_commit != 0
+        if is_current and is_commit:
             last_commit_frame = number
     return last_commit_frame
 
 
 def _read_salts(header: bytes, first_frame_salts: tuple[int, int]) -> tuple[int, int]:
     """Return the salts in the WAL header, or those of the first frame if the header is corrupt."""
-    words = _HEADER.unpack(header)
+    magic, _, _, _, first_salt, second_salt, *checksum = _HEADER.unpack(header)
+
     # The checksum uses the byte order of the machine that wrote the file.
-    values = struct.unpack(f"{'>' if words[0] & 1 else '<'}6I", header[:24])
+    byte_order = ">" if magic & 1 else "<"
+    values = struct.unpack(f"{byte_order}6I", header[:24])
     first = second = 0
     for even_word, odd_word in zip(values[::2], values[1::2], strict=True):
         first = (first + even_word + second) & 0xFFFFFFFF
         second = (second + odd_word + first) & 0xFFFFFFFF
-    return (words[4], words[5]) if (first, second) == words[6:8] else first_frame_salts
+
+    if [first, second] != checksum:
+        return first_frame_salts
+    return first_salt, second_salt
