@@ -61,18 +61,22 @@ class BrokerFailover:
         self.resubscriptions: deque[str] = deque()
         self.filters: tuple[str, ...] = ()
         """The functions' topic filters, which are subscribed on every connection."""
+
         self._reconnect = reconnect
         self._connect = connect
         self._deliver = deliver
         self._problems = problems
+
         self._candidate: UplinkConnection | None = None
         self._candidate_has_new_certificate = False
         self._reconnect_at_s: float | None = None
         """When to reconnect with a new certificate."""
+
         self._unanswered_since_s: float | None = None
         """When the broker received the first hello that no bridge has responded to."""
         self._hello_number = 0
         """That hello's number in the send queue."""
+
         self._usual_keepalive_s = min(KEEPALIVE_MAX_S, round(send_interval_s) + KEEPALIVE_S)
         self._keepalive_s = self._usual_keepalive_s
 
@@ -177,10 +181,12 @@ class BrokerFailover:
             return False
         if not self.usable:
             return False
+
         if reason := self._check_pubacks(self.connection) or self._check_bridge_response(self.connection, now_s):
             self.connection.abort()
             self.on_disconnected(self.connection, reason, now_s)
             return True
+
         self._open_candidate_if_due(self.connection, now_s)
         while self.resubscriptions:
             self.connection.resubscribe(self.resubscriptions.popleft())
@@ -200,6 +206,7 @@ class BrokerFailover:
         """Return the reason to abandon the connection if no bridge responds and there is another broker."""
         if self._unanswered_since_s is None or not self._reconnect.has_several_brokers:
             return None
+        # While the hello is still on its way to the broker, no bridge can respond to it.
         if connection.send_queue.received_number < self._hello_number:
             self._unanswered_since_s = now_s
         if now_s - self._unanswered_since_s <= BRIDGE_RESPONSE_TIMEOUT_S:
@@ -211,6 +218,7 @@ class BrokerFailover:
             self._reconnect_at_s = None
             self._candidate = self._open_connection(connection.url)
             self._candidate_has_new_certificate = True
+
         # A failback in the middle of a slow transfer would make it start again.
         if not self._reconnect.has_several_brokers or connection.send_queue.waited_s > QUEUE_S:
             return

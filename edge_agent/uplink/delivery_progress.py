@@ -52,17 +52,21 @@ class DeliveryMonitor:
         if not self._send_window.has_backlog:
             self._reset()
             return
+
         if connection is not None and self._is_carrying_batches(connection):
             self.progress_count += 1
             self._reset()
         if self._waiting_since_s is None:
             self._waiting_since_s = now_s
-        if now_s - self._waiting_since_s > NO_PROGRESS_S:
-            self.stalled = f"nothing was delivered for {now_s - self._waiting_since_s:.0f} s"
+        waited_s = now_s - self._waiting_since_s
+        if waited_s > NO_PROGRESS_S:
+            self.stalled = f"nothing was delivered for {waited_s:.0f} s"
+
         # A missing connection and a rejected message have better explanations, which this one must not hide.
         if connection is None or connection.refused:
             self._checked_at_s = None
             return
+
         if self._checked_at_s is not None:
             self._connected_s += now_s - self._checked_at_s
         self._checked_at_s = now_s

@@ -54,16 +54,19 @@ class HealthReporter:
         self._clock = clock
         self._problems = problems
         self._topic = topics.report_topic(spool.device)
+
         self._reported_state = ("", False)
         self._interval_s = send_interval_s or REPORT_INTERVAL_S
         self._early_reports_max = EARLY_REPORTS_MAX if send_interval_s else math.inf
         self._early_report_times_s: list[float] = []
         self._version = _find_agent_version()
         self._reconnects = 0
+
         self._may_skip = not send_interval_s
         self._last_summary: object = None
         self._unchanged_reports = 0
         self._reported_at_s = self._batch_sent_s = -math.inf
+
         self.is_enabled = True
         self.will_wake_again = False
         """Whether the agent is started again within the interval, so that it must be missed if it stays away."""
@@ -95,29 +98,36 @@ class HealthReporter:
 
     def send_if_due(self, failover: BrokerFailover, now_s: float, *, ended: bool = False) -> None:
         """Send a report if the interval has passed or the problem has changed."""
+        if not failover.usable:
+            return
+
         problem = self._problems.latest or self.other_problem
         stuck_call = "" if ended else self.stuck_call
         state = (problem, bool(stuck_call))  # The text of a stuck call changes every second.
-        if not failover.usable:
-            return
-        is_quiet = now_s >= max(self._reported_at_s, self._batch_sent_s) + self._interval_s + _BATCH_JITTER_S
+
+        last_sign_of_life_s = max(self._reported_at_s, self._batch_sent_s)
+        is_quiet = now_s >= last_sign_of_life_s + self._interval_s + _BATCH_JITTER_S
         is_replacing_batch = is_quiet and self._reported_at_s < self._batch_sent_s
         if now_s < self.next_report_s and not is_replacing_batch:
             if state == self._reported_state or not self._may_report_early(now_s):
                 return
             self._early_report_times_s.append(now_s)
+
         is_healthy = state == self._reported_state == ("", False)
         self._reported_state = state
         self.next_report_s = now_s + self._interval_s
-        if (summary := self._summarize(now_s)) != self._last_summary or not is_healthy:
+        summary = self._summarize(now_s)
+        if summary != self._last_summary or not is_healthy:
             self._last_summary = summary
             self._unchanged_reports = 0
         if not is_quiet and self._can_skip(now_s):
             return
+
         self._unchanged_reports += 1
         self._reported_at_s = now_s
         if not self.is_enabled:
             return
+
         report = health_reports.make_report(
             time_us=self._clock.time_us(),
             backlog_batches=self._spool.batches,
@@ -133,10 +143,11 @@ class HealthReporter:
         failover.publish(self._topic, health_reports.encode_report(report))
 
     def _summarize(self, now_s: float) -> object:
-        """Return the news in a report. The size of the one batch that is on its way is none, but a clock step is."""
+        """Return the values whose change is worth a report: a clock step is, but the size of a single batch is not."""
         spool = self._spool
         clock_offset_minutes = round((self._clock.time_us() / 1e6 - now_s) / 60)
-        return spool.batches, spool.bytes if spool.batches > 1 else 0, spool.counts.dropped_rows, clock_offset_minutes
+        backlog_bytes = spool.bytes if spool.batches > 1 else 0
+        return spool.batches, backlog_bytes, spool.counts.dropped_rows, clock_offset_minutes
 
     def _can_skip(self, now_s: float) -> bool:
         return (

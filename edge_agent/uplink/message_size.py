@@ -55,14 +55,19 @@ class MessageSizeLimit:
         for activity in self._dropping_activities:
             self._problems.clear(activity)
         self._dropping_activities.clear()
+
         previous = self._limits
         name = _PREFIX + connection.name
-        self._limits = {key: value for key, value in previous.items() if self._several and key != name}
+        self._limits = {}
+        if self._several:
+            self._limits = {key: value for key, value in previous.items() if key != name}
         if (bytes_max := connection.payload_bytes_max(self._topic)) is not None:
             self._limits[name] = str(bytes_max)
+
         if self._limits != previous:
+            deletions = dict.fromkeys(previous, None)
             with suppress(RetryError):  # If the disk is full, the limit is only kept in memory.
-                self._spool.write_properties({**dict.fromkeys(previous), **self._limits})
+                self._spool.write_properties({**deletions, **self._limits})
         self._apply_smallest_limit()
 
     def select_fitting(self, connection: UplinkConnection, messages: list[SpooledMessage]) -> list[SpooledMessage]:
@@ -75,16 +80,19 @@ class MessageSizeLimit:
         bytes_max = connection.payload_bytes_max(self._topic)
         if bytes_max is None:
             return messages
-        fitting = list(itertools.takewhile(lambda item: len(item.message) <= bytes_max, messages))
+
+        fitting = list(itertools.takewhile(lambda spooled: len(spooled.message) <= bytes_max, messages))
         if fitting:
             return fitting
+
         first = messages[0]
-        session = next(item for item in self._spool.list_sessions() if item.epoch == first.epoch)
-        if not self._send_window.may_have_been_sent(first.epoch, first.seq_first) and self._spool.rewriter.split_batch(
-            session, first.seq_first, bytes_max, self._report_dropped_value
-        ):
-            self._send_window.on_appended(session.epoch, session.priority, session.last_seq)
-            return []
+        session = next(session for session in self._spool.list_sessions() if session.epoch == first.epoch)
+        if not self._send_window.may_have_been_sent(first.epoch, first.seq_first):
+            rewriter = self._spool.rewriter
+            if rewriter.split_batch(session, first.seq_first, bytes_max, self._report_dropped_value):
+                self._send_window.on_appended(session.epoch, session.priority, session.last_seq)
+                return []
+
         if session.own:
             self._session_rotator.end_session(session.epoch)
         self._send_window.hold_back(session.epoch)

@@ -73,6 +73,8 @@ RECEIVE_MAX = 100
 """The number of unacknowledged messages that the broker may send (Receive Maximum in MQTT 5)."""
 _PAHO_CONNECTION_LOST = 0x80
 """The reason code that paho itself reports for a broken connection. Higher codes come from the broker."""
+_PACKET_TOO_LARGE = 0x95
+_QOS_NOT_SUPPORTED = 0x9B
 _PUBLISH_OVERHEAD_BYTES = 32
 """The size of a PUBLISH packet apart from its topic and payload."""
 _PROTOCOLS = {"3.1.1": MQTTProtocolVersion.MQTTv311, "5": MQTTProtocolVersion.MQTTv5}
@@ -176,11 +178,13 @@ class UplinkConnection:
         self._topic_qos = topic_qos
         self._deliver = deliver
         self._on_function_message = take
+
         self._own_message_id: int | None = None
         self._subscriptions = SubscriptionPlanner()
         self.send_queue = SendQueue(queued_bytes_max, time.monotonic)
         self.keepalive_s = KEEPALIVE_S
         """Set this before `start()`."""
+
         self._full = False
         self._disconnect_reason = ""
         self._version = version
@@ -188,29 +192,36 @@ class UplinkConnection:
         self._connack_received = self._close_requested = False
         self._accepted = False
         self._aborted = False
+
         self.connect_refused = False
         """Whether the broker has answered CONNECT with an error."""
         self.was_rejected = False
         """Whether the connection reached a server, which costs a handshake, and has ended without being accepted."""
         self.refused = ""
         """The latest reason for which the broker rejected a message. Only MQTT 5 brokers report this."""
+
         self._client = self._make_client(client_id, version, tls)
         self._client.proxy = proxy
         self._thread = threading.Thread(target=self._run, name="mqtt", daemon=True)
 
     def _make_client(self, client_id: str, version: str, tls: ssl.SSLContext | None) -> TruncatingPahoClient:
+        context = None
+        if self._address.tls:
+            context = tls or create_anonymous_context(MQTT_SERVICE)
+
         client = TruncatingPahoClient(
             client_id,
-            tls=(tls or create_anonymous_context(MQTT_SERVICE)) if self._address.tls else None,
+            tls=context,
             connect_timeout_s=CONNECT_TIMEOUT_S,
             packet_bytes_max=PACKET_BYTES_MAX,
-            clean_session=None if version == "5" else True,
+            clean_session=None if version == "5" else True,  # MQTT 5 has `clean_start` instead.
             protocol=_PROTOCOLS[version],
             reconnect_on_failure=False,
         )
         client.max_inflight_messages_set(_IN_FLIGHT_MAX)
         if self._address.user is not None:
             client.username_pw_set(self._address.user, self._address.password)
+
         client.on_socket_register_write = _defer_writes_to_loop
         client.on_connect = self._on_connect
         client.on_subscribe = self._on_subscribe
@@ -250,7 +261,9 @@ class UplinkConnection:
     def payload_bytes_max(self, topic: str) -> int | None:
         """Return the largest payload that the broker accepts on `topic`, or None if it has announced no limit."""
         packet_bytes_max = self._packet_bytes_max
-        return None if packet_bytes_max is None else max(1, packet_bytes_max - len(topic) - _PUBLISH_OVERHEAD_BYTES)
+        if packet_bytes_max is None:
+            return None
+        return max(1, packet_bytes_max - len(topic) - _PUBLISH_OVERHEAD_BYTES)
 
     def publish(self, topic: str, payload: bytes, expires_s: int = 0) -> bool:
         """Queue a message with QoS 1, not retained. Return False if the connection has ended or the message is too
@@ -260,15 +273,16 @@ class UplinkConnection:
         """
         size = len(topic) + len(payload) + _PUBLISH_OVERHEAD_BYTES
         if self._packet_bytes_max is not None and size > self._packet_bytes_max:
-            self._disconnect_reason = (
-                f"a message of {size} bytes, the broker takes {self._packet_bytes_max}; {advice_for_reason_code(0x95)}"
-            )
+            advice = advice_for_reason_code(_PACKET_TOO_LARGE)
+            self._disconnect_reason = f"a message of {size} bytes, the broker takes {self._packet_bytes_max}; {advice}"
             self.leave()
             return False
+
         properties = None
         if self._version == "5" and expires_s:
             properties = Properties(PacketTypes.PUBLISH)  # type: ignore[no-untyped-call]
             properties.MessageExpiryInterval = expires_s
+
         info = self._client.publish(topic, payload, qos=1, properties=properties)
         if info.rc != MQTTErrorCode.MQTT_ERR_SUCCESS:
             return False
@@ -318,9 +332,9 @@ class UplinkConnection:
         except ProxyError as error:
             self._disconnect_reason = str(error)
         except (OSError, ValueError) as error:
-            self._disconnect_reason = (
-                f"{getattr(error, 'strerror', None) or error}; check the broker's address, and that it runs"
-            )
+            cause = getattr(error, "strerror", None) or error
+            self._disconnect_reason = f"{cause}; check the broker's address, and that it runs"
+
         with contextlib.suppress(OSError):
             self._client.disconnect()
         self._deliver(Disconnected(self, self._disconnect_reason or "connection lost"))
@@ -331,12 +345,14 @@ class UplinkConnection:
             now_s = time.monotonic()
             if now_s < checked_at_s + _LOOP_S:
                 continue
+
             checked_at_s = now_s
             if self._client.check_transfer():
                 self.send_queue.on_transfer()
             if not self._accepted and now_s > started_at_s + _ACCEPT_TIMEOUT_S:
                 self._disconnect_reason = f"the broker has not accepted the connection within {_ACCEPT_TIMEOUT_S:g} s"
                 break
+
         if (sock := self._client.socket()) is not None:
             self._on_socket_close(self._client, None, sock)
             sock.close()
@@ -365,15 +381,18 @@ class UplinkConnection:
             self._disconnect_reason = f"the broker refuses the connection: {reason}; {advice_on_connect(reason.value)}"
             client.disconnect()
         elif getattr(properties, "MaximumQoS", 1) == 0:
-            self._disconnect_reason = advice_for_reason_code(0x9B)
+            self._disconnect_reason = advice_for_reason_code(_QOS_NOT_SUPPORTED)
             client.disconnect()
         elif self._close_requested:
             client.disconnect()
         else:
+            # The defaults are what MQTT 5 specifies for a property that the broker leaves out.
             self._packet_bytes_max = getattr(properties, "MaximumPacketSize", None)
-            self._client.limit_in_flight(min(_IN_FLIGHT_MAX, getattr(properties, "ReceiveMaximum", 65_535)))
+            receive_max = getattr(properties, "ReceiveMaximum", 65_535)
+            self._client.limit_in_flight(min(_IN_FLIGHT_MAX, receive_max))
             identifiers = getattr(properties, "SubscriptionIdentifierAvailable", 1)
             self._subscriptions.has_identifiers = self._version == "5" and identifiers == 1
+
             _, self._own_message_id = client.subscribe(self._topic, qos=self._topic_qos)
 
     def _on_subscribe(
@@ -383,9 +402,8 @@ class UplinkConnection:
             refused = next((str(reason) for reason in reasons if reason.is_failure), "")
             self._deliver(SubscriptionResult(self, mid, refused))
         elif any(reason.is_failure for reason in reasons):
-            self._disconnect_reason = (
-                f"subscription to {self._topic} refused: {reasons[0]}; {advice_for_reason_code(reasons[0].value)}"
-            )
+            advice = advice_for_reason_code(reasons[0].value)
+            self._disconnect_reason = f"subscription to {self._topic} refused: {reasons[0]}; {advice}"
             client.disconnect()
         else:
             self._accepted = True

@@ -43,15 +43,18 @@ class ReconnectPolicy:
     ) -> None:
         """Fail back to a broker within `return_s` after it recovers. With 0, never fail back."""
         self._balancer = create_balancer(strategy, endpoints, generator)
+
         self._backoff = Backoff(BACKOFF_FIRST_S, BACKOFF_MAX_S, jitter=1.0, generator=generator)
         self._rejected_backoff = self._backoff
         if send_interval_s > BACKOFF_MAX_S:
             longest_s = min(send_interval_s, REJECTED_BACKOFF_MAX_S)
             self._rejected_backoff = Backoff(BACKOFF_FIRST_S, longest_s, jitter=0.5, generator=generator)
+
         self._failback_backoff = Backoff(
             return_s, return_s * 2**_FAILBACK_DOUBLINGS_MAX, jitter=0.75, generator=generator
         )
         self._failback_s = return_s
+
         self._excluded_until_s: dict[str, float] = {}
         self._original_url = ""
         self._unconfirmed_failbacks = 0
@@ -87,9 +90,10 @@ class ReconnectPolicy:
     # Failback
 
     def _schedule_failback(self, now_s: float) -> None:
-        self._failback_at_s = (
-            now_s + self._failback_backoff.after_s(self._unconfirmed_failbacks + 1) if self._failback_s else None
-        )
+        if self._failback_s:
+            self._failback_at_s = now_s + self._failback_backoff.after_s(self._unconfirmed_failbacks + 1)
+        else:
+            self._failback_at_s = None
 
     def pop_due_failback(self, now_s: float) -> str:
         """Return the URL to fail back to, once for each scheduled attempt, or an empty string if none is due."""

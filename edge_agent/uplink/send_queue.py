@@ -78,16 +78,20 @@ class SendQueue:
             message = self._messages.pop(message_id, None)
             if message is None:
                 continue
+
             # The PUBACKs of later messages must not hide that one is missing.
             if message is oldest:
                 self._progress_at_s = max(self._progress_at_s, arrived_at_s)
             self._bytes -= message.size
-            self._adapt_window(message.queued_bytes, max(_ELAPSED_MIN_S, arrived_at_s - message.published_at_s))
+            elapsed_s = max(_ELAPSED_MIN_S, arrived_at_s - message.published_at_s)
+            self._adapt_window(message.queued_bytes, elapsed_s)
 
     def _adapt_window(self, carried_bytes: int, elapsed_s: float) -> None:
+        # The fastest PUBACK so far stands for the link's latency. Any time beyond it counts as time in the queue.
         self._round_trip_s = min(self._round_trip_s, elapsed_s)
         target_s = self._round_trip_s + QUEUE_S
         estimate = int(carried_bytes * min(target_s / elapsed_s, _GROWTH_MAX))
+
         if elapsed_s > target_s:
             self.window_bytes = max(WINDOW_BYTES_MIN, min(self.window_bytes, estimate))
         else:

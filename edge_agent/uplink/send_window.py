@@ -77,16 +77,19 @@ class _SessionSendState:
     last_seq: int
     own: bool
     position: int = 1
+    """The seq to send next."""
     sent_last: int = 0
     """The highest seq that may have been sent."""
     held_back: bool = False
     """Whether the broker does not accept the session's next message."""
     answered: bool = False
+    """Whether a bridge has responded for this session since the last connect, invitation or stall."""
     closing: bool = False
     """Whether a hello has listed the session only to confirm that it can be closed."""
     durable: bool = False
     """Whether a bridge has confirmed on this connection that the log has the whole session."""
     unsent: bool = False
+    """Whether the session is new, so that it may be sent without waiting for a bridge's response."""
     stalls: int = 0
     stall_at_s: float | None = None
     in_flight: deque[_SentMessage] = field(default_factory=deque)
@@ -115,6 +118,7 @@ class SendWindow:
         self._settings = settings
         self._stall_backoff = Backoff(settings.stall_s, STALL_MAX_S, jitter=0.2, generator=generator)
         self._new_nonce = new_nonce
+
         self._epochs: dict[int, _SessionSendState] = {}
         self._ordered: list[_SessionSendState] = []
         self._nonce: bytes | None = None
@@ -122,6 +126,7 @@ class SendWindow:
         self._session_stall_at_s = 0.0
         self._session_stalls = 0
         self._invited_at_s = -INVITED_INTERVAL_S
+
         self.held_back_above = EPOCH_MAX
         """Epochs above this number are not sent yet, because their timestamps may still be corrected
         (`edge_agent/clock`).
@@ -136,11 +141,10 @@ class SendWindow:
 
     def add_earlier_session(self, epoch: int, priority: int, acknowledged: int, last_seq: int) -> None:
         """Register a session from an earlier opening of the spool, at startup."""
-        self._add(
-            _SessionSendState(
-                epoch, priority, acknowledged, last_seq, own=False, position=acknowledged + 1, sent_last=last_seq
-            )
+        session = _SessionSendState(
+            epoch, priority, acknowledged, last_seq, own=False, position=acknowledged + 1, sent_last=last_seq
         )
+        self._add(session)
 
     def on_appended(self, epoch: int, priority: int, seq: int) -> None:
         """Record that the spool has accepted `seq` in an active session."""
@@ -150,8 +154,8 @@ class SendWindow:
         else:
             session.last_seq = seq
 
-    def _add(self, epoch: _SessionSendState) -> None:
-        self._epochs[epoch.epoch] = epoch
+    def _add(self, session: _SessionSendState) -> None:
+        self._epochs[session.epoch] = session
         self._ordered = sorted(self._epochs.values(), key=lambda session: session.order)
 
     def remove_session(self, epoch: int) -> None:
@@ -195,31 +199,30 @@ class SendWindow:
         self._nonce = None
         self.received_number = 0
         self._session_answered = False
-        for epoch in self._ordered:
-            self._require_response(epoch)
-            self._clear_in_flight(epoch)
-            epoch.stall_at_s = None
-            epoch.stalls = 0
-            epoch.held_back = False
+        for session in self._ordered:
+            self._require_response(session)
+            self._clear_in_flight(session)
+            session.stall_at_s = None
+            session.stalls = 0
+            session.held_back = False
 
     @staticmethod
-    def _require_response(epoch: _SessionSendState) -> None:
-        """Require a bridge's response before more of `epoch` is sent, unless nothing of it was ever sent."""
-        epoch.answered = epoch.durable = False
-        epoch.unsent = epoch.unsent and epoch.position == 1
+    def _require_response(session: _SessionSendState) -> None:
+        """Require a bridge's response before more of `session` is sent, unless nothing of it was ever sent."""
+        session.answered = session.durable = False
+        session.unsent = session.unsent and session.position == 1
 
     def _build_hello(self) -> Hello:
         assert self._nonce is not None, "a hello needs a connection"
         # Active sessions come first, so that earlier ones that get no response cannot crowd them out. Drained ones come
         # last.
-        sessions = sorted(self._ordered, key=lambda epoch: (not epoch.own, epoch.drained, epoch.epoch))
+        sessions = sorted(self._ordered, key=lambda session: (not session.own, session.drained, session.epoch))
         sessions = sessions[: limits.HELLO_EPOCHS_MAX]
-        for epoch in sessions:
-            epoch.closing = epoch.drained
-        entries = sorted(
-            (SpooledEpoch(epoch.epoch, epoch.acknowledged + 1, True) for epoch in sessions),
-            key=lambda entry: entry.epoch,
-        )
+        for session in sessions:
+            session.closing = session.drained
+
+        sessions.sort(key=lambda session: session.epoch)
+        entries = [SpooledEpoch(session.epoch, session.acknowledged + 1, True) for session in sessions]
         return make_hello(self._nonce, tuple(entries))
 
     def on_acknowledgement(self, message: Acknowledgement, now_s: float) -> list[tuple[int, int]]:
@@ -227,70 +230,78 @@ class SendWindow:
         if message.nonce != self._nonce:
             self.clone_detector.on_other_nonce(message.nonce, now_s)
             return []
+
         self._session_answered = True
         advanced = []
-        for number, acknowledged in message.acknowledgements:
-            epoch = self._epochs.get(number)
-            if epoch is not None and epoch.own:
-                self.rollback_detected |= self.clone_detector.check_active_session(
-                    number, acknowledged, epoch.sent_last
-                )
-            elif epoch is not None:
-                self.clone_detector.check_earlier_session(number, acknowledged, epoch.last_seq)
-            if epoch is not None and self._acknowledge(epoch, min(acknowledged, epoch.last_seq), now_s):
-                advanced.append((number, epoch.acknowledged))
+        for epoch, acknowledged in message.acknowledgements:
+            session = self._epochs.get(epoch)
+            if session is None:
+                continue
+
+            if not session.own:
+                self.clone_detector.check_earlier_session(epoch, acknowledged, session.last_seq)
+            elif self.clone_detector.check_active_session(epoch, acknowledged, session.sent_last):
+                self.rollback_detected = True
+
+            if self._acknowledge(session, min(acknowledged, session.last_seq), now_s):
+                advanced.append((epoch, session.acknowledged))
         return advanced
 
-    def _acknowledge(self, epoch: _SessionSendState, acknowledged: int, now_s: float) -> bool:
+    def _acknowledge(self, session: _SessionSendState, acknowledged: int, now_s: float) -> bool:
         """Apply the bridge's acknowledged seq to one session, and return True if it advanced."""
-        epoch.durable = acknowledged >= epoch.last_seq
-        advanced = acknowledged > epoch.acknowledged
-        epoch.acknowledged = max(acknowledged, epoch.acknowledged)
-        is_first_response = not epoch.answered
-        epoch.answered = True
+        session.durable = acknowledged >= session.last_seq
+        advanced = acknowledged > session.acknowledged
+        session.acknowledged = max(acknowledged, session.acknowledged)
+        is_first_response = not session.answered
+        session.answered = True
+
         # Nothing suggests a loss if a new session gets its first acknowledgement, or a stalled one advances after all.
-        was_only_late = advanced and epoch.stalls > 0 and bool(epoch.in_flight)
-        if is_first_response and not epoch.unsent and not was_only_late:
-            epoch.position = epoch.acknowledged + 1
-            self._clear_in_flight(epoch)
-        epoch.position = max(epoch.position, epoch.acknowledged + 1)
-        while epoch.in_flight and epoch.in_flight[0].seq_last <= epoch.acknowledged:
-            self._release_in_flight(epoch.in_flight.popleft())
+        was_only_late = advanced and session.stalls > 0 and bool(session.in_flight)
+        if is_first_response and not session.unsent and not was_only_late:
+            # Whatever the bridge does not have may be lost, so go back and send it again.
+            session.position = session.acknowledged + 1
+            self._clear_in_flight(session)
+
+        session.position = max(session.position, session.acknowledged + 1)
+        while session.in_flight and session.in_flight[0].seq_last <= session.acknowledged:
+            self._release_in_flight(session.in_flight.popleft())
+
         if advanced:
-            epoch.stalls = 0
+            session.stalls = 0
         # An acknowledgement that does not advance must not reset the timer, or lost messages would never be resent.
-        if advanced or is_first_response or not epoch.awaits_response:
-            self._reset_stall_timer(epoch, now_s)
+        if advanced or is_first_response or not session.awaits_response:
+            self._reset_stall_timer(session, now_s)
         return advanced
 
     def _release_in_flight(self, message: _SentMessage) -> None:
         self.unacked_bytes -= message.size
         self._unacked_messages -= 1
 
-    def _clear_in_flight(self, epoch: _SessionSendState) -> None:
-        while epoch.in_flight:
-            self._release_in_flight(epoch.in_flight.popleft())
+    def _clear_in_flight(self, session: _SessionSendState) -> None:
+        while session.in_flight:
+            self._release_in_flight(session.in_flight.popleft())
 
     def on_invitation(self, now_s: float) -> Hello | None:
         """Return a hello for a bridge that has just been assigned this device's shard, or None if one was just sent."""
         if self._nonce is None or now_s < self._invited_at_s + INVITED_INTERVAL_S:
             return None
+
         self._invited_at_s = now_s
-        for epoch in self._ordered:
-            epoch.stalls = 0
-            self._require_response(epoch)
-            self._reset_stall_timer(epoch, now_s)
+        for session in self._ordered:
+            session.stalls = 0
+            self._require_response(session)
+            self._reset_stall_timer(session, now_s)
         return self._build_hello()
 
     # -- stalls ------------------------------------------------------------------------------------------------
 
-    def _reset_stall_timer(self, epoch: _SessionSendState, now_s: float) -> None:
+    def _reset_stall_timer(self, session: _SessionSendState, now_s: float) -> None:
         # A message that has not reached the broker is slow, not lost. `BrokerFailover` limits that wait.
-        is_in_transit = bool(epoch.in_flight) and epoch.in_flight[0].number > self.received_number
-        if epoch.awaits_response and not is_in_transit:
-            epoch.stall_at_s = now_s + self._stall_backoff.after_s(epoch.stalls + 1)
+        is_in_transit = bool(session.in_flight) and session.in_flight[0].number > self.received_number
+        if session.awaits_response and not is_in_transit:
+            session.stall_at_s = now_s + self._stall_backoff.after_s(session.stalls + 1)
         else:
-            epoch.stall_at_s = None
+            session.stall_at_s = None
 
     def stall_at_s(self) -> float | None:
         """Return the latest time at which to call `check_stalls()`, or None."""
@@ -298,27 +309,29 @@ class SendWindow:
             return None
         if not self._session_answered:
             return self._session_stall_at_s
-        return min((epoch.stall_at_s for epoch in self._ordered if epoch.stall_at_s is not None), default=None)
+        return min((session.stall_at_s for session in self._ordered if session.stall_at_s is not None), default=None)
 
     def check_stalls(self, now_s: float) -> Hello | None:
         """Return a hello if a bridge's response is overdue. Call this at `stall_at_s()`, and about once a second."""
         if self._nonce is None:
             return None
+
         if not self._session_answered:
             if now_s < self._session_stall_at_s:
                 return None
             self._session_stalls += 1
             self._session_stall_at_s = now_s + self._stall_backoff.after_s(self._session_stalls + 1)
             return self._build_hello()
+
         due = False
-        for epoch in self._ordered:
-            if epoch.stall_at_s is None:
-                self._reset_stall_timer(epoch, now_s)
-            elif now_s >= epoch.stall_at_s:
+        for session in self._ordered:
+            if session.stall_at_s is None:
+                self._reset_stall_timer(session, now_s)
+            elif now_s >= session.stall_at_s:
                 due = True
-                epoch.stalls += 1
-                self._require_response(epoch)
-                self._reset_stall_timer(epoch, now_s)
+                session.stalls += 1
+                self._require_response(session)
+                self._reset_stall_timer(session, now_s)
         return self._build_hello() if due else None
 
     # -- sending -----------------------------------------------------------------------------------------------
@@ -331,30 +344,34 @@ class SendWindow:
     @property
     def positions(self) -> dict[int, int]:
         """The last seq sent, for each epoch that has messages in flight."""
-        return {epoch.epoch: epoch.position - 1 for epoch in self._ordered if epoch.in_flight}
+        return {session.epoch: session.position - 1 for session in self._ordered if session.in_flight}
 
     @property
     def has_backlog(self) -> bool:
         """Whether there are unacknowledged batches, other than those that are held back."""
-        return any(epoch.acknowledged < epoch.last_seq and not self._is_held_back(epoch) for epoch in self._ordered)
+        return any(
+            session.acknowledged < session.last_seq and not self._is_held_back(session) for session in self._ordered
+        )
 
-    def _is_held_back(self, epoch: _SessionSendState) -> bool:
-        return epoch.held_back or epoch.epoch > self.held_back_above
+    def _is_held_back(self, session: _SessionSendState) -> bool:
+        return session.held_back or session.epoch > self.held_back_above
 
     def next_send_request(self) -> SendRequest | None:
         """Return what to send next, or None. The highest priority goes first, and within it the oldest epoch."""
         if not self._session_answered:
             return None
+
         bytes_left = self._settings.unacked_bytes_max - self.unacked_bytes
         count_left = UNACKED_MESSAGES_MAX - self._unacked_messages
         alone = self._unacked_messages == 0
         if not alone and (bytes_left <= 0 or count_left <= 0):
             return None
-        for epoch in self._ordered:
-            if self._is_held_back(epoch):
+
+        for session in self._ordered:
+            if self._is_held_back(session):
                 continue
-            if epoch.position <= epoch.last_seq and (epoch.answered or epoch.unsent):
-                return SendRequest(epoch.epoch, epoch.position, max(0, bytes_left), count_left, alone)
+            if session.position <= session.last_seq and (session.answered or session.unsent):
+                return SendRequest(session.epoch, session.position, max(0, bytes_left), count_left, alone)
         return None
 
     def on_sent(self, epoch: int, seq_last: int, size: int, now_s: float, number: int = 0) -> None:
@@ -377,12 +394,8 @@ class SendWindow:
         A session must also wait if the log has nothing yet of an older session. A month after the close, deduplication
         would treat the older one as an old copy, and its remaining batches would never be written to the log.
         """
-        oldest_unacknowledged = min(
-            (session.epoch for session in self._ordered if not session.acknowledged and session.last_seq),
-            default=EPOCH_MAX,
-        )
-        return [
-            (epoch.epoch, epoch.last_seq)
-            for epoch in self._ordered
-            if epoch.drained and epoch.durable and epoch.epoch < oldest_unacknowledged
-        ]
+        not_in_log = [session.epoch for session in self._ordered if session.last_seq and not session.acknowledged]
+        oldest_not_in_log = min(not_in_log, default=EPOCH_MAX)
+
+        confirmed = [session for session in self._ordered if session.drained and session.durable]
+        return [(session.epoch, session.last_seq) for session in confirmed if session.epoch < oldest_not_in_log]

@@ -132,10 +132,12 @@ class Sender:
         self.iterations = 0
         """Increases while the loop makes progress. The main thread reads it for the watchdog."""
         self.failure: BaseException | None = None
+
         self._problems = self.status.problems
         self.failover = BrokerFailover(reconnect, connect, self.deliver, self._problems, send_interval_s)
         self._clock = clock
         self._subscribed = subscribed
+
         self.clock_corrector = clock_keeper
         """Set while a clock that was unset at boot still needs handling."""
         self._clock_at_s = 0.0
@@ -143,26 +145,30 @@ class Sender:
             release_held_rows(spool)
         else:
             uplink.held_back_above = clock_keeper.held_back_above
+
         self._session_rotator = SessionRotator(spool, uplink, clock)
         self.spool_writer = SpoolWriter(spool, uplink, self._problems, answer, commit_interval_s)
         self._trimmer = SpoolTrimmer(spool, uplink, self._problems, commit_interval_s, closes=closes)
         self.health_reporter = HealthReporter(spool, clock, self._problems, send_interval_s)
         self.delivery = DeliveryMonitor(uplink, self._problems)
+
         self._inbox: queue.Queue[SubmittedBatch | ConnectionEvent | _Wake] = queue.Queue(INBOX_MAX)
         self._sent_up_to: dict[int, int] = {}
         self._more_to_send = False
         self._submitted_count = 0
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self.run, name="sender")
+
         self._batch_topic = topics.batch_topic(spool.device)
         self._hello_topic = topics.hello_topic(spool.device)
         self._message_size = MessageSizeLimit(
             spool, uplink, self._session_rotator, self._problems, several=reconnect.has_several_brokers
         )
+
         if spool.damage:
             self._problems.record("damage", spool.damage)
-        for epoch in spool.list_sessions():
-            uplink.add_earlier_session(epoch.epoch, epoch.priority, epoch.acknowledged, epoch.last_seq)
+        for session in spool.list_sessions():
+            uplink.add_earlier_session(session.epoch, session.priority, session.acknowledged, session.last_seq)
 
     # -- from other threads ------------------------------------------------------------------------------------
 
@@ -272,6 +278,7 @@ class Sender:
     def _time_until_next_deadline_s(self) -> float:
         if self._more_to_send:
             return 0.0
+
         now_s = self._clock.monotonic_s()
         due = [now_s + _IDLE_S]
         if self.clock_corrector is not None and self.clock_corrector.busy:
@@ -289,23 +296,29 @@ class Sender:
         """Run one iteration of the loop with the items that have arrived."""
         self.iterations += 1
         now_s = self._clock.monotonic_s()
+
         if self.clock_corrector is not None:
             self._step_clock_corrector(self.clock_corrector, now_s)
         self._session_rotator.rotate_if_needed(now_s)
         self._apply_pubacks()
+
         self.spool_writer.pending += [item for item in items if isinstance(item, SubmittedBatch)]
         self.spool_writer.write_if_due(self.clock_corrector, now_s)
+
         for item in items:
             if isinstance(item, (SubmittedBatch, _Wake)):
                 continue
             if self.failover.route_event(item, now_s):
                 self._handle_event(item, now_s)
+
         self._trimmer.trim(now_s)
         if self.failover.step(now_s):
             self._on_disconnected()
         self._trimmer.close_drained(self.failover)
+
         self._send_hello(self.send_window.check_stalls(now_s))
         self._send_backlog(now_s)
+
         self.delivery.check(self.failover.usable_connection, now_s)
         self.health_reporter.send_if_due(self.failover, now_s)
 
@@ -314,21 +327,24 @@ class Sender:
     def _step_clock_corrector(self, corrector: ClockCorrector, now_s: float) -> None:
         if now_s < self._clock_at_s:
             return
+
         try:
             position = corrector.step(now_s, answered=self.send_window.bridge_responded)
         except RetryError as error:
             self._clock_at_s = now_s + _RETRY_S
             self._problems.record("clock", str(error))
             return
+
         if position is not None:
             self.send_window.on_appended(position.epoch, position.priority, position.seq)
         if self.send_window.held_back_above != corrector.held_back_above:
             self.send_window.held_back_above = corrector.held_back_above
             self._session_rotator.sync_send_window()
-        if not corrector.problem:
-            self._problems.clear("clock")
-        else:
+
+        if corrector.problem:
             self._problems.record("clock", corrector.problem)
+        else:
+            self._problems.clear("clock")
         if corrector.is_finished(now_s):
             self.clock_corrector = None
 
@@ -370,19 +386,23 @@ class Sender:
         except DecodeError as error:
             self._problems.record("answers", f"a bridge's answer cannot be read: {error}")
             return
+
         self._problems.clear("answers")
         self.failover.on_bridge_message()
         if message.nonce == acknowledgements.INVITATION:
             self.health_reporter.on_new_bridge()
             self._send_hello(self.send_window.on_invitation(now_s))
             return
+
         crash_point("agent.watermark.before")
         advanced = self.send_window.on_acknowledgement(message, now_s)
         crash_point("agent.watermark.after")
+
         if clone_warning := self.send_window.clone_detector.problem(now_s):
             self._problems.record("copies", clone_warning)
         else:
             self._problems.clear("copies")
+
         if self.send_window.bridge_responded and not self.status.session_answered:
             self.status.session_answered = True
             self.failover.on_hello_answered(now_s)
@@ -413,6 +433,7 @@ class Sender:
             if budget_bytes <= 0:
                 self._more_to_send = True
                 return
+
             messages = self._read_for_request(connection, request, budget_bytes)
             if not messages or not self._publish_messages(connection, messages, now_s):
                 return
@@ -422,13 +443,11 @@ class Sender:
         self, connection: UplinkConnection, request: SendRequest, budget_bytes: int
     ) -> list[SpooledMessage]:
         """Return the requested messages that fit the window. The spool always returns one, even if it is too large."""
+        bytes_max = min(request.bytes_max, budget_bytes, connection.send_queue.room_bytes)
+        count_max = min(request.count_max, _READ_MESSAGES_MAX)
+
         try:
-            messages = self.spool.read(
-                request.epoch,
-                request.seq,
-                min(request.bytes_max, budget_bytes, connection.send_queue.room_bytes),
-                min(request.count_max, _READ_MESSAGES_MAX),
-            )
+            messages = self.spool.read(request.epoch, request.seq, bytes_max, count_max)
             if messages:
                 messages = self._message_size.select_fitting(connection, messages)
                 # After a split, or with one session held back, the next iteration has something else to send.
@@ -437,6 +456,7 @@ class Sender:
         except RetryError as error:
             self._problems.record("read", str(error))
             return []
+
         if messages and len(messages[0].message) > request.bytes_max and not request.alone:
             return []
         return messages
@@ -448,6 +468,7 @@ class Sender:
             if not self.failover.publish(self._batch_topic, spooled.message):
                 return False
             crash_point("agent.send.after")
+
             tracing.record("agent", "send", started_ns, (self.spool.device, spooled.epoch, spooled.seq_last))
             number = connection.send_queue.last_number
             self.send_window.on_sent(spooled.epoch, spooled.seq_last, len(spooled.message), now_s, number)

@@ -46,21 +46,25 @@ class SessionRotator:
         """End the sessions that are misdated, idle or affected by a rollback."""
         if self._send_window.held_back_above != EPOCH_MAX:
             return  # The clock is not set yet.
-        started_s = self._clock.time_us() / 1e6 - (now_s - self._started_s)
+
+        # The start is counted back from the current time, because the clock may have been wrong then.
+        running_s = now_s - self._started_s
+        started_s = self._clock.time_us() / 1e6 - running_s
         misdated = [session.epoch for session in self._spool.active_sessions if is_misdated(session.epoch, started_s)]
         if misdated:
             self._replace_misdated(misdated)
+
         for session in self._spool.active_sessions:
             if self._send_window.rollback_detected or self._is_idle(session, now_s):
                 self.end_session(session.epoch)
         self._send_window.rollback_detected = False
 
-    def _is_idle(self, epoch: SpoolSession, now_s: float) -> bool:
-        last_seq, since_s = self._last_activity.get(epoch.epoch, (0, now_s))
-        if epoch.last_seq != last_seq:
-            self._last_activity[epoch.epoch] = epoch.last_seq, now_s
+    def _is_idle(self, session: SpoolSession, now_s: float) -> bool:
+        last_seq, since_s = self._last_activity.get(session.epoch, (0, now_s))
+        if session.last_seq != last_seq:
+            self._last_activity[session.epoch] = session.last_seq, now_s
             return False
-        return epoch.acknowledged >= last_seq and now_s >= since_s + limits.EPOCH_IDLE_S
+        return session.acknowledged >= last_seq and now_s >= since_s + limits.EPOCH_IDLE_S
 
     def _replace_misdated(self, epochs: list[int]) -> None:
         log.info("the clock was set: batches go into new epochs")
@@ -84,9 +88,11 @@ class SessionRotator:
     def sync_send_window(self) -> None:
         """Update the send window after sessions were renumbered. None of their batches has been sent."""
         sessions = {session.epoch: session for session in self._spool.list_sessions()}
-        for number in self._send_window.epochs - sessions.keys():
-            self._send_window.remove_session(number)
-        for number in sessions.keys() - self._send_window.epochs:
-            self._send_window.on_appended(number, sessions[number].priority, sessions[number].last_seq)
-            if not sessions[number].own:
-                self._send_window.on_session_ended(number)
+        for epoch in self._send_window.epochs - sessions.keys():
+            self._send_window.remove_session(epoch)
+
+        for epoch in sessions.keys() - self._send_window.epochs:
+            session = sessions[epoch]
+            self._send_window.on_appended(epoch, session.priority, session.last_seq)
+            if not session.own:
+                self._send_window.on_session_ended(epoch)

@@ -57,13 +57,17 @@ class SpoolTrimmer:
 
     def trim(self, now_s: float) -> None:
         """Delete one slice of each epoch, if a trim is due."""
-        # Trim ahead of schedule only if a batch is waiting for space.
-        if self.due_at_s is None or (now_s < self._next_trim_s and "append" not in self._problems):
+        if self.due_at_s is None:
             return
+        # Trim ahead of schedule only if a batch is waiting for space.
+        if now_s < self._next_trim_s and "append" not in self._problems:
+            return
+
         self._next_trim_s = now_s + self._interval_s
         try:
             for epoch, acknowledged in list(self.acknowledged.items()):
-                if self._spool.trim(epoch, acknowledged):
+                has_more = self._spool.trim(epoch, acknowledged)
+                if has_more:
                     self._next_trim_s = now_s
                 else:
                     del self.acknowledged[epoch]
@@ -81,11 +85,13 @@ class SpoolTrimmer:
             return
         for epoch, last_seq in self._send_window.list_closable():
             if epoch in self.acknowledged:
-                continue
+                continue  # It has to be trimmed first.
+
             close = wire.encode_close(device=self._spool.device, epoch=epoch, seq_last=last_seq)
             if self._sends_close_records and last_seq and not failover.publish(self._topic, close):
                 return
             crash_point("agent.close")
+
             try:
                 self._spool.delete_session(epoch)
                 self._problems.clear("forget")

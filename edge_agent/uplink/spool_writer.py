@@ -85,11 +85,9 @@ class SpoolWriter:
 
         `clock_corrector` is given while the clock needs correcting.
         """
-        if (
-            self.pending
-            and now_s >= self._retry_at_s
-            and (now_s >= self._commit_at_s or self._would_block_a_function())
-        ):
+        if not self.pending or now_s < self._retry_at_s:
+            return
+        if now_s >= self._commit_at_s or self._would_block_a_function():
             self._append(clock_corrector, now_s)
 
     def _would_block_a_function(self) -> bool:
@@ -100,6 +98,7 @@ class SpoolWriter:
         batches, self.pending = self.pending, []
         self._commit_at_s = now_s + self.commit_interval_s
         self._spool.protect_in_flight(self._send_window.positions)
+
         new_batches = [submitted.batch for submitted in batches]
         try:
             if clock_corrector is not None:
@@ -108,6 +107,7 @@ class SpoolWriter:
         except RetryError as error:
             self._retry_later(batches, error, now_s)
             return
+
         for submitted, result in zip(batches, results, strict=True):
             if isinstance(result, RetryError):
                 self._retry_later([submitted], result, now_s)
@@ -128,6 +128,7 @@ class SpoolWriter:
     def _retry_later(self, batches: list[SubmittedBatch], error: RetryError, now_s: float) -> None:
         self.pending += batches
         self._retry_at_s = now_s + _RETRY_S
+
         if "append" not in self._problems:
             self._warning = ""
         # The error has the spool's size, so it changes with every small batch that still fits.

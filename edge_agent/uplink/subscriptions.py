@@ -19,6 +19,10 @@ from edgewater.protocol.topic_filters import filter_covers
 __all__ = ["SubscriptionPlanner"]
 
 
+def _is_covered_by_another(pattern: str, patterns: list[str]) -> bool:
+    return any(pattern != other and filter_covers(other, pattern) for other in patterns)
+
+
 class SubscriptionPlanner:
     """Decides which filters to subscribe to and which to unsubscribe from."""
 
@@ -41,26 +45,27 @@ class SubscriptionPlanner:
         """
         if self._up_to_date and filters == self._desired:
             return [], []
+
         new_filters = Counter(filters) - Counter(self._desired)
         self._desired = filters
         self._up_to_date = True
+
         needed = [pattern for pattern in dict.fromkeys(filters) if pattern not in self._refused]
         if not self.has_identifiers:
-            needed = [
-                pattern
-                for pattern in needed
-                if not any(pattern != other and filter_covers(other, pattern) for other in needed)
-            ]
-        all_granted = self._granted.issuperset(needed)
-        to_unsubscribe = [pattern for pattern in self._granted if pattern not in needed] if all_granted else []
+            needed = [pattern for pattern in needed if not _is_covered_by_another(pattern, needed)]
+
+        to_unsubscribe = []
+        if self._granted.issuperset(needed):
+            to_unsubscribe = [pattern for pattern in self._granted if pattern not in needed]
         for pattern in to_unsubscribe:
             self._granted.remove(pattern)
             del self._request_ids[pattern]
-        to_subscribe = [
-            pattern
-            for pattern in needed
-            if pattern not in self._request_ids or any(self._serves(pattern, added) for added in new_filters)
-        ]
+
+        to_subscribe = []
+        for pattern in needed:
+            serves_new_function = any(self._serves(pattern, added) for added in new_filters)
+            if pattern not in self._request_ids or serves_new_function:
+                to_subscribe.append(pattern)
         return to_subscribe, to_unsubscribe
 
     def repeat(self, topic_filter: str) -> None:
@@ -93,10 +98,10 @@ class SubscriptionPlanner:
         subscribed = next((name for name, number in self._request_ids.items() if number == message_id), None)
         if subscribed is None:
             return []
-        (self._refused if refused else self._granted).add(subscribed)
+
         self._up_to_date = False
-        return (
-            [subscribed]
-            if refused
-            else [desired for desired in dict.fromkeys(self._desired) if self._serves(subscribed, desired)]
-        )
+        if refused:
+            self._refused.add(subscribed)
+            return [subscribed]
+        self._granted.add(subscribed)
+        return [desired for desired in dict.fromkeys(self._desired) if self._serves(subscribed, desired)]

@@ -116,7 +116,7 @@ SABOTAGES = (
     ),
     Sabotage(
         "a session's first acknowledgement causes no resend",
-        (Edit(f"{UPLINK}_acknowledge", " and not epoch.unsent", ""),),
+        (Edit(f"{UPLINK}_acknowledge", " and not session.unsent", ""),),
         focus=SLOW_LINK,
     ),
     Sabotage(
