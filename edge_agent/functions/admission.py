@@ -66,17 +66,18 @@ class FunctionAdmission:
         if function.state == "stopping":
             function.mark_loaded(message.version, self._clock.monotonic_s())
             return
+
         declaration = message.functions.get(function.name)
-        problem = (
-            "its process reported no declaration for it"
-            if declaration is None
-            else self._register_trigger(function, declaration)
-        )
+        if declaration is None:
+            problem = "its process reported no declaration for it"
+        else:
+            problem = self._register_trigger(function, declaration)
         if problem:
             function.last_error = function.load_error = problem
             log.error("function %s: %s", function.name, problem)
             self._reject_function(function)
             return
+
         if self._connect_port(function):
             function.mark_loaded(message.version, self._clock.monotonic_s())
             log.info("function %s of version %s runs", function.name, function.version.hex())
@@ -86,6 +87,7 @@ class FunctionAdmission:
         if function.declaration is None or not function.declaration.http:
             self._ports.release(function.name)
             return True
+
         try:
             listening = self._ports.open(function.name, function.source.path)
         except StopError as error:
@@ -95,6 +97,7 @@ class FunctionAdmission:
             log.error("function %s: %s", function.name, error)
             function.kill()
             return False
+
         settings = self._ports.settings
         function.send_listening_socket(listening, Listen(settings.body_bytes_max, settings.connections_max))
         return True
@@ -117,9 +120,11 @@ class FunctionAdmission:
                 )
                 log.error("function file %s: %s", first.path, first.not_run)
             elif name != first.name:
-                self._functions.append(first.create_sibling(name))
+                sibling = first.create_sibling(name)
+                self._functions.append(sibling)
                 if first.state == "stopping":
-                    self._functions[-1].stop(self._clock.monotonic_s(), 0.0)
+                    sibling.stop(self._clock.monotonic_s(), 0.0)
+
         for function in self._functions:
             if function.source == first.source and not function.rejected:
                 self._reloads.hand_over(function, message.functions)
@@ -146,18 +151,14 @@ class FunctionAdmission:
 
     def _register_trigger(self, function: FunctionProcess, declaration: FunctionDeclaration) -> str:
         """Open the mailbox for a function's trigger. Return why the trigger is not allowed, or an empty string."""
-        others = {
-            other.name: other.declaration
-            for other in self._functions
-            if other is not function and other.declaration is not None and other.state != "stopped"
-        }
-        if declaration.reads and (cycle := describe_cycle({**others, function.name: declaration})):
+        if declaration.reads and (cycle := self._describe_cycle_with(function, declaration)):
             return cycle
         if declaration.topic:
             try:
                 check_filter(declaration.topic)
             except RejectError as error:
                 return str(error)
+
         if function.declaration != declaration:
             function.declaration = declaration
             self._open_mailbox(function, declaration.topic, declaration.reads)
@@ -165,25 +166,37 @@ class FunctionAdmission:
             function.mailbox.immediate = declaration.immediate
         return ""
 
+    def _describe_cycle_with(self, function: FunctionProcess, declaration: FunctionDeclaration) -> str:
+        declarations = {}
+        for other in self._functions:
+            if other is not function and other.declaration is not None and other.state != "stopped":
+                declarations[other.name] = other.declaration
+        declarations[function.name] = declaration
+        return describe_cycle(declarations)
+
     def _open_mailbox(self, function: FunctionProcess, topic: str, reads: str) -> None:
         old_topic, _ = self._mailboxes.get_trigger(function.name)
         mailbox = self._mailboxes.open(function.name, topic=topic, reads=reads)
         dropped = self._mailboxes.keep_matching(mailbox, topic, reads)
         self._losses.add_messages(dropped, function.name, "they do not match its new trigger")
+
         function.mailbox = mailbox if topic or reads else None
         if function.mailbox is None:
             function.lost += mailbox.missed
+
         if topic != old_topic:
             self._set_topic_filters(self._mailboxes.filters)
         elif topic:
-            self._resubscribe(topic)
+            self._resubscribe(topic)  # A broker sends retained messages only in response to a subscription.
 
     def apply_subscription_result(self, topic_filter: str, refused: str) -> None:
         """Record the broker's answer for the functions that subscribe to `topic_filter`."""
+        problem = ""
+        if refused:
+            problem = f"the broker refuses the subscription to {topic_filter}: {refused}; allow it there"
+
         for function in self._functions:
             if function.declaration is not None and function.declaration.topic == topic_filter:
-                function.topic_refused = refused and (
-                    f"the broker refuses the subscription to {topic_filter}: {refused}; allow it there"
-                )
-                if refused:
-                    log.warning("function %s: %s", function.name, function.topic_refused)
+                function.topic_refused = problem
+                if problem:
+                    log.warning("function %s: %s", function.name, problem)

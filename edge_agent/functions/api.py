@@ -89,7 +89,9 @@ class FunctionDeclaration:
             return "continuous"
         if self.immediate:
             return f'on_stream("{self.reads}", immediate=True)'
-        return f'on_stream("{self.reads}")' if self.reads else f"every({self.interval_s:g})"
+        if self.reads:
+            return f'on_stream("{self.reads}")'
+        return f"every({self.interval_s:g})"
 
 
 @dataclass(frozen=True, slots=True)
@@ -192,6 +194,7 @@ def every(seconds: float, stream: str = READINGS, *, timeout: float | None = Non
         raise RejectError(f"every({quote_value(seconds)}): give a number of seconds, as @every(10)")
     if not INTERVAL_MIN_S <= seconds <= INTERVAL_MAX_S:
         raise RejectError(f"every({seconds}): give {INTERVAL_MIN_S} to {INTERVAL_MAX_S:g} seconds")
+
     declaration = FunctionDeclaration(
         _validate_stream_name(stream), interval_s=float(seconds), timeout_s=_validate_timeout(timeout)
     )
@@ -230,6 +233,7 @@ def continuous(
     """
     if isinstance(function, str):
         raise RejectError(f"continuous({quote_value(function)}): name the stream, as stream={quote_value(function)}")
+
     declaration = FunctionDeclaration(
         _validate_stream_name(stream), continuous=True, timeout_s=_validate_timeout(timeout)
     )
@@ -296,6 +300,7 @@ def on_stream(
     """
     if not isinstance(reads, str):
         raise RejectError(f'on_stream({quote_value(reads)}): give the name of a stream, as @on_stream("readings")')
+
     declaration = FunctionDeclaration(
         _validate_stream_name(stream),
         reads=_validate_stream_name(reads),
@@ -336,12 +341,18 @@ def _make_decorator(declaration: FunctionDeclaration, *, arguments: int) -> Call
         _check_arguments(function, name, declaration, arguments)
         if declaration.continuous and not _may_be_generator(function):
             raise RejectError(f"function {name} has no yield; a @continuous function yields its rows in a loop")
-        if declaration.timeout_s and getattr(getattr(function, "__code__", None), "co_flags", 0) & _CO_ASYNC:
+
+        if declaration.timeout_s and _is_async(function):
             import asyncio  # noqa: F401 - on a slow device the import would use up the timeout of the first call
         setattr(function, _ATTRIBUTE, declaration)
         return function
 
     return declare
+
+
+def _is_async(function: Callable[..., Any]) -> bool:
+    code = getattr(function, "__code__", None)
+    return bool(getattr(code, "co_flags", 0) & _CO_ASYNC)
 
 
 def _may_be_generator(function: Callable[..., Any]) -> bool:
@@ -355,13 +366,19 @@ def _check_arguments(
     code = getattr(function, "__code__", None)
     if code is None:
         return
-    required_count = code.co_argcount - len(getattr(function, "__defaults__", None) or ())
-    if required_count <= passed_count and (passed_count <= code.co_argcount or code.co_flags & _CO_VARARGS):
+
+    defaults = getattr(function, "__defaults__", None) or ()
+    required_count = code.co_argcount - len(defaults)
+    accepts_all = passed_count <= code.co_argcount or code.co_flags & _CO_VARARGS
+    if required_count <= passed_count and accepts_all:
         return
+
     if declaration.topic:
         signature = f"def {name}(message)"
+    elif declaration.reads:
+        signature = f"def {name}(rows)"
     else:
-        signature = f"def {name}(rows)" if declaration.reads else f"def {name}()"
+        signature = f"def {name}()"
     raise RejectError(
         f"function {name} takes {count_of(code.co_argcount, 'argument')}, @{declaration.trigger} calls it with "
         f"{passed_count}; write {signature}"
@@ -440,6 +457,7 @@ def readings(*, ts: Any, names: Sequence[str], codes: Any, values: Any) -> Readi
     ts = _convert_argument("ts", ts, to_time_array)
     codes = _convert_argument("codes", codes, to_integer_array)
     values = _convert_argument("values", values, to_float_array)
+
     if not len(ts) == len(codes) == len(values):
         raise RejectError(
             f"readings: {len(ts)} ts, {count_of(len(codes), 'code')} and {count_of(len(values), 'value')}; "
@@ -449,9 +467,10 @@ def readings(*, ts: Any, names: Sequence[str], codes: Any, values: Any) -> Readi
         raise LimitError("readings names", len(names), limits.DICTIONARY_ENTRIES_MAX, "return fewer rows at once")
     if len(codes) and not (min(codes) >= 0 and max(codes) < len(names)):
         raise RejectError(f"readings: codes from {min(codes)} to {max(codes)} for {count_of(len(names), 'name')}")
-    return Readings(
-        ts, tuple(validate_reading_name(name) for name in names), array(choose_code_type(len(names)), codes), values
-    )
+
+    valid_names = tuple(validate_reading_name(name) for name in names)
+    narrow_codes = array(choose_code_type(len(names)), codes)
+    return Readings(ts, valid_names, narrow_codes, values)
 
 
 def validate_reading_name(name: object) -> str:

@@ -100,6 +100,7 @@ class FunctionRunner:
         self._once = load.once
         if load.once:
             self._invoker.suspend_timer()
+
         self._channel = channel
         self._clock = clock
         self._main_thread = _thread.get_ident()
@@ -107,6 +108,7 @@ class FunctionRunner:
         self._outbox = BatchOutbox(channel, clock)
         self._immediate_streams: frozenset[str] = frozenset()
         """The streams that the agent has last named. The invoker adopts them between calls."""
+
         self._value_problem = ""
         self._stopping = False
         self._stop_received_s = float("inf")
@@ -114,6 +116,7 @@ class FunctionRunner:
         self._failing = declared.declaration.continuous  # An earlier process's error stands until the first `yield`.
         self._failure_reported_s = float("-inf")
         self._report_at_s = clock.monotonic_s() + REPORT_INTERVAL_S
+
         self._watcher = LongCallWatcher(
             clock,
             needs_housekeeping=self._needs_housekeeping,
@@ -133,6 +136,7 @@ class FunctionRunner:
                     self._handle_gateway_call(item)
         finally:
             self._watcher.close()
+
         self._send_everything()
         if not self._stopping:
             os._exit(1)  # The continuous function has ended. Its threads must not delay the restart.
@@ -143,12 +147,15 @@ class FunctionRunner:
         invoker = self._invoker
         while not (self._stopping or invoker.has_ended):
             now_s = self._clock.monotonic_s()
-            self._receive(0.0 if self._inputs else min(invoker.due_s, self._report_at_s) - now_s)
+            timeout_s = 0.0 if self._inputs else min(invoker.due_s, self._report_at_s) - now_s
+            self._receive(timeout_s)
             self._adopt_immediate_streams()
+
             now_s = self._clock.monotonic_s()
             if now_s >= invoker.next_call_s and not self._stopping:
                 self.call_on_timer()
                 invoker.schedule_next_call()
+
             if self._inputs and not self._stopping:
                 item = self._inputs.popleft()
                 if isinstance(item, call_messages.Call):
@@ -157,6 +164,7 @@ class FunctionRunner:
                     self.call_with_input(item)
                 if self._clock.monotonic_s() - now_s >= LONG_CALL_S:
                     self._receive_pending()  # A Stop must not wait behind more messages that take this long.
+
             self._send_copies_if_due()
             if now_s >= invoker.flush_at_s:
                 self.flush()
@@ -183,6 +191,7 @@ class FunctionRunner:
         self._outbox.send_due()
         if not self._invoker.declaration.continuous:
             return
+
         self._report_counters_if_due()
         if self._clock.monotonic_s() >= self._stop_received_s + _LAST_YIELD_S and self._watcher.is_in_call:
             self._send_everything()
@@ -198,6 +207,7 @@ class FunctionRunner:
         self.flush()  # At a full spool this waits, unless an immediate reader needs the restart.
         if not self._watcher.is_in_call:
             return  # The call has returned while the earlier rows waited for the spool.
+
         self._failed += 1
         self._failing = True
         self._report_counters()
@@ -230,19 +240,21 @@ class FunctionRunner:
 
         Its rows are returned as the reply, and also sent in separate batches with its trace id.
         """
-        self.flush()
+        self.flush()  # The rows of earlier calls must not become part of the reply.
         if expired_reply := call_messages.reply_if_expired(call):
             self._channel.send(expired_reply)
             return
+
         invoker = self._invoker
         left_out = invoker.value_warnings.dropped_count
-        topic = call.path[1:].encode("latin-1", "replace").decode(errors="replace") or invoker.declaration.topic
+        # As in WSGI, the path holds its bytes as Latin-1 characters.
+        path = call.path[1:].encode("latin-1", "replace").decode(errors="replace")
+        topic = path or invoker.declaration.topic
         try:
-            full_batches = (
-                invoker.call_with_input(TopicInput(topic, call.body, self._clock.time_us()))
-                if invoker.declaration.topic
-                else invoker.call_on_timer()
-            )
+            if invoker.declaration.topic:
+                full_batches = invoker.call_with_input(TopicInput(topic, call.body, self._clock.time_us()))
+            else:
+                full_batches = invoker.call_on_timer()
             batches = [
                 FunctionBatch(batch.stream, batch.rows, batch.body, bytes.fromhex(call.id))
                 for batch in (*full_batches, *invoker.flush())
@@ -252,16 +264,14 @@ class FunctionRunner:
             reason = f"{self.name} raised {type(error).__name__}; see the device's log for details"
             self._channel.send(call_messages.error_reply(call.id, "done", 500, reason))
             return
+
         self._failing = False
         self._send_copies()
         self._send_batches(iter(batches))
         self._report_value_warnings(left_out)
-        rows = [
-            {name: value.tolist() if isinstance(value, array) else value for name, value in row.items()}
-            for batch in batches
-            for row in decode_rows(batch.body, batch.rows)
-        ]
-        self._channel.send(call_messages.enforce_reply_limits(call_messages.json_reply(call.id, rows)))
+
+        reply = call_messages.json_reply(call.id, _decode_for_json(batches))
+        self._channel.send(call_messages.enforce_reply_limits(reply))
 
     def flush(self) -> None:
         """Send the buffered rows to the agent."""
@@ -351,11 +361,10 @@ class FunctionRunner:
         value_warnings = self._invoker.value_warnings
         self._value_problem = ""
         if value_warnings.dropped_count > left_out_before:
-            self._value_problem = (
-                f"{count_of(value_warnings.dropped_count, 'value')} left out; the last: {value_warnings.last_reason}"[
-                    :TEXT_CHARACTERS_MAX
-                ]
-            )
+            values = count_of(value_warnings.dropped_count, "value")
+            problem = f"{values} left out; the last: {value_warnings.last_reason}"
+            self._value_problem = problem[:TEXT_CHARACTERS_MAX]
+
         for text in value_warnings.pop_pending():
             self._channel.send(ValueWarning(text[:TEXT_CHARACTERS_MAX], self._location))
 
@@ -365,9 +374,8 @@ class FunctionRunner:
         now_s = self._clock.monotonic_s()
         if now_s - self._failure_reported_s >= REPORT_INTERVAL_S or self._invoker.has_ended:
             self._failure_reported_s = now_s
-            self._channel.send(
-                FunctionFailure(False, format_user_error(error), locate_error(error, self._path, self._location))
-            )
+            place = locate_error(error, self._path, self._location)
+            self._channel.send(FunctionFailure(loading=False, text=format_user_error(error), place=place))
 
     def _report_counters_if_due(self) -> None:
         if self._clock.monotonic_s() >= self._report_at_s:
@@ -383,6 +391,7 @@ class FunctionRunner:
                 f"the spool is full, and the function keeps running for an immediate reader: "
                 f"{count_of(outbox.lost_rows, 'row')} lost"
             )
+
         self._report_at_s = self._clock.monotonic_s() + REPORT_INTERVAL_S
         self._channel.send(
             CounterReport(
@@ -400,6 +409,19 @@ class FunctionRunner:
                 lost=outbox.lost_rows,
             )
         )
+
+
+def _decode_for_json(batches: list[FunctionBatch]) -> list[dict[str, object]]:
+    """Return the rows of the batches, with lists in place of arrays."""
+    rows: list[dict[str, object]] = []
+    for batch in batches:
+        rows += decode_rows(batch.body, batch.rows)
+
+    for row in rows:
+        for name, value in row.items():
+            if isinstance(value, array):
+                row[name] = value.tolist()
+    return rows
 
 
 class _Runnable(Protocol):
@@ -450,6 +472,7 @@ def serve(channel: AgentChannel) -> None:
         pass  # A frame with a large configuration arrives in parts.
     if not isinstance(load, Load):
         return
+
     try:
         if load.deployed:
             _enter_release(load, channel.descriptors.pop(0))
@@ -457,8 +480,9 @@ def serve(channel: AgentChannel) -> None:
         name, _ = program.get_function(load.name)
         runner = None if load.check else _create_runner(channel, load, program, name)
     except (Exception, SystemExit) as error:  # noqa: BLE001 - a user's file may raise anything when it is loaded
-        channel.send(FunctionFailure(True, format_user_error(error), locate_error(error, load.path)))
+        channel.send(FunctionFailure(loading=True, text=format_user_error(error), place=locate_error(error, load.path)))
         raise SystemExit(1) from None
+
     channel.send(Loaded(name, program.declarations, program.version))
     if runner is not None:
         runner.run()

@@ -45,11 +45,13 @@ def run(descriptor: int, agent_pid: int) -> None:
     for name in _PRELOADED:
         importlib.import_module(name)
     warm_up()
+
     server_pid = os.getpid()
     control = socket.socket(fileno=descriptor)
     gc.collect()
     _filler = fill_heap_gaps()
     gc.freeze()
+
     while True:
         request, descriptors, _, _ = socket.recv_fds(control, REAP_REQUEST.size, 1)
         if request == FORK:
@@ -58,7 +60,7 @@ def run(descriptor: int, agent_pid: int) -> None:
             if pid == 0:
                 control.close()
                 os.set_inheritable(child_descriptor, False)
-                os.setsid()
+                os.setsid()  # The agent kills a function's whole process group, so each needs its own.
                 main(child_descriptor, server_pid)
                 return
             os.close(child_descriptor)

@@ -95,7 +95,8 @@ class _ForkedProcess:
 
     def wait(self) -> int | None:
         try:
-            return os.waitstatus_to_exitcode(self._parent.request(REAP_REQUEST.pack(REAP, self.pid)))
+            wait_status = self._parent.request(REAP_REQUEST.pack(REAP, self.pid))
+            return os.waitstatus_to_exitcode(wait_status)
         except (OSError, ValueError):
             return None  # It died with the fork server, so its exit status is unknown.
         finally:
@@ -130,6 +131,7 @@ class ForkServerClient:
             log.warning("the parent of the function processes has ended; starting another")
             self.close()
         self._server = self._server or _ForkServerProcess()
+
         agent_end, child_end = socket.socketpair()
         try:
             with child_end:
@@ -140,6 +142,7 @@ class ForkServerClient:
         except OSError:
             agent_end.close()
             raise
+
         agent_end.setblocking(False)
         return process, agent_end
 

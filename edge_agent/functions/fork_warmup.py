@@ -37,8 +37,9 @@ def warm_up() -> None:
     """Exercise the code paths of a function's process: load a file, serve until Stop, call the function and encode."""
     file = Path(__file__).with_name("fork_warmup_function.py")
     original_sys_path = list(sys.path)
-    load = ipc_messages.Load(False, str(file), "", 10, 0.1)
+    load = ipc_messages.Load(builtin=False, path=str(file), name="", batch_rows=10, flush_interval_s=0.1)
     stop = ipc_messages.encode(ipc_messages.Stop())
+
     for _ in range(ROUNDS):
         agent_end, child_end = socket.socketpair()
         with agent_end, child_end:

@@ -40,7 +40,7 @@ class FileConfig:
     ) -> None:
         self.state_dir = state_dir
         self._path = path
-        self._source = source if b"///" in source else b""
+        self._source = source if b"///" in source else b""  # A header starts with `# /// script`.
         self._overrides = dict(overrides or {})
 
     @cached_property
@@ -77,7 +77,9 @@ class FunctionConfig(Mapping[str, Any]):
     def _script_config(self) -> FileConfig:
         """The defaults of a file that is run as `python boiler.py`."""
         file = getattr(sys.modules.get("__main__"), "__file__", None)
-        return FileConfig(file, Path(file).read_bytes()) if file and Path(file).is_file() else FileConfig()
+        if file and Path(file).is_file():
+            return FileConfig(file, Path(file).read_bytes())
+        return FileConfig()
 
     @property
     def _values(self) -> dict[str, Any]:
@@ -86,14 +88,16 @@ class FunctionConfig(Mapping[str, Any]):
     def __getitem__(self, key: str) -> Any:
         if key in self._values:
             return self._values[key]
-        next_step = (
-            'to read it while a file is imported in a test, pass its path, as FunctionKit("boiler.py")'
-            if self.active is None and not self._values
-            else "give it a default under `config` in the file's header, or set it: with `edgewater config set` if the "
-            "function is deployed, otherwise with `function_config` in the section [agent]"
-        )
-        known = ", ".join(sorted(self._values)) or "none"
-        raise MissingConfigError(f"config has no key {quote_value(key)} (it has {known}); {next_step}")
+
+        if self.active is None and not self._values:
+            next_step = 'to read it while a file is imported in a test, pass its path, as FunctionKit("boiler.py")'
+        else:
+            next_step = (
+                "give it a default under `config` in the file's header, or set it: with `edgewater config set` if the "
+                "function is deployed, otherwise with `function_config` in the section [agent]"
+            )
+        keys = ", ".join(sorted(self._values)) or "none"
+        raise MissingConfigError(f"config has no key {quote_value(key)} (it has {keys}); {next_step}")
 
     def __iter__(self) -> Iterator[str]:
         return iter(self._values)
@@ -136,6 +140,7 @@ def state_dir() -> Path:
     """
     if config.active is None or not config.active.state_dir:
         return _create_temporary_state()
+
     folder = Path(config.active.state_dir)
     if not os.path.isdir(folder):
         from edgewater.system.durable_folders import make_folder

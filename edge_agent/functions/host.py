@@ -75,6 +75,7 @@ def parse_meminfo(text: str) -> Values:
         fields = rest.split()
         if fields and fields[0].isdigit():
             sizes[name] = float(fields[0]) * 1024
+
     values = {}
     if "MemTotal" in sizes and "MemAvailable" in sizes:
         values["memory_available_bytes"] = sizes["MemAvailable"]
@@ -110,11 +111,14 @@ def parse_net_dev(text: str) -> dict[str, float]:
 
 def compute_rates(before: dict[str, float], now: dict[str, float], seconds: float) -> Values:
     """Return the per-second rate of each counter in both samples. Omit a counter that decreased (a replaced device)."""
-    return {
-        name: round((count - before[name]) / seconds, 1)
-        for name, count in now.items()
-        if seconds > 0 and before.get(name, count + 1) <= count
-    }
+    if seconds <= 0:
+        return {}
+
+    rates = {}
+    for name, count in now.items():
+        if name in before and count >= before[name]:
+            rates[name] = round((count - before[name]) / seconds, 1)
+    return rates
 
 
 def parse_temperature(text: str) -> float | None:
@@ -161,14 +165,18 @@ class HostSampler:
         disks = {name for name in list_folder(self._sys / "block") if not name.startswith(_IGNORED_BLOCK_DEVICES)}
         counters = parse_diskstats(read_text(self._proc / "diskstats"), disks)
         counters |= parse_net_dev(read_text(self._proc / "net/dev"))
+
         now_s = self._monotonic_s()
         values = compute_cpu_percent(self._cpu, cpu) | compute_rates(self._counters, counters, now_s - self._read_at_s)
         self._cpu = cpu
         self._counters = counters
         self._read_at_s = now_s
-        values |= parse_loadavg(read_text(self._proc / "loadavg")) | parse_meminfo(read_text(self._proc / "meminfo"))
+
+        values |= parse_loadavg(read_text(self._proc / "loadavg"))
+        values |= parse_meminfo(read_text(self._proc / "meminfo"))
         values |= dict(self._read_temperatures())
         values |= self._read_disk_usage()
+
         uptime = parse_numbers(read_text(self._proc / "uptime").split())
         if uptime:
             values["uptime_s"] = uptime[0]
@@ -191,6 +199,7 @@ class HostSampler:
             stats = os.statvfs(self._root)
         except OSError:
             return {}
+
         total = stats.f_blocks * stats.f_frsize
         free = stats.f_bavail * stats.f_frsize
         if not total:

@@ -114,8 +114,12 @@ _current: ContextVar[_RequestState | None] = ContextVar("edgewater_exchange", de
 def build_json_error(code: int, text: str, **more: str) -> tuple[str, Headers, bytes]:
     """Return the status, headers and body of a JSON error response."""
     body = json.dumps({"error": text, **more}).encode() + b"\n"
-    phrase = HTTPStatus(code).phrase if code in HTTPStatus._value2member_map_ else "Error"
-    return f"{code} {phrase}", [("Content-Type", "application/json"), ("Content-Length", str(len(body)))], body
+    headers = [("Content-Type", "application/json"), ("Content-Length", str(len(body)))]
+    try:
+        phrase = HTTPStatus(code).phrase
+    except ValueError:
+        phrase = "Error"
+    return f"{code} {phrase}", headers, body
 
 
 class JsonErrorMiddleware:
@@ -135,6 +139,7 @@ class JsonErrorMiddleware:
         thread = threading.get_ident()
         self._counts.running[thread] = time.monotonic()
         token = _current.set(exchange)
+
         try:
             result = self._app(environ, exchange.start_response)
             if exchange.status and not exchange.written and not exchange.flask_error and type(result) in (list, tuple):
@@ -147,6 +152,7 @@ class JsonErrorMiddleware:
             return self._respond_with_500(exchange, error, start_response)
         finally:
             _current.reset(token)
+
         return self._stream_response(exchange, result, start_response)
 
     def _start_response(self, exchange: _RequestState, start_response: StartResponse) -> None:
@@ -170,11 +176,13 @@ class JsonErrorMiddleware:
             if not exchange.status:
                 raise AssertionError("the app did not call start_response before it answered")
             first = exchange.written + first
+
             if exchange.flask_error is not None:
                 if exchange.is_flask_error_page(first):
                     yield from self._respond_with_500(exchange, exchange.flask_error, start_response, exchange.headers)
                     return
                 self._log_error(exchange, exchange.flask_error, "answered by the app's error handler")
+
             self._start_response(exchange, start_response)
             started = True
             for chunk in itertools.chain([first] if first else [], chunks):
@@ -215,18 +223,23 @@ class JsonErrorMiddleware:
     def _log_error(self, exchange: _RequestState, error: BaseException, note: str) -> None:
         now_s = time.monotonic()
         text = f"{exchange.request_line}: {type(error).__name__}: {error} ({note})"
-        frames = traceback.extract_tb(error.__traceback__)
-        error_frame = next(
-            (frame for frame in reversed(frames) if self._is_app_file(frame.filename)), frames[-1] if frames else None
-        )
-        self._report_error(
-            " ".join(text.split()), f"{error_frame.filename}:{error_frame.lineno}" if error_frame else ""
-        )
+        one_line = " ".join(text.split())
+        self._report_error(one_line, self._locate_error(error))
+
         if now_s - self._traceback_at_s >= _TRACEBACK_INTERVAL_S:
             self._traceback_at_s = now_s
             log.error("%s", text, exc_info=error)
         else:
             log.error("%s", text)
+
+    def _locate_error(self, error: BaseException) -> str:
+        """Return `file:line` of the innermost frame in the app's own files, or else of the innermost frame."""
+        frames = traceback.extract_tb(error.__traceback__)
+        if not frames:
+            return ""
+        app_frames = [frame for frame in frames if self._is_app_file(frame.filename)]
+        innermost = (app_frames or frames)[-1]
+        return f"{innermost.filename}:{innermost.lineno}"
 
     # -- Flask -------------------------------------------------------------------------------------------------
 

@@ -36,18 +36,24 @@ def call_wsgi_app(app: App, call: Call) -> Reply:
     finally:
         if hasattr(result, "close"):
             result.close()
-    if not response_heads or not 200 <= response_heads[-1][0] <= 599:
+
+    # An app may call `start_response` again after an error, and the last call counts.
+    status_code, headers = response_heads[-1] if response_heads else (0, [])
+    if not 200 <= status_code <= 599:
         raise ValueError("the app gave no status from 200 to 599")
-    return enforce_reply_limits(Reply(call.id, "done", *response_heads[-1], bytes(body)))
+    return enforce_reply_limits(Reply(call.id, "done", status_code, headers, bytes(body)))
 
 
 def _build_environ(call: Call) -> dict[str, Any]:
-    headers = {
-        "CONTENT_TYPE" if name == "content-type" else f"HTTP_{name.upper().replace('-', '_')}": value
-        for name, value in combine_headers(call.headers).items()
-        # WSGI maps hyphens to underscores, so such a header could spoof one that the gateway sets.
-        if "_" not in name
-    }
+    headers = {}
+    for name, value in combine_headers(call.headers).items():
+        if "_" in name:
+            continue  # WSGI maps hyphens to underscores, so such a header could spoof one that the gateway sets.
+        if name == "content-type":
+            headers["CONTENT_TYPE"] = value
+        else:
+            headers["HTTP_" + name.upper().replace("-", "_")] = value
+
     return {
         **headers,
         "HTTP_TRACEPARENT": f"00-{call.id[:32]}-{call.id[32:]}-01",

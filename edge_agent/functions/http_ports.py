@@ -50,12 +50,12 @@ def may_have_app(path: str) -> bool:
 def open_listening_socket(host: str, port: int) -> socket.socket:
     """Listen on `host` and `port`, where 0 means any free port. Raise StopError if that fails."""
     try:
-        family, kind, protocol, _, address = socket.getaddrinfo(
-            host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
-        )[0]
+        addresses = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+        family, kind, protocol, _, address = addresses[0]
         listener = socket.socket(family, kind, protocol)
     except OSError as error:
         raise StopError(f"http_host {quote_value(host)} is not an address of this machine: {error}") from None
+
     try:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         listener.bind(address)

@@ -37,7 +37,7 @@ class HttpRunner:
     def _record_failure(self, text: str, location: str) -> None:
         # Request threads call this. Only the last failure of each second is reported.
         with self._lock:
-            self._pending_failure = FunctionFailure(False, text[:TEXT_CHARACTERS_MAX], location)
+            self._pending_failure = FunctionFailure(loading=False, text=text[:TEXT_CHARACTERS_MAX], place=location)
 
     def run(self) -> None:
         """Run until Stop. Raise EOFError or OSError if the agent is gone, and SystemExit if the app is hung."""
@@ -53,6 +53,7 @@ class HttpRunner:
             if time.monotonic() >= report_at_s:
                 report_at_s = time.monotonic() + _REPORT_INTERVAL_S
                 self._report_counters()
+
         # The agent decides how long requests in flight may take, and kills this process after that.
         while self._service is not None and not self._service.stop():
             self._report_counters()
@@ -91,6 +92,7 @@ class HttpRunner:
             tell=self._record_failure,
         )
         self._service.start()
+
         # These are daemon threads, because a ThreadPoolExecutor would wait for hung calls when the process exits.
         for _ in range(THREADS):
             threading.Thread(target=self._serve_gateway_calls, name="call", daemon=True).start()
@@ -98,24 +100,27 @@ class HttpRunner:
     def _report_counters(self) -> None:
         if self._service is None:
             return
+
         with self._lock:
             pending_failure, self._pending_failure = self._pending_failure, None
         if pending_failure is not None:
             self._channel.send(pending_failure)
+
         counts = self._service.counts
         request_s, thread = self._service.find_slowest_request()
         place = locate_thread(thread, self._path) if thread else ""
         self._channel.send(
             CounterReport(
-                counts.requests,
-                counts.errors_5xx,
-                0,
-                counts.failing,
-                counts.errors_4xx,
+                calls=counts.requests,
+                failed=counts.errors_5xx,
+                missed=0,
+                failing=counts.failing,
+                refused=counts.errors_4xx,
                 request_s=request_s,
                 request_place=place,
             )
         )
+
         if reason := self._service.get_failure():
-            self._channel.send(FunctionFailure(False, reason, self._path))
+            self._channel.send(FunctionFailure(loading=False, text=reason, place=self._path))
             raise SystemExit(1)

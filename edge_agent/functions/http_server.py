@@ -131,11 +131,13 @@ class WsgiService:
     def find_slowest_request(self) -> tuple[float, int]:
         """Return the longest time that a request has run without output and its thread, or zeros if there is none."""
         now_s = time.monotonic()
-        requests = [
-            (now_s - max(started_s, self.counts.last_output_s.get(thread, started_s)), thread)
-            for thread, started_s in dict(self.counts.running).items()
-            if now_s >= self._call_deadlines_s.get(thread, now_s)
-        ]
+        requests = []
+        # Iterate over a copy, because the request threads change the dict.
+        for thread, started_s in dict(self.counts.running).items():
+            if now_s < self._call_deadlines_s.get(thread, now_s):
+                continue  # A gateway call may be silent until its deadline.
+            active_at_s = max(started_s, self.counts.last_output_s.get(thread, started_s))
+            requests.append((now_s - active_at_s, thread))
         return max(requests, default=(0.0, 0))
 
     def get_failure(self) -> str:
@@ -164,11 +166,15 @@ def is_stuck(started_s: dict[int, float], deadlines_s: dict[int, float], now_s: 
     `started_s` has the start of each running request by thread, and `deadlines_s` the deadlines of gateway calls.
     """
     direct = [start_s for thread, start_s in started_s.items() if thread not in deadlines_s]
-    gateway = [(start_s, deadlines_s[thread]) for thread, start_s in started_s.items() if thread in deadlines_s]
-    for pool in (direct, [start_s for start_s, _ in gateway]):
-        if len(pool) >= THREADS and now_s > (stuck_at_s := max(pool) + STUCK_S):
+    gateway = {thread: start_s for thread, start_s in started_s.items() if thread in deadlines_s}
+
+    for pool in (direct, list(gateway.values())):
+        if len(pool) < THREADS:
+            continue
+        stuck_at_s = max(pool) + STUCK_S
+        if now_s > stuck_at_s:
             # Calls that started later are not awaited, or steady traffic would prevent the restart forever.
-            return all(now_s > deadline_s for start_s, deadline_s in gateway if start_s < stuck_at_s)
+            return all(now_s > deadlines_s[thread] for thread, start_s in gateway.items() if start_s < stuck_at_s)
     return False
 
 
@@ -249,9 +255,8 @@ def _create_waitress_server(
 
         def maintenance(self, now: float) -> None:
             for channel in list(self.active_channels.values()):
-                idle = channel.last_activity < now - IDLE_TIMEOUT_S and (
-                    not channel.requests or channel.total_outbufs_len
-                )
+                waits_for_client = not channel.requests or channel.total_outbufs_len
+                idle = waits_for_client and channel.last_activity < now - IDLE_TIMEOUT_S
                 slow = channel.request is not None and channel.request_began_s < time.monotonic() - REQUEST_TIMEOUT_S
                 if idle or slow:
                     # Close immediately. `will_close` waits until the socket is writable, which may never happen.

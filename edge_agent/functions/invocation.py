@@ -37,6 +37,7 @@ _ENDED = object()
 
 
 def _is_single_reading(value: object) -> bool:
+    """Return True for `(name, value)` and `(ts, name, value)`."""
     return type(value) is tuple and len(value) in (2, 3) and isinstance(value[-2], str)
 
 
@@ -59,15 +60,18 @@ class FunctionInvoker:
         self.calls_with_rows = 0
         self.rows = 0
         self.missed = 0
+
         self._call: Callable[..., Any] = declared.call
         self._clock = clock
         self._create_collector = partial(FunctionCollector, name, self.declaration.stream, batch_rows, device)
         self._collector = self._create_collector()
+
         self.immediate_streams: frozenset[str] = frozenset()
         self._copy_collector: FunctionCollector | None = None
         self._full_copies: list[FunctionBatch] = []
         self._copied_s = -_NEVER_S
         self.copy_at_s = _NEVER_S
+
         self._generator: Iterator[object] | AsyncIterator[object] | None = None
         self.has_ended = False
         """Whether a continuous function has returned or raised."""
@@ -77,6 +81,7 @@ class FunctionInvoker:
         """Entered while user code runs. During that time another thread may call `flush`."""
         self.awaited: object = None
         """The coroutine or async generator of the latest call. While it waits, it is on no thread's stack."""
+
         self.flush_at_s = _NEVER_S
         is_due = self.declaration.interval_s or self.declaration.continuous
         self.next_call_s = clock.monotonic_s() if is_due else _NEVER_S
@@ -102,7 +107,10 @@ class FunctionInvoker:
 
     def _count_overdue_calls(self) -> int:
         interval_s = self.declaration.interval_s
-        return int(max(0.0, self._clock.monotonic_s() - self.next_call_s) / interval_s) if interval_s else 0
+        if not interval_s:
+            return 0
+        overdue_s = max(0.0, self._clock.monotonic_s() - self.next_call_s)
+        return int(overdue_s / interval_s)
 
     def call_on_timer(self) -> Iterator[FunctionBatch]:
         """Make one timer call. The function's exceptions propagate, and an invalid result raises RejectError."""
@@ -155,8 +163,11 @@ class FunctionInvoker:
             raise
         finally:
             self.calls += 1
+
+        if _is_single_reading(result):
+            result = [result]
         # The function may have waited for hours, so its rows get the time of the `yield`.
-        return self._collect([result] if _is_single_reading(result) else result, self._clock.time_us())
+        return self._collect(result, self._clock.time_us())
 
     def _resume_generator(self) -> object:
         if self._generator is None:
@@ -164,11 +175,15 @@ class FunctionInvoker:
             if not isinstance(generator, (Iterator, AsyncIterator)):
                 raise RejectError(f"{self.name} returned {quote_value(generator)}; a @continuous function must yield")
             self._generator = generator
+
         if isinstance(self._generator, AsyncIterator):
             result = self._run_async(anext(self._generator, _ENDED), self._generator)
         else:
             result = next(self._generator, _ENDED)
-        return list(itertools.islice(result, CALL_ROWS_MAX + 1)) if isinstance(result, Iterator) else result
+
+        if isinstance(result, Iterator):
+            return list(itertools.islice(result, CALL_ROWS_MAX + 1))
+        return result
 
     def _collect(self, result: object, ts_us: int) -> Iterator[FunctionBatch]:
         buffered_before = self._collector.rows
@@ -205,9 +220,12 @@ class FunctionInvoker:
         for batch in batches:
             batched_rows += batch.rows
             yield batch
-        if new_rows := batched_rows + self._collector.rows - buffered_before:
+
+        new_rows = batched_rows + self._collector.rows - buffered_before
+        if new_rows:
             self.rows += new_rows
             self.calls_with_rows += 1
+
         if not self._collector.rows:
             self.flush_at_s = _NEVER_S
         elif self.flush_at_s == _NEVER_S:

@@ -301,6 +301,7 @@ class FrameReader:
                 break
             frames.append(bytes(memoryview(self._buffer)[start + _LENGTH.size : end]))
             start = end
+
         if start:
             del self._buffer[:start]
         return frames

@@ -95,10 +95,11 @@ def _is_wsgi(value: object) -> bool:
 
 def _find_wsgi_app(module: types.ModuleType, functions: dict[str, DeclaredFunction]) -> dict[str, DeclaredFunction]:
     for attribute in _APP_NAMES:
-        if attribute in vars(module) and _is_wsgi(vars(module)[attribute]):
+        candidate = vars(module).get(attribute)
+        if candidate is not None and _is_wsgi(candidate):
             stem = module.__name__.rpartition(".")[2]
             name = check_function(f"{stem}.app" if stem in functions else stem)
-            return {name: DeclaredFunction(vars(module)[attribute], FunctionDeclaration(http=True))}
+            return {name: DeclaredFunction(candidate, FunctionDeclaration(http=True))}
     return {}
 
 
@@ -106,11 +107,13 @@ def _collect_functions(module: types.ModuleType, source: bytes, where: str, file
     functions: dict[str, DeclaredFunction] = {}
     for name, value in list(vars(module).items()):
         declaration = get_declaration(value)
+        # A function that the file has only imported is not run.
         if declaration is not None and getattr(value, "__module__", None) == module.__name__:
             functions[check_function(name)] = DeclaredFunction(value, declaration)
     functions |= _find_wsgi_app(module, functions)
     if not functions:
         raise RejectError(_NOTHING_DECLARED.format(where))
+
     program = FunctionModule(functions, version_of(source), file_config)
     if cycle := describe_cycle(program.declarations):
         raise RejectError(f"{where}: {cycle}")
@@ -180,10 +183,12 @@ def load_file(path: Path, overrides: Mapping[str, Any] | None = None, state_dir:
     folder = os.path.dirname(os.path.realpath(path))  # With `pathlib`, each forked process copies more pages.
     if folder not in sys.path:
         sys.path.insert(0, folder)
+
     module = types.ModuleType(path.stem)
     module.__file__ = str(path)
     sys.modules[module.__name__] = module
     config.active = file_config = FileConfig(str(path), source, overrides, state_dir)
+
     with _disable_flask_run():
         exec(compile_source(source, path), vars(module))  # noqa: S102 - running the user's file is what this is for
     return _collect_functions(module, source, str(path), file_config)

@@ -50,12 +50,15 @@ class LongCallWatcher:
         self._report_location = report_location
         self._timeout_s = timeout_s
         self._on_timeout = on_timeout
+
         self._lock = _thread.allocate_lock()
+        # This lock serves as an event: the thread sleeps by trying to acquire it, and releasing it wakes the thread.
         self._wake_up = _thread.allocate_lock()
         self._wake_up.acquire()
         self._poll_s = _POLL_S if timeout_s else LOCATE_INTERVAL_S
         self.is_urgent = False
         """Whether an immediate reader waits for what `housekeeping` sends."""
+
         self._call_started_s: float | None = None
         self._has_housekeeping = False
         self._started = False
@@ -68,12 +71,14 @@ class LongCallWatcher:
             self._poll_s = poll_s  # Most functions never need the thread this often.
             if self._wake_up.locked():
                 self._wake_up.release()
+
         if not self._started:
             try:
                 _thread.start_new_thread(self._watch, ())
                 self._started = True
             except RuntimeError:
                 pass  # At the system's thread limit the call must still run. The next call tries again.
+
         self._call_started_s = self._clock.monotonic_s()
 
     def __exit__(self, *_: object) -> None:
@@ -100,6 +105,7 @@ class LongCallWatcher:
                     now_s = self._clock.monotonic_s()
                     running_s = 0.0 if started_s is None else now_s - started_s
                     is_long = running_s >= min(LONG_CALL_S, self._poll_s)
+
                     # With a timeout, the agent takes the lack of any message for native code that holds the GIL.
                     if (is_long or self._timeout_s) and now_s - located_s >= LOCATE_INTERVAL_S:
                         located_s = now_s

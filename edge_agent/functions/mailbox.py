@@ -35,6 +35,12 @@ def _get_input_size(item: TopicInput | StreamInput) -> int:
     return len(item.body) if isinstance(item, StreamInput) else len(item.topic) + len(item.payload)
 
 
+def _matches_trigger(item: TopicInput | StreamInput, topic: str, reads: str) -> bool:
+    if isinstance(item, StreamInput):
+        return item.stream == reads
+    return bool(topic) and matches(topic, item.topic)
+
+
 class Mailbox:
     """The queued inputs of one function, oldest first."""
 
@@ -65,11 +71,7 @@ class Mailbox:
     def keep_matching(self, topic: str, reads: str) -> int:
         """Drop the messages that do not match this trigger, count them as missed, and return their number."""
         before = len(self._items)
-        self._items = deque(
-            item
-            for item in self._items
-            if (item.stream == reads if isinstance(item, StreamInput) else topic and matches(topic, item.topic))
-        )
+        self._items = deque(item for item in self._items if _matches_trigger(item, topic, reads))
         self._bytes = sum(map(_get_input_size, self._items))
         dropped = before - len(self._items)
         self.missed += dropped
@@ -78,9 +80,8 @@ class Mailbox:
     def forget_delivered(self) -> None:
         """Accept retained messages again, except on topics that still have a message in the queue."""
         queued = {item.topic for item in self._items if isinstance(item, TopicInput)}
-        self._latest_payload_hashes = OrderedDict(
-            (topic, payload) for topic, payload in self._latest_payload_hashes.items() if topic in queued
-        )
+        for topic in self._latest_payload_hashes.keys() - queued:
+            del self._latest_payload_hashes[topic]
 
     def _trim(self) -> None:
         while len(self._items) > MESSAGES_MAX or self._bytes > QUEUED_BYTES_MAX:
@@ -92,11 +93,13 @@ class Mailbox:
         if len(message.payload) > MESSAGE_BYTES_MAX:
             self.missed += 1
             return
+
         payload_hash = hash(message.payload)
         previous_hash = self._latest_payload_hashes.pop(message.topic, None)
         self._latest_payload_hashes[message.topic] = payload_hash
         if len(self._latest_payload_hashes) > TRACKED_TOPICS_MAX:
             self._latest_payload_hashes.popitem(last=False)
+
         if not message.retained or payload_hash != previous_hash:
             self.put(message)
 
@@ -135,14 +138,17 @@ class MailboxRegistry:
     def get_trigger(self, function: str) -> tuple[str, str]:
         """Return the topic filter and the stream for which `function` has a mailbox. At least one is empty."""
         with self._lock:
-            return self._topics.get(function, ("",))[0], self._streams.get(function, ("",))[0]
+            topic, _ = self._topics.get(function, ("", None))
+            reads, _ = self._streams.get(function, ("", None))
+        return topic, reads
 
     def hand_over(self, old_name: str, new_name: str) -> None:
         """Pass a mailbox to a new version of its function, which has not seen any retained message yet."""
         with self._lock:
             for registry in (self._topics, self._streams):
                 if old_name in registry:
-                    registry[old_name][1].forget_delivered()
+                    _, mailbox = registry[old_name]
+                    mailbox.forget_delivered()
                     registry[new_name] = registry.pop(old_name)
 
     def put_back(self, mailbox: Mailbox, items: Sequence[TopicInput | StreamInput]) -> None:

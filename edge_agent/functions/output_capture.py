@@ -47,9 +47,12 @@ class OutputCapture:
             data = os.read(self._read_descriptor, _READ_BYTES)
         except BlockingIOError:
             return
-        finished, newline, self._unfinished = (self._unfinished + self._decoder.decode(data)).rpartition("\n")
+
+        text = self._unfinished + self._decoder.decode(data)
+        finished, newline, self._unfinished = text.rpartition("\n")
         if newline:
             self._pass_on(self._masker.mask(finished))
+
         if len(self._unfinished) > LINE_CHARACTERS_MAX + self._masker.characters_max:
             # The end is held back, because it may be the beginning of a secret.
             masked = self._masker.mask(self._unfinished)

@@ -252,6 +252,7 @@ class FunctionProcess:
         self.immediate_streams = frozenset()
         self.held_rows = 0
         self.loaded = self.finished = False
+
         if self.deployed is None:
             self.send(self._build_load_message())
         else:
@@ -261,16 +262,23 @@ class FunctionProcess:
         return self.connection
 
     def _build_load_message(self) -> Load:
-        deployed = self.deployed and self.deployed.source
+        if self.deployed is None:
+            config = dict(self.local_config)
+            import_paths: tuple[str, ...] = ()
+        else:
+            revision = self.deployed.source
+            config = {**revision.config, **revision.secrets}
+            import_paths = tuple(map(os.path.abspath, revision.import_paths))
+
         return Load(
-            self.source.builtin and deployed is None,
-            self.path,
-            self.name,
-            self.batch_rows,
-            self.flush_interval_s,
-            config={**deployed.config, **deployed.secrets} if deployed else dict(self.local_config),
-            deployed=deployed is not None,
-            import_paths=tuple(map(os.path.abspath, deployed.import_paths)) if deployed else (),
+            builtin=self.source.builtin and self.deployed is None,
+            path=self.path,
+            name=self.name,
+            batch_rows=self.batch_rows,
+            flush_interval_s=self.flush_interval_s,
+            config=config,
+            deployed=self.deployed is not None,
+            import_paths=import_paths,
             state_dir=self.state_dir,
             device=self.device,
             once=self.once,
@@ -293,7 +301,8 @@ class FunctionProcess:
             frame = encode(message)
             try:
                 # The process has read all earlier frames, so the socket's buffer is empty.
-                self.unsent += frame[socket.send_fds(self.connection, [frame], [descriptor]) :]
+                sent = socket.send_fds(self.connection, [frame], [descriptor])
+                self.unsent += frame[sent:]
             except OSError as error:
                 if not isinstance(error, ConnectionError):
                     self.last_error = f"cannot pass {description} to its process: {error}"
@@ -321,7 +330,10 @@ class FunctionProcess:
     @property
     def backlog(self) -> int:
         """The largest number of batches of one stream for which the process awaits the spool's answer."""
-        return max(Counter(self.unacked_streams).values(), default=0) if self.process is not None else 0
+        if self.process is None:
+            return 0
+        batches_by_stream = Counter(self.unacked_streams)
+        return max(batches_by_stream.values(), default=0)
 
     @property
     def calls_remaining_s(self) -> float:
@@ -363,6 +375,7 @@ class FunctionProcess:
         no_new_failures = report.calls > 0 and report.failed == self.report.failed
         if (no_new_failures or now_s - self.started_at_s >= HEALTHY_RUN_S) and not report.failing:
             self.last_error = ""  # The function has recovered.
+
         if (totals := self.totals) is not None:
             totals.add_report(report, self.report)
         self.report = report
@@ -384,11 +397,13 @@ class FunctionProcess:
         self.stuck_s = 0.0
         if self.state != "running" or self.declaration is None:
             return
+
         timeout_s = self.declaration.timeout_s
         if timeout_s:
             self._kill_if_frozen(now_s, timeout_s)
         elif self.declaration.continuous:
-            return
+            return  # Without a timeout, it may wait for its next row for as long as it likes.
+
         limit_s = max(HUNG_AFTER_S, self.declaration.interval_s, timeout_s)
         silent_s = now_s - self.silent_since_s
         self.overdue_since_s = min(self.overdue_since_s, now_s) if silent_s >= limit_s else float("inf")
@@ -397,7 +412,9 @@ class FunctionProcess:
             self.stuck_s = silent_s
         elif self.report.request_s >= limit_s:
             self.stuck_s = self.report.request_s
-        if (totals := self.totals) and now_s - max(self.silent_since_s, self.hung_counted_s) >= limit_s:
+
+        uncounted_s = now_s - max(self.silent_since_s, self.hung_counted_s)
+        if (totals := self.totals) and uncounted_s >= limit_s:
             totals.hung += 1
             totals.last_error = f"a call has not returned for over {limit_s:g} s"
             self.hung_counted_s = now_s
@@ -469,6 +486,7 @@ class FunctionProcess:
             data = b""
         if not data:
             raise EOFError("the process has ended")
+
         messages = [decode_from_function(frame) for frame in self.reader.feed(data)]
         self.unacked_streams += [message.stream for message in messages if isinstance(message, FunctionBatch)]
         for message in messages:
@@ -482,6 +500,7 @@ class FunctionProcess:
                 self.call_deadlines_s.pop(message.id, None)
             elif isinstance(message, Stopped):
                 self.finished = True
+
         if any(count > UNACKED_BATCHES_MAX for count in Counter(self.unacked_streams).values()):
             raise DecodeError(
                 f"{len(self.unacked_streams)} batches without an answer; {UNACKED_BATCHES_MAX} of a stream are allowed"
@@ -506,12 +525,15 @@ class FunctionProcess:
         if self.process is None:
             self.state = "stopped"
             return
+
         if self.state != "stopping":
             self.state = "stopping"
             self.send(Stop())
+
         self.stop_by_s = min(self.stop_by_s, now_s + timeout_s)
         # A file that is still loading has no rows. If its Loaded is already on the way, `mark_loaded` extends this.
-        self.kill_at_s = min(self.kill_at_s, now_s + (timeout_s if self.loaded else min(timeout_s, _LOADING_GRACE_S)))
+        grace_s = timeout_s if self.loaded else min(timeout_s, _LOADING_GRACE_S)
+        self.kill_at_s = min(self.kill_at_s, now_s + grace_s)
 
     def mark_loaded(self, version: bytes, now_s: float) -> None:
         """Note that the process has loaded its file and may be calling the function."""
@@ -542,15 +564,19 @@ class FunctionProcess:
         if self.connection is not None:
             self.connection.close()
             self.connection = None
+
         self.kill()
         status = self.process.wait()
         self.process = None
         if self.output is not None:
             self.output.close()
             self.output = None
+
         self.call_deadlines_s.clear()
         self.unsent.clear()
-        self.failures = 1 if now_s - self.started_at_s >= HEALTHY_RUN_S else self.failures + 1
+        if now_s - self.started_at_s >= HEALTHY_RUN_S:
+            self.failures = 0
+        self.failures += 1
         self.start_at_s = now_s + _RESTART_BACKOFF.after_s(self.failures)
         self.state = "stopped" if self.state == "stopping" else "waiting"
         return status

@@ -31,9 +31,11 @@ def activate_packages(folders: Sequence[str]) -> None:
     agent_paths = [path for path in sys.path if path not in standard_paths]
     sys.path[:] = [*standard_paths, *folders, *agent_paths]
     _forget_hidden_modules(folders)
+
     for folder in folders:
         _activate_prefix(os.path.join(folder, PREFIX_FOLDER))
         site.addsitedir(folder)
+
     # `site` has appended the folders that `.pth` files name, but these too must precede the agent's.
     sys.path.sort(key=lambda path: path in agent_paths)
     release_paths = [path for path in sys.path if path not in standard_paths and path not in agent_paths]

@@ -71,13 +71,15 @@ class ReloadCoordinator:
         """Take the next step of each reload, and return the sources that must now be loaded again."""
         self.unspooled = [function for function in self.unspooled if function.submitted_rows]
         for source, requested_s in list(self._postponed.items()):
-            if not (self._may_wait(source, now_s) and self._has_backlog(source, functions)):
+            must_wait = self._may_wait(source, now_s) and self._has_backlog(source, functions)
+            if not must_wait:
                 del self._postponed[source]
                 self._reported.discard(source)
                 self._stopping.add(source)
             elif now_s - requested_s >= _REPORT_AFTER_S and source not in self._reported:
                 self._reported.add(source)
                 log.warning("function file %s: %s", source.path, self.problem(source))
+
         stopped = []
         for source in list(self._stopping):
             old = [function for function in functions if function.source == source]
@@ -107,14 +109,15 @@ class ReloadCoordinator:
 
     def _has_backlog(self, source: FunctionSource, functions: Sequence[FunctionProcess]) -> bool:
         # Waiting for the previous reload's batches keeps repeated reloads from piling them up in memory.
-        return any(function.source == source for function in self.unspooled) or any(
-            function.source == source and function.backlog >= _BACKLOG_BATCHES for function in functions
-        )
+        if any(function.source == source for function in self.unspooled):
+            return True
+        return any(function.source == source and function.backlog >= _BACKLOG_BATCHES for function in functions)
 
     def _retire(self, source: FunctionSource, old: Sequence[FunctionProcess]) -> None:
         self._stopping.remove(source)
         self._wait_until_s.pop(source, None)
         self._loading.add(source)
+
         self.unspooled += [function for function in old if function.submitted_rows]
         for function in old:
             if function.name and (function.mailbox is not None or not function.rejected):
@@ -157,20 +160,24 @@ class ReloadCoordinator:
         if source not in self._loading:
             return []
         self._loading.remove(source)
+
         # A function that moved to another file was rejected there as a duplicate if that file loaded first.
         names = {function.name for function in functions if not function.rejected}
         for function in functions:
             if function.duplicates - names:
                 self.request(function.source, now_s)
+
         others_reload = bool(self._postponed or self._stopping or self._loading)
         if others_reload and wait_for_others:
             return []
+
         removed = [old.name for old in self.predecessors(source if others_reload else None)]
         for name in removed:
             old, missed = self._predecessors.pop(name)
             if old.mailbox is not None:
                 self._mailboxes.close(name)
-                self._losses.add_messages(len(old.mailbox) + old.mailbox.missed - missed, name, "it was removed")
+                dropped_since_stop = old.mailbox.missed - missed
+                self._losses.add_messages(len(old.mailbox) + dropped_since_stop, name, "it was removed")
         return removed
 
 

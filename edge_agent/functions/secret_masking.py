@@ -44,8 +44,11 @@ class SecretMasker:
     """Replaces the given secrets with `***`."""
 
     def __init__(self, secrets: Iterable[str]) -> None:
-        texts = {text for secret in secrets if secret for text in (secret, *list_secret_parts(secret))}
-        spellings = {spelling for text in texts for spelling in _list_spellings(text)}
+        spellings: set[str] = set()
+        for secret in filter(None, secrets):
+            for text in (secret, *list_secret_parts(secret)):
+                spellings |= _list_spellings(text)
+
         # The longest comes first, so that a secret that begins with another one is masked as a whole.
         ordered = sorted(spellings, key=len, reverse=True)
         self._pattern = re.compile("|".join(map(re.escape, ordered))) if ordered else None
@@ -60,12 +63,15 @@ class SecretMasker:
     def mask_error(self, text: str) -> str:
         """Also replace the beginnings of secrets, because error messages and the values in them are shortened."""
         # All matches are found in the original text, because masking one would hide another that overlaps it.
-        spans = [] if self._pattern is None else [match.span() for match in self._pattern.finditer(text)]
+        spans = []
+        if self._pattern is not None:
+            spans = [match.span() for match in self._pattern.finditer(text)]
         for spelling in self._long_spellings:
             start = -1
             while (start := text.find(spelling[:_HEAD_CHARACTERS], start + 1)) >= 0:
                 length = len(os.path.commonprefix([spelling, text[start:]]))  # noqa: RUF071 - these are not paths
                 spans.append((start, start + length))
+
         masked = ""
         position = 0
         for start, end in sorted(spans):

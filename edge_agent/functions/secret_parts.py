@@ -36,6 +36,7 @@ def list_secret_parts(secret: str) -> set[str]:
     for text in {secret, secret.replace(" ", "%20")}:
         for url in re.finditer(_URL, text):
             parts.update(_list_url_parts(url))
+
     spellings: set[str] = set()
     for part in parts:
         decoded = unquote(part)
@@ -67,15 +68,16 @@ def _list_url_parts(url: re.Match[str]) -> Iterator[str]:
     if password:
         yield password
         yield login
-        yield binascii.b2a_base64(
-            unquote(login).encode(), newline=False
-        ).decode()  # The header of basic authentication.
+        basic_authentication = binascii.b2a_base64(unquote(login).encode(), newline=False)
+        yield basic_authentication.decode()
+
     if _is_token(user):
         yield user
     for label in re.split(r"[.:]", host):
         if len(label) > _WORD_CHARACTERS_MAX and "-" not in label:
             yield label
             yield label.lower()
+
     yield from (text for text in (path + query, path, query[1:], fragment[1:]) if len(text) >= _TOKEN_CHARACTERS_MIN)
     values = [pair.partition("=")[2] for pair in re.split("[&;#]", query + fragment)]
     yield from filter(_is_token, [*re.split("[/:]", path), *values])

@@ -120,13 +120,16 @@ class FunctionSupervisor:
         self._batch_rows = batch_rows
         self._flush_interval_s = flush_interval_s
         self._start = start
+
         self._mailboxes = MailboxRegistry()
         self._ports = HttpPorts(http or HttpSettings(), [source.path for source in sources if not source.builtin])
+
         self._selector = selectors.DefaultSelector()
         self._wake_receive, self._wake_send = socket.socketpair()
         self._wake_receive.setblocking(False)
         self._wake_send.setblocking(False)
         self._selector.register(self._wake_receive, selectors.EVENT_READ, None)
+
         self._pending_acks: deque[tuple[BatchToken, str]] = deque()
         self._subscription_results: deque[tuple[str, str]] = deque()
         self._load_errors: dict[str, str] = {}
@@ -134,6 +137,7 @@ class FunctionSupervisor:
         self._loaded_once = False
         self._stopping = False
         self._stop_by_s = float("inf")
+
         self.losses = LossCounters()
         self._reloads = ReloadCoordinator(self._mailboxes, self.losses)
         self.resubscribe: Callable[[str], None] = lambda _topic_filter: None
@@ -141,6 +145,7 @@ class FunctionSupervisor:
         self.on_reply: Callable[[Reply], None] = lambda _reply: None
         self.on_output: Callable[[str, list[str]], None] = lambda _function, _lines: None
         """Receives the lines that a deployed function has printed, with its secrets masked."""
+
         self.functions = [self._create_first_function(source) for source in sources]
         self._admission = FunctionAdmission(
             self.functions,
@@ -160,17 +165,18 @@ class FunctionSupervisor:
         if self._state_folder is not None:
             # A deployment has the name of the local file that it replaces, so it continues with that file's state.
             state_dir = os.path.abspath(self._state_folder / PurePath(source.path).stem)
+
         return FunctionProcess(
             source,
-            "",
-            self._batch_rows,
-            self._flush_interval_s,
-            self._start,
-            deployed,
-            self._config,
-            state_dir,
-            self._device,
-            self._once,
+            name="",
+            batch_rows=self._batch_rows,
+            flush_interval_s=self._flush_interval_s,
+            start_process=self._start,
+            deployed=deployed,
+            local_config=self._config,
+            state_dir=state_dir,
+            device=self._device,
+            once=self._once,
         )
 
     # -- from other threads ------------------------------------------------------------------------------------
@@ -214,38 +220,52 @@ class FunctionSupervisor:
         """
         now_s = self._clock.monotonic_s()
         self._start_and_kill(now_s)
-        for key, events in self._selector.select(max(0.0, min(timeout_s, self._time_until_next_deadline_s(now_s)))):
-            if key.data is None:
-                self._wake_receive.recv(4096)
-                continue
-            if isinstance(key.data, OutputCapture):
-                key.data.read()
-                continue
-            if events & selectors.EVENT_WRITE:
-                key.data.send_unsent()
-            if events & selectors.EVENT_READ:
-                self._read_messages(key.data)
-        while self._pending_acks:
-            (function, run_number, rows, batch), refused = self._pending_acks.popleft()
-            function.submitted_rows -= rows
-            function.acknowledge_batch(run_number, refused)
-            if refused and (run_number != function.run_number or function.state != "running"):
-                self.losses.add_rows(rows, function.name, refused)  # Its process can no longer report the failure.
-            if batch is not None and not refused:
-                self._mailboxes.route_rows(StreamInput(batch.stream, batch.rows, batch.body))
+
+        wait_s = min(timeout_s, self._time_until_next_deadline_s(now_s))
+        self._serve_sockets(max(0.0, wait_s))
+
+        self._forward_acknowledgements()
         while self._subscription_results:
             self._admission.apply_subscription_result(*self._subscription_results.popleft())
+
         if not self._stopping:
             for source in self._reloads.advance(self.functions, self._clock.monotonic_s()):
                 self._replace_functions(source)
+
         immediate_streams = self._mailboxes.immediate_streams
         for function in self.functions:
             function.check_for_stuck_call(now_s)
             function.announce_immediate_streams(immediate_streams)
             self.send_queued_inputs(function)
 
+    def _serve_sockets(self, timeout_s: float) -> None:
+        for key, events in self._selector.select(timeout_s):
+            if key.data is None:
+                self._wake_receive.recv(4096)
+            elif isinstance(key.data, OutputCapture):
+                key.data.read()
+            else:
+                function: FunctionProcess = key.data
+                if events & selectors.EVENT_WRITE:
+                    function.send_unsent()
+                if events & selectors.EVENT_READ:
+                    self._read_messages(function)
+
+    def _forward_acknowledgements(self) -> None:
+        """Pass the spool's results to the functions, and the accepted batches to the readers of their streams."""
+        while self._pending_acks:
+            (function, run_number, rows, batch), refused = self._pending_acks.popleft()
+            function.submitted_rows -= rows
+            function.acknowledge_batch(run_number, refused)
+
+            if refused and (run_number != function.run_number or function.state != "running"):
+                self.losses.add_rows(rows, function.name, refused)  # Its process can no longer report the failure.
+            if batch is not None and not refused:
+                self._mailboxes.route_rows(StreamInput(batch.stream, batch.rows, batch.body))
+
     def _replace_functions(self, source: FunctionSource) -> None:
         """Replace the functions of a source, which have no processes, with the code that should run now."""
+        # The list is changed in place, because `FunctionAdmission` shares it.
         self.functions[:] = [function for function in self.functions if function.source != source]
         if self._sources.should_run(source):
             self.functions.append(self._create_first_function(source))
@@ -258,7 +278,8 @@ class FunctionSupervisor:
             self._reloads.extend_deadlines(self.functions, now_s)
         for function in self.functions:
             if function.state in ("new", "waiting") and not self._stopping and now_s >= function.start_at_s:
-                self._selector.register(function.start(now_s, self.on_output), selectors.EVENT_READ, function)
+                connection = function.start(now_s, self.on_output)
+                self._selector.register(connection, selectors.EVENT_READ, function)
                 if function.output is not None:
                     self._selector.register(function.output, selectors.EVENT_READ, function.output)
             elif now_s >= function.kill_at_s:
@@ -309,15 +330,23 @@ class FunctionSupervisor:
         if function.mailbox is not None:
             while function.can_accept_input and (item := self._mailboxes.pop(function.mailbox)) is not None:
                 function.send_input(item)
+
         if function.connection is not None:
-            events = selectors.EVENT_READ | (selectors.EVENT_WRITE if function.unsent else 0)
+            events = selectors.EVENT_READ
+            if function.unsent:
+                events |= selectors.EVENT_WRITE
             if self._selector.get_key(function.connection).events != events:
                 self._selector.modify(function.connection, events, function)
 
     def _time_until_next_deadline_s(self, now_s: float) -> float:
-        due = [function.start_at_s for function in self.functions if function.state == "waiting" and not self._stopping]
-        due += [function.kill_at_s for function in self.functions if function.process is not None]
-        due += [function.started_at_s + LOAD_TIMEOUT_S for function in self.functions if function.state == "starting"]
+        due = []
+        for function in self.functions:
+            if function.state == "waiting" and not self._stopping:
+                due.append(function.start_at_s)
+            if function.state == "starting":
+                due.append(function.started_at_s + LOAD_TIMEOUT_S)
+            if function.process is not None:
+                due.append(function.kill_at_s)
         return min(due, default=float("inf")) - now_s
 
     def _read_messages(self, function: FunctionProcess) -> None:
@@ -333,19 +362,7 @@ class FunctionSupervisor:
 
     def _handle_message(self, function: FunctionProcess, message: FromFunction) -> None:
         if isinstance(message, FunctionBatch):
-            function.rows += message.rows
-            function.submitted_rows += message.rows
-            function.held_rows = max(0, function.held_rows - message.rows)
-            function.buffered_rows = max(0, function.buffered_rows - message.rows)
-            if not message.copied:
-                self._mailboxes.route_rows(StreamInput(message.stream, message.rows, message.body), immediate=True)
-            batch_for_readers = message if self._mailboxes.has_reader(message.stream) else None
-            self._submit(
-                BatchToken(function, function.run_number, message.rows, batch_for_readers),
-                function.name,
-                function.version,
-                message,
-            )
+            self._handle_batch(function, message)
         elif isinstance(message, RowsCopy):
             self._mailboxes.route_rows(StreamInput(message.stream, message.rows, message.body), immediate=True)
         elif isinstance(message, Reply):
@@ -359,13 +376,7 @@ class FunctionSupervisor:
         elif isinstance(message, CallTimeout):
             function.kill_for_timeout(message.place)
         elif isinstance(message, FunctionFailure):
-            text = f"{message.text} ({message.place})" if message.place else message.text
-            function.record_error(function.clean_error(text))
-            log.warning("function %s: %s", function.label, function.last_error)
-            if message.loading and not self._loaded_once:
-                self._load_errors[function.source.path] = (
-                    f"{message.place}: {message.text}" if message.place else message.text
-                )
+            self._handle_failure(function, message)
         elif isinstance(message, ValueWarning):
             log.warning("function %s: %s", function.name, function.clean_error(f"{message.text} ({message.place})"))
         elif isinstance(message, Loaded):
@@ -374,28 +385,49 @@ class FunctionSupervisor:
         elif isinstance(message, Stopped):
             function.expect_exit(self._clock.monotonic_s())
 
+    def _handle_batch(self, function: FunctionProcess, batch: FunctionBatch) -> None:
+        function.rows += batch.rows
+        function.submitted_rows += batch.rows
+        # These two counts are from the process's last report, which may not include the batch's rows.
+        function.held_rows = max(0, function.held_rows - batch.rows)
+        function.buffered_rows = max(0, function.buffered_rows - batch.rows)
+
+        if not batch.copied:
+            self._mailboxes.route_rows(StreamInput(batch.stream, batch.rows, batch.body), immediate=True)
+
+        # The other readers get the batch from its token, once the spool has accepted it.
+        batch_for_readers = batch if self._mailboxes.has_reader(batch.stream) else None
+        token = BatchToken(function, function.run_number, batch.rows, batch_for_readers)
+        self._submit(token, function.name, function.version, batch)
+
+    def _handle_failure(self, function: FunctionProcess, failure: FunctionFailure) -> None:
+        text = f"{failure.text} ({failure.place})" if failure.place else failure.text
+        function.record_error(function.clean_error(text))
+        log.warning("function %s: %s", function.label, function.last_error)
+
+        if failure.loading and not self._loaded_once:
+            load_error = f"{failure.place}: {failure.text}" if failure.place else failure.text
+            self._load_errors[function.source.path] = load_error
+
     def _handle_exit(self, function: FunctionProcess, protocol_error: str) -> None:
         assert function.connection is not None, "the exit was detected on this connection"
         self._selector.unregister(function.connection)
         if function.output is not None:
             self._selector.unregister(function.output)
+
         stopping = function.state == "stopping"
         status = function.reap(self._clock.monotonic_s())
         if stopping and function.loaded and not (function.finished or function.rejected or function.held_rows):
             log.warning("function %s was stopped before its call had finished; that call has no result", function.name)
         self._reclaim(function)
+
         if not stopping:
             function.record_crash(protocol_error or function.last_error or f"ended with status {status}")
             restart_delay_s = function.start_at_s - self._clock.monotonic_s()
-            name = function.label
-            log.warning(
-                "function %s: process ended (%s); next start in %.1f s",
-                name,
-                protocol_error or function.timeout_error or status,
-                restart_delay_s,
-            )
+            cause = protocol_error or function.timeout_error or status
+            log.warning("function %s: process ended (%s); next start in %.1f s", function.label, cause, restart_delay_s)
             if not self._loaded_once and not function.name:
-                self._load_errors.setdefault(function.source.path, f"{name}: {function.last_error}")
+                self._load_errors.setdefault(function.source.path, f"{function.label}: {function.last_error}")
 
     def _reclaim(self, function: FunctionProcess) -> None:
         """Keep the unprocessed messages of a process that has ended, and count what ended with it."""

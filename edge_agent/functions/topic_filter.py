@@ -38,6 +38,7 @@ def check_filter(text: object) -> str:
             raise RejectError(f"topic filter {quote_value(checked)}: '#' must be the whole last level, as in sensors/#")
         if "+" in level and level != "+":
             raise RejectError(f"topic filter {quote_value(checked)}: '+' must be a whole level, as in sensors/+/state")
+
     if levels[0] == _RESERVED_ROOT:
         raise RejectError(
             f"topic filter {quote_value(checked)}: topics below {_RESERVED_ROOT}/ carry batches; use others"

@@ -31,9 +31,12 @@ def locate_error(error: BaseException, path: str, fallback: str = "") -> str:
             location = f"{filename}:{trace.tb_lineno}"
             reached_user_file = reached_user_file or filename == path
         trace = trace.tb_next
+
     if isinstance(error, SyntaxError) and error.filename:
         return f"{error.filename}:{error.lineno}"
-    return fallback if not reached_user_file and isinstance(error, EdgewaterError) else location
+    if isinstance(error, EdgewaterError) and not reached_user_file:
+        return fallback
+    return location
 
 
 def format_user_error(error: BaseException) -> str:
