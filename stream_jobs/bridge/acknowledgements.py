@@ -49,6 +49,7 @@ class AcknowledgementQueue:
         self._nonces.move_to_end(device)
         if len(self._nonces) <= self._devices_max:
             return False
+
         evicted, _ = self._nonces.popitem(last=False)
         self._pending.pop(evicted, None)
         self._repeated_at_s.pop(evicted, None)
@@ -88,13 +89,15 @@ class AcknowledgementQueue:
             nonce, source = self._nonces[device]
             if source in full_brokers:
                 continue
+
             epochs = list(self._pending[device])[: limits.HELLO_EPOCHS_MAX]
             seqs = tuple((epoch, seq) for epoch in epochs if (seq := acknowledged(device, epoch)) is not None)
-            should_send = bool(seqs) or not epochs
+            should_send = bool(seqs) or not epochs  # See `schedule_empty()` for a reply without sessions.
             if should_send and not send(device, source, make_acknowledgement(nonce, seqs, time_us)):
                 full_brokers.add(source)
                 continue
             sent += should_send
+
             remaining = self._pending[device]
             for epoch in epochs:
                 del remaining[epoch]

@@ -53,33 +53,37 @@ class HelloQueue:
         crash_point("bridge.hello.before")
         read_results: dict[int, bool] = {}
         for key, hello in list(self._pending.items()):
-            partition = self._bridge_log.partition_for_shard(shard_of(key[0]))
-            if self._try_answer(key[0], hello, partition, read_results):
+            device, _ = key
+            partition = self._bridge_log.partition_for_shard(shard_of(device))
+            if self._try_answer(device, hello, partition, read_results):
                 del self._pending[key]
 
     def _try_answer(self, device: str, hello: Hello, partition: int, read_results: dict[int, bool]) -> bool:
         """Return True if the hello was answered, or False if it must be retried in the next iteration."""
-        bridge = self._bridge_log.get_partition_state(partition)
-        if bridge is None or not bridge.dedup.owns(device):
+        state = self._bridge_log.get_partition_state(partition)
+        if state is None or not state.dedup.owns(device):
             return False  # The device's shard is moving.
         if not hello.epochs:
             self._acknowledgements.schedule_empty(device)
-        done = True
+
+        is_answered = True
         for session in hello.epochs:
-            action = bridge.handle_hello(device, session, at_end=False)
+            action = state.handle_hello(device, session, at_end=False)
             if action is HelloAction.READ:
                 if partition not in read_results:
                     read_results[partition] = self._bridge_log.read_to_end(partition)
                 if not read_results[partition]:
                     return False
-                if not bridge.dedup.owns(device):
-                    return False
-                action = bridge.handle_hello(device, session, at_end=True)
+                if not state.dedup.owns(device):
+                    return False  # The records just read have moved the shard away.
+                action = state.handle_hello(device, session, at_end=True)
+
             if isinstance(action, LostRange):
                 self._append_gap_record(partition, action)
-            done = done and action is not HelloAction.WAIT
+            elif action is HelloAction.WAIT:
+                is_answered = False
             self._acknowledgements.schedule(device, session.epoch)
-        return done
+        return is_answered
 
     def _append_gap_record(self, partition: int, lost: LostRange) -> None:
         header = lost.ticket.header

@@ -70,18 +70,22 @@ class BridgeLogWriter:
         self._counters = counters
         self._clock = clock
         self._connections = LogConnections(settings, connect, connect_producer)
+
         self._tables_verified = False
         self._mover = ShardMover(counters.alert)
         self._moves = self._mover.moves
         self._follow_at_s = 0.0
+
         self._partitions: list[PartitionReader] = []
         self._checkpoints: list[CheckpointScheduler] = []
         self._dedups: dict[int, PartitionDedup] = {}
+
         fixed_shards = frozenset() if settings.shards == GROUPED else parse_shards(settings.shards)
         self.serves: Callable[[int], bool] = lambda shard: shard in fixed_shards
         """Returns whether this bridge serves a shard. That decides which markers and checkpoints it writes."""
         self._shards_to_catch_up: set[int] = set()
         self._caught_up_table_number = 0
+
         self._retry_at_s = 0.0
         self._backoff = Backoff(*_RETRY_S)
         self.state = "connecting"
@@ -156,6 +160,7 @@ class BridgeLogWriter:
         if producer is None:
             done(-1, -1, RetryError("the log is not connected"))
             return
+
         crash_point("bridge.append.before")
         try:
             producer.append(topic, partition, key, value, done)
@@ -182,7 +187,8 @@ class BridgeLogWriter:
 
         Raise StopError if an operator has to intervene.
         """
-        if now_s >= (self._follow_at_s if self.ready else self._retry_at_s):
+        due_s = self._follow_at_s if self.ready else self._retry_at_s
+        if now_s >= due_s:
             self._follow_at_s = now_s + self.follow_interval_s
             self._connect_and_restore()
         self._append_pending_markers()
@@ -200,15 +206,19 @@ class BridgeLogWriter:
             if self._caught_up_table_number != self._moves.number:
                 self._caught_up_table_number = self._moves.number
                 self._shards_to_catch_up.update(filter(self.serves, self._moves.pending))
+
             outdated = self._moves.list_partitions(self._shards_to_catch_up)
             used = self._moves.list_partitions(filter(self.serves, range(limits.SHARDS)))
             for reader in self._partitions:
-                if reader.number in outdated or (reader.number in used and reader.needs_truncation_check):
-                    self._update_state(reader, to_end=reader.number in outdated)
+                is_outdated = reader.number in outdated
+                if is_outdated or (reader.number in used and reader.needs_truncation_check):
+                    self._update_state(reader, to_end=is_outdated)
                 if reader.state is None:
                     self._restore_partition(reader, client, producer)
                 reader.apply_results()
             self._shards_to_catch_up.clear()
+
+            # This comes last, because lost shard tables are reconstructed from the states of all partitions.
             if not self._tables_verified:
                 self._mover.repair_tables(self._dedups, client, producer)
                 self._tables_verified = True
@@ -235,10 +245,13 @@ class BridgeLogWriter:
         if self._mover.first_table is None:
             client.ensure_tables(client.partition_count(LOG_BATCHES), producer)
         self._mover.reload_tables(client, producer)
+
         for number in range(len(self._partitions), self._mover.partition_count):
             reader = PartitionReader(number, self._connections, self._moves, self._counters)
             self._partitions.append(reader)
             self._checkpoints.append(CheckpointScheduler(reader, self._settings, self._counters))
+
+        # A log is only truncated across a restart, and a restart breaks the connection.
         if self._connections.has_reconnected():
             self._suspect_truncation()
         return client, producer
@@ -260,11 +273,10 @@ class BridgeLogWriter:
 
     def _append_pending_markers(self) -> None:
         if self.ready:
-            self._mover.append_due_markers(
-                self._dedups,
-                self.serves,
-                lambda partition, *message_and_ticket: self.append(LOG_BATCHES, partition, None, *message_and_ticket),
-            )
+            self._mover.append_due_markers(self._dedups, self.serves, self._append_marker)
+
+    def _append_marker(self, partition: int, marker: bytes, ticket: AppendTicket) -> None:
+        self.append(LOG_BATCHES, partition, None, marker, ticket)
 
     def _disconnect(self) -> None:
         """Close both connections. Appends in flight fail; reading the log later shows whether they were written."""
@@ -279,15 +291,18 @@ class BridgeLogWriter:
         crash_point("bridge.take_up.before")
         restored = restore_partition(client, reader.number, self._mover.first_table)
         crash_point("bridge.take_up.after")
+
         for alert in restored.alarms:
             self._counters.alert(alert)
         if restored.replace:
             checkpoints.replace_all(client, producer, restored)
+
         reader.resume_from(restored)
         self._dedups[reader.number] = restored.dedup
         self._tables_verified = False
         now_s = self._clock.monotonic_s()
         checkpoints.on_restored(restored, now_s)
+
         _log.info(
             "partition %d restored at offset %d: %d records after the checkpoint, %.2f s",
             reader.number,
@@ -310,12 +325,14 @@ class BridgeLogWriter:
                 self._checkpoints[result.partition].on_append_result(self._connections.client, result)
             else:
                 self._partitions[result.partition].pending_results.append(result)
+
         errors = [result.error for result in results if result.error is not None]
         if errors and self.ready:
             self._schedule_retry(errors[0])
             self._disconnect()
         elif results and self.ready:
             self.error = ""
+
         for reader in self._partitions:
             if reader.pending_results and reader.state is not None:
                 self._try_action(reader, reader.apply_results)
@@ -378,9 +395,10 @@ class BridgeLogWriter:
     def _owns_checkpoints(self, partition: int) -> bool:
         """Return True if this bridge serves the partition's first shard, and therefore writes its checkpoints."""
         shard_partitions = self._moves.table.partitions
-        return self.serves(
-            shard_partitions.index(partition) if partition in shard_partitions else partition % limits.SHARDS
-        )
+        if partition in shard_partitions:
+            return self.serves(shard_partitions.index(partition))
+        # A partition without shards still needs one bridge to write its checkpoints.
+        return self.serves(partition % limits.SHARDS)
 
     def close(self) -> None:
         """Close the connections. Appends in flight fail."""

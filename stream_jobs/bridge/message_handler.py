@@ -110,9 +110,7 @@ class BridgeMessageHandler:
         return self._window.has_capacity
 
     def _handle_report(self, device: str, payload: bytes) -> None:
-        """Record a health report. Reports are informational, so one from a newer agent that is undecodable is just
-        counted.
-        """
+        """Record a health report. An undecodable one, as from a newer agent, is only counted, since it has no rows."""
         try:
             self._devices.record_report(device, self._clock.time_us(), decode_report(payload))
         except DecodeError as error:
@@ -126,35 +124,43 @@ class BridgeMessageHandler:
         self._counters.hellos += 1
         if not hello.nonce.startswith(VISITOR_NONCE_PREFIX):
             self._devices.record_message(device, self._clock.time_us())
-        if self._acknowledgements.record_hello(device, hello.nonce, self._source()) and not self._has_evicted:
+
+        evicted_another = self._acknowledgements.record_hello(device, hello.nonce, self._source())
+        if evicted_another and not self._has_evicted:
             self._has_evicted = True
             self._counters.alert(
                 f"this bridge has had more than {self._acknowledgements.device_count:,} devices, so some will be "
                 "acknowledged late and their silence may go unnoticed; raise [bridge] devices_max or add bridges"
             )
+
         self._hellos.add(device, hello)
 
     def _handle_batch(self, device: str, shard: int, payload: bytes) -> None:
         header = parse_message_header(payload)
         if header.device != device:
-            self._report_device_mismatch(device, header.device or "(a marker)")
-            raise DecodeError(f"message of device {header.device or '(a marker)'} on the topic of {device}")
+            claimed_device = header.device or "(a marker)"
+            self._report_device_mismatch(device, claimed_device)
+            raise DecodeError(f"message of device {claimed_device} on the topic of {device}")
         if header.body_version == MULTI_DEVICE_VERSION:
             raise DecodeError(f"message of device {device} with rows of several devices; each sends its own")
         if len(payload) > limits.LOG_RECORD_BYTES_MAX:
             raise DecodeError(
                 f"message of {len(payload)} bytes; a log record has at most {limits.LOG_RECORD_BYTES_MAX}"
             )
+
         partition = self._bridge_log.partition_for_shard(shard)
         state = self._bridge_log.get_partition_state(partition)
         if state is None:
+            # The partition is being restored. The device gets no acknowledgement, so it sends the batch again.
             self._counters.refused += 1
             return
+
         decision = state.receive(header)
         is_live = header.function != IMPORTED
         if isinstance(decision, AppendTicket):
             rows = header.rows if header.kind is _BATCH else 0
             if rows and header.body_version == CHILDREN_VERSION:
+                # The batch shows that the gateway is online, but the rows count for its children.
                 self._devices.record_batch(device, self._clock.time_us(), 0, header.seq_last)
                 self._track_children(device, payload)
             elif is_live:
@@ -163,6 +169,7 @@ class BridgeMessageHandler:
                 self._devices.record_indirect_rows(device, self._clock.time_us(), rows)
             self._bridge_log.append_message(partition, payload, decision)
             return
+
         if is_live:
             self._devices.record_message(device, self._clock.time_us())
         if decision is RejectReason.DUPLICATE:
@@ -178,6 +185,8 @@ class BridgeMessageHandler:
         else:
             self._counters.void += 1
             return
+
+        # After a duplicate or a gap, the acknowledged seq tells the device where to continue.
         self._acknowledgements.schedule_repeat(device, header.epoch, self._clock.monotonic_s())
 
     def _track_children(self, gateway: str, payload: bytes) -> None:
@@ -191,6 +200,7 @@ class BridgeMessageHandler:
                 problem = "their names are invalid; see `edgewater dead-letters list`"
             if not self._devices.record_children(gateway, self._clock.time_us(), rows_by_child):
                 problem = f"it has more than {CHILDREN_MAX:,}. Their rows are stored; retire those that are gone"
+
         if problem and self._quotas.allow_alert(gateway, self._clock.monotonic_s()):
             self._counters.alert(f"some children of device {gateway} are not watched for silence: {problem}")
 
@@ -218,6 +228,7 @@ class BridgeMessageHandler:
                     f"{reason}"
                 )
             return
+
         value = encode_dead_letter(payload, topic=topic, reason=reason, time_us=self._clock.time_us())
         partition = partition_for(topic, self._bridge_log.partition_count)
         self._bridge_log.append(LOG_BATCHES, partition, None, value, None)

@@ -92,12 +92,14 @@ class PartitionReader:
         assert state is not None
         if self._log.client is None:
             raise RetryError("the log is not connected")
+
         crash_point("bridge.read_back.before")
         for record in read_verified(self._log.client, self.number, state.dedup.next_offset, self.last_crc, until):
             header, body = try_decode_header(record.value)
-            verdict = state.apply_read(
-                record.offset, record.append_time_ms, header, bytes(body) if header and not header.device else b""
-            )
+            # Deduplication reads only the bodies of markers, which have no device. Other bodies are not copied.
+            marker_body = bytes(body) if header and not header.device else b""
+            verdict = state.apply_read(record.offset, record.append_time_ms, header, marker_body)
+
             self.last_crc = record.crc32
             self._last_offset = record.offset
             self._last_connection = None
@@ -114,11 +116,14 @@ class PartitionReader:
         while self.pending_results and state is not None:
             if self._apply_consecutive_batches(state):
                 continue
+
+            # The result stays queued until it is applied, because reading back can fail.
             result = self.pending_results[0]
             if self._needs_read_back(state, result, just_read):
                 next_offset = state.dedup.next_offset
                 self.read_back(next_offset if result.offset < next_offset else next_offset + 1)
                 just_read = True
+
             if result.ticket is None:
                 self._apply_dead_letter_result(state, result)
             elif result.ticket.header.kind in (Kind.OUT, Kind.IN):
@@ -129,13 +134,17 @@ class PartitionReader:
             else:
                 read_to = state.read_back_target(result.offset, result.append_time_ms)
                 if read_to is not None:
-                    self.read_back(read_to if read_to == END else max(read_to, self._highest_result_offset() + 1))
+                    if read_to != END:
+                        # One read covers the other pending results too.
+                        read_to = max(read_to, self._highest_result_offset() + 1)
+                    self.read_back(read_to)
                     just_read = True
                 crash_point("bridge.append.after")
                 state.complete_append(result.ticket, result.offset, result.append_time_ms)
                 if result.ticket.header.kind is Kind.BATCH:
                     self._counters.durable_batches += 1
                     self._counters.durable_rows += result.ticket.header.rows
+
             self._remember_last_record(state, result)
             self.pending_results.popleft()
 
@@ -148,6 +157,7 @@ class PartitionReader:
         connection = self._log.current_connection
         if connection != self._last_connection:
             return False
+
         # The loop runs for every message, and locals are faster than attributes.
         results = self.pending_results
         dedup = state.dedup
@@ -166,11 +176,13 @@ class PartitionReader:
                 or result.connection != connection
             ):
                 break
+
             crash_point("bridge.append.after")
             state.complete_append(ticket, result.offset, result.append_time_ms)
             counters.durable_batches += 1
             counters.durable_rows += ticket.header.rows
             last = results.popleft()
+
         if last is not None:
             self._remember_last_record(state, last)
         return last is not None
@@ -192,9 +204,9 @@ class PartitionReader:
             return result.offset >= 0 and not just_read
         if result.offset > state.dedup.next_offset:
             return False
-        return (
-            not result.connection == self._last_connection == self._log.current_connection or result.append_time_ms < 0
-        )
+
+        is_same_connection = result.connection == self._last_connection == self._log.current_connection
+        return not is_same_connection or result.append_time_ms < 0
 
     def _apply_marker_result(self, state: BridgePartitionState, result: AppendResult, ticket: AppendTicket) -> None:
         """Read the log up to the marker, because its effect depends on all records before it.
@@ -217,9 +229,11 @@ class PartitionReader:
         """Store the checksum and connection of `result` if it belongs to the last record in the deduplication state."""
         if result.offset < 0 or result.offset != state.dedup.next_offset - 1:
             return
+
         crc = add_time_to_crc32(result.append_time_ms, result.value_crc32)
         if self._last_offset != result.offset:
             self.last_crc = crc
             self._last_offset = result.offset
+        # If the record was read back first, the result vouches for it only if both are the same record.
         if self.last_crc == crc:
             self._last_connection = result.connection

@@ -126,12 +126,15 @@ class BridgePartitionState:
         """
         if not self.dedup.owns(header.device):
             return RejectReason.FENCED
+
+        # `position` is the highest seq of the session that is durable or in flight.
         key = (header.device, header.epoch)
         in_flight = self._ahead.get(key)
         position = self.acknowledged_seq(*key) if in_flight is None else in_flight.position
         if in_flight is not None and header.seq_first > position + 1:
             # Another bridge may have appended for this device in the meantime.
             position = max(position, self.acknowledged_seq(*key))
+
         if header.kind is _CLOSE:
             if header.seq_last > position:
                 return RejectReason.GAP
@@ -144,6 +147,7 @@ class BridgePartitionState:
             return RejectReason.GAP
         else:
             position = header.seq_last
+
         return self._issue_ticket(header, key, position)
 
     def _issue_ticket(self, header: Header, key: SessionKey, position: int) -> AppendTicket:
@@ -164,14 +168,20 @@ class BridgePartitionState:
             if key not in self._ahead:
                 _put_bounded(self._expired, key, session.first_seq - 1, EXPIRED_MAX)
             return HelloAction.ANSWER
-        if session.first_seq <= self.acknowledged_seq(*key) + 1:
+
+        spool_continues_log = session.first_seq <= self.acknowledged_seq(*key) + 1
+        if spool_continues_log:
             return HelloAction.ANSWER
+
+        # The device has deleted seqs that this state lacks. They are not lost if another bridge has appended them, or
+        # if they are still in flight.
         if not at_end:
             return HelloAction.READ
         if key in self._ahead:
             return HelloAction.WAIT
         if not session.maker:
             return HelloAction.ANSWER
+
         message = encode_skip(
             device=device,
             epoch=session.epoch,
@@ -179,7 +189,8 @@ class BridgePartitionState:
             seq_last=session.first_seq - 1,
             reason=GapReason.LOST,
         )
-        return LostRange(self._issue_ticket(parse_message_header(message), key, session.first_seq - 1), message)
+        ticket = self._issue_ticket(parse_message_header(message), key, session.first_seq - 1)
+        return LostRange(ticket, message)
 
     # Results and records from the log
 
@@ -193,9 +204,11 @@ class BridgePartitionState:
             return END
         following = self.dedup.next_offset
         if offset == following:
+            # Deduplication needs the append time. If the result has none, only the record itself has it.
             return offset + 1 if append_time_ms < 0 else None
         if offset > following:
             return offset + 1
+        # An earlier offset is expected only if a read-back has already passed it.
         return None if offset < self._read_until else END
 
     def apply_read(self, offset: int, append_time_ms: int, header: Header | None, body: bytes = b"") -> Verdict:
@@ -210,6 +223,7 @@ class BridgePartitionState:
         accepted = False
         if offset == self.dedup.next_offset:
             accepted = self._apply_record(offset, append_time_ms, header).outcome is _ACCEPTED
+
         counted = accepted or header.kind is _CLOSE or self.acknowledged_seq(*ticket.key) >= header.seq_last
         self._release_ticket(ticket, counted)
 
@@ -232,6 +246,7 @@ class BridgePartitionState:
         verdict = self.dedup.apply(offset, append_time_ms, header, body)
         if header is None:
             return verdict
+
         key = (header.device, header.epoch)
         if header.kind is _IN and verdict.outcome is Outcome.MOVED:
             # Devices that were rejected during the move resume when they get an acknowledgement.
@@ -256,10 +271,13 @@ class BridgePartitionState:
         in_flight = self._ahead.get(key)
         if in_flight is None:
             return  # The ticket was issued before the state was restored.
+
         in_flight.appends -= 1
         if in_flight.appends <= 0:
             del self._ahead[key]
         elif not counted and ticket.turn == in_flight.turn:
+            # The appends behind this one now follow a gap, so expect the device to resend. The new turn keeps their
+            # results from resetting the position again.
             in_flight.position = self.acknowledged_seq(*key)
             in_flight.turn += 1
 

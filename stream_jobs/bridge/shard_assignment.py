@@ -42,6 +42,7 @@ def _create_group_member(
             f"name {quote_value(name)} cannot be a member of a group; use 1 to {_NAME_CHARACTERS_MAX} letters, digits, "
             "dots, dashes and underscores"
         )
+
     return GroupMembership(
         MemberSettings(
             connection=settings.log_connection,
@@ -111,6 +112,7 @@ class ShardAssignment:
             _, assignment = latest
             self._details = decode_details(assignment)
             shards = decode_assignment(assignment)
+
         gained, lost = shards - self.shards, self.shards - shards
         self.shards = shards
         self._assigned = True

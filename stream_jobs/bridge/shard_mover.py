@@ -49,18 +49,22 @@ class ShardMover:
         end = _read_tables_end(client)
         if end == self._loaded_at:
             return
+
         tables = client.all_tables()
         cached = self.moves.tables
-        if len(tables) < len(cached) and tables == cached[: len(tables)]:
+        was_truncated = len(tables) < len(cached) and tables == cached[: len(tables)]
+        if was_truncated:
             self._rewrite_tables(cached[len(tables) :], "from this bridge's memory", client, producer)
             end = _read_tables_end(client)
             tables = client.all_tables()
         if not tables:
             raise RetryError(f"log topic {LOG_TABLES} has no table; reading it again")
+
         # Partitions are created before the table that refers to them.
         count = client.partition_count(LOG_BATCHES)
         if max(tables[-1].partitions) >= count:
             raise RetryError(f"shard table {len(tables)} names partitions that {LOG_BATCHES} does not have yet")
+
         self.first_table = tables[0]
         self.partition_count = count
         self._loaded_at = end
@@ -74,6 +78,8 @@ class ShardMover:
         """
         if reconstruct_lost_tables(self.moves.tables, dedups) == []:
             return
+
+        # The markers may belong to a table that was written after the last reload.
         self._loaded_at = None
         self.reload_tables(client, producer)
         tables = reconstruct_lost_tables(self.moves.tables, dedups)

@@ -103,7 +103,9 @@ def next_due_marker(shard: int, path: Sequence[Handover], dedups: DedupStates) -
         kind = _missing_marker_kind(shard, handover, dedups)
         if kind is None:
             continue
+
         number = handover.number
+        # The IN marker is built for an OUT marker too: a shard must not leave if its state is too large to arrive.
         in_marker, in_bytes = _build_in_marker(shard, handover, dedups[handover.old])
         if kind is Kind.OUT:
             fits = in_bytes <= MARKER_BYTES_MAX
@@ -155,24 +157,23 @@ def reconstruct_lost_tables(tables: Sequence[ShardTable], dedups: DedupStates) -
     highest = max(dedup.table_number(shard) for dedup in dedups.values() for shard in range(limits.SHARDS))
     if highest <= len(tables):
         return []
+
+    # Each shard's placement is (table number, partition). Of two owners, the later table's wins, as in `find_owner()`.
     placements: list[tuple[int, int]] = []
     for shard in range(limits.SHARDS):
         owners = [(dedup.table_number(shard), number) for number, dedup in dedups.items() if dedup.owns_shard(shard)]
         if not owners:
             return None
         placements.append(max(owners))
+
     lost_tables: list[ShardTable] = []
     while len(tables) + len(lost_tables) < highest:
         last = (lost_tables or tables)[-1]
-        lost_tables.append(
-            next_shard_table(
-                last,
-                [
-                    partition if number <= last.number + 1 else before
-                    for (number, partition), before in zip(placements, last.partitions, strict=True)
-                ],
-            )
-        )
+        partitions = list(last.partitions)
+        for shard, (table_number, partition) in enumerate(placements):
+            if table_number <= last.number + 1:
+                partitions[shard] = partition
+        lost_tables.append(next_shard_table(last, partitions))
     return lost_tables
 
 
@@ -241,11 +242,13 @@ class ShardMoveTracker:
                 break
             if shard in self._in_flight or not serves(shard):
                 continue
+
             marker = next_due_marker(shard, self._paths[shard], dedups)
             if marker is None:
                 if _all_restored(self._paths[shard], dedups):
                     self._pending.discard(shard)
                 continue
+
             markers.append(marker)
             if marker.message:
                 self._in_flight.add(shard)
@@ -254,9 +257,7 @@ class ShardMoveTracker:
         return markers
 
     def finish_marker(self, shard: int) -> None:
-        """Record that the append of the shard's marker has completed or failed. The deduplication states show its
-        effect.
-        """
+        """Record that the marker's append has completed or failed. The deduplication states show its effect."""
         self._in_flight.discard(shard)
 
 

@@ -78,30 +78,31 @@ def plan_rebalance(
     check_weights(weights)
     if not ratio_max >= 1:
         raise RejectError(f"a bound of {ratio_max:g} cannot be met; 1 is an even load")
+
     planned = list(partitions)
     total = sum(loads.values())
     shares = _fair_shares(total, weights)
     ratio_before = compute_imbalance(planned, loads, weights)
+
     for _ in range(len(planned)):
         partition_loads = _partition_loads(planned, loads, len(weights))
         ratios = [_load_ratio(load, share, total) for load, share in zip(partition_loads, shares, strict=True)]
         heavy = max(range(len(partition_loads)), key=lambda partition: ratios[partition])
         if ratios[heavy] <= ratio_max:
             break
+
         light = min(
             (partition for partition in range(len(partition_loads)) if weights[partition]),
             key=lambda partition: partition_loads[partition] / shares[partition] if shares[partition] else 0.0,
         )
-        shard = _choose_shard(
-            planned,
-            loads,
-            heavy,
-            partition_loads[heavy] - shares[heavy],
-            shares[light] * ratios[heavy] - partition_loads[light],
-        )
+        surplus = partition_loads[heavy] - shares[heavy]
+        # With this much more load, the destination would be as overloaded as the source is now.
+        capacity = shares[light] * ratios[heavy] - partition_loads[light]
+        shard = _choose_shard(planned, loads, heavy, surplus, capacity)
         if shard is None:
             break
         planned[shard] = light
+
     return RebalancePlan(tuple(planned), ratio_before, compute_imbalance(planned, loads, weights))
 
 
@@ -109,9 +110,6 @@ def _choose_shard(
     partitions: Sequence[int], loads: Mapping[int, float], heavy: int, surplus: float, capacity: float
 ) -> int | None:
     """Return the shard of partition `heavy` whose load is closest to `surplus` and below `capacity`, or None."""
-    candidates = [
-        (abs(load - surplus), shard)
-        for shard, partition in enumerate(partitions)
-        if partition == heavy and 0 < (load := loads.get(shard, 0.0)) < capacity
-    ]
-    return min(candidates)[1] if candidates else None
+    shards = [shard for shard, partition in enumerate(partitions) if partition == heavy]
+    candidates = [shard for shard in shards if 0 < loads.get(shard, 0.0) < capacity]
+    return min(candidates, key=lambda shard: abs(loads[shard] - surplus), default=None)
