@@ -54,11 +54,13 @@ def list_helper_modules(module: ModuleType) -> list[ModuleType]:
     """Return the modules from the same folder that `module` has imported under a name."""
     folder = Path(getattr(module, "__file__", None) or "").resolve().parent
     imported = [value for value in vars(module).values() if type(value) is ModuleType]
-    return [
-        helper
-        for helper in imported
-        if Path(getattr(helper, "__file__", None) or sys.prefix).resolve().parent == folder
-    ]
+
+    helpers = []
+    for candidate in imported:
+        file = getattr(candidate, "__file__", None) or sys.prefix  # A built-in module has no file.
+        if Path(file).resolve().parent == folder:
+            helpers.append(candidate)
+    return helpers
 
 
 def _list_used_names(code: CodeType) -> set[str]:
@@ -71,11 +73,10 @@ class SharedVariableCheck:
 
     def __init__(self, modules: Iterable[ModuleType], functions: Mapping[str, object]) -> None:
         self._modules = list(modules) if len(functions) > 1 else []
-        self._used_names = {
-            name: _list_used_names(code)
-            for name, call in functions.items()
-            if (code := getattr(call, "__code__", None))
-        }
+        self._used_names: dict[str, set[str]] = {}
+        for name, call in functions.items():
+            if code := getattr(call, "__code__", None):
+                self._used_names[name] = _list_used_names(code)
         self._reported: set[tuple[str, str]] = set()
         self.pending: list[str] = []
 
@@ -86,7 +87,7 @@ class SharedVariableCheck:
         yield
         for module, before in zip(self._modules, snapshots, strict=True):
             for variable, value in list(vars(module).items()):
-                if before.get(variable, self) is not value:
+                if variable not in before or before[variable] is not value:
                     self._report(function, module, variable)
 
     def _report(self, function: str, module: ModuleType, variable: str) -> None:

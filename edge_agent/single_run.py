@@ -44,6 +44,7 @@ class SingleRun:
             if not self._supervisor.has_started:
                 return True
             self._start_calls(functions)
+
         busy = [function.name for function in functions if self._is_busy(function)]
         if busy and self._clock.monotonic_s() >= self._started_s + self._limit_s:
             self.problem = f"function {', '.join(busy)} did not finish within {self._limit_s:g} s; see timeout="

@@ -16,6 +16,7 @@ __all__ = ["SystemdNotifier"]
 
 STATUS_INTERVAL_S = 5.0
 _STATUS_CHARACTERS_MAX = 500
+_PINGS_PER_WATCHDOG_INTERVAL = 4
 
 log = logging.getLogger("edgewater.agent")
 
@@ -27,11 +28,15 @@ class SystemdNotifier:
         self._address = environment.pop("NOTIFY_SOCKET", "")
         watched = environment.pop("WATCHDOG_PID", "") in ("", str(os.getpid()))
         usec = environment.pop("WATCHDOG_USEC", "")
-        self._interval_s = int(usec) / 4e6 if usec.isdecimal() and watched else 0.0
+        self._interval_s = 0.0
+        if watched and usec.isdecimal():
+            self._interval_s = int(usec) / 1e6 / _PINGS_PER_WATCHDOG_INTERVAL
+
         self._socket: socket.socket | None = None
         if self._address:
             self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC)
             self._socket.setblocking(False)
+
         self._ready = self._failing = False
         self._alive_at_s = self._status_at_s = float("-inf")
         self._status = ""
@@ -39,6 +44,8 @@ class SystemdNotifier:
     def _send(self, text: str) -> None:
         if self._socket is None:
             return
+
+        # A leading @ stands for the abstract namespace, whose addresses start with a NUL byte.
         address = "\0" + self._address[1:] if self._address.startswith("@") else self._address
         try:
             self._socket.sendto(text.encode(), address)

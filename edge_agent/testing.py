@@ -103,6 +103,7 @@ class FunctionKit:
     ) -> None:
         if not sources:
             raise RejectError('FunctionKit needs a function file or a module, as FunctionKit("boiler.py")')
+
         self._clock = ManualClock(start_us)
         self._sources = sources
         self._batch_rows = batch_rows
@@ -112,6 +113,7 @@ class FunctionKit:
         self._rows: dict[str, list[dict[str, Any]]] = {}
         self.app: Callable[..., Any] | None = None
         """The WSGI application of the first source that has one."""
+
         self._state_folder = tempfile.mkdtemp(prefix="edgewater-state-")
         # TemporaryDirectory would warn about a kit that is not closed, which is legal.
         self._delete_state = weakref.finalize(self, shutil.rmtree, self._state_folder, ignore_errors=True)
@@ -128,19 +130,25 @@ class FunctionKit:
         for source in self._sources:
             first_copy = self._load(source)
             for index, name in enumerate(first_copy.functions):
-                program = self._load(source) if index and not isinstance(source, ModuleType) else first_copy
+                needs_own_copy = index > 0 and not isinstance(source, ModuleType)
+                program = self._load(source) if needs_own_copy else first_copy
                 self._add_function(source, program, name)
-                calls[name] = program.get_function(name)[1].call
+                _, declared = program.get_function(name)
+                calls[name] = declared.call
+
             if isinstance(source, ModuleType):
                 shared_modules += [source, *list_helper_modules(source)]
             else:
                 shared_modules += list_helper_modules(sys.modules[Path(source).stem])
+
         self._shared_variables = SharedVariableCheck(shared_modules, calls)
         if cycle := describe_cycle({invoker.name: invoker.declaration for invoker in self._invokers}):
             raise RejectError(cycle)
+
         immediate = frozenset(invoker.declaration.reads for invoker in self._invokers if invoker.declaration.immediate)
         for invoker in self._invokers:
             invoker.set_immediate_streams(immediate.intersection(invoker.declaration.written_streams))
+
         # The test calls the app itself, so the app's values apply whenever no function runs.
         if self._app_config is not None:
             function_config.config.active = self._app_config
@@ -158,6 +166,7 @@ class FunctionKit:
                 self.app = declared.call
                 self._app_config = program.config
             return
+
         if name in self._functions:
             raise RejectError(f"two files have a function {name}; rename one of them")
         invoker = FunctionInvoker(
@@ -165,6 +174,7 @@ class FunctionKit:
         )
         if declared.declaration.timeout_s:
             invoker.around_call = RealTimeLimit(declared.declaration.timeout_s)
+
         path = str(getattr(source, "__file__", source)) if isinstance(source, ModuleType) else str(Path(source))
         self._functions[name] = _LoadedFunction(invoker, program.config, path, locate_function(path, declared.call))
 
@@ -264,6 +274,7 @@ class FunctionKit:
         if len(message.payload) > MESSAGE_BYTES_MAX:
             warnings.warn(f"the agent drops a message of over {MESSAGE_BYTES_MAX:,} bytes", stacklevel=2)
             return 0
+
         subscribers = [
             invoker
             for invoker in self._invokers
@@ -325,9 +336,11 @@ class FunctionKit:
             location = locate_error(error, function.path, function.location)
             error.add_note(f"the agent would say: function {invoker.name}: {format_user_error(error)} ({location})")
             raise
+
         texts, self._shared_variables.pending = self._shared_variables.pending, []
         for text in (*texts, *invoker.value_warnings.pop_pending()):
             warnings.warn(f"function {invoker.name}: {text} ({function.location})", stacklevel=2)
+
         for copy in invoker.pop_copies():
             self._call_readers(StreamInput(copy.stream, copy.rows, copy.body), immediate=True)
         self._deliver_batches(batches)

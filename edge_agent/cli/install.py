@@ -15,12 +15,17 @@ from typing import TYPE_CHECKING
 from edgewater.text.plurals import count_of
 
 if TYPE_CHECKING:
+    from edge_agent.install.install import InstallOptions
     from edge_agent.install.paths import InstallLayout
     from edge_agent.settings import AgentSettings
 
 __all__ = ["add_install_commands"]
 
 _DEFAULT_TRIAL_S = 120.0
+_NEW_SETTINGS_OPTIONS = ("join", "device", "mqtt", "token", "identity", "dir", "spool")
+"""Without any of these options, `install` keeps the settings of an earlier installation."""
+_UMASK = 0o022
+"""The program files must be readable by users other than root. Secrets get stricter permissions of their own."""
 
 
 def _add_scope_options(parser: argparse.ArgumentParser) -> None:
@@ -74,6 +79,7 @@ def _add_install(subcommands: argparse._SubParsersAction[argparse.ArgumentParser
         metavar="FILE.py",
         help="function files (default: measure this machine, unless it accepts deployments)",
     )
+
     parser.add_argument("--device", metavar="NAME", help="name of this device (default with --join: the hostname)")
     broker_group = parser.add_mutually_exclusive_group()
     broker_group.add_argument("--mqtt", metavar="URL", help="brokers, mqtts://host:port, separated by commas")
@@ -81,6 +87,7 @@ def _add_install(subcommands: argparse._SubParsersAction[argparse.ArgumentParser
         "--join", metavar="LINE", help="HOST:PORT#TOKEN, as `edgewater up --host 0.0.0.0` prints it"
     )
     parser.add_argument("--token", default="", metavar="TOKEN", help="enrollment token from `edgewater enroll NAME`")
+
     parser.add_argument(
         "--proxy",
         metavar="URL",
@@ -89,6 +96,7 @@ def _add_install(subcommands: argparse._SubParsersAction[argparse.ArgumentParser
     parser.add_argument(
         "--send-interval-s", metavar="N", help="on a metered link, send this rarely; 0: off (default: as before)"
     )
+
     parser.add_argument(
         "--identity", type=Path, default=None, metavar="DIR", help="copy the key and certificate from this folder"
     )
@@ -100,16 +108,20 @@ def _add_install(subcommands: argparse._SubParsersAction[argparse.ArgumentParser
         help="folder of the spool, which holds unsent rows (default: under /var/lib)",
     )
     parser.add_argument("--spool", type=Path, default=None, help=argparse.SUPPRESS)  # This is the former name of --dir.
-    opt_in = parser.add_mutually_exclusive_group()
-    opt_in.add_argument(
+
+    deployments_group = parser.add_mutually_exclusive_group()
+    deployments_group.add_argument(
         "--accept-deployments", action="store_true", help="run the functions that `edgewater deploy` sends from now on"
     )
-    opt_in.add_argument("--no-accept-deployments", action="store_true", help="take back --accept-deployments")
-    opt_in = parser.add_mutually_exclusive_group()
-    opt_in.add_argument(
+    deployments_group.add_argument(
+        "--no-accept-deployments", action="store_true", help="take back --accept-deployments"
+    )
+    upgrades_group = parser.add_mutually_exclusive_group()
+    upgrades_group.add_argument(
         "--accept-upgrades", action="store_true", help="also run the agents that `edgewater deploy BUNDLE.pyz` sends"
     )
-    opt_in.add_argument("--no-accept-upgrades", action="store_true", help="take back --accept-upgrades")
+    upgrades_group.add_argument("--no-accept-upgrades", action="store_true", help="take back --accept-upgrades")
+
     parser.add_argument("--no-check", action="store_true", help="do not try to load the function files first")
     _add_python_option(parser)
     parser.add_argument("--no-start", action="store_true", help="start it at the next boot, not now")
@@ -129,7 +141,21 @@ def _add_python_option(parser: argparse.ArgumentParser) -> None:
 
 
 def _choose_python(chosen: Path | None, system: bool) -> Path:
-    return chosen or (Path("/usr/bin/python3") if system else Path(getattr(sys, "_base_executable", sys.executable)))
+    if chosen is not None:
+        return chosen
+    if system:
+        return Path("/usr/bin/python3")
+    # In a virtual environment, this is the interpreter from which the environment was created.
+    return Path(getattr(sys, "_base_executable", sys.executable))
+
+
+def _choose_opt_in(*, accept: bool, decline: bool) -> bool | None:
+    """Return the choice of an --accept option and its --no-accept counterpart, or None if neither was given."""
+    if decline:
+        return False
+    if accept:
+        return True
+    return None
 
 
 def _choose_link_settings(arguments: argparse.Namespace, layout: InstallLayout) -> AgentSettings:
@@ -146,6 +172,7 @@ def _choose_link_settings(arguments: argparse.Namespace, layout: InstallLayout) 
         installed = read_installed_settings(layout) or AgentSettings()
     except (SettingsError, PermissionError):
         installed = AgentSettings()  # The file is about to be replaced, or this is a dry run without root.
+
     flags = {
         "proxy": installed.proxy if arguments.proxy is None else arguments.proxy,
         "send_interval_s": arguments.send_interval_s or installed.send_interval_s,
@@ -154,76 +181,94 @@ def _choose_link_settings(arguments: argparse.Namespace, layout: InstallLayout) 
 
 
 def _install(arguments: argparse.Namespace) -> int:
-    from edge_agent.enrollment.join import parse_join_line
-    from edge_agent.install.function_files import read_function_files
-    from edge_agent.install.install import (
-        InstallOptions,
-        install_steps,
-        read_installed_settings,
-        validate_install_options,
-    )
+    from edge_agent.install.install import install_steps, validate_install_options
     from edge_agent.install.paths import system_layout, user_layout
     from edge_agent.install.program_files import running_program
-    from edge_agent.install.steps import is_systemd_running, run_steps
-    from edge_agent.settings import default_device_name
+    from edge_agent.install.steps import run_steps
     from edgewater.errors import SettingsError
 
     if arguments.user and arguments.root is not None:
         raise SettingsError("--root is for an installation of the system; leave out --user")
-    if arguments.spool not in (None, arguments.dir or arguments.spool):
+    if arguments.dir and arguments.spool and arguments.dir != arguments.spool:
         raise SettingsError("--dir and --spool are one option with two values; give it once, as --dir")
-    joining = None if arguments.join is None else parse_join_line(arguments.join)
+
     layout = user_layout(os.environ, os.getuid()) if arguments.user else system_layout(arguments.root)
-    names = ("join", "device", "mqtt", "token", "identity", "dir", "spool")
-    kept = None if any(getattr(arguments, name) for name in names) else read_installed_settings(layout)
-    if kept is not None:
-        arguments.device = kept.device
-        arguments.mqtt = kept.mqtt
-        arguments.dir = kept.dir
+    options = _build_install_options(arguments, layout)
+    validate_install_options(options, layout, dry_run=arguments.dry_run)
+
+    os.umask(_UMASK)
+    steps = list(install_steps(options, layout, running_program()))
+    run_steps(steps, dry_run=arguments.dry_run)
+
+    if not arguments.dry_run:
+        _print_install_result(options, layout, is_user=arguments.user)
+    return 0
+
+
+def _build_install_options(arguments: argparse.Namespace, layout: InstallLayout) -> InstallOptions:
+    """Combine the command line with the previous installation. Raise SettingsError if they name no broker."""
+    from edge_agent.enrollment.join import parse_join_line
+    from edge_agent.install.function_files import read_function_files
+    from edge_agent.install.install import InstallOptions, read_installed_settings
+    from edge_agent.settings import default_device_name
+    from edgewater.errors import SettingsError
+
+    joining = None if arguments.join is None else parse_join_line(arguments.join)
+    has_new_settings = any(getattr(arguments, name) for name in _NEW_SETTINGS_OPTIONS)
+    installed = None if has_new_settings else read_installed_settings(layout)
+
+    if installed is not None:
+        arguments.device = installed.device
+        arguments.mqtt = installed.mqtt
+        arguments.dir = installed.dir
     elif joining is None and not (arguments.device and arguments.mqtt):
         raise SettingsError(
             "no broker specified; give --join, as `edgewater up --host 0.0.0.0` prints it, or --device and --mqtt"
         )
     if joining is not None and arguments.token:
         raise SettingsError("--join has a token of its own; leave out --token")
+
     link = _choose_link_settings(arguments, layout)
-    options = InstallOptions(
+    has_link_option = arguments.proxy is not None or arguments.send_interval_s is not None
+    check_functions = not arguments.no_check
+    functions = read_function_files(arguments.files, layout.resolve(layout.functions), check_imports=check_functions)
+
+    return InstallOptions(
         device=arguments.device or default_device_name(),
         mqtt=arguments.mqtt if joining is None else str(joining.broker),
         joining=joining,
         spool=arguments.dir or arguments.spool or layout.spool,
         token=arguments.token,
         identity=arguments.identity,
-        functions=read_function_files(
-            arguments.files, layout.resolve(layout.functions), check_imports=not arguments.no_check
-        ),
-        check_functions=not arguments.no_check,
-        accept_deployments=False if arguments.no_accept_deployments else arguments.accept_deployments or None,
-        accept_upgrades=False if arguments.no_accept_upgrades else arguments.accept_upgrades or None,
+        functions=functions,
+        check_functions=check_functions,
+        accept_deployments=_choose_opt_in(accept=arguments.accept_deployments, decline=arguments.no_accept_deployments),
+        accept_upgrades=_choose_opt_in(accept=arguments.accept_upgrades, decline=arguments.no_accept_upgrades),
         proxy=link.proxy,
         send_interval_s=link.send_interval_s,
-        sets_link=bool(link.proxy or link.send_interval_s)
-        or (arguments.proxy, arguments.send_interval_s) != (None, None),
-        keep_settings=kept is not None,
+        sets_link=has_link_option or bool(link.proxy or link.send_interval_s),
+        keep_settings=installed is not None,
         start=not arguments.no_start,
         python=_choose_python(arguments.python, layout.system),
     )
-    validate_install_options(options, layout, dry_run=arguments.dry_run)
-    # The program files must be readable by users other than root. Secrets get stricter permissions of their own.
-    os.umask(0o022)
-    run_steps(list(install_steps(options, layout, running_program())), dry_run=arguments.dry_run)
-    if arguments.dry_run:
-        return 0
-    doctor = "`edgewater agent doctor`" + (" (add --user)" if arguments.user else "")
+
+
+def _print_install_result(options: InstallOptions, layout: InstallLayout, *, is_user: bool) -> None:
+    from edge_agent.install.steps import is_systemd_running
+
+    doctor = "`edgewater agent doctor`"
+    if is_user:
+        doctor += " (add --user)"
+
     for failure in options.load_failures:
         print(f"warning: {failure}")
     if options.load_failures:
         print(f"installed, but not every file has loaded; see whether the service can load it with {doctor}")
     else:
         print(f"installed; check it with {doctor}")
+
     if layout.root is None and not is_systemd_running():
         print(f"systemd does not run here: run the ExecStart command of {layout.unit} yourself")
-    return 0
 
 
 def _add_upgrade(subcommands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
@@ -237,6 +282,7 @@ def _add_upgrade(subcommands: argparse._SubParsersAction[argparse.ArgumentParser
         "  sudo edgewater agent upgrade --to edgewater-0.4.0-aarch64.pyz\n"
         "  sudo python3 edgewater-0.4.0-aarch64.pyz upgrade\n",
     )
+
     parser.add_argument(
         "--to",
         default="",
@@ -250,6 +296,7 @@ def _add_upgrade(subcommands: argparse._SubParsersAction[argparse.ArgumentParser
         metavar="N",
         help=f"seconds allowed to reach a bridge and call the functions (default: {_DEFAULT_TRIAL_S:g})",
     )
+
     parser.add_argument(
         "--no-rollback", action="store_true", help="switch without a trial, even if rolling back would be impossible"
     )
@@ -265,15 +312,11 @@ def _upgrade(arguments: argparse.Namespace) -> int:
     from edge_agent.install.upgrade import open_upgrade_source, upgrade
 
     layout = find_installed_layout(arguments.user, arguments.root)
-    os.umask(0o022)
+    python = _choose_python(arguments.python, layout.system)
+
+    os.umask(_UMASK)
     with open_upgrade_source(arguments.to, layout.resolve(layout.current)) as program:
-        return upgrade(
-            layout,
-            program,
-            _choose_python(arguments.python, layout.system),
-            trial_s=arguments.trial_s,
-            rollback=not arguments.no_rollback,
-        )
+        return upgrade(layout, program, python, trial_s=arguments.trial_s, rollback=not arguments.no_rollback)
 
 
 def _add_uninstall(subcommands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
@@ -310,6 +353,8 @@ def _uninstall(arguments: argparse.Namespace) -> int:
     if arguments.dry_run:
         run_steps(steps, dry_run=True)
         return 0
+
+    # The count of unsent rows is final only once the agent has stopped.
     stop_agent(layout, spool)
     batches, rows = count_unsent(spool)
     if batches and not (arguments.keep_data or arguments.discard):
@@ -318,10 +363,12 @@ def _uninstall(arguments: argparse.Namespace) -> int:
         except (StopError, KeyboardInterrupt, EOFError):
             restart_agent(layout)
             raise
+
     run_steps(steps, dry_run=False)
-    unsent = count_of(rows, "unsent row is", "unsent rows are")
-    kept_note = f"; {unsent} kept in {spool}" if arguments.keep_data and batches else ""
-    print(f"uninstalled{kept_note}")
+    if arguments.keep_data and batches:
+        print(f"uninstalled; {count_of(rows, 'unsent row is', 'unsent rows are')} kept in {spool}")
+    else:
+        print("uninstalled")
     return 0
 
 
@@ -346,7 +393,10 @@ def _doctor(arguments: argparse.Namespace) -> int:
     from edge_agent.install.paths import find_installed_layout
     from edgewater.text.doctor_findings import format_findings
 
-    findings = list(evaluate_device(collect_device_evidence(find_installed_layout(arguments.user, arguments.root))))
+    layout = find_installed_layout(arguments.user, arguments.root)
+    evidence = collect_device_evidence(layout)
+    findings = list(evaluate_device(evidence))
+
     if arguments.json:
         document = [
             {"name": finding.check, "status": finding.status, "evidence": finding.evidence, "mend": finding.fix}
