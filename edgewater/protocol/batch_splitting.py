@@ -48,6 +48,13 @@ def _to_array(typecode: str, data: bytes) -> array[Any]:
     return numbers
 
 
+def _to_bytes(numbers: array[Any]) -> bytes:
+    if sys.byteorder == "big":
+        numbers = numbers[:]
+        numbers.byteswap()
+    return numbers.tobytes()
+
+
 def _drop_unused_entries(column: Column) -> Column:
     """Return a dictionary column without the entries that none of its rows use."""
     codes = _to_array(_TYPECODE_BY_WIDTH[column.width], column.buffers[0])
@@ -56,28 +63,30 @@ def _drop_unused_entries(column: Column) -> Column:
         return column  # The codes are out of range; the reader will report that.
     if len(used) == len(column.names):
         return column
+
     new_codes = {code: number for number, code in enumerate(used)}
     data = array(codes.typecode, [new_codes[code] for code in codes])
-    if sys.byteorder == "big":
-        data.byteswap()
-    return replace(column, buffers=(data.tobytes(),), names=tuple(column.names[code] for code in used))
+    names = tuple(column.names[code] for code in used)
+    return replace(column, buffers=(_to_bytes(data),), names=names)
 
 
 def slice_column(column: Column, start: int, end: int) -> Column:
     """Return the rows from `start` up to but excluding `end`. The range must not be empty."""
     validity = None if column.validity is None else _slice_bitmap(column.validity, start, end)
     part = replace(column, rows=end - start, validity=validity)
-    (data, *items) = column.buffers
+    data = column.buffers[0]
+
     if column.type == "bool":
         return replace(part, buffers=(_slice_bitmap(data, start, end),))
+
     if column.type in ITEM_BYTES:
         offsets = _to_array("i", data[start * _OFFSET_BYTES : (end + 1) * _OFFSET_BYTES])
         rebased = array("i", [offset - offsets[0] for offset in offsets])
-        if sys.byteorder == "big":
-            rebased.byteswap()
         item_bytes = ITEM_BYTES[column.type]
-        return replace(part, buffers=(rebased.tobytes(), items[0][offsets[0] * item_bytes : offsets[-1] * item_bytes]))
-    width = column.width or 8
+        items = column.buffers[1][offsets[0] * item_bytes : offsets[-1] * item_bytes]
+        return replace(part, buffers=(_to_bytes(rebased), items))
+
+    width = column.width or 8  # Only a dictionary has a `width`. Timestamps and numbers have 8 bytes.
     part = replace(part, buffers=(data[start * width : end * width],))
     return _drop_unused_entries(part) if column.type == "dictionary" else part
 
@@ -97,10 +106,12 @@ def split_body(
         LimitError: A single row is too large even without its arrays and bytes.
     """
     message_bytes = size(body, rows)
-    if message_bytes < 1 << (bytes_max.bit_length() - 1) or (rows == 1 and message_bytes <= bytes_max):
+    power_of_two = 1 << (bytes_max.bit_length() - 1)
+    if message_bytes < power_of_two or (rows == 1 and message_bytes <= bytes_max):
         return [(body, rows)]
     if rows == 1:
         return [(_drop_large_values(body, size, bytes_max, on_dropped), 1)]
+
     columns = decode_body(body, rows)
     middle = rows // 2
     parts = []
@@ -116,6 +127,7 @@ def _drop_large_values(
     columns = {column.name: column for column in decode_body(body, 1)}
     candidates = [column for column in columns.values() if column.type == "bytes" or column.type in ARRAY_TYPECODES]
     candidates.sort(key=lambda column: len(column.buffers[1]), reverse=True)
+
     for count, column in enumerate(candidates, 1):
         columns[column.name] = build_column(column.name, column.type, [None])
         smaller_body = encode_columns(list(columns.values()))
@@ -152,10 +164,12 @@ def _split_evenly(whole: EncodedPart, seq: int, encode: PartEncoder, bytes_targe
     columns = decode_body(whole.body, whole.rows)
     part_count = math.ceil(len(whole.message) / (_FILL * bytes_target))
     rows_per_part = math.ceil(whole.rows / part_count)
+
     parts: list[EncodedPart] = []
     for start in range(0, whole.rows, rows_per_part):
         rows = min(rows_per_part, whole.rows - start)
         body = encode_columns([slice_column(column, start, start + rows) for column in columns])
         part_seq = seq + len(parts)
-        parts += _split_evenly(EncodedPart(body, rows, encode(body, rows, part_seq)), part_seq, encode, bytes_target)
+        part = EncodedPart(body, rows, encode(body, rows, part_seq))
+        parts += _split_evenly(part, part_seq, encode, bytes_target)  # Rows differ in size, so it may be too large.
     return parts

@@ -58,7 +58,9 @@ def decode_column_values(column: Column) -> list[Any]:
     elif column.type in ARRAY_TYPECODES:
         values = _cut_at_offsets(column, _decode_array(ARRAY_TYPECODES[column.type], column.buffers[1]))
     else:
-        values = [column.names[code] for code in _decode_numbers(_TYPECODE_BY_WIDTH[column.width], column.buffers[0])]
+        codes = _decode_numbers(_TYPECODE_BY_WIDTH[column.width], column.buffers[0])
+        values = [column.names[code] for code in codes]
+
     if column.validity is None:
         return values
     validity = _decode_bits(column.validity, column.rows)

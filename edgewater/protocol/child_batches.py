@@ -40,6 +40,7 @@ def resolve_children(header: wire.Header, columns: Sequence[Column]) -> Column:
         codes: dict[str, int] = {}
         row_codes = [codes.setdefault(name, len(codes)) for name in _decode_values(short_names)]
         short_names = dictionary_column(DEVICE, row_codes, tuple(codes))
+
     try:
         return replace(short_names, names=tuple(child_device(header.device, name) for name in short_names.names))
     except RejectError as error:
@@ -59,17 +60,19 @@ def split_children(message: bytes, get_key: Callable[[str], Any] = str) -> dict[
     """
     header, body = wire.decode_header(message)
     columns = wire.decode_columns(header, body)
+
     indexes_by_key: dict[Any, list[int]] = {}
     for index, device in enumerate(_list_row_devices(header, columns)):
         indexes_by_key.setdefault(get_key(device), []).append(index)
+
     values = [_decode_values(column) for column in columns]
     parts = {}
     try:
         for key, indexes in indexes_by_key.items():
-            selected = [
-                build_column(column.name, column.type, [column_values[index] for index in indexes])
-                for column, column_values in zip(columns, values, strict=True)
-            ]
+            selected = []
+            for column, column_values in zip(columns, values, strict=True):
+                part_values = [column_values[index] for index in indexes]
+                selected.append(build_column(column.name, column.type, part_values))
             parts[key] = wire.encode_part(header, wire.encode_columns(selected), len(indexes))
     except RejectError as error:
         raise DecodeError(str(error)) from None

@@ -82,12 +82,16 @@ def check_column(column: Column) -> Column:
         raise DecodeError(
             f"column name {quote_value(column.name)}: use 1 to {limits.COLUMN_NAME_CHARACTERS_MAX} characters"
         )
+
+    # This is a shortcut for the usual column: numbers or timestamps without nulls.
     width = FIXED_WIDTH.get(column.type)
     if width and column.validity is None and len(column.buffers) == 1 and len(column.buffers[0]) == column.rows * width:
         return column
+
     bitmap_bytes = (column.rows + 7) // 8
     if column.validity is not None and len(column.validity) != bitmap_bytes:
         raise DecodeError(f"column {column.name}: validity of {len(column.validity)} bytes for {column.rows} rows")
+
     sizes = tuple(map(len, column.buffers))
     if column.type in FIXED_WIDTH:
         sizes_match = sizes == (column.rows * FIXED_WIDTH[column.type],)
@@ -101,6 +105,7 @@ def check_column(column: Column) -> Column:
             raise DecodeError(f"column {column.name}: {len(column.names)} dictionary entries")
     else:
         raise DecodeError(f"column {column.name} has type {quote_value(column.type)}; known are {', '.join(TYPES)}")
+
     if not sizes_match:
         raise DecodeError(
             f"column {column.name} of type {column.type}: buffers of {sizes} bytes for {column.rows} rows"
@@ -144,7 +149,7 @@ def _int64_column(name: str, kind: str, values: Sequence[int | None] | array[int
     try:
         data = array("q", [0 if value is None else value for value in values])
     except OverflowError:
-        out_of_range = next(v for v in values if v is not None and not _INT64_MIN <= v <= _INT64_MAX)
+        out_of_range = next(value for value in values if value is not None and not _INT64_MIN <= value <= _INT64_MAX)
         raise LimitError(f"column {name} value", out_of_range, _INT64_MAX, "send it as a string") from None
     return Column(name, kind, len(values), validity_bitmap(values), (_little_endian(data),))
 
@@ -183,7 +188,9 @@ def string_column(name: str, values: Sequence[str | None]) -> Column:
     distinct = dict.fromkeys(value for value in values if value is not None)
     if len(distinct) * 2 <= len(values) or len(distinct) == 1:
         codes = {value: code for code, value in enumerate(distinct)}
-        return dictionary_column(name, [None if value is None else codes[value] for value in values], tuple(distinct))
+        row_codes = [None if value is None else codes[value] for value in values]
+        return dictionary_column(name, row_codes, tuple(distinct))
+
     encoded_values = (b"" if value is None else _utf8(name, value) for value in values)
     return _variable_width_column(name, "string", encoded_values, validity_bitmap(values))
 
@@ -214,6 +221,7 @@ def _variable_width_column(name: str, kind: str, encoded_values: Iterable[bytes]
     is_text = kind == "string"
     value_bytes_max = limits.STRING_BYTES_MAX if is_text else limits.ROW_BYTES_MAX
     item_bytes = ITEM_BYTES[kind]
+
     offsets = array("i", [0])
     chunks = []
     total = 0
@@ -226,6 +234,7 @@ def _variable_width_column(name: str, kind: str, encoded_values: Iterable[bytes]
         if total > limits.BODY_RAW_BYTES_MAX:
             raise LimitError(f"column {name} bytes", total, limits.BODY_RAW_BYTES_MAX, "return fewer rows")
         offsets.append(total // item_bytes)
+
     return Column(name, kind, len(chunks), validity, (_little_endian(offsets), b"".join(chunks)))
 
 
@@ -252,11 +261,13 @@ def dictionary_column(name: str, codes: Sequence[int | None] | array[int], names
     for entry in names:
         if (size := len(_utf8(name, entry))) > limits.STRING_BYTES_MAX:
             raise LimitError(f"column {name} text bytes", size, limits.STRING_BYTES_MAX, "shorten it")
+
     widths = {"B": 1, "h": 2, "i": 4}
     if isinstance(codes, array):
         if codes.typecode not in widths:
             raise RejectError(f"column {name}: array of type {codes.typecode!r}; use 'B', 'h' or 'i'")
         return Column(name, "dictionary", len(codes), None, (_little_endian(codes),), names, widths[codes.typecode])
+
     typecode = choose_code_type(len(names))
     data = array(typecode, [0 if code is None else code for code in codes])
     # A dictionary of nothing but nulls still needs an entry for its codes to point at.

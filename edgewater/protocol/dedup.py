@@ -155,11 +155,13 @@ class PartitionDedup:
         if offset < self.next_offset:
             raise ValueError(f"offset {offset} was deduplicated already; next is {self.next_offset}")
         self.next_offset = offset + 1
+
         if header is None:
             return Verdict(Outcome.MALFORMED)
         if header.kind in _MARKERS:
             self._changed_devices = None
             return self._move(offset, header, body)
+
         shard = self._shards[shard_of(header.device)]
         if not shard.owned:
             return Verdict(Outcome.FENCED)
@@ -174,11 +176,13 @@ class PartitionDedup:
             device = shard.devices[header.device] = _DeviceState()
         if append_time_ms >= device.due_ms:
             _forget(device, append_time_ms)
+
         state = device.epochs.get(header.epoch)
         if state is None:
             if epoch_created_s(header.epoch) <= device.forgotten_s:
                 return Verdict(Outcome.EXPIRED)
             state = EpochState()
+
         if header.kind is _CLOSE:
             if header.seq_last < state.acknowledged:
                 # The close is from a spool copy, or is being reread after the epoch continued.
@@ -188,10 +192,12 @@ class PartitionDedup:
             device.epochs[header.epoch] = state
             device.encoded = None
             return Verdict(Outcome.CLOSED)
+
         if header.seq_last <= state.acknowledged:
             return Verdict(Outcome.DUPLICATE)
         if header.seq_first > state.acknowledged + 1:
             return Verdict(Outcome.GAP)
+
         first = state.acknowledged + 1
         state.acknowledged = header.seq_last
         state.closed_at_ms = 0
@@ -203,6 +209,7 @@ class PartitionDedup:
         shard = self._shards[header.shard]
         if header.table_number <= shard.table_number:
             return Verdict(Outcome.FENCED)
+
         if header.kind is Kind.OUT:
             if not shard.owned:
                 return Verdict(Outcome.FENCED)
@@ -210,13 +217,14 @@ class PartitionDedup:
             shard.table_number = header.table_number
             shard.out_offset = offset
             return Verdict(Outcome.MOVED)
+
         try:
             devices = _shard_decoder.decode(batch_body(header, memoryview(body)))
         except (DecodeError, *DECODE_ERRORS):
             return Verdict(Outcome.FENCED)
-        came = _restored(True, header.table_number, -1, devices)
-        _keep_higher(came, shard)
-        self._shards[header.shard] = came
+        incoming = _restored(owned=True, table_number=header.table_number, out_offset=-1, entries=devices)
+        _keep_higher(incoming, shard)
+        self._shards[header.shard] = incoming
         return Verdict(Outcome.MOVED)
 
     def rewind(self, table: Sequence[int], others: Iterable[PartitionDedup] = ()) -> None:
@@ -231,6 +239,7 @@ class PartitionDedup:
         for other in others:
             for shard, state in other._shards.items():  # noqa: SLF001 - an instance of this class
                 _keep_higher(self._shards[shard], state)
+
         for shard, state in self._shards.items():
             state.owned = table[shard] == self.partition
             state.table_number = int(state.owned)
@@ -265,8 +274,12 @@ class PartitionDedup:
                     first_markers.setdefault(header.shard, header.kind)
             elif header.kind is not Kind.CLOSE:
                 ranges.setdefault((header.device, header.epoch), []).append((header.seq_first, header.seq_last))
+
         self._changed_devices = None
-        known_from_s = ((_NEVER_MS if start_ms is None else start_ms) - _FORGET_AFTER_MS) // 1000
+        if start_ms is None:
+            start_ms = _NEVER_MS
+        known_from_s = (start_ms - _FORGET_AFTER_MS) // 1000
+
         missed_seqs = 0
         for number, later_shard in later._shards.items():
             shard = self._shards[number]
@@ -312,7 +325,9 @@ class PartitionDedup:
     def acknowledged(self, device: str, epoch: int) -> int:
         """Return the highest seq up to which every batch is durable or skipped, or 0 for an unknown epoch."""
         device_state = self._shards[shard_of(device)].devices.get(device)
-        state = None if device_state is None else device_state.epochs.get(epoch)
+        if device_state is None:
+            return 0
+        state = device_state.epochs.get(epoch)
         return 0 if state is None else state.acknowledged
 
     def is_expired(self, device: str, epoch: int) -> bool:
@@ -326,13 +341,14 @@ class PartitionDedup:
 
     def epochs(self) -> dict[tuple[str, int], EpochState]:
         """Return a new dict with the state of every (device, epoch) in the shards that this partition owns."""
-        return {
-            (name, epoch): state
-            for shard in self._shards.values()
-            if shard.owned
-            for name, device in shard.devices.items()
-            for epoch, state in device.epochs.items()
-        }
+        states = {}
+        for shard in self._shards.values():
+            if not shard.owned:
+                continue
+            for name, device in shard.devices.items():
+                for epoch, state in device.epochs.items():
+                    states[name, epoch] = state
+        return states
 
     def shard_state(self, shard: int) -> bytes:
         """Return the body of an IN marker for `shard`: the epochs and the forgotten time of each device."""
@@ -351,6 +367,7 @@ class PartitionDedup:
         """Encode the changes since `mark_saved()`. Return None if a full snapshot is needed instead."""
         if self._changed_devices is None:
             return None
+
         shards: dict[int, list[msgspec.Raw]] = {}
         for name in sorted(self._changed_devices):
             number = shard_of(name)
@@ -369,7 +386,7 @@ class PartitionDedup:
         except DECODE_ERRORS as error:
             raise DecodeError(f"not changes of a deduplication state: {error}") from None
         for number, entries in shards:
-            self._shards[number].devices |= _restored(True, 0, 0, entries).devices
+            self._shards[number].devices |= _restore_devices(entries)
 
     @classmethod
     def from_bytes(cls, data: bytes) -> PartitionDedup:
@@ -382,6 +399,7 @@ class PartitionDedup:
         snapshot, *deltas = unpack_chunks(data)
         content = _verify_checksum(snapshot)
         require_supported_version(content, _VERSION_WITH_DELTAS, "deduplication state")
+
         try:
             version, partition, next_offset, raw = _state_decoder.decode(content)
             if version not in (_VERSION, _VERSION_WITH_DELTAS):
@@ -391,6 +409,7 @@ class PartitionDedup:
             raise DecodeError(f"not a deduplication state: {error}") from None
         if [entry[0] for entry in shards] != list(range(limits.SHARDS)):
             raise RejectError(f"deduplication state has {len(shards)} shards, not {limits.SHARDS}")
+
         dedup = cls(partition, ())
         dedup.next_offset = next_offset
         dedup._shards = {number: _restored(owned, table, out, devices) for number, owned, table, out, devices in shards}
@@ -447,12 +466,14 @@ def _catch_up_shard(
         target.encoded = None
         forgotten_before_s = target.forgotten_s
         target.forgotten_s = max(target.forgotten_s, min(device.forgotten_s, known_from_s))
-        forgotten = {
-            epoch: EpochState(max(last for _, last in seq_ranges))
-            for (sender, epoch), seq_ranges in ranges.items()
-            if sender == name and epoch not in device.epochs
-            if target.forgotten_s < epoch_created_s(epoch) <= device.forgotten_s
-        }
+
+        forgotten = {}
+        for (sender, epoch), seq_ranges in ranges.items():
+            if sender != name or epoch in device.epochs:
+                continue
+            if target.forgotten_s < epoch_created_s(epoch) <= device.forgotten_s:
+                forgotten[epoch] = EpochState(max(last for _, last in seq_ranges))
+
         for epoch, state in (device.epochs | forgotten).items():
             if epoch not in target.epochs and epoch_created_s(epoch) <= forgotten_before_s:
                 continue  # It was fully written and then forgotten here; the log has been truncated since.
@@ -460,6 +481,7 @@ def _catch_up_shard(
             for first, last in reversed(ranges.get((name, epoch), ())):
                 if first <= resume_seq <= last:
                     resume_seq = first - 1
+
             target_state = target.epochs.setdefault(epoch, EpochState())
             missed_seqs += max(0, resume_seq - target_state.acknowledged)
             target_state.acknowledged = max(target_state.acknowledged, resume_seq)
@@ -480,9 +502,11 @@ def _keep_higher(target: _ShardState, source: _ShardState) -> None:
         target_device = target.devices.setdefault(name, _DeviceState())
         target_device.due_ms = 0
         target_device.encoded = None
-        for epoch in [epoch_id for epoch_id in target_device.epochs if epoch_id not in device.epochs]:
+
+        for epoch in target_device.epochs.keys() - device.epochs.keys():
             if epoch_created_s(epoch) <= device.forgotten_s:
                 del target_device.epochs[epoch]
+
         for epoch, state in device.epochs.items():
             if epoch not in target_device.epochs and epoch_created_s(epoch) <= target_device.forgotten_s:
                 continue
@@ -507,10 +531,12 @@ def _encode_device(name: str, device: _DeviceState) -> msgspec.Raw:
 
 
 def _restored(owned: bool, table_number: int, out_offset: int, entries: list[_DeviceEntry]) -> _ShardState:
-    devices = {
-        name: _DeviceState(
-            {epoch: EpochState(acknowledged, closed) for epoch, acknowledged, closed in epochs}, forgotten_s
-        )
-        for name, forgotten_s, epochs in entries
-    }
-    return _ShardState(owned, table_number, out_offset, devices)
+    return _ShardState(owned, table_number, out_offset, _restore_devices(entries))
+
+
+def _restore_devices(entries: list[_DeviceEntry]) -> dict[str, _DeviceState]:
+    devices = {}
+    for name, forgotten_s, epoch_entries in entries:
+        epochs = {epoch: EpochState(acknowledged, closed_at_ms) for epoch, acknowledged, closed_at_ms in epoch_entries}
+        devices[name] = _DeviceState(epochs, forgotten_s)
+    return devices

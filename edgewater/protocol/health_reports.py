@@ -100,6 +100,7 @@ def decode_report(data: bytes) -> HealthReport:
         report = msgspec.msgpack.decode(data, type=prepare_type(HealthReport))
     except DECODE_ERRORS as error:
         raise DecodeError(f"not a report: {error}") from None
+
     numbers = (report.time_us, report.backlog_batches, report.backlog_bytes, report.rows_dropped, report.reconnects)
     longest_text = max(len(report.problem), len(report.stuck_call), len(report.agent_version))
     if report.version != _VERSION or min(numbers) < 0 or longest_text > PROBLEM_CHARACTERS_MAX:

@@ -12,9 +12,11 @@ _HOP_BY_HOP = re.compile(r"(?i)connection|keep-alive|proxy-.*|te|trailer|transfe
 
 def remove_hop_headers(headers: Sequence[tuple[str, str]]) -> list[tuple[str, str]]:
     """Return the lines without hop-by-hop headers, including those that any Connection line names (section 7.6.1)."""
-    options = {
-        option.strip().lower() for name, value in headers if name.lower() == "connection" for option in value.split(",")
-    }
+    options: set[str] = set()
+    for name, value in headers:
+        if name.lower() == "connection":
+            options.update(option.strip().lower() for option in value.split(","))
+
     return [(name, value) for name, value in headers if name.lower() not in options and not _HOP_BY_HOP.fullmatch(name)]
 
 
@@ -26,4 +28,9 @@ def combine_headers(headers: Iterable[tuple[str, str]]) -> dict[str, str]:
     lines: dict[str, list[str]] = {}
     for name, value in headers:
         lines.setdefault(name.lower(), []).append(value)
-    return {name: ("; " if name == "cookie" else ", ").join(filter(None, values)) for name, values in lines.items()}
+
+    combined = {}
+    for name, values in lines.items():
+        separator = "; " if name == "cookie" else ", "
+        combined[name] = separator.join(filter(None, values))
+    return combined

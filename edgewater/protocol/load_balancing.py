@@ -99,16 +99,19 @@ class WeightedRoundRobin:
 
     def pick(self, excluded: AbstractSet[str] = frozenset(), _key: str = "", /) -> Endpoint:
         allowed = [endpoint for endpoint in self._endpoints if endpoint.url not in excluded]
-        allowed = [endpoint for endpoint in allowed if endpoint.weight > 0] or allowed or list(self._endpoints)
+        weighted = [endpoint for endpoint in allowed if endpoint.weight > 0]
+        allowed = weighted or allowed or list(self._endpoints)
         weights = {endpoint: endpoint.weight for endpoint in allowed}
         if not any(weights.values()):
             weights = dict.fromkeys(allowed, 1.0)
+
         if weights != self._weights:
             self._weights = weights
             self._credit = dict.fromkeys(allowed, 0.0)
             (chosen,) = self._generator.choices(allowed, list(weights.values()))
         else:
             chosen = max(allowed, key=lambda endpoint: self._credit[endpoint] + weights[endpoint])
+
         for endpoint, weight in weights.items():
             self._credit[endpoint] += weight
         self._credit[chosen] -= sum(weights.values())
@@ -128,9 +131,8 @@ class LeastBusy:
 
     def pick(self, excluded: AbstractSet[str] = frozenset(), _key: str = "", /) -> Endpoint:
         allowed = _candidates(self._endpoints, excluded)
-        return min(
-            self._generator.sample(allowed, min(2, len(allowed))), key=lambda endpoint: self._busy.get(endpoint.url, 0)
-        )
+        drawn = self._generator.sample(allowed, min(2, len(allowed)))
+        return min(drawn, key=lambda endpoint: self._busy.get(endpoint.url, 0))
 
 
 class ConsistentHash:
@@ -142,7 +144,8 @@ class ConsistentHash:
     def pick(self, excluded: AbstractSet[str] = frozenset(), key: str = "", /) -> Endpoint:
         def score(endpoint: Endpoint) -> tuple[float, int]:
             hashed = int.from_bytes(hashlib.blake2b(f"{endpoint.url}/{key}".encode(), digest_size=6).digest())
-            return -endpoint.weight / math.log((hashed + 0.5) / 2**48), hashed
+            fraction = (hashed + 0.5) / 2**48  # It is never 0 or 1, so its logarithm can be a divisor.
+            return -endpoint.weight / math.log(fraction), hashed
 
         return max(_candidates(self._endpoints, excluded), key=score)
 
@@ -159,7 +162,9 @@ def create_call_balancer(
         return ConsistentHash(endpoints)
     if strategy == "random":
         return RandomChoice(endpoints, generator)
-    return RoundRobin(endpoints, generator) if strategy == "round-robin" else WeightedRoundRobin(endpoints, generator)
+    if strategy == "round-robin":
+        return RoundRobin(endpoints, generator)
+    return WeightedRoundRobin(endpoints, generator)
 
 
 def create_balancer(strategy: str, endpoints: Sequence[Endpoint], generator: random.Random) -> Balancer:
@@ -178,20 +183,23 @@ def parse_endpoints(text: str) -> tuple[Endpoint, ...]:
     endpoints = []
     for part in filter(None, (piece.strip() for piece in text.split(","))):
         url, _, option = part.partition(";")
-        weight = 1.0
-        if option:
-            name, _, number = option.partition("=")
-            try:
-                weight = float(number)
-            except ValueError:
-                weight = -1.0
-            if name.strip() != "weight" or not 0 <= weight <= 1000:
-                # A user or password with a ; in it ends up here.
-                masked = f"***@{option.rpartition('@')[2]}" if "@" in option else option
-                raise RejectError(
-                    f"endpoint option {quote_value(redact_url(masked))} is unknown; "
-                    "write url;weight=N with N from 0 to 1000, "
-                    "and %3B for a ; within a URL"
-                )
+        weight = _parse_weight(option) if option else 1.0
         endpoints.append(Endpoint(url.strip(), weight))
     return tuple(endpoints)
+
+
+def _parse_weight(option: str) -> float:
+    name, _, number = option.partition("=")
+    try:
+        weight = float(number)
+    except ValueError:
+        weight = -1.0
+    if name.strip() == "weight" and 0 <= weight <= 1000:
+        return weight
+
+    # A user or password with a ; in it ends up here.
+    masked = f"***@{option.rpartition('@')[2]}" if "@" in option else option
+    raise RejectError(
+        f"endpoint option {quote_value(redact_url(masked))} is unknown; "
+        "write url;weight=N with N from 0 to 1000, and %3B for a ; within a URL"
+    )

@@ -74,6 +74,7 @@ def parse_mqtt_url(url: str) -> MqttAddress:
             f"the user or password in MQTT URL {safe_url} has an unencoded #, / or ?; "
             "write %23 for #, %2F for / and %3F for ?"
         )
+
     message = f"MQTT URL {quote_value(redact_url(url))} is not mqtt://host:port or mqtts://host:port"
     try:
         parts = urlsplit(f"//{host_part}")
@@ -82,16 +83,19 @@ def parse_mqtt_url(url: str) -> MqttAddress:
         # Omit the ValueError's message, because it quotes part of the URL, which may be part of the password.
         advice = "" if at_sign else " (a comma within a user or password is written %2C)"
         raise SettingsError(message + advice) from None
+
     tls = scheme.lower() == "mqtts"
     if not (tls or scheme.lower() == "mqtt") or not parts.hostname or port == 0 or parts.path not in ("", "/"):
         raise SettingsError(message)
+
     user, colon, password = credentials.partition(":")
+    default_port = MQTTS_PORT if tls else MQTT_PORT
     return MqttAddress(
-        parts.hostname,
-        port or (MQTTS_PORT if tls else MQTT_PORT),
-        tls,
-        unquote(user) if at_sign else None,
-        unquote(password) if colon else None,
+        host=parts.hostname,
+        port=port or default_port,
+        tls=tls,
+        user=unquote(user) if at_sign else None,
+        password=unquote(password) if colon else None,
     )
 
 

@@ -55,6 +55,7 @@ def check_device(name: str) -> str:
     """Return `name` if it is valid for a device that connects by itself. Otherwise raise RejectError."""
     if _is_device_name(name):
         return name
+
     gateway, _, child = name.partition(CHILD_SEPARATOR)
     if _is_device_name(gateway) and _is_device_name(child):
         raise RejectError(
@@ -158,7 +159,8 @@ def new_epoch(time_us: int, random_32: int, last_created_s: int) -> int:
     even if the device's clock went back, because deduplication expires epochs by their creation time.
     """
     created_s = max(time_us // 1_000_000, last_created_s + 1, _EPOCH_ZERO_S + 1)
-    return (((created_s - _EPOCH_ZERO_S) & 0x7FFFFFFF) << 32) | (random_32 & 0xFFFFFFFF)
+    time_bits = (created_s - _EPOCH_ZERO_S) & 0x7FFFFFFF
+    return (time_bits << 32) | (random_32 & 0xFFFFFFFF)
 
 
 def epoch_created_s(epoch: int) -> int:

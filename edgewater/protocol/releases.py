@@ -164,13 +164,15 @@ def decode_manifest(data: bytes) -> Manifest:
     """Decode and validate a manifest. Raise RejectError if it is invalid, too large or of a newer format."""
     if len(data) > MANIFEST_BYTES_MAX:
         raise LimitError("the manifest's size in bytes", len(data), MANIFEST_BYTES_MAX, "include fewer files")
+
     try:
-        found = msgspec.json.decode(data, type=prepare_type(_Format)).format
-        if found != MANIFEST_FORMAT:
-            raise DecodeError(f"the release has format {found}, this program knows {MANIFEST_FORMAT}; upgrade it")
+        version = msgspec.json.decode(data, type=prepare_type(_Format)).format
+        if version != MANIFEST_FORMAT:
+            raise DecodeError(f"the release has format {version}, this program knows {MANIFEST_FORMAT}; upgrade it")
         manifest = msgspec.json.decode(data, type=prepare_type(Manifest))
     except DECODE_ERRORS as error:
         raise DecodeError(f"not a release manifest: {error}") from None
+
     paths = {check_relative_path(file.path) for file in manifest.files}
     if len(paths) != len(manifest.files) or manifest.main not in paths:
         raise DecodeError(f"the manifest lists a file twice, or lacks its function file {quote_value(manifest.main)}")

@@ -70,9 +70,11 @@ def spread_to_new_partitions(current: ShardTable, partition_count: int, before: 
     moves.
     """
     ring = _assign_by_ring(partition_count)
-    return next_shard_table(
-        current, [new if new >= before else old for old, new in zip(current.partitions, ring, strict=True)]
-    )
+    partitions = list(current.partitions)
+    for shard, owner in enumerate(ring):
+        if owner >= before:
+            partitions[shard] = owner
+    return next_shard_table(current, partitions)
 
 
 def encode_table(table: ShardTable) -> bytes:

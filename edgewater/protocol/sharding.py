@@ -43,6 +43,7 @@ class HashRing:
     def __init__(self, members: Mapping[str, float], virtual_nodes: int = _VIRTUAL_NODES) -> None:
         if not 1 <= len(members) <= _MEMBERS_MAX:
             raise RejectError(f"a ring has 1 to {_MEMBERS_MAX} members, not {len(members)}")
+
         points: list[tuple[int, str]] = []
         for name, weight in members.items():
             if not 0 <= weight <= limits.RING_WEIGHT_MAX:
@@ -50,6 +51,7 @@ class HashRing:
             points += [(_hash_to_point(f"{name}#{index}"), name) for index in range(round(virtual_nodes * weight))]
         if not points:
             raise RejectError("every member of the ring has weight 0; give at least one a weight above 0")
+
         points.sort()
         self._points = [point for point, _ in points]
         self._owners = [name for _, name in points]

@@ -13,6 +13,7 @@ def filter_matches(topic_filter: str, topic: str) -> bool:
         return topic_filter == topic
     if topic.startswith("$") and topic_filter[:1] in "+#":
         return False
+
     filter_levels = topic_filter.split("/")
     # Split off only the levels that are compared: a topic can have 65,535 and is tested against every filter.
     levels = topic.split("/", len(filter_levels))

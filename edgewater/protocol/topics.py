@@ -89,12 +89,14 @@ def split_device_topic(topic: str) -> tuple[str, str]:
     parts = topic[: _TOPIC_CHARACTERS_MAX + 1].split("/")
     if len(parts) != 4 or parts[0] != _ROOT or parts[1] not in _KINDS:
         raise DecodeError(f"MQTT topic {quote_value(topic)} is not {_ROOT}/{'|'.join(_KINDS)}/<shard>/<device>")
+
+    _, kind, shard, device = parts
     try:
-        device = check_device(parts[3])
+        check_device(device)
     except RejectError as error:
         raise DecodeError(f"MQTT topic {quote_value(topic)}: {error}") from None
-    if parts[2] != str(shard_of(device)):
+    if shard != str(shard_of(device)):
         raise DecodeError(
-            f"MQTT topic {quote_value(topic)} names shard {quote_value(parts[2])}; {device} is in {shard_of(device)}"
+            f"MQTT topic {quote_value(topic)} names shard {quote_value(shard)}; {device} is in {shard_of(device)}"
         )
-    return parts[1], device
+    return kind, device

@@ -206,18 +206,21 @@ def _encode_message(
     bytes_max: int = limits.BATCH_BYTES_MAX,
 ) -> bytes:
     raw_bytes = len(body)
-    coding = Coding.NONE
     if raw_bytes > limits.BODY_RAW_BYTES_MAX:
         raise LimitError("batch body bytes", raw_bytes, limits.BODY_RAW_BYTES_MAX, "return fewer rows at once")
+
+    coding = Coding.NONE
     if compress and raw_bytes >= _COMPRESS_FROM_BYTES:
-        compressed = zlib.compress(body, 1)
+        compressed = zlib.compress(body, level=1)
         if len(compressed) < raw_bytes * 0.9:
             body = compressed
             coding = Coding.ZLIB
+
     names = device.encode() + stream.encode() + function.encode() + trace
     size = _FIXED.size + len(names) + _CRC.size
     if size + len(body) > bytes_max:
         raise LimitError("batch bytes", size + len(body), bytes_max, "return fewer rows at once")
+
     fixed = _FIXED.pack(
         _MAGIC,
         size,
@@ -257,9 +260,12 @@ def encode_columns(columns: Sequence[Column]) -> bytes:
                 f"column {column.name} has {column.rows} rows, {columns[0].name} has {rows}; give equal lengths"
             )
         check_column(column)
-    return msgspec.msgpack.encode(
-        [[c.name, TYPES.index(c.type), c.validity, c.buffers, c.names, c.width] for c in columns]
-    )
+
+    body_columns = [
+        [column.name, TYPES.index(column.type), column.validity, column.buffers, column.names, column.width]
+        for column in columns
+    ]
+    return msgspec.msgpack.encode(body_columns)
 
 
 def encode_batch(
@@ -286,6 +292,7 @@ def encode_batch(
         body_version = MULTI_DEVICE_VERSION
     elif children:
         body_version = CHILDREN_VERSION
+
     return _encode_message(
         Kind.BATCH,
         body,
@@ -305,7 +312,8 @@ def encode_batch(
 
 def has_child_column(body: bytes) -> bool:
     """Return True if the first column of a `body` from `encode_columns` is `device`. Nothing is decoded."""
-    return body.startswith(_CHILD_COLUMN_START, 3 if body.startswith(_ARRAY_16) else 1)
+    array_prefix_bytes = 3 if body.startswith(_ARRAY_16) else 1
+    return body.startswith(_CHILD_COLUMN_START, array_prefix_bytes)
 
 
 def encode_part(header: Header, body: bytes, rows: int) -> bytes:
@@ -337,14 +345,16 @@ def encode_skip(
         span = seq_last - seq_first + 1
         if span > limits.SKIP_SPAN_MAX:
             raise LimitError("gap record seqs", span, limits.SKIP_SPAN_MAX, "write several records")
-        if [item.seq for item in skipped] != list(range(seq_first, seq_last + 1)):
+        if [batch.seq for batch in skipped] != list(range(seq_first, seq_last + 1)):
             raise RejectError(f"gap record of {seq_first} to {seq_last} does not list each of them in order")
-        streams = list(dict.fromkeys(item.stream for item in skipped))
-        if len(streams) > 256:
+
+        streams = list(dict.fromkeys(batch.stream for batch in skipped))
+        if len(streams) > 256:  # Each batch names its stream in one byte.
             raise LimitError("gap record streams", len(streams), 256, "write several records")
-        codes = bytes(streams.index(item.stream) for item in skipped)
-        rows = struct.pack(f"<{len(skipped)}I", *(item.rows for item in skipped))
+        codes = bytes(streams.index(batch.stream) for batch in skipped)
+        rows = struct.pack(f"<{len(skipped)}I", *(batch.rows for batch in skipped))
         body = msgspec.msgpack.encode([streams, codes, rows])
+
     return _encode_message(
         Kind.SKIP,
         body,
@@ -352,7 +362,7 @@ def encode_skip(
         epoch=epoch,
         seq_first=seq_first,
         seq_last=seq_last,
-        rows=min(sum(item.rows for item in skipped), 0xFFFFFFFF),
+        rows=min(sum(batch.rows for batch in skipped), 0xFFFFFFFF),
         reason=reason,
         compress=True,
     )
@@ -389,6 +399,7 @@ def parse_message_header(data: bytes | memoryview) -> Header:
     """Parse the header at the start of `data`. Raise DecodeError if it is invalid."""
     if len(data) < _HEADER_BYTES_MIN:
         raise DecodeError(f"message of {len(data)} bytes; a header alone has at least {_HEADER_BYTES_MIN}")
+
     (
         magic,
         size,
@@ -409,6 +420,7 @@ def parse_message_header(data: bytes | memoryview) -> Header:
         function_bytes,
         trace_bytes,
     ) = _FIXED.unpack_from(data)
+
     if magic != _MAGIC:
         raise DecodeError(f"message starts with {bytes(magic).hex()}, not with {_MAGIC.hex()}")
     fields_bytes = _HEADER_BYTES_MIN + device_bytes + stream_bytes + function_bytes + trace_bytes
@@ -419,6 +431,7 @@ def parse_message_header(data: bytes | memoryview) -> Header:
     head = data[:size] if isinstance(data, bytes) else bytes(data[:size])
     if zlib.crc32(head) != _CRC_RESIDUE:
         raise DecodeError("header checksum does not match; the message was damaged on the way")
+
     trace_end = size - _CRC.size
     trace_start = trace_end - trace_bytes
     is_batch = kind == _BATCH
@@ -457,6 +470,7 @@ def _parse_names(names: bytes, device_bytes: int, stream_bytes: int, has_stream:
     device = text[:device_bytes]
     stream = text[device_bytes : device_bytes + stream_bytes]
     function = text[device_bytes + stream_bytes :]
+
     if device:
         check_device(device)
     if has_stream:
@@ -473,6 +487,7 @@ def _check_header(header: Header) -> Header:
         if header.device or not 0 <= header.shard < limits.SHARDS or header.table_number < 1:
             raise DecodeError(f"marker for shard {header.shard} of table {header.table_number}")
         return header
+
     if not header.device:
         raise DecodeError("no device")
     if not 0 < header.epoch <= EPOCH_MAX or header.seq_last > _SEQ_MAX or header.seq_first > header.seq_last:
@@ -518,11 +533,13 @@ def batch_body(header: Header, body: bytes | memoryview) -> bytes:
         raise DecodeError("body checksum does not match; the message was damaged on the way")
     if header.body_raw_bytes > limits.BODY_RAW_BYTES_MAX:
         raise DecodeError(f"body of {header.body_raw_bytes} bytes decompressed; at most {limits.BODY_RAW_BYTES_MAX}")
+
     if header.coding == _UNCOMPRESSED:
         raw = bytes(body)
     elif header.coding == Coding.ZLIB:
         inflater = zlib.decompressobj()
         try:
+            # One byte more than declared is enough to detect a longer body, and zlib takes a limit of 0 for none.
             raw = inflater.decompress(body, header.body_raw_bytes + 1)
         except zlib.error as error:
             raise DecodeError(f"body does not inflate: {error}") from None
@@ -530,6 +547,7 @@ def batch_body(header: Header, body: bytes | memoryview) -> bytes:
             raise DecodeError("body inflates to another size than its header says")
     else:
         raise DecodeError(f"body coding {header.coding}; this program knows 0 and 1: upgrade it, then replay")
+
     if len(raw) != header.body_raw_bytes:
         raise DecodeError(f"body has {len(raw)} bytes decompressed, its header says {header.body_raw_bytes}")
     return raw
@@ -552,10 +570,12 @@ def decode_body(raw: bytes, rows: int) -> list[Column]:
         raw_columns = _columns_decoder.decode(raw)
     except DECODE_ERRORS as error:
         raise DecodeError(f"body is not columns: {error}") from None
+
     if not 1 <= len(raw_columns) <= limits.BATCH_COLUMNS_MAX or not 1 <= rows <= limits.BATCH_ROWS_MAX:
         raise DecodeError(f"{len(raw_columns)} columns of {rows} rows; see limits BATCH_COLUMNS_MAX and BATCH_ROWS_MAX")
     if len({item[0] for item in raw_columns}) != len(raw_columns):
         raise DecodeError("two columns have the same name")
+
     columns = []
     for name, type_index, validity, buffers, names, width in raw_columns:
         if not 0 <= type_index < len(TYPES):
@@ -569,11 +589,12 @@ def locate_fixed_width_values(raw: bytes) -> dict[str, tuple[int, int]] | None:
 
     `raw` must have passed `decode_body`. The result is None if one of its arrays has a longer prefix than one byte.
     """
+    columns = _columns_decoder.decode(raw)
+    encoded_columns = _encoded_fields_decoder.decode(raw)
+
     spans = {}
-    position = 1
-    for (name, type_index, _, buffers, _, _), fields in zip(
-        _columns_decoder.decode(raw), _encoded_fields_decoder.decode(raw), strict=True
-    ):
+    position = 1  # The body and each of its columns are arrays, which start with a prefix of one byte.
+    for (name, type_index, _, buffers, _, _), fields in zip(columns, encoded_columns, strict=True):
         sizes = [len(field) for field in fields]
         if TYPES[type_index] in FIXED_WIDTH:
             end = position + 1 + sum(sizes[:4])  # The values end the fourth field, which has just this one buffer.
@@ -587,14 +608,17 @@ def decode_skipped(header: Header, body: bytes | memoryview) -> list[SkippedBatc
     raw = batch_body(header, body)
     if not raw:
         return []
+
     try:
         streams, codes, row_bytes = _skipped_decoder.decode(raw)
     except DECODE_ERRORS as error:
         raise DecodeError(f"body is not a skip list: {error}") from None
+
     span = header.seq_last - header.seq_first + 1
     if span > limits.SKIP_SPAN_MAX or len(codes) != span or len(row_bytes) != 4 * span:
         raise DecodeError(f"skip list of {len(codes)} streams and {len(row_bytes)} row bytes for {span} seqs")
     if codes and max(codes) >= len(streams):
         raise DecodeError(f"skip list names stream {max(codes)} of {len(streams)}")
+
     rows = struct.unpack(f"<{span}I", row_bytes)
     return [SkippedBatch(header.seq_first + i, streams[codes[i]], rows[i]) for i in range(span)]

@@ -225,7 +225,7 @@ SABOTAGES = (
                 "if header.table_number <= shard.table_number:",
                 "if header.table_number <= shard.table_number and header.kind is Kind.OUT:",
             ),
-            Edit(f"{DEDUP}_move", "_keep_higher(came, shard)", ""),
+            Edit(f"{DEDUP}_move", "_keep_higher(incoming, shard)", ""),
         ),
         focus=_MOVING,
     ),
