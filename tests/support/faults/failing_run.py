@@ -40,8 +40,8 @@ class FailureCounts:
 class FailureInjector:
     """A hook that fails the `nth` call and, unless `once` is set, all later ones until `healed` is set."""
 
-    def __init__(self, nth: int, number: int, *, once: bool) -> None:
-        self._nth, self._number, self._once = nth, number, once
+    def __init__(self, nth: int, error_number: int, *, once: bool) -> None:
+        self._nth, self._error_number, self._once = nth, error_number, once
         self._calls = 0
         self.healed = False
         self.failed: list[Call] = []
@@ -51,7 +51,7 @@ class FailureInjector:
         self._calls += 1
         if not self.healed and (self._calls == self._nth or (self._calls > self._nth and not self._once)):
             self.failed.append(call)
-            raise OSError(self._number, os.strerror(self._number), call.path)
+            raise OSError(self._error_number, os.strerror(self._error_number), call.path)
         return True
 
 
@@ -60,22 +60,22 @@ def fail_each_call(
     seed: int,
     directory: Path,
     *,
-    number: int,
+    error_number: int,
     once: bool,
     steps: int,
     errors: tuple[type[Exception], ...],
     stride: int = 1,
-    stepless: str = "",
+    no_advice: str = "",
 ) -> FailureCounts:
-    """Fail every `stride`-th call in turn with errno `number`. Raise Violation if a guarantee is broken.
+    """Fail every `stride`-th call in turn with `error_number`. Raise Violation if a guarantee is broken.
 
-    `errors` are the exceptions that the component may raise. For `stepless`, see `check_error_message`.
+    `errors` are the exceptions that the component may raise. For `no_advice`, see `check_error_message`.
     """
     counts = FailureCounts()
     for nth in range(1, CALLS_MAX, stride):
-        injector = FailureInjector(nth, number, once=once)
+        injector = FailureInjector(nth, error_number, once=once)
         try:
-            error = _run_once(create_workload, seed, directory / "run", injector, steps, errors, stepless)
+            error = _run_once(create_workload, seed, directory / "run", injector, steps, errors, no_advice)
         except Exception as problem:
             call = injector.failed[0] if injector.failed else None
             raise Violation(
@@ -98,7 +98,7 @@ def _run_once(
     injector: FailureInjector,
     steps: int,
     errors: tuple[type[Exception], ...],
-    stepless: str,
+    no_advice: str,
 ) -> Exception | None:
     """Run the component once, and return the error that it raised, if any."""
     workload = create_workload(random.Random(seed))
@@ -107,7 +107,7 @@ def _run_once(
     raised_error: Exception | None = None
 
     def check(error: Exception) -> None:
-        check_error_message(format_for_user(error), [call.path for call in injector.failed], root, stepless)
+        check_error_message(format_for_user(error), [call.path for call in injector.failed], root, no_advice)
 
     try:
         with watch_files(root, injector.hook):
@@ -153,14 +153,14 @@ def format_for_user(error: Exception) -> str:
     return str(error) if explanation is None else explanation[0]
 
 
-def check_error_message(text: str, failed: Sequence[str], root: Path, stepless: str = "") -> None:
+def check_error_message(text: str, failed: Sequence[str], root: Path, no_advice: str = "") -> None:
     """Raise Violation unless the message names the location that failed and the next step.
 
-    `failed` lists the failed paths below `root`. A message that matches `stepless` needs no next step.
+    `failed` lists the failed paths below `root`. A message that matches `no_advice` needs no next step.
     """
     if not any(place in text for path in failed for place in _places(path, root)):
         raise Violation(f"an error that does not say where, after {failed[0]} failed: {text}")
-    if not _STEP.search(text) and not (stepless and re.search(stepless, text)):
+    if not _STEP.search(text) and not (no_advice and re.search(no_advice, text)):
         raise Violation(f"an error without a next step: {text}")
 
 
