@@ -98,14 +98,19 @@ def stall_lake_and_log(chain: Chain, services: Services, for_s: float) -> tuple[
     Return the peaks and the number of batches waiting in the spools at the end. Raise AssertionError if the worker's
     buffer never fills.
     """
-    assert isinstance(services.log, EmbeddedLog), "a log that is one process can be stopped"
+    assert isinstance(services.log, EmbeddedLog), "only the embedded log can be paused with one signal"
     worker, log = chain.products["worker"], services.log.process
     peaks = Peaks()
 
     def pids() -> dict[str, int]:
         agents = {device: agent.pid for device, agent in chain.agents.items()}
-        return {"mqtt": services.mqtt.pid, "log": services.log.pid, "bridge": chain.products["bridge"].pid,
-                "worker": worker.pid, **agents}  # fmt: skip
+        return {
+            "mqtt": services.mqtt.pid,
+            "log": services.log.pid,
+            "bridge": chain.products["bridge"].pid,
+            "worker": worker.pid,
+            **agents,
+        }
 
     def sample() -> None:
         peaks.sample(pids())
@@ -122,7 +127,7 @@ def stall_lake_and_log(chain: Chain, services: Services, for_s: float) -> tuple[
     watch(2.0)
     with full_disk(chain.lake):
         watch(for_s / 2)
-        until(lambda: (sample(), peaks.buffer_bytes >= BUFFER_BYTES_MAX)[1], what="a full buffer of the worker's")
+        until(lambda: (sample(), peaks.buffer_bytes >= BUFFER_BYTES_MAX)[1], what="the worker's buffer to fill")
         log.signal(signal.SIGSTOP)
         try:
             watch(for_s / 2)

@@ -23,9 +23,7 @@ FUNCTION = Path(__file__).with_name("known_rows.py")
 
 
 def check_exit(name: str, product: Product) -> None:
-    """Fail with the process's last log lines, unless it is a worker that exited with the status that asks for a
-    restart.
-    """
+    """Fail with the process's last log lines, unless it is a worker whose exit status asks for a restart."""
     expected = name.startswith("worker") and product.returncode == EXIT_FAILED
     assert expected, f"{name} ended by itself with {product.returncode}:\n{product.tail()}"
 
@@ -71,30 +69,29 @@ class Chain:
         return self.directory / f"crash-{name}"
 
     def environment(self, name: str, kind: str) -> dict[str, str]:
-        """The environment of the process `name`."""
-        return {"EDGEWATER_CRASH_POINT": f"@{self.crash_file(name)}", **self._environment.get(kind, {}),
-                **self._environment.get(name, {})}  # fmt: skip
+        """Return the environment of the process `name`."""
+        return {
+            "EDGEWATER_CRASH_POINT": f"@{self.crash_file(name)}",
+            **self._environment.get(kind, {}),
+            **self._environment.get(name, {}),
+        }
 
     def _product(self, name: str) -> Product:
         kind = name.partition("-")[0]
         destination = ("--mqtt", self._mqtt_url) if kind == "bridge" else ("--lake", self.lake)
-        command = edgewater(
-            kind, "run", "--bootstrap-servers", self._log, *destination, "--run-dir", self.run_dir, "--name", name,
-            *self._options.get(kind, ()),
-        )  # fmt: skip
+        command = edgewater(kind, "run", "--bootstrap-servers", self._log, *destination, "--run-dir", self.run_dir)
+        command += ["--name", name, *self._options.get(kind, ())]
         return Product(self.run_dir, name, command, environment=self.environment(name, kind))
 
     def _agent(self, device: str) -> Product:
-        command = edgewater(
-            "agent", "run", self._function, "--device", device, "--mqtt", self._mqtt_url,
-            "--dir", self.directory / "agent" / device, "--run-dir", self.run_dir, "--ledger", "true",
-            "--drain-timeout-s", str(1.5 * DEADLINE_S), *self._options.get("agent", ()),
-        )  # fmt: skip
+        options = ["--dir", self.directory / "agent" / device, "--run-dir", self.run_dir, "--ledger", "true"]
+        options += ["--drain-timeout-s", str(1.5 * DEADLINE_S), *self._options.get("agent", ())]
+        command = edgewater("agent", "run", self._function, "--device", device, "--mqtt", self._mqtt_url, *options)
         environment = {RUNS_VARIABLE: str(self.runs / device), **self.environment(device, "agent")}
         return Product(self.run_dir, f"agent-{device}", command, environment=environment, end_timeout_s=2 * DEADLINE_S)
 
     def start(self) -> None:
-        """Start everything that is not running; returns when all is ready."""
+        """Start the bridge, the worker and the agents, and wait until they are ready."""
         for product in (*self.products.values(), *self.agents.values()):
             product.start()
         for product in (*self.products.values(), *self.agents.values()):
@@ -115,12 +112,12 @@ class Chain:
     def check_services(self) -> None:
         """Assert that neither the broker nor the log has exited, except by a test's SIGKILL."""
         for name, server in (("mqtt", self.services.mqtt), ("log", self.services.log)):
-            process = getattr(server, "process", None)  # Mosquitto is nobody's product
+            process = getattr(server, "process", None)  # Mosquitto has none.
             if process is not None and process.returncode not in (None, -signal.SIGKILL):
                 check_exit(name, process)
 
     def check_agents(self) -> None:
-        """No agent ended by itself."""
+        """Assert that every agent is still running."""
         for device, agent in self.agents.items():
             assert agent.alive, f"{device} ended by itself with {agent.returncode}:\n{agent.tail()}"
 
@@ -133,16 +130,16 @@ class Chain:
         return sum(self._accepted.values())
 
     def waiting_batches(self) -> int:
-        """Batches that lie in the spools now: accepted, and not known to be durable."""
+        """Return the number of batches in the spools that are not yet acknowledged."""
         statuses = (read_status(self.run_dir, f"agent-{device}") or {} for device in self.devices)
         return sum(int(status.get("spool_batches", 0)) for status in statuses)
 
     def spools(self) -> list[Path]:
-        """Each device's spool."""
+        """Return the path of each device's spool."""
         return [self.directory / "agent" / device / "spool.sqlite" for device in self.devices]
 
     def drain(self, timeout_s: float = 2 * DEADLINE_S) -> None:
-        """SIGTERM every agent; each must end with status 0, its spool empty, within this time."""
+        """Send SIGTERM to every agent. Each must empty its spool and exit with status 0 within `timeout_s`."""
         for agent in self.agents.values():
             # An agent that is not ready yet would be killed by the signal instead of draining.
             agent.ready()
@@ -176,7 +173,7 @@ class Chain:
         return watch.holes(zip(*columns, strict=True)) + watch.lost_ends(self.runs)
 
     def stop(self) -> None:
-        """End everything that still runs."""
+        """Kill every process that is still running."""
         for product in (*self.agents.values(), *self.products.values(), *self.others.values()):
             if product.alive:
                 product.kill()

@@ -182,10 +182,18 @@ class Chaos:
             self.generator.shuffle(self._deck)
         kind = self._deck.pop()
         verb, _, target = kind.partition(" ")
-        description, had_effect = {
-            "cut": self._cut, "slow": self._slow, "half-open": self._half_open, "kill": self._kill, "stop": self._stop,
-            "crash": self._crash, "clock": self._clock, "two": self._restart_pair,
-        }[verb](target)  # fmt: skip
+        injectors = {
+            "cut": self._cut,
+            "slow": self._slow,
+            "half-open": self._half_open,
+            "kill": self._kill,
+            "stop": self._stop,
+            "crash": self._crash,
+            "clock": self._clock,
+            "two": self._restart_pair,
+        }
+        description, had_effect = injectors[verb](target)
+
         self._without_effect.append(_Fault(kind, had_effect))
         self.events.append(f"{time.monotonic() - self._started_s:7.2f} s {kind}: {description}")
 
@@ -234,7 +242,7 @@ class Chaos:
         return list_process_tree(process.pid) if name == "log" else [process.pid]
 
     def _is_running(self, name: str) -> bool:
-        """Whether the process is there and not stopped."""
+        """Return True if the process exists and is not paused."""
         return any(_state(pid) not in "TZ" for pid in self._pids(name)[:1])
 
     def _kill(self, target: str) -> _Injection:
@@ -262,10 +270,12 @@ class Chaos:
         for_s = self.generator.choice([self.generator.uniform(0.1, 0.8), self.generator.uniform(1.5, 3.0) * SESSION_S])
         stopped = self._pids(name) if self._is_running(name) else []
         _signal(stopped, signal.SIGSTOP)
-        # Do not send SIGCONT to a process that was killed in the meantime, because its id may have been reused.
-        self._due.append(_ScheduledAction(time.monotonic() + for_s, name, lambda: _signal(
-            [pid for pid in stopped if pid in self._pids(name)], signal.SIGCONT
-        )))  # fmt: skip
+
+        def resume() -> None:
+            # Skip a process that was killed in the meantime, because its id may have been reused.
+            _signal([pid for pid in stopped if pid in self._pids(name)], signal.SIGCONT)
+
+        self._due.append(_ScheduledAction(time.monotonic() + for_s, name, resume))
         return f"{name} for {for_s:.1f} s", _known_effect(bool(stopped))
 
     def _crash(self, _: str) -> _Injection:
@@ -295,7 +305,7 @@ class Chaos:
     def _offset_s(self) -> float:
         most_s = self.generator.choice([3600.0, 86_400.0, float(CLOCK_JUMP_S_MAX)])
         offset_s = self.generator.uniform(3 * STEP_S, most_s) * self.generator.choice([-1, 1])
-        # Before that year a clock counts as not set: rows are marked (tests/e2e/agent/test_unset_clock.py).
+        # An earlier clock would count as not set, which has its own test (tests/e2e/agent/test_unset_clock.py).
         return max(offset_s, EARLIEST_US / 1e6 + 86_400 - time.time())
 
     def _restart_pair(self, target: str) -> _Injection:
@@ -397,9 +407,15 @@ def chaos_chain(
     ):
         addresses = f"mqtt://{LINK_HOST}:{mqtt.port}", f"{LINK_HOST}:{log.port}"
         chain = Chain(
-            services, directory, devices, addresses=addresses, options=OPTIONS, environment=environment,
-            others=("bridge-2", "bridge-3", "worker-2"), function=function,
-        )  # fmt: skip
+            services,
+            directory,
+            devices,
+            addresses=addresses,
+            options=OPTIONS,
+            environment=environment,
+            others=("bridge-2", "bridge-3", "worker-2"),
+            function=function,
+        )
         try:
             chain.start()
             for name in ("bridge-2", "bridge-3"):

@@ -58,8 +58,7 @@ def chaos(
     pictures: int = 0,
     devices: list[str] = DEVICES,
 ) -> ChaosResult:
-    """Inject faults until `faults`, `for_s` and `snapshots` are all reached, then drain and compare spools, log and
-    lake.
+    """Inject faults until `faults`, `for_s` and `snapshots` are all reached, then compare spools, log and lake.
 
     With `pictures`, the devices also send pictures and waveforms, and the faults last until the lake has that many.
     An AssertionError includes the seed and the faults in order.
@@ -100,7 +99,7 @@ def chaos(
     text = (
         f"{services.kind}, seed {seed}: {injector.faults} faults injected ({kinds}; "
         f"{len(injector.events) - injector.faults} "
-        f"others met nothing); {report}; {end.accepted} rows of {len(devices)} devices accepted, {end.landed_once} "
+        f"others had no effect); {report}; {end.accepted} rows of {len(devices)} devices accepted, {end.landed_once} "
         f"landed once: {comparison.missing} lost, {comparison.doubled} doubled, {len(end.violations)} violations"
     )
     if pictures:
@@ -115,8 +114,7 @@ def _has_lake_caught_up(chain: Chain, services: Services) -> bool:
 
 
 def back_pressure(services: Services, directory: Path, for_s: float) -> tuple[str, Peaks]:
-    """Make the lake refuse writes for `for_s` seconds and pause the log for half of that, then check that all rows
-    land.
+    """Make the lake refuse writes for `for_s` seconds and pause the log for half of that. No row may be lost.
 
     Return a summary and the memory peaks.
     """
@@ -131,7 +129,7 @@ def back_pressure(services: Services, directory: Path, for_s: float) -> tuple[st
         comparison = chain.landed(_SETTLE_S)
         assert comparison.equal, comparison
         assert not (missing := chain.list_missing_rows()), missing
-    assert peaks.buffer_bytes <= BUFFER_BYTES_MAX + BATCH_BYTES_MAX, "one message more may come to a full buffer"
+    assert peaks.buffer_bytes <= BUFFER_BYTES_MAX + BATCH_BYTES_MAX, "the buffer is over by more than one message"
     figures = (
         f"{services.kind}: lake refused writes for {for_s:g} s under load, the log stood still for half of it: "
         f"{waiting} batches waited in spools; peak PSS in MiB: {peaks}; {comparison.accepted} rows accepted, "

@@ -60,8 +60,17 @@ COVERED_BY = {
 That file must contain the full name of each point.
 """
 
-AT_START = ("agent.close", "agent.forget.", "agent.hello.", "bridge.hello.", "bridge.read_back.", "bridge.take_up.",
-            "log.recover.", "log.sync.before_names", "worker.take_up.")  # fmt: skip
+AT_START = (
+    "agent.close",
+    "agent.forget.",
+    "agent.hello.",
+    "bridge.hello.",
+    "bridge.read_back.",
+    "bridge.take_up.",
+    "log.recover.",
+    "log.sync.before_names",
+    "worker.take_up.",
+)
 """Crash points that are reached only at startup or when a device connects to a bridge."""
 TORN = ("log.recover.before_cut", "log.recover.cut")
 """Crash points that are reached only if a segment ends in a torn record, as after power loss."""
@@ -88,7 +97,7 @@ def covered_by(point: str) -> str:
 
 
 def owner_of(point: CrashPoint) -> str:
-    """The process of the chain that passes `point`."""
+    """Return the name of the process that reaches `point`."""
     file = point.files[0]
     if file.startswith(("lake/", "stream_jobs/worker/")):
         return "worker"
@@ -116,14 +125,14 @@ class CrashPointHarness:
         self._checked: dict[tuple[str, int], int] = {}
 
     def product(self, name: str) -> Product:
-        """The process of this name."""
+        """Return the process with this name."""
         if name == "log":
             assert isinstance(self.chain.services.log, EmbeddedLog)
             return self.chain.services.log.process
         return {**self.chain.products, **self.chain.agents}[name]
 
     def die_at(self, point: CrashPoint) -> None:
-        """Arm the owner, wait until it killed itself there, and start it again."""
+        """Arm the crash point, wait until its process has killed itself there, and restart that process."""
         name = owner_of(point)
         product = self.product(name)
         file = self.chain.crash_file(name)
@@ -142,8 +151,10 @@ class CrashPointHarness:
                 self._tear_tails()
             product.start()
             if not self._wait_for_exit(product, _START_S):
-                raise AssertionError(f"{name} did not come to {point.name}; extend the chain, or name in COVERED_BY "
-                                     f"the test that kills there\n{product.tail()}")  # fmt: skip
+                raise AssertionError(
+                    f"{name} did not reach {point.name}; extend the chain, or name in COVERED_BY "
+                    f"the test that kills there\n{product.tail()}"
+                )
         assert product.returncode == -9, f"{name} ended with {product.returncode} at {point.name}:\n{product.tail()}"
         file.unlink()
         if name == "log":
@@ -163,9 +174,7 @@ class CrashPointHarness:
         return not armed.alive
 
     def _tear_tails(self) -> None:
-        """Append a partial record to each partition's last segment, as power loss would. Earlier segments are always
-        synced.
-        """
+        """Append a partial record to each partition's last segment, as power loss would. The others are synced."""
         for folder in (self.chain.directory / "log").glob("*-*/"):
             with max(folder.glob("*.log")).open("ab") as file:
                 file.write(b"\x00" * 20 + b"torn")
@@ -214,7 +223,7 @@ class CrashPointHarness:
         self._violations += self.watch.violations(self._lake.snapshot())
 
     def _read_lake_rows(self, from_us: int) -> Iterator[Row]:
-        """The rows with a time from `from_us` on; earlier ones were compared before, and the watch counts them."""
+        """Return the rows from `from_us` on. Earlier rows have been compared already, and `watch` counts them."""
         columns = ["device", "epoch", "seq", "row", "ts", "name", "value"]
         start = datetime.fromtimestamp(from_us / 1e6, UTC) - timedelta(milliseconds=1)
         rows = self._lake.snapshot().scan("readings", columns=columns, start=start)
@@ -223,7 +232,7 @@ class CrashPointHarness:
 
 
 def _read_ledger_rows(spool: Path, seqs_by_epoch: Mapping[tuple[str, int], range]) -> Iterator[Row]:
-    """The rows of these seqs, by (device, epoch)."""
+    """Yield the rows of the seqs that are given for each (device, epoch)."""
     connection = sqlite3.connect(f"file:{spool}?mode=ro", uri=True)
     try:
         for (_, epoch), seqs in seqs_by_epoch.items():
@@ -247,7 +256,7 @@ def _write(path: Path, text: str) -> None:
 
 @contextlib.contextmanager
 def run_crash_point_harness(directory: Path) -> Iterator[CrashPointHarness]:
-    """The started chain."""
+    """Start the pipeline, and yield it once its first rows are in the lake."""
     run_dir = directory / "run"
     log = EmbeddedLog(directory / "log", run_dir, *LOG_OPTIONS)
     log.process.environment = {"EDGEWATER_CRASH_POINT": f"@{directory / 'crash-log'}"}

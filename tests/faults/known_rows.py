@@ -20,8 +20,8 @@ _run = Run()
 
 
 @every(0.1)
-def known() -> list[tuple[str, float]]:
-    """ROWS readings in two series."""
+def known_readings() -> list[tuple[str, float]]:
+    """Return ROWS readings in two series."""
     return [
         (_run.name("counter"), float(number)) if number % 2 else (_run.name(WAVE), number / 7)
         for number in _run.take(ROWS)

@@ -19,5 +19,5 @@ _run = Run()
 
 @every(0.1)
 def loud() -> list[tuple[str, float]]:
-    """One reading under each name."""
+    """Return one reading under each name."""
     return [(_run.name(name), float(number)) for name, number in zip(_NAMES, _run.take(NAMES), strict=True)]

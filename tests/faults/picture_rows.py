@@ -19,8 +19,8 @@ _numbers = itertools.count()
 
 
 @every(0.1)
-def known() -> list[tuple[str, float]]:
-    return known_rows.known()
+def known_readings() -> list[tuple[str, float]]:
+    return known_rows.known_readings()
 
 
 @every(0.5, stream="events")

@@ -54,7 +54,7 @@ def test_each_row_lands_once_after_kills_at_rare_bridge_and_shard_crash_points(t
             _kill_during_finish(chain)
             chain.quiet()
             rows = chain.check()
-    print(f"figure: killed at {len(FIRST_TABLE + REPLACE + TABLE + FINISH)} seldom points, {rows} rows landed once")
+    print(f"figure: killed at {len(FIRST_TABLE + REPLACE + TABLE + FINISH)} rare points, {rows} rows landed once")
 
 
 def _kill_during_topic_replacement(chain: ShardsChain) -> None:

@@ -25,7 +25,7 @@ RULES = f"""calls = [
 
 @pytest.fixture
 def mesh(tmp_path):
-    """The broker, the gateway, and its port."""
+    """Yield the broker, the gateway and the gateway's port."""
     requires("mosquitto")
     with Mosquitto(tmp_path / "mqtt") as broker, gateway(tmp_path, broker.url, RULES) as started:
         yield broker, started, port_of(started)

@@ -47,11 +47,19 @@ def _rows(spool: Path) -> pa.Table:
     rows = list(ledger_rows(spool))
     count = len(rows)
     columns = {
-        "device": [row[0] for row in rows], "epoch": [row[1] for row in rows], "seq": [row[2] for row in rows],
-        "row": [row[3] for row in rows], "ts": [row[4] for row in rows], "name": [row[5] for row in rows],
-        "value": [row[6] for row in rows], "function": ["tank"] * count, "function_version": ["0" * 16] * count,
-        "received_at": [START_US] * count, "trace": [None] * count, "unset_clock": [None] * count,
-    }  # fmt: skip
+        "device": [row[0] for row in rows],
+        "epoch": [row[1] for row in rows],
+        "seq": [row[2] for row in rows],
+        "row": [row[3] for row in rows],
+        "ts": [row[4] for row in rows],
+        "name": [row[5] for row in rows],
+        "value": [row[6] for row in rows],
+        "function": ["tank"] * count,
+        "function_version": ["0" * 16] * count,
+        "received_at": [START_US] * count,
+        "trace": [None] * count,
+        "unset_clock": [None] * count,
+    }
     return pa.table({field.name: pa.array(columns[field.name]).cast(field.type) for field in READINGS})
 
 
@@ -80,9 +88,14 @@ class DrainedPipeline:
 
     def _link(self, number: int) -> PositionUpdate:
         return PositionUpdate(
-            job="readings", partition=0, origin_transaction=self._head(), offset=number + 1, topic_id="t",
-            last_record_crc=None, state=self.dedup.to_bytes(),
-        )  # fmt: skip
+            job="readings",
+            partition=0,
+            origin_transaction=self._head(),
+            offset=number + 1,
+            topic_id="t",
+            last_record_crc=None,
+            state=self.dedup.to_bytes(),
+        )
 
     def _head(self) -> int:
         with lake.open(self.lake) as data_lake:
@@ -97,7 +110,7 @@ class DrainedPipeline:
         return "\n".join(end_violations({DEVICE: self.spool}, self.lake, self.log).violations)
 
     def rewrite(self, table: str, change: Callable[[pa.Table], pa.Table], file: int = 0) -> None:
-        """Put other rows into a data file."""
+        """Replace the rows of a data file with the result of `change`."""
         path = sorted(self.snapshot().files(table))[file]
         pq.write_table(change(pq.read_table(path)), path)
 
@@ -300,10 +313,8 @@ def test_run_watch_detects_rows_missing_from_both_ledger_and_lake(
 def test_run_watch_tolerates_the_worst_case_loss_of_a_killed_agent(embedded_mqtt, tmp_path: Path) -> None:
     """The agent is paused until its function blocks, and is then killed. Random faults rarely produce this case."""
     runs = tmp_path / "runs"
-    command = edgewater(
-        "agent", "run", FUNCTION, "--device", DEVICE, "--mqtt", embedded_mqtt.url, "--dir", tmp_path,
-        "--run-dir", tmp_path / "run", "--ledger", "true",
-    )  # fmt: skip
+    options = ["--dir", tmp_path, "--run-dir", tmp_path / "run", "--ledger", "true"]
+    command = edgewater("agent", "run", FUNCTION, "--device", DEVICE, "--mqtt", embedded_mqtt.url, *options)
     environment = {RUNS_VARIABLE: str(runs / DEVICE)}
     with Product(tmp_path / "run", f"agent-{DEVICE}", command, environment=environment) as agent:
         until(lambda: agent.ready()["rows_accepted"], what="the first rows")

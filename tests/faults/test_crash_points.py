@@ -70,8 +70,11 @@ def test_unreached_crash_point_is_covered_by_another_test(point: CrashPoint) -> 
     """The other test must name the point. After a run of all suites, a process must also have been killed there."""
     test = covered_by(point.name)
     tree = ast.parse((ROOT / test).read_text("utf-8"))
-    values = {node.value.partition(":")[0] for node in ast.walk(tree) if isinstance(node, ast.Constant)
-              and isinstance(node.value, str)}  # fmt: skip
+    values = {
+        node.value.partition(":")[0]
+        for node in ast.walk(tree)
+        if isinstance(node, ast.Constant) and isinstance(node.value, str)
+    }
     assert point.name in values, f"{test} has no value {point.name}"
     killed = os.environ.get(ALL_KILLS_VARIABLE)
     if killed:

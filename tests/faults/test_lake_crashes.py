@@ -82,10 +82,11 @@ def _check_snapshot(data_lake: lake.Lake) -> int:
     snapshot = data_lake.snapshot()
     grown = any(column.name == "unit" for column in snapshot.columns("readings"))
     wrong = f"count(*) FILTER ((unit IS NOT NULL) <> (seq >= {GROWS_AT}))" if grown else "0"
-    (row,) = snapshot.query(
+    result = snapshot.query(
         "SELECT count(*) AS rows, count(DISTINCT (seq, row)) AS identities, count(DISTINCT seq) AS transactions, "
         f"{wrong} AS wrong, (SELECT coalesce(sum(count), 0)::BIGINT FROM readings_1m) AS counted FROM readings"
-    ).arrow().to_pylist()  # fmt: skip
+    )
+    (row,) = result.arrow().to_pylist()
     assert row["rows"] == row["identities"] == row["counted"] == row["transactions"] * ROWS, row
     assert row["wrong"] == 0, row
     return int(row["transactions"])

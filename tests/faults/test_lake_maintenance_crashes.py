@@ -64,11 +64,12 @@ def unmaintained_lake(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 def _check(data_lake: lake.Lake, batches: int = BATCHES) -> None:
     """Assert that one snapshot has each row once, and that its aggregates agree with its raw rows."""
-    (row,) = data_lake.snapshot().query(
+    result = data_lake.snapshot().query(
         "SELECT count(*) AS rows, count(DISTINCT (seq, row)) AS identities, sum(value) AS total, "
         "(SELECT sum(count)::BIGINT FROM readings_1m) AS counted, (SELECT sum(sum) FROM readings_1m) AS summed, "
         "(SELECT count(*) FROM events) AS events FROM readings"
-    ).arrow().to_pylist()  # fmt: skip
+    )
+    (row,) = result.arrow().to_pylist()
     assert row["rows"] == row["identities"] == row["counted"] == batches * ROWS, row
     assert row["total"] == row["summed"], row
     assert EVENTS_KEPT <= row["events"] <= 30, row

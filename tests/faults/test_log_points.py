@@ -70,9 +70,12 @@ def commit(log: EmbeddedLog, name: str, partition: int, offset: int) -> None:
         partition_index=partition, committed_offset=offset, committed_leader_epoch=-1, committed_metadata=""
     )
     request = OffsetCommitRequest(
-        group_id=GROUP, generation_id_or_member_epoch=-1, member_id="", group_instance_id=None,
+        group_id=GROUP,
+        generation_id_or_member_epoch=-1,
+        member_id="",
+        group_instance_id=None,
         topics=[kind(name=name, partitions=[partition_offset])],
-    )  # fmt: skip
+    )
     with Wire(log.port) as wire:
         answer = wire.ask(frame(request, 7), OffsetCommitResponse, 7)
     assert answer.topics[0].partitions[0].error_code == 0, answer
@@ -162,7 +165,7 @@ def restore_deleted_segments(folder: Path, before: Path) -> int:
     """Restore deleted segments, as if the directory had not been synced. Return the expected end offset."""
     present = {path.name for path in folder.glob("*.log")}
     old = sorted(path for path in before.glob("*.log") if path.name not in present)
-    assert len(old) > 2, "one is missing between those that are back and those that stayed"
+    assert len(old) > 2, "there must be a gap between the restored and the remaining segments"
     for path in old[:2]:
         shutil.copy(path, folder)
     return BATCHES

@@ -160,7 +160,7 @@ def _run(command: list[str], environment: dict[str, str], directory: str, files:
     """Run the command. This is called in the forked process."""
     if own_group:
         os.setpgrp()
-    # Its own children come from the same place: multiprocessing would start another one.
+    # Reuse the fork server for this process's children. multiprocessing would start another one.
     forkserver._forkserver.ensure_running = lambda: None  # type: ignore[method-assign]
     for number, file in enumerate(files):
         os.dup2(file, number)

@@ -79,7 +79,13 @@ def _run(folder: Path, command: list[str], environment: Mapping[str, str] | None
         return FailedCommand(command, done.returncode, done.stdout, done.stderr)
     whole = ["bash", "-c", f'{before}\nexec "$@"', "bash", *command] if before else command
     done = subprocess.run(
-        whole, cwd=folder, env=environment_for(environment), capture_output=True, text=True, check=False,
-        timeout=DEADLINE_S, stdin=subprocess.DEVNULL,
-    )  # fmt: skip
+        whole,
+        cwd=folder,
+        env=environment_for(environment),
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=DEADLINE_S,
+        stdin=subprocess.DEVNULL,
+    )
     return FailedCommand(command, done.returncode, done.stdout, done.stderr)

@@ -28,14 +28,14 @@ __all__ = ["typed_commands"]
 _ENTRY = "import sys; from edgewater.cli.main import main; sys.exit(main())"
 _PROGRAM = """#!{python} -IS
 import json, os, signal, socket, sys
-there = socket.socket(socket.AF_UNIX)
-there.connect({address!r})
+server = socket.socket(socket.AF_UNIX)
+server.connect({address!r})
 for number in (signal.SIGINT, signal.SIGTERM):
-    signal.signal(number, lambda number, frame: there.send(bytes([number])))
-told = json.dumps([sys.argv[1:], dict(os.environ), os.getcwd()]).encode()
-socket.send_fds(there, [len(told).to_bytes(4, "big")], [0, 1, 2])
-there.sendall(told)
-status = int(there.recv(16) or b"1")
+    signal.signal(number, lambda number, frame: server.send(bytes([number])))
+request = json.dumps([sys.argv[1:], dict(os.environ), os.getcwd()]).encode()
+socket.send_fds(server, [len(request).to_bytes(4, "big")], [0, 1, 2])
+server.sendall(request)
+status = int(server.recv(16) or b"1")
 if status < 0:
     signal.signal(-status, signal.SIG_DFL) if status != -signal.SIGKILL else None
     os.kill(os.getpid(), -status)
@@ -58,7 +58,7 @@ def _run_server(folder: Path) -> Iterator[None]:
     command = [sys.executable, "-m", "tests.support.typed_commands", address]
     server = ForkedProcess(command, environment=os.environ, directory=folder, output=folder / "log")
     try:
-        until(lambda: Path(address).exists(), what="what forks commands")
+        until(lambda: Path(address).exists(), what="the command server")
         yield
     finally:
         server.send_signal(signal.SIGKILL)

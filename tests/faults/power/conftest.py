@@ -15,7 +15,7 @@ _MEMORY = Path("/dev/shm")  # noqa: S108 - a file system in memory, and a folder
 
 @pytest.fixture
 def disks(tmp_path: Path) -> Iterator[Path]:
-    """An empty folder. What the product syncs in it costs nothing there: the test's disk decides what is synced."""
+    """Yield an empty folder in which syncs are fast. The simulated disk decides what counts as synced."""
     if not os.access(_MEMORY, os.W_OK):
         yield tmp_path
         return

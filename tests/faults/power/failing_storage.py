@@ -16,7 +16,7 @@ OPERATIONS = ("create", "read", "list", "delete", "sync", "open_output", "sync_f
 
 
 class FailingStorage(DirectoryStorage):
-    """As any store: whoever calls cannot know whether a verb that failed was done."""
+    """As with a real store, the caller cannot tell whether a failed operation took effect."""
 
     def __init__(self, root: str | Path, nth: int, *, answer_lost: bool) -> None:
         super().__init__(root)
@@ -50,7 +50,7 @@ class FailingStorage(DirectoryStorage):
 
     def open_output(self, path: str) -> BinaryIO:
         if self._calls_until_failure == 1 and self._answer_lost:
-            # A file that nobody will write: its maker takes another name.
+            # The file stays empty, because the caller retries with another name.
             self._calls_until_failure, self.failed = 0, f"open_output {path}"
             super().open_output(path).close()
             raise RetryError(f"open_output {path}: no answer")

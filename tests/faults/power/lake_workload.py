@@ -1,5 +1,6 @@
-"""A lake workload for power loss tests. Committed transactions must appear once and in full, and others must stay
-invisible.
+"""A lake workload for power loss tests.
+
+Committed transactions must appear once and in full, and others must stay invisible.
 """
 
 from __future__ import annotations
@@ -33,11 +34,11 @@ class LakeGuarantees:
     in_flight: dict[int, tuple[str, ...]] = field(default_factory=dict)
     published: int = 0
     chain: tuple[tuple[int, bytes], ...] = ((0, b""),)
-    """What the chain's head may be: (offset, state)."""
+    """The positions that the job may have, as (offset, state)."""
 
 
 class LakeWorkload:
-    """Prepare, decide, apply, publish, compact and clean, over two tables and one chain of states."""
+    """A `Workload` that commits, publishes and maintains two tables and the position of one job."""
 
     def __init__(self, generator: random.Random) -> None:
         self._random = generator
@@ -47,26 +48,22 @@ class LakeWorkload:
         self._lake: Lake | None = None
 
     def open(self, root: Path) -> None:
-        """A process starts."""
         self._root = root
         self._lake = self._open_lake(root)
 
     def _open_lake(self, root: Path) -> Lake:
-        # Whoever opens the lake after a crash waits until the old lease has run out.
+        # Let the lease of the crashed process expire.
         self._clock.advance(60)
         return lake.open(root / "deep" / "lake", create=True, clock=self._clock)
 
     def abandon(self) -> None:
-        """The process is gone."""
         self._lake = None
 
     @property
     def is_open(self) -> bool:
-        """Whether it is open."""
         return self._lake is not None
 
     def copy_guarantees(self) -> LakeGuarantees:
-        """A copy."""
         current = self._guarantees
         return LakeGuarantees(dict(current.committed), dict(current.in_flight), current.published, current.chain)
 
@@ -76,7 +73,7 @@ class LakeWorkload:
         return self._lake
 
     def step(self) -> None:
-        """One thing of some."""
+        """Commit, publish, run maintenance or restart, at random."""
         self._random.choices([self._commit, self._apply, self._maintain, self._restart], [6, 3, 1, 1])[0]()
 
     def _rows(self, seq: int) -> pa.Table:
@@ -89,9 +86,14 @@ class LakeWorkload:
         head = self.lake._commits.read_position("job", 0)
         state = self._random.choice((b"", b"s%d" % seq, bytes([seq % 256]) * 70_000))
         link = PositionUpdate(
-            job="job", partition=0, origin_transaction=head.transaction, offset=head.offset + 1, topic_id="t",
-            last_record_crc=None, state=state,
-        )  # fmt: skip
+            job="job",
+            partition=0,
+            origin_transaction=head.transaction,
+            offset=head.offset + 1,
+            topic_id="t",
+            last_record_crc=None,
+            state=state,
+        )
         prepared = self.lake._commits.prepare({name: self._rows(seq) for name in names}, [link])
         if self._random.random() < 0.1:
             assert self.lake._commits.abort(prepared) is None
@@ -120,7 +122,7 @@ class LakeWorkload:
 
     @staticmethod
     def _count_rows(data_lake: Lake) -> dict[str, dict[int, int]]:
-        """By table, how many rows of each seq."""
+        """Return the number of rows of each seq, by table."""
         snapshot = data_lake.snapshot()
         row_counts: dict[str, dict[int, int]] = {}
         for name in TABLES:
@@ -132,11 +134,11 @@ class LakeWorkload:
         return row_counts
 
     def check(self, root: Path, guarantees: LakeGuarantees) -> None:
-        """Decided rows are there once, in all their tables; others in all or none; the chain goes on where it was."""
+        """Assert that committed rows exist once, that others are atomic, and that the job's position is intact."""
         data_lake = self._open_lake(root)
         published = data_lake.snapshot().transaction
-        assert published >= guarantees.published, f"published {published}, told {guarantees.published}"
-        self._count_rows(data_lake)  # what is published can be read, whole
+        assert published >= guarantees.published, f"published {published}, acknowledged {guarantees.published}"
+        self._count_rows(data_lake)  # Every published file must be readable.
         head = data_lake._commits.read_position("job", 0)
         assert (head.offset, head.state) in guarantees.chain, (
             f"the chain is at {head.offset}, not in {guarantees.chain}"
@@ -150,22 +152,19 @@ class LakeWorkload:
                     f"{row_counts[name].get(seq, 0)} rows of {seq} in {name}"
                 )
             others = set(row_counts[name]) - set(guarantees.committed)
-            assert others <= set(guarantees.in_flight), f"{name} has {others}, which nobody decided"
+            assert others <= set(guarantees.in_flight), f"{name} has {others}, which were never committed"
         for seq, names in guarantees.in_flight.items():
             counts = {row_counts[name].get(seq, 0) for name in names}
             assert counts in ({0}, {ROWS}), f"{counts} rows of {seq}, in some tables only"
         data_lake.commit({"readings": self._rows(1_000_000)})
         assert self._count_rows(data_lake)["readings"][1_000_000] == ROWS
-        # What is left of those that were not decided, the doctor deletes; nothing else may be wrong.
-        problems = [
-            row_counts.evidence
-            for row_counts in data_lake._commits.examine(patience_s=0.0).findings
-            if row_counts.act is None
-        ]
+        # The doctor may find leftovers of uncommitted transactions, which it can delete, but nothing else.
+        findings = data_lake._commits.examine(patience_s=0.0).findings
+        problems = [finding.evidence for finding in findings if finding.act is None]
         assert not problems, problems
 
     def adopt_state(self, root: Path, guarantees: Any) -> None:
-        """What is found now is decided."""
+        """Treat every transaction that has survived as committed."""
         data_lake = self._open_lake(root)
         data_lake._commits.publish()
         self._guarantees = guarantees

@@ -32,7 +32,7 @@ PARTITIONS_MAX = 3
 
 @dataclass
 class PartitionModel:
-    """Records by offset as they were appended, up to where they are acknowledged, and where the log starts."""
+    """The appended records by offset, the acknowledged offset, and the partition's start and end."""
 
     written: Kept = field(default_factory=dict)
     end: int = 0
@@ -44,16 +44,16 @@ class PartitionModel:
 
 @dataclass
 class TopicModel:
-    """`state`: whole, begun (its creation is under way), or ending (its deletion is)."""
+    """The expected state of a topic. `state` is "creating", "complete" or "deleting"."""
 
     compacted: bool
     partitions: list[PartitionModel]
     promised_partitions: int
-    state: str = "begun"
+    state: str = "creating"
 
 
 class LogWorkload:
-    """The embedded log's store with its upkeep; rounds of syncs are run by hand, with the product's `run_sync_job`."""
+    """A `Workload` for the embedded log's store and maintenance. It calls the product's `run_sync_job` itself."""
 
     def __init__(self, generator: random.Random) -> None:
         self._random = generator
@@ -88,7 +88,6 @@ class LogWorkload:
         loop.close()
 
     def open(self, root: Path) -> None:
-        """A process starts."""
         self._root = root
         self._running = self._start(root)
         self._disable_automatic_syncs()
@@ -99,7 +98,6 @@ class LogWorkload:
                 partition.mark_dirty = lambda _: None
 
     def abandon(self) -> None:
-        """The process is gone."""
         running, self._running = self._running, None
         if running is not None:
             self._stop(running)
@@ -113,15 +111,13 @@ class LogWorkload:
 
     @property
     def is_open(self) -> bool:
-        """Whether it is open."""
         return self._running is not None
 
     def copy_guarantees(self) -> dict[str, TopicModel]:
-        """A copy."""
         return copy.deepcopy(self._topics)
 
     def step(self) -> None:
-        """One thing of many."""
+        """Perform one random operation."""
         steps = {
             self._append: 12,
             self._sync: 6,
@@ -138,7 +134,7 @@ class LogWorkload:
         try:
             chosen()
         except sqlite3.Error as error:
-            # What a client hears, and the status file says.
+            # Raise the message that clients and the status file would show.
             raise OSError("; ".join(self.store.failures) if self.is_open else str(error)) from error
 
     def _choose_topic(self) -> tuple[str, TopicModel] | None:
@@ -149,7 +145,7 @@ class LogWorkload:
         if (chosen_topic := self._choose_topic()) is None:
             return None
         name, model = chosen_topic
-        # Of a topic whose creation failed, the next start makes the rest.
+        # If the topic's creation failed, some partitions are missing until the next start.
         count = min(len(model.partitions), len(self.store.topics[name].partitions))
         if not count:
             return None
@@ -175,16 +171,16 @@ class LogWorkload:
         try:
             _, appended = self.store.append(name, number, batch, self._clock.ms)
         except ProtocolError:
-            # Refused: nothing of it may be there, unless the process dies before it says so.
+            # A rejected batch must not be stored, unless the process dies before it responds.
             model.refused = [offset for offset in model.written if offset >= partition.next_offset]
             model.end = partition.next_offset
             for offset in model.refused:
                 del model.written[offset]
             raise
-        assert appended.next_offset == model.end, "an offset is given once"
+        assert appended.next_offset == model.end, "the batch was appended at an unexpected offset"
 
     def _sync(self) -> None:
-        """A round over all partitions; some are appended to while it is under way."""
+        """Sync all partitions, sometimes with an append while the syncs are in progress."""
         jobs = [
             job
             for topic in self.store.topics.values()
@@ -208,7 +204,7 @@ class LogWorkload:
         compacted, count = self._random.random() < 0.5, self._random.randrange(1, PARTITIONS_MAX)
         self._topics[name] = TopicModel(compacted, [PartitionModel() for _ in range(count)], count)
         self.store.create_topic(name, count, COMPACTED if compacted else PLAIN)
-        self._topics[name].state = "whole"
+        self._topics[name].state = "complete"
         self._disable_automatic_syncs()
 
     def _add_partition(self) -> None:
@@ -224,7 +220,7 @@ class LogWorkload:
         if (chosen_topic := self._choose_topic()) is None:
             return
         name, model = chosen_topic
-        model.state = "ending"
+        model.state = "deleting"
         self.store.delete_topic(name)
         del self._topics[name]
 
@@ -253,12 +249,12 @@ class LogWorkload:
             chosen_partition[1].checkpoint()
 
     def _restart(self) -> None:
-        """kill -9 (the page cache stays), or with a last round and seals."""
+        """Restart after a clean stop, or after a kill that the page cache survives."""
         if self._random.random() < 0.5:
             self._sync()
             self._sync()
         elif self._running is not None:
-            # Without seals: what is open is lost, what was written stays.
+            # A failed partition writes no segment summary when it is closed, as after a kill.
             for topic in self.store.topics.values():
                 for partition in topic.partitions:
                     partition.fail("killed")
@@ -266,7 +262,7 @@ class LogWorkload:
         assert running is not None
         self._stop(running)
         self.open(self._root)
-        # What was found at the start is served to readers from now on.
+        # Readers can now see the recovered records, so these count as acknowledged.
         for name, topic in self.store.topics.items():
             for partition_model, partition in zip(self._topics[name].partitions, topic.partitions, strict=False):
                 self._adopt_partition(partition_model, partition)
@@ -280,7 +276,7 @@ class LogWorkload:
     # -- what must hold ----------------------------------------------------------------------------------------------
 
     def check(self, root: Path, guarantees: dict[str, TopicModel]) -> None:
-        """Everything acknowledged is there, and nothing that was not written."""
+        """Assert that the log has every acknowledged record, and no record that was not appended."""
         running = self._start(root)
         try:
             store = running[0]
@@ -288,7 +284,7 @@ class LogWorkload:
                 model = guarantees.get(name)
                 assert model is not None, f"topic {name} was deleted"
                 if name not in store.topics:
-                    assert model.state != "whole", f"topic {name} is gone"
+                    assert model.state != "complete", f"topic {name} is gone"
                     continue
                 partitions = store.topics[name].partitions
                 assert len(partitions) >= model.promised_partitions, f"topic {name} has lost partitions"
@@ -305,10 +301,10 @@ class LogWorkload:
     def _check_partition(partition: LogPartition, model: PartitionModel, *, compacted: bool) -> None:
         start, end = partition.log_start_offset, partition.next_offset
         assert model.acknowledged <= end <= model.end, f"end {end}, acknowledged {model.acknowledged}, of {model.end}"
-        assert model.start <= start, f"start {start}, told {model.start}"
-        # A first segment whose name never was synced may be gone beside a later one: it held nothing acknowledged.
+        assert model.start <= start, f"start {start}, expected {model.start}"
+        # The first segment may be lost if its name was never synced, but then it had no acknowledged record.
         if start > max(model.start, model.requested_start):
-            assert model.acknowledged <= model.start, f"start {start}, told {model.start}"
+            assert model.acknowledged <= model.start, f"start {start}, expected {model.start}"
         records = read_all(partition, start)
         for offset, record in records.items():
             assert record == model.written.get(offset), f"offset {offset} is {record}"
@@ -319,7 +315,7 @@ class LogWorkload:
                 assert last[model.written[offset][0]] > offset, f"offset {offset}, the last of its key, is missing"
 
     def adopt_state(self, root: Path, guarantees: Any) -> None:
-        """What is found now is acknowledged."""
+        """Treat every topic and record that has survived as acknowledged."""
         self._topics = guarantees
         running = self._start(root)
         try:
@@ -328,7 +324,7 @@ class LogWorkload:
                     del self._topics[name]
                     continue
                 model = self._topics[name]
-                model.state = "whole"
+                model.state = "complete"
                 partitions = running[0].topics[name].partitions
                 model.partitions += [PartitionModel() for _ in partitions[len(model.partitions) :]]
                 model.promised_partitions = len(partitions)

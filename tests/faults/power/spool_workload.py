@@ -22,23 +22,22 @@ __all__ = ["SpoolWorkload"]
 
 Seq = tuple[int, int]
 CHECKPOINT_PAGES = 12
-"""SQLite deduplicates its write-ahead log in at so many pages, instead of 1,000: so that it happens often."""
+"""SQLite checkpoints its write-ahead log at this size. With the default of 1,000 pages it rarely would."""
 
 
 @dataclass
 class SpoolGuarantees:
-    """`accepted`: value by (epoch, seq); `acknowledged`: acknowledgements; `in_flight`: values of a group that is being
-    appended."""
+    """The accepted values by (epoch, seq), the acknowledged seq by epoch, and the values being appended."""
 
     accepted: dict[Seq, float] = field(default_factory=dict)
     acknowledged: dict[int, int] = field(default_factory=dict)
     in_flight: tuple[float, ...] = ()
     position: tuple[int, ...] = (0,)
-    """Values that the property may have."""
+    """The values that the property `replay:at` may have."""
 
 
 class SpoolWorkload:
-    """The agent's spool, in a folder that it makes itself."""
+    """A `Workload` for the agent's spool, which has to create its own folder."""
 
     def __init__(self, generator: random.Random) -> None:
         self._random = generator
@@ -48,40 +47,39 @@ class SpoolWorkload:
         self._spool: Spool | None = None
 
     def _open_spool(self, root: Path) -> Spool:
-        # Few random numbers, so that an epoch would be given twice if the spool forgot what it gave.
+        # With only two random numbers, a spool that forgot its epochs would reuse one.
         spool = Spool(
-            root / "agent" / "spool", DEVICE, SpoolSettings(compress=False), self._clock,
+            root / "agent" / "spool",
+            DEVICE,
+            SpoolSettings(compress=False),
+            self._clock,
             random_32=lambda: self._random.randrange(2),
-        )  # fmt: skip
+        )
         spool._execute(f"PRAGMA wal_autocheckpoint = {CHECKPOINT_PAGES}")
         return spool
 
     def open(self, root: Path) -> None:
-        """A process starts."""
         self._root = root
         self._spool = self._open_spool(root)
 
     def abandon(self) -> None:
-        """The process is gone."""
         spool, self._spool = self._spool, None
         if spool is not None:
             spool.close()
 
     @property
     def is_open(self) -> bool:
-        """Whether it is open."""
         return self._spool is not None
 
     def copy_guarantees(self) -> SpoolGuarantees:
-        """A copy."""
         current = self._guarantees
         return SpoolGuarantees(dict(current.accepted), dict(current.acknowledged), current.in_flight, current.position)
 
     def step(self) -> None:
-        """Append, trim, forget, write a property, or start again."""
-        self._random.choices([self._append, self._trim, self._forget, self._property, self._restart], [8, 4, 1, 2, 1])[
-            0
-        ]()
+        """Append, trim, delete finished sessions, write a property or restart, at random."""
+        operations = [self._append, self._trim, self._forget, self._property, self._restart]
+        (operation,) = self._random.choices(operations, [8, 4, 1, 2, 1])
+        operation()
 
     @property
     def spool(self) -> Spool:
@@ -133,14 +131,12 @@ class SpoolWorkload:
         self._spool = self._open_spool(self._root)
 
     def check(self, root: Path, guarantees: SpoolGuarantees) -> None:
-        """All that was accepted and not told to be in the log is here, as it was; of a group all or nothing."""
+        """Assert that each unacknowledged batch is intact, and that the group in flight is complete or absent."""
         spool = self._open_spool(root)
         try:
             stored_values: dict[Seq, float] = {}
             for epoch in spool.list_sessions():
-                assert epoch.acknowledged <= guarantees.acknowledged.get(epoch.epoch, 0), (
-                    f"a watermark of {epoch} nobody told"
-                )
+                assert epoch.acknowledged <= guarantees.acknowledged.get(epoch.epoch, 0), f"{epoch} is trimmed too far"
                 for entry in spool.read(epoch.epoch, 1, 1 << 30, 100_000):
                     header, _ = wire.decode_header(entry.message)
                     assert header.kind is Kind.BATCH, f"a skip record ({header.reason.name}) of {entry.seq_first}"
@@ -156,7 +152,7 @@ class SpoolWorkload:
         assert int(position) in guarantees.position, f"property {position}, not of {guarantees.position}"
 
     def adopt_state(self, root: Path, guarantees: Any) -> None:
-        """What is found now is accepted."""
+        """Treat every batch that has survived as accepted."""
         spool = self._open_spool(root)
         self._guarantees = guarantees
         for epoch in spool.list_sessions():

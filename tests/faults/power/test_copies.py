@@ -1,5 +1,4 @@
-"""Test a cloned device (two live spools with one name) and a spool restored from an old disk image, with real
-processes.
+"""Test a cloned device (two live spools with one name) and a spool restored from an old disk image.
 
 No data on either disk may be lost or duplicated. The problem must appear in the agent's status and in the bridge's
 status, which `edgewater status` reads.
@@ -50,7 +49,7 @@ def _wait_for_bridge_report(chain: Chain, words: str) -> None:
 
 
 def _expect_exactly(chain: Chain, *spools: Path) -> int:
-    """Wait until the lake has every row of these ledgers; each is there once, and no other."""
+    """Wait for the rows of these ledgers, assert that the lake has exactly those, and return their number."""
     expected = {row[:4] for spool in spools for row in ledger_rows(spool / "spool.sqlite")}
 
     def read_row_keys() -> list[tuple[object, ...]]:
@@ -91,9 +90,8 @@ def test_cloned_device_is_reported_and_loses_or_duplicates_nothing(tmp_path: Pat
             _wait_for_bridge_report(chain, "another agent is connected under this device's name")
             assert clone.terminate() == 0
         assert original.terminate() == 0
-        print(
-            f"figure: clone: {_expect_exactly(chain, _spool(chain), clone_dir)} rows of two disks, each once; both told"
-        )
+        rows = _expect_exactly(chain, _spool(chain), clone_dir)
+        print(f"figure: clone: {rows} rows of two disks, each once; both agents reported it")
 
 
 @pytest.mark.extended
@@ -109,10 +107,10 @@ def test_spool_restored_from_an_old_image_is_reported_and_loses_or_duplicates_no
         shutil.copytree(_spool(chain), image)
         agent.signal(signal.SIGCONT)
         before = _rows(agent)
-        until(lambda: _rows(agent) > before + 200, what="rows that the image has not")
+        until(lambda: _rows(agent) > before + 200, what="rows that the image lacks")
         before = _rows(agent)
         bridge.start()
-        until(lambda: _rows(agent, "rows_durable") > before, what="what waited is durable")
+        until(lambda: _rows(agent, "rows_durable") > before, what="the backlog to be durable")
         agent.kill()
         lost = tmp_path / "lost"
         _spool(chain).rename(lost)
@@ -121,7 +119,7 @@ def test_spool_restored_from_an_old_image_is_reported_and_loses_or_duplicates_no
         _wait_for_agent_error(agent, "it is an old copy")
         _wait_for_bridge_report(chain, "it is an old copy")
         assert agent.terminate() == 0
-        # What only the lost disk had, and had not been sent when it went, went with it.
+        # Unsent rows that were only on the lost disk cannot be recovered.
         durable = _expect_at_least(chain, _spool(chain))
         print(
             f"figure: restored: {durable} rows of the image and after it, each once; the agent and the bridge said so"
@@ -129,7 +127,7 @@ def test_spool_restored_from_an_old_image_is_reported_and_loses_or_duplicates_no
 
 
 def _expect_at_least(chain: Chain, spool: Path) -> int:
-    """As `_expect_exactly`, where other rows may be there too, once each."""
+    """Like `_expect_exactly`, but allow other rows if they are not duplicated."""
     expected = {row[:4] for row in ledger_rows(spool / "spool.sqlite")}
 
     def read_row_keys() -> list[tuple[object, ...]]:

@@ -45,8 +45,7 @@ def _flip_bit(data: bytes, generator: random.Random, *, first: int = 0) -> bytes
 
 
 def _build_spool(directory: Path) -> tuple[Messages, dict[int, int]]:
-    """Two epochs, one partly trimmed, part of it only in the write-ahead log; what it holds, and its
-    acknowledgements."""
+    """Build a spool that was opened twice and partly trimmed. Return its messages and its acknowledged seqs."""
     messages: Messages = {}
     acknowledged: dict[int, int] = {}
     for opening in range(2):
@@ -68,7 +67,7 @@ def _build_spool(directory: Path) -> tuple[Messages, dict[int, int]]:
 
 
 def _classify_damage(directory: Path, messages: Messages, acknowledged: dict[int, int]) -> str:
-    """What a damaged spool does: `harmless`, or how it is found out; an AssertionError when it is silent."""
+    """Return "harmless", or how the spool detects its damage. Raise AssertionError if it loses data silently."""
     try:
         spool = open_spool(directory, first_random=9)
     except EdgewaterError:
@@ -79,10 +78,10 @@ def _classify_damage(directory: Path, messages: Messages, acknowledged: dict[int
         for epoch in spool.list_sessions():
             if epoch.acknowledged > acknowledged.get(epoch.epoch, 0) and epoch.epoch in acknowledged:
                 # Its hello names the first seq that it still has; the bridge then records what is lost, with an alarm.
-                outcomes.add("told by hello")
+                outcomes.add("reported by hello")
             for message in spool.read(epoch.epoch, 1, 1 << 30, 1000):
                 header, _ = wire.decode_header(message.message)
-                # A flipped bit of the epoch's last seq makes a skip record over more seqs than one can count.
+                # A flipped bit in the last seq can make this range far too large to iterate over.
                 covered = [
                     at for at in unaccounted if at[0] == epoch.epoch and message.seq_first <= at[1] <= message.seq_last
                 ]
@@ -100,7 +99,7 @@ def _classify_damage(directory: Path, messages: Messages, acknowledged: dict[int
         spool.close()
     epochs = sorted({epoch for epoch, _ in messages})
     assert not unaccounted, f"{len(unaccounted)} batches of {epochs} are lost silently: {sorted(unaccounted)[:3]}"
-    return max(outcomes, key=["harmless", "skip record", "told by hello"].index)
+    return max(outcomes, key=["harmless", "skip record", "reported by hello"].index)
 
 
 @pytest.mark.extended
@@ -164,9 +163,7 @@ def test_corrupt_write_ahead_log_loses_only_its_tail(disks: Path, seed: int) -> 
             if number % 2:
                 assert not reopened.damage
             elif len(actual) < len(values):
-                assert "is damaged" in reopened.damage, (
-                    f"flip {number}: {len(values) - len(actual)} gone without a word"
-                )
+                assert "is damaged" in reopened.damage, f"flip {number}: {len(values) - len(actual)} lost silently"
             reopened.close()
         shutil.rmtree(target)
     assert len(survivor_counts) > 5
@@ -215,7 +212,7 @@ def test_spool_torn_at_any_byte_of_its_last_record_keeps_earlier_batches(disks: 
 
 
 def _build_partition(directory: Path) -> list[bytes]:
-    """A partition of several segments with seals; its batches in order, as they are read."""
+    """Build a partition with several segments and their summaries, and return its batches in order."""
     partition = make_partition(directory, segment_bytes=4096)
     for number in range(30):
         data = make_batch([b"%d" % number * (number % 5 * 40 + 1)], producer=7, epoch=0, sequence=number)
@@ -227,7 +224,7 @@ def _build_partition(directory: Path) -> list[bytes]:
 
 
 def _read_partition(directory: Path) -> tuple[list[bytes], str]:
-    """Batches in order of what a reader gets whose checks are those of any Kafka client; how it ended."""
+    """Read with the checks of a Kafka client. Return the valid batches, and the reason why reading ended."""
     partition = make_partition(directory, segment_bytes=4096)
     batches: list[bytes] = []
     try:
@@ -273,9 +270,7 @@ def test_flipped_bit_in_a_segment_is_detected_or_harmless(disks: Path, seed: int
         )
         same = actual == expected
         assert actual == expected[: len(actual)], f"flip {number} in {victim}"
-        assert same or outcome != "whole", (
-            f"flip {number} in {victim.name}: {len(batches_read)} batches, and nothing is said"
-        )
+        assert same or outcome != "whole", f"flip {number} in {victim.name}: {len(batches_read)} batches, and no error"
         outcomes[outcome if not same else "harmless"] += 1
         shutil.rmtree(target)
     print(f"figure: log: {FLIPS} bits flipped: {dict(outcomes)}, 0 silent")

@@ -24,7 +24,7 @@ FULL = ("No space left", "no space left", "disk is full", "free space", "free so
 
 @pytest.fixture
 def mount_disk(tmp_path: Path) -> Iterator[Callable[[Path, str], Path]]:
-    """Mounts a tmpfs of a size at a folder, until the test is over."""
+    """Yield a function that mounts a tmpfs of a given size on a folder until the test ends."""
     requires("small-disk")
     with contextlib.ExitStack() as disks:
 

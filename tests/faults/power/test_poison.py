@@ -32,7 +32,7 @@ TIMES = [0, -1, YEAR_2200_US, 86_400_000_000]
 
 
 def _patch_header(message: bytes, at: int, data: bytes) -> bytes:
-    """`message` with bytes of its header replaced, and the header's checksum made right."""
+    """Return `message` with `data` at offset `at` of its header, and with a corrected checksum."""
     (size,) = struct.unpack_from("<H", message, 2)
     head = bytearray(message[: size - 4])
     head[at : at + len(data)] = data
@@ -52,7 +52,7 @@ class Poisoner(ScriptedDevice):
         super().__init__(url, DEVICE)
         good = _readings([1.0])
         self.cases: list[tuple[bytes, str]] = []
-        """(message, what the dead letter's reason says; empty: it lands)."""
+        """Each message, and a part of its dead letter's reason. The reason is empty for a valid message."""
         self._case(good)
         self._case(good, "body", damage=-3)
         self._case(good)
@@ -75,9 +75,16 @@ class Poisoner(ScriptedDevice):
         self._case(good)
 
     def _case(
-        self, body: bytes, reason: str = "", *, damage: int | None = None, patch: tuple[int, bytes] | None = None,
-        rows: int | None = None, stream: str = "readings", refused: bool = False,
-    ) -> None:  # fmt: skip
+        self,
+        body: bytes,
+        reason: str = "",
+        *,
+        damage: int | None = None,
+        patch: tuple[int, bytes] | None = None,
+        rows: int | None = None,
+        stream: str = "readings",
+        refused: bool = False,
+    ) -> None:
         seq = len(self.cases) + 1
         count = rows or {len(_readings(VALUES)): len(VALUES)}.get(len(body), 1)
         if body == _readings([0.0] * len(TIMES), TIMES):

@@ -32,15 +32,13 @@ from .spool_workload import SpoolWorkload
 WorkloadFactory = Callable[[random.Random], Workload]
 
 _NOT_PROMISED = "commits of consumer groups may be lost with the power, and the records are read again (catalog.py)"
-_BETWEEN = (
-    "needed only where the process died between two calls and then the power went: this workload dies between steps"
-)
+_BETWEEN = "needed only if a kill between two calls precedes the power loss; the workload is killed between steps"
 HARMLESS = {
     "sqlite spool.sqlite-journal (folder)": "the journal is needed for one sector of a file that is being made",
     "sqlite offsets.sqlite-journal (file)": _NOT_PROMISED,
     "sqlite offsets.sqlite-journal (folder)": _NOT_PROMISED,
     "sqlite offsets.sqlite-wal (folder)": _NOT_PROMISED,
-    # SQLite's own guarantee: it syncs the log before a checkpoint, which some runs of these workloads come to.
+    # SQLite syncs its write-ahead log before a checkpoint, which some runs reach.
     "sqlite offsets.sqlite-wal (file)": _NOT_PROMISED,
     "edgewater_server.log_server.segment_summary:store_summary (file)": (
         "a torn seal is found by its checksum; its producers are not modelled"
@@ -51,7 +49,7 @@ HARMLESS = {
     "edgewater_server.log_server.store:LogStore.__init__ (folder)": _BETWEEN,
     "edgewater_server.log_server.store:LogStore.remove_doomed (folder)": _BETWEEN,
 }
-"""Syncs whose absence breaks no promise that these workloads can see, and why."""
+"""The syncs that can be removed without breaking a guarantee that the workloads check, each with the reason."""
 
 
 def _run_seeds(
@@ -60,8 +58,8 @@ def _run_seeds(
     total = Outcome()
     for number in range(first, first + seeds):
         total.add(run(create_workload, number, directory / str(number), lives=lives, steps=steps))
-    assert total.cuts > seeds * lives, "power was lost in the middle too"
-    return f"{total.cuts} losses of power in {total.lives} lives, {total.calls} calls: nothing lost, nothing half"
+    assert total.cuts > seeds * lives, "power was never lost in the middle of a step"
+    return f"{total.cuts} losses of power in {total.lives} lives, {total.calls} calls: nothing lost or torn"
 
 
 def test_spool_keeps_accepted_batches_after_power_loss(disks: Path, seed: int) -> None:
@@ -140,7 +138,7 @@ def _list_sync_sites(
 def _check_each_sync_is_needed(
     create_workload: WorkloadFactory, directory: Path, seeds: int, seeds_max: int, lives: int, steps: int
 ) -> str:
-    """Leave out one sync of the product at a time; how many seeds each took to be missed."""
+    """Assert that removing any one sync causes a violation. Return a report of how many seeds each took."""
     needed = {}
     for site in _list_sync_sites(create_workload, directory, seeds, lives, steps):
         if site in HARMLESS:
@@ -158,7 +156,7 @@ def _check_each_sync_is_needed(
             steps=steps,
             ignore=ignore,
         )
-        assert seeds_tried, f"nobody misses the sync by {site} within {seeds_max} seeds"
+        assert seeds_tried, f"no violation without the sync by {site} within {seeds_max} seeds"
         needed[site] = seeds_tried
         assert violation
     return "\n".join(f"  {count:>3} seeds without {site}" for site, count in needed.items())

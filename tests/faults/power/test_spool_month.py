@@ -27,9 +27,9 @@ from tests.support.fakes.worker_world import ALL_MINE, records_of
 
 STREAMS = {"alarms": 0, "readings": 1, "vibration": 3}
 OFFERED = 100
-"""Times the spool's bytes."""
+"""The amount of data that is offered, as a multiple of the spool's capacity."""
 DATABASE_SHARE_MAX = 1.5
-"""Of the spool's bytes: half-filled pages are in it. What is never freed would make OFFERED of it."""
+"""The allowed file size, as a multiple of the capacity. It leaves space for half-filled pages, but not for a leak."""
 MONTH_S = 30 * 86_400
 ROWS = 20
 GROUP = 10
@@ -37,7 +37,7 @@ PAD = 4000
 
 
 def _fill_offline(directory: Path, policy: str, bytes_max: int, seed: int) -> tuple[Spool, Counter[str], Counter[str]]:
-    """The spool after its month; by stream how many rows were offered, and how many it refused."""
+    """Simulate the month. Return the spool, and the numbers of offered and of rejected rows by stream."""
     generator = random.Random(seed)
     clock = ManualClock()
     settings = SpoolSettings(bytes_max, policy, compress=False)
@@ -70,7 +70,7 @@ def _fill_offline(directory: Path, policy: str, bytes_max: int, seed: int) -> tu
 
 
 def _deliver(spool: Spool) -> tuple[Counter[str], Counter[str]]:
-    """What the lake gets: rows that land by stream, and rows that never came by stream."""
+    """Process the spool as a worker does. Return the numbers of stored and of skipped rows by stream."""
     messages = [
         entry.message for epoch in spool.list_sessions() for entry in spool.read(epoch.epoch, 1, 1 << 40, 10_000_000)
     ]
@@ -104,7 +104,7 @@ def _check_month(directory: Path, policy: str, bytes_max: int, seed: int) -> Non
     if policy == "reject":
         assert not skipped
     else:
-        # What is less important than all that is there is refused: its function waits.
+        # A batch with a lower priority than all spooled ones is rejected, and its function waits.
         assert not refused.total() or policy == "drop-lowest-priority"
         assert skipped.total() + refused.total() > 0.9 * offered.total()
     if policy == "drop-lowest-priority":

@@ -19,7 +19,7 @@ BATCHES = 9
 
 
 def _read(directory: Path, crash: str = "") -> subprocess.CompletedProcess[str]:
-    """A process reads the spool, and dies where `crash` says."""
+    """Read the spool in a new process, which kills itself at the crash point `crash`."""
     environment = environment_for({"EDGEWATER_CRASH_POINT": crash})
     command = python_module("tests.support.faults.spool_reader", directory)
     return run(command, env=environment)

@@ -48,15 +48,17 @@ class Authority:
         )
 
     @staticmethod
-    def _builder(name: str, key: ec.EllipticCurvePublicKey, begin: dt.datetime, end: dt.datetime) -> (
-        x509.CertificateBuilder
-    ):  # fmt: skip
+    def _builder(
+        name: str, key: ec.EllipticCurvePublicKey, begin: dt.datetime, end: dt.datetime
+    ) -> x509.CertificateBuilder:
         builder = x509.CertificateBuilder().subject_name(_name(name)).public_key(key)
         identifier = x509.SubjectKeyIdentifier.from_public_key(key)
         return (
-            builder.serial_number(x509.random_serial_number()).not_valid_before(begin).not_valid_after(end)
+            builder.serial_number(x509.random_serial_number())
+            .not_valid_before(begin)
+            .not_valid_after(end)
             .add_extension(identifier, critical=False)
-        )  # fmt: skip
+        )
 
     @property
     def pem(self) -> bytes:

@@ -23,10 +23,10 @@ class Sample:
     text: str
     series: dict[str, Points]
     has_names: bool = True
-    """Whether the file gives exactly these names. Otherwise any names, or devices, may tell the series apart."""
+    """True if the file gives exactly these names. Otherwise any names, or devices, may tell the series apart."""
     may_ask: bool = False
     user_options: dict[str, str] = field(default_factory=dict)
-    """What the user can supply if an answer has a placeholder, by field of `FileOptions`."""
+    """The values that the user can supply if an answer has a placeholder, by field of `FileOptions`."""
     also: tuple[str, ...] = ()
     """Names of further readings that do no harm."""
 

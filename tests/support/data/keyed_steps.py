@@ -61,12 +61,16 @@ def rows_of(generator: random.Random, count: int) -> list[dict[str, Any]]:
         late_s = generator.choice((0, 0, 0, 0, 0, 30, 200))
         rows += [
             {
-                "ts": FIRST + timedelta(seconds=10 * number - late_s), "device": device, "epoch": 1,
-                "seq": seqs[device], "row": row, "name": generator.choice(("t", "t", "u", "u", None)),
+                "ts": FIRST + timedelta(seconds=10 * number - late_s),
+                "device": device,
+                "epoch": 1,
+                "seq": seqs[device],
+                "row": row,
+                "name": generator.choice(("t", "t", "u", "u", None)),
                 "value": generator.choice((9.0, 10.0, 11.0, 12.0, 13.0, 14.0, 15.0, 16.0, math.nan, None)),
             }
             for row in range(generator.randrange(1, 4))
-        ]  # fmt: skip
+        ]
     return rows
 
 
@@ -174,9 +178,14 @@ class StepHarness:
     def _link(self) -> PositionUpdate:
         origin = self.lake.read_position("readings", 0).transaction
         return PositionUpdate(
-            job="readings", partition=0, origin_transaction=origin, offset=self._seq, topic_id="", last_record_crc=None,
+            job="readings",
+            partition=0,
+            origin_transaction=origin,
+            offset=self._seq,
+            topic_id="",
+            last_record_crc=None,
             state=b"",
-        )  # fmt: skip
+        )
 
 
 class Totals:

@@ -72,7 +72,7 @@ class Acknowledger:
         self._flusher.join()
         self._client.disconnect()
         self._client.loop_stop()
-        # Without this circle paho closes its own pair of sockets as soon as nobody has the responder any more.
+        # Break the reference cycle, so that paho closes its socket pair as soon as this object is dropped.
         self._client.on_connect = self._client.on_message = self._client.on_subscribe = None
 
     def _on_connect(self, client: paho.Client, *_: Any) -> None:

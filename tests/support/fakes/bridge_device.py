@@ -33,9 +33,14 @@ class ScriptedDevice:
     """A device with one epoch. `accept` adds batches, and a thread sends them until they are acknowledged."""
 
     def __init__(
-        self, url: str, name: str, body_bytes: int = 100, window: int = WINDOW, version: str = "3.1.1",
+        self,
+        url: str,
+        name: str,
+        body_bytes: int = 100,
+        window: int = WINDOW,
+        version: str = "3.1.1",
         tls: ssl.SSLContext | None = None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         address = parse_mqtt_url(url)
         self._address = address.host, address.port
         self.name = name
@@ -70,9 +75,14 @@ class ScriptedDevice:
     def message(self, seq: int) -> bytes:
         """Return the batch with this seq. Its body and row count are derived from the seq."""
         return encode_batch(
-            seq.to_bytes(8, "little") + self._body, device=self.name, epoch=self.epoch, seq=seq, rows=seq % 1000 + 1,
-            stream="readings", compress=False,
-        )  # fmt: skip
+            seq.to_bytes(8, "little") + self._body,
+            device=self.name,
+            epoch=self.epoch,
+            seq=seq,
+            rows=seq % 1000 + 1,
+            stream="readings",
+            compress=False,
+        )
 
     def accept(self, count: int) -> None:
         """Add `count` batches to the spool."""

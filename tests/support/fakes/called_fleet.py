@@ -53,11 +53,11 @@ class Device:
         self._client = client = OneShotMqttClient(self.name, None, 5)
         client.on_socket_open = lambda _c, _u, sock: sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # type: ignore[attr-defined]
         client.on_connect = lambda *_: client.subscribe(
-            [(item, 1) for item in dispatcher.get_topic_filters(self._functions)]
+            [(topic, 1) for topic in dispatcher.get_topic_filters(self._functions)]
         )  # type: ignore[assignment]
         client.on_subscribe = lambda *_: self._loop.call_soon_threadsafe(self.listens.set)  # type: ignore[assignment]
-        client.on_message = lambda _c, _u, item: self._loop.call_soon_threadsafe(
-            self._receive, item.topic, bytes(item.payload)
+        client.on_message = lambda _c, _u, message: self._loop.call_soon_threadsafe(
+            self._receive, message.topic, bytes(message.payload)
         )  # type: ignore[assignment]
         client.connect("127.0.0.1", self._port)
         client.loop_start()

@@ -42,9 +42,14 @@ def install_fake_controller(monkeypatch: pytest.MonkeyPatch, error: str = "KeyEr
     def get_history(name: str) -> list[RevisionInfo]:
         rollout = deployments[name].rollout
         newest = RevisionInfo(
-            revision=rollout.revision, at=now - 300, user="anna", change="version 07aa51c2e9d0b318",
-            state=rollout.state, reason=rollout.reason, failure=rollout.failure,
-        )  # fmt: skip
+            revision=rollout.revision,
+            at=now - 300,
+            user="anna",
+            change="version 07aa51c2e9d0b318",
+            state=rollout.state,
+            reason=rollout.reason,
+            failure=rollout.failure,
+        )
         return [newest] + [
             RevisionInfo(revision=number, at=now - 86_400, user="ben", change="limit=85 to all", state="complete")
             for number in range(rollout.revision - 1, 0, -1)
@@ -69,11 +74,16 @@ def _create_deployments(now: float, error: str) -> list[DeploymentStatus]:
         rows = [row for count, *row in groups for _ in range(count)]
         devices = [
             DeviceDeployment(
-                device=f"pump-{number}", deployment=name, state=state, desired=desired, reported=reported,
-                detail=detail, last_seen_at=now - (23 * 86_400 if state == "offline" else 5),
+                device=f"pump-{number}",
+                deployment=name,
+                state=state,
+                desired=desired,
+                reported=reported,
+                detail=detail,
+                last_seen_at=now - (23 * 86_400 if state == "offline" else 5),
             )
             for number, (state, desired, reported, detail) in enumerate(rows, 1)
-        ]  # fmt: skip
+        ]
         return DeploymentStatus(
             name=name,
             revision=rollout.revision - (rollout.state != "complete"),
@@ -91,27 +101,44 @@ def _create_deployments(now: float, error: str) -> list[DeploymentStatus]:
     last = replace(passed, devices=135, passed=135)
     full, healthy = "the disk is full: 16.4 MB are needed and 3.1 MB are free", Counters(190, 0, 188, 190.0)
     paused = RolloutStatus(
-        revision=2, state="paused", reason=f"stage 1 cannot end: pump-1 cannot install it: {full}",
-        stages=[started], stage_count=2,
-    )  # fmt: skip
+        revision=2,
+        state="paused",
+        reason=f"stage 1 cannot end: pump-1 cannot install it: {full}",
+        stages=[started],
+        stage_count=2,
+    )
     rolled_back = RolloutStatus(
-        revision=7, state="rolled back", reason="revision 7 failed 3 times on pump-1, and revision 6 worked each time",
+        revision=7,
+        state="rolled back",
+        reason="revision 7 failed 3 times on pump-1, and revision 6 worked each time",
         failure=f"pump-1: 10 of 10 calls failed (before: 0 of 3,600): {error}",
-        stages=[failed], stage_count=3, rolled_back_to=6,
-    )  # fmt: skip
+        stages=[failed],
+        stage_count=3,
+        rolled_back_to=6,
+    )
     running = RolloutStatus(revision=4, state="running", stages=[passed, started], stage_count=3)
     complete = RolloutStatus(
         revision=25, state="complete", stages=[passed, replace(passed, devices=14, passed=14), last], stage_count=3
     )
     return [
         create(
-            "boiler", "site=north", running, Counters(190, 3, 187, 190.0),
-            (1, "trial", 4, 4, ""), (1, "running", 4, 4, ""), (18, "waiting", 3, 3, ""), (1, "offline", 3, 1, ""),
+            "boiler",
+            "site=north",
+            running,
+            Counters(190, 3, 187, 190.0),
+            (1, "trial", 4, 4, ""),
+            (1, "running", 4, 4, ""),
+            (18, "waiting", 3, 3, ""),
+            (1, "offline", 3, 1, ""),
         ),
         create("door", "pump-1,pump-2", paused, Counters(), (1, "blocked", 2, 1, full), (1, "waiting", 1, 1, "")),
         create(
-            "meter", "label.kind=pi4", rolled_back, healthy,
-            (1, "running", 6, 6, error), (5, "running", 6, 6, ""),
+            "meter",
+            "label.kind=pi4",
+            rolled_back,
+            healthy,
+            (1, "running", 6, 6, error),
+            (5, "running", 6, 6, ""),
         ),
         create("weather", "all", complete, healthy, (150, "running", 25, 25, ""), (1, "offline", 25, 3, "")),
-    ]  # fmt: skip
+    ]

@@ -2,7 +2,7 @@
 
     with FakeSystemd(unit_file, folder) as service:
         service.start()                     # ExecStartPre, then ExecStart, with a socket for notifications
-        service.told("READY=1")
+        service.wait_for_notification("READY=1")
 
 None of the unit's hardening is applied, and the test restarts the service itself. This is enough for per-user
 installations. `systemd_machine.py` has real systemd.
@@ -42,7 +42,7 @@ class FakeSystemd:
     def start(self) -> None:
         """Run ExecStartPre, which must succeed, and start ExecStart."""
         environment = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "HOME": "/", "NOTIFY_SOCKET": str(self._address)}
-        self._listen()  # what the one before said, and nobody has waited for
+        self._listen()  # Discard the unread notifications of the previous process.
         self._messages = []
         with self.log.open("ab") as log:
             before = shlex.split(self._unit["ExecStartPre"])

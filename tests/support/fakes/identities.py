@@ -1,8 +1,8 @@
 """A certificate authority with a manual clock, and devices that enroll with it without a network.
 
-place = TestedAuthority(tmp_path)
-granted = place.enrol("pump-7", key)         # a certificate for this key
-place.now_s += 3600                          # time is what the test says
+ca = TestedAuthority(tmp_path)
+grant = ca.enrol("pump-7", key)    # Issue a certificate for this key.
+ca.now_s += 3600                   # The test sets the time.
 """
 
 from __future__ import annotations

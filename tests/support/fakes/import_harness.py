@@ -197,7 +197,7 @@ class ImportHarness:
 
 
 class MemoryImportHarness(ImportHarness):
-    """The same with a list in place of the lake, which is much faster. It is its own `ImportedRows`."""
+    """A harness with a list in place of the lake, which is much faster. It is its own `ImportedRows`."""
 
     def _create_lake(self) -> None:
         self._rows: list[tuple[str, str, str, RowKey]] = []

@@ -152,11 +152,21 @@ class UplinkHarness:
     def step(self) -> None:
         """Perform one random action, advance the clock and check the invariants."""
         device = self.random.choice([self.device, *self.others])
-        action = self.random.choices(
-            [self.append, self.turn, self.connect, self.arrive_up, self.arrive_down, self.flush, self.cut,
-             self.restart_bridge, self.kill, self.copy, self.restore],
-            [4, 6, 4, 14, 8, 3, self.faults, self.faults, self.faults, self.faults / 3, self.faults / 3],
-        )[0]  # fmt: skip
+        weights = {
+            self.append: 4,
+            self.turn: 6,
+            self.connect: 4,
+            self.arrive_up: 14,
+            self.arrive_down: 8,
+            self.flush: 3,
+            self.cut: self.faults,
+            self.restart_bridge: self.faults,
+            self.kill: self.faults,
+            self.copy: self.faults / 3,
+            self.restore: self.faults / 3,
+        }
+        (action,) = self.random.choices(list(weights), list(weights.values()))
+
         action(device)
         self.clock.advance(self.random.expovariate(10))
         self.check()

@@ -146,7 +146,10 @@ def _summarize_file(path: str, table: str) -> _Summary:
     return _Summary(
         {
             (row["device"], row["name"], _us(row["minute"])): (
-                row["value_count"], row["value_sum"], row["value_min"], row["value_max"]
+                row["value_count"],
+                row["value_sum"],
+                row["value_min"],
+                row["value_max"],
             )
             for row in by_minute.to_pylist()
         },
@@ -154,7 +157,7 @@ def _summarize_file(path: str, table: str) -> _Summary:
             (row["device"], row["epoch"], row["seq"]): (row["row_count"], row["row_sum"], row["row_max"])
             for row in by_batch.to_pylist()
         },
-    )  # fmt: skip
+    )
 
 
 def _us(moment: datetime) -> int:
@@ -191,7 +194,7 @@ class SnapshotWatch:
         violations = [f"{where}: {text}" for text in self._lost_files(snapshot)]
         self.snapshots += 1
         if violations or (snapshot.transaction == self._last and snapshot.versions == self._versions):
-            return violations  # nothing to read, or the same rows as a moment ago
+            return violations  # The files cannot be read, or have been checked already.
         if self.transactions % SQL_EVERY == 0:
             violations += snapshot_violations(snapshot)[0]
             self.sql_checks += 1
@@ -231,7 +234,7 @@ class SnapshotWatch:
         """Return the summary of all files of the table, and the batches in its new files."""
         paths = set(snapshot.files(table) if table in snapshot.tables else ())
         before, total = self._totals.get(table, (set(), _Summary()))
-        if not before <= paths:  # files were merged: nothing can be taken out of a total
+        if not before <= paths:  # Files were merged, and a summary cannot subtract them.
             before, total = set(), _Summary()
         for path in paths - before:
             if path not in self._files:

@@ -1,7 +1,7 @@
 """Mount a small tmpfs and fill it, so that even root cannot write to it.
 
     with small_disk(folder, "64m"):
-        with filled(folder):
+        with full_disk(folder):
             ...                     # writes fail with ENOSPC
 
 Leaving the inner block frees the space, and leaving the outer block unmounts the disk. Mounting needs root
@@ -26,7 +26,7 @@ def small_disk(folder: Path, size: str) -> Iterator[None]:
     try:
         yield
     finally:
-        # Lazy: a process that was just killed may have a file open still.
+        # Unmount lazily, because a process that was just killed may still have a file open.
         subprocess.run(["umount", "--lazy", folder], check=True)
 
 

@@ -36,7 +36,7 @@ class Run:
         self._row_count = 0
 
     def _begin(self) -> None:
-        # With the first row: a file of functions is loaded more often than it runs.
+        # This waits for the first row, because a function file is also loaded without being run.
         directory = Path(os.environ[RUNS_VARIABLE])
         directory.mkdir(parents=True, exist_ok=True)
         for self._number in itertools.count():
@@ -91,7 +91,7 @@ class RunWatch:
         """
         problems = []
         for file in sorted(directory.glob("*/*")):
-            # Empty: killed before its first rows.
+            # The file is empty if the process was killed before its first rows.
             produced, rows_per_call = map(int, file.read_text("ascii").split() or (0, 0))
             landed = self._landed.get((file.parent.name, int(file.name)), 0)
             if not produced - CALLS_IN_FLIGHT_MAX * rows_per_call <= landed <= produced:

@@ -114,7 +114,7 @@ class _Layer:
             where = os.path.join(_descriptor_path(folder), os.fspath(path)) if folder is not None else os.fspath(path)
             if isinstance(where, bytes):
                 where = os.fsdecode(where)
-            # Where a new name comes to be is what matters; the old one is gone with it.
+            # A rename or a link is reported under its new name.
             where = os.fspath(rest[0]) if operation in ("rename", "link") and rest else where
             if self.allows(operation, os.path.abspath(where)):
                 return real(path, *rest, **keywords)
@@ -150,14 +150,24 @@ def watch_files(root: Path, hook: Hook) -> Iterator[None]:
     layer = _Layer(root, hook)
     with ExitStack() as stack:
         for name, operation in (
-            ("fsync", "sync"), ("fdatasync", "sync"), ("pwritev", "write"), ("pwrite", "write"), ("write", "write"),
+            ("fsync", "sync"),
+            ("fdatasync", "sync"),
+            ("pwritev", "write"),
+            ("pwrite", "write"),
+            ("write", "write"),
             ("ftruncate", "truncate"),
-        ):  # fmt: skip
+        ):
             stack.enter_context(patch.object(os, name, layer.on_descriptor(operation, getattr(os, name))))
         for name, operation in (
-            ("open", "open"), ("rename", "rename"), ("replace", "rename"), ("link", "link"), ("unlink", "unlink"),
-            ("remove", "unlink"), ("mkdir", "mkdir"), ("rmdir", "rmdir"),
-        ):  # fmt: skip
+            ("open", "open"),
+            ("rename", "rename"),
+            ("replace", "rename"),
+            ("link", "link"),
+            ("unlink", "unlink"),
+            ("remove", "unlink"),
+            ("mkdir", "mkdir"),
+            ("rmdir", "rmdir"),
+        ):
             stack.enter_context(patch.object(os, name, layer.on_path(operation, getattr(os, name))))
         stack.enter_context(patch.object(io, "open", layer.open_file(io.open)))
         stack.enter_context(watch_sqlite(layer.allows_sqlite))

@@ -77,7 +77,7 @@ class _Shim:
             return 0 if self.hook(operation, path) else None
         except OSError as error:
             return _FULL if error.errno == errno.ENOSPC and operation == "write" else _CODES[operation]
-        except BaseException as error:  # noqa: BLE001 - C code is below: it is raised when the watch ends
+        except BaseException as error:  # noqa: BLE001 - it cannot pass through C, so it is raised later
             self.error = self.error or error
             return _IOERR
 
@@ -158,7 +158,7 @@ def _sync(file: int, flags: int) -> int:
 
 @_OpenDirectory  # type: ignore[untyped-decorator]
 def _open_directory(name: bytes, descriptor: Any) -> int:
-    # SQLite goes on when a folder cannot be opened, so that what is refused here is a sync that was left out.
+    # SQLite ignores a folder that it cannot open, so this error only makes it skip the sync.
     if _shim.call_hook("sync-folder", name.decode()) != 0:
         return _CANTOPEN
     return int(_OpenDirectory(_shim.directory_call)(name, descriptor))

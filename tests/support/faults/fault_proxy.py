@@ -38,9 +38,14 @@ __all__ = ["FaultProxy", "Faults"]
 
 BODY_BYTES_MAX = 64 << 20
 _STATUS = {
-    301: "Moved Permanently", 400: "Bad Request", 403: "Forbidden", 409: "Conflict", 500: "Internal Server Error",
-    501: "Not Implemented", 503: "Slow Down",
-}  # fmt: skip
+    301: "Moved Permanently",
+    400: "Bad Request",
+    403: "Forbidden",
+    409: "Conflict",
+    500: "Internal Server Error",
+    501: "Not Implemented",
+    503: "Slow Down",
+}
 
 
 @dataclass(slots=True)
@@ -136,7 +141,7 @@ class FaultProxy:
         assert task is not None, "called as a task"
         self._tasks.add(task)
         try:
-            # A client that has gone, and an end of the test, are no news.
+            # Clients may disconnect at any time, and the end of the test cancels this task.
             with contextlib.suppress(ConnectionError, asyncio.IncompleteReadError, asyncio.CancelledError):
                 while await self._handle_request(reader, writer):
                     pass
@@ -198,7 +203,7 @@ async def _read_message(
         return message
     length = 0 if head_only else int(message.value("content-length") or 0)
     assert length <= BODY_BYTES_MAX, f"a body of {length} bytes"
-    assert not message.value("transfer-encoding"), "bodies in chunks are not known here"
+    assert not message.value("transfer-encoding"), "chunked requests are not supported"
     message.body = await reader.readexactly(length)
     return message
 

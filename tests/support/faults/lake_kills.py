@@ -171,7 +171,7 @@ def _run(point: str, name: str, *arguments: Any) -> None:
     try:
         _RUNS[name](*arguments)
         code = 0
-    except BaseException:  # noqa: BLE001 - told on standard error, and by the exit code
+    except BaseException:  # noqa: BLE001 - reported on standard error and by the exit code
         traceback.print_exc()
     finally:
         sys.stderr.flush()

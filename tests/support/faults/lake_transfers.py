@@ -59,7 +59,7 @@ def _transfer(t: lake.Transaction, name: str, n: int, source: int, target: int, 
 def _moves(directory: str, name: str, count: int, seed: int) -> None:
     generator = random.Random(seed)
     with lake.open(directory) as data_lake:
-        # What this one had decided before it was killed has to be visible before it counts.
+        # Commits from before a kill must be published before the moves are counted.
         while data_lake._commits.progress().waiting:
             data_lake._commits.publish()
             time.sleep(0.02)

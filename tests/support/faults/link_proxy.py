@@ -114,7 +114,7 @@ class LinkProxy:
         """Reset each connection with probability `share`, and return the number that were reset."""
 
         async def cut() -> int:
-            # A set has no order that a seed could repeat; the number drawn is what counts.
+            # The seed repeats how many connections are chosen but not which, because a set has no order.
             chosen = [link for link in list(self._links) if generator.random() < share]
             for link in chosen:
                 link.reset()

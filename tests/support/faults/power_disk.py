@@ -1,7 +1,7 @@
 """Simulate power loss on a disk. Synced data survives, and unsynced data may be missing, torn or corrupt.
 
     disk = PowerDisk(root)                      # all that is in root now counts as synced
-    with watched(root, disk.hook): ...          # the product works on real files in root
+    with watch_files(root, disk.hook): ...      # the product works on real files in root
     disk.cut(target, generator)                 # writes one possible state after a power loss to `target`
 
 The model gives only the guarantees of POSIX on a journalling file system.
@@ -52,7 +52,7 @@ def tear_write(synced: bytes, present: bytes, generator: random.Random) -> bytes
         end = generator.randint(first, length)
         result[:end] = new[:end]
         if len(present) > len(synced):
-            # What an append has not reached is not there.
+            # The file ends where the append was interrupted.
             del result[max(end, len(synced)) :]
         elif end >= len(present):
             del result[len(present) :]
@@ -102,12 +102,12 @@ class PowerDisk:
         self._sync_folder(str(folder))
 
     def sync_all(self) -> None:
-        """Record a call of `os.sync`, which `watched` does not intercept."""
+        """Record a call of `os.sync`, which `watch_files` does not intercept."""
         if not self._ignore(Call("sync", str(self.root), "os.sync")):
             self._begin(self.root)
 
     def hook(self, call: Call) -> bool:
-        """Record syncs and skip the real ones, which would only cost time. Pass this method to `watched`."""
+        """Record syncs and skip the real ones, which would only cost time. Pass this method to `watch_files`."""
         self.calls += 1
         self.before(call)
         if call.operation not in ("sync", "sync-folder"):
@@ -130,7 +130,7 @@ class PowerDisk:
         return status.st_ino
 
     def _sync_file(self, path: str) -> None:
-        with suppress(FileNotFoundError):  # deleted meanwhile: nothing of it is wanted
+        with suppress(FileNotFoundError):  # The file has been deleted in the meantime.
             inode = self._track(path)
             self._contents[inode] = self._present(inode)
 
@@ -179,7 +179,7 @@ class PowerDisk:
             for other in together:
                 for at in {synced.get(other), present.get(other)} - {None}:
                     groups[at] = together  # type: ignore[index]
-        # Every change at once, none, or each by lot.
+        # Keep no change, all changes, or a random subset.
         survival_chance = generator.choice((0.0, 1.0, 0.5, 0.5))
         for names in sorted({tuple(sorted(names)) for names in groups.values()}):
             source = present if generator.random() < survival_chance else synced

@@ -67,11 +67,12 @@ def fill(location: str, partition: int, transactions: int) -> None:
 
 def check_snapshot(snapshot: lake.Snapshot) -> int:
     """Assert that the snapshot's rows and aggregates agree, and return its number of transactions."""
-    (row,) = snapshot.query(
+    result = snapshot.query(
         "SELECT count(*) AS rows, count(DISTINCT (device, seq, row)) AS identities, "
         "count(DISTINCT (device, seq)) AS transactions, "
         "(SELECT coalesce(sum(count), 0)::BIGINT FROM readings_1m) AS counted FROM readings"
-    ).arrow().to_pylist()  # fmt: skip
+    )
+    (row,) = result.arrow().to_pylist()
     assert row["rows"] == row["identities"] == row["counted"] == row["transactions"] * ROWS, row
     return int(row["transactions"])
 

@@ -38,8 +38,13 @@ __all__ = [
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _OPERATORS = {
-    "=": operator.eq, "<>": operator.ne, "<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge,
-}  # fmt: skip
+    "=": operator.eq,
+    "<>": operator.ne,
+    "<": operator.lt,
+    "<=": operator.le,
+    ">": operator.gt,
+    ">=": operator.ge,
+}
 _LATEST_FIRST = 'ORDER BY ts DESC, epoch DESC NULLS FIRST, seq DESC NULLS FIRST, "row" DESC NULLS FIRST'
 _AGGREGATED = "(FROM aggregated WHERE value IS NOT NULL AND unset_clock IS NULL)"
 

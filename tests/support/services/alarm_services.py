@@ -20,7 +20,7 @@ _RULES = '[[alarms]]\nname = "hot"\nreading = "t"\nabove = 80\nto = "hook"\n[to.
 
 
 class AlarmServices:
-    """With `bootstrap_servers`, each service has a directory of its own. Otherwise they share one."""
+    """Alarm services that share one directory, or that each have their own if `bootstrap_servers` is given."""
 
     def __init__(self, directory: Path, bootstrap_servers: str, exits: ExitStack) -> None:
         self._directory = directory

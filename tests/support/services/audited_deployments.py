@@ -1,5 +1,4 @@
-"""Run `edgewater doctor --security` on three deployments in an isolated network namespace and print the reports as
-JSON.
+"""Run `edgewater doctor --security` on three deployments in an isolated network namespace and print JSON reports.
 
     unshare --net python -m tests.support.services.audited_deployments FOLDER
 
@@ -111,8 +110,8 @@ def main(folder: Path) -> None:
         directory = folder / "open"
         stack.enter_context(_broker(directory / "run", _OPEN, 1883))
         identity = _identity(directory / "identity", 5, 0o644)
-        agent = [*_EDGEWATER, "agent", "run", "--device", "pump", "--mqtt", "mqtt://pump:secret@192.0.2.1",
-                 "--dir", str(directory / "agent" / "pump"), "--run-dir", str(directory / "run")]  # fmt: skip
+        agent = [*_EDGEWATER, "agent", "run", "--device", "pump", "--mqtt", "mqtt://pump:secret@192.0.2.1"]
+        agent += ["--dir", str(directory / "agent" / "pump"), "--run-dir", str(directory / "run")]
         stack.enter_context(Product(directory / "run", "agent-pump", agent)).ready()
         reports["open"] = _report(directory, "--identity", identity)
     with ExitStack() as stack:

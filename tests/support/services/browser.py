@@ -28,10 +28,19 @@ __all__ = ["HOW_TO_INSTALL", "Browser", "chromium", "wait_for_download"]
 
 HOW_TO_INSTALL = "Chromium is missing (apt-get install --no-install-recommends chromium)"
 _OPTIONS = (
-    "--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--no-first-run", "--disable-sync",
-    "--disable-background-networking", "--disable-component-update", "--disable-default-apps", "--disable-extensions",
-    "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1", "--remote-debugging-pipe",
-)  # fmt: skip
+    "--headless=new",
+    "--no-sandbox",
+    "--disable-gpu",
+    "--disable-dev-shm-usage",
+    "--no-first-run",
+    "--disable-sync",
+    "--disable-background-networking",
+    "--disable-component-update",
+    "--disable-default-apps",
+    "--disable-extensions",
+    "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
+    "--remote-debugging-pipe",
+)
 _HELPERS = Path(__file__).with_name("browser_helpers.js")
 _NAVIGATED = "Inspected target navigated or closed"
 
@@ -130,7 +139,7 @@ class Browser:
 
     def open(self, url: str, *, width: int, height: int) -> None:
         """Load a page on a screen of this size. A width below 600 pixels emulates a phone."""
-        # The page before may still complain, of a server that has ended.
+        # Leave the previous page first, because it may still log errors about a server that has stopped.
         self.ask("Page.navigate", url="about:blank")
         self.until("true")
         self.errors = []

@@ -127,9 +127,13 @@ class ComposeProject:
         """Run `podman-compose ARGUMENTS` and return the result, whatever its exit status."""
         return subprocess.run(
             self.podman.command(sys.executable, "-m", "podman_compose", *arguments, cwd=self.folder),
-            env=self._environment, stdin=subprocess.DEVNULL, capture_output=True, text=True,
-            timeout=5 * DEADLINE_S, check=False,
-        )  # fmt: skip
+            env=self._environment,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=5 * DEADLINE_S,
+            check=False,
+        )
 
     def run(self, *arguments: str) -> str:
         """Run `edgewater ARGUMENTS` in the service `cli`, and return its output. Raise AssertionError if it fails."""

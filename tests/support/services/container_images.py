@@ -44,9 +44,13 @@ def base_image(*packages: str) -> str:
             sources = [_APT_SOURCES] if _APT_SOURCES.exists() else []
             done = subprocess.run(
                 ["mmdebstrap", "--variant=apt", f"--include={included}", "bookworm", archive, *sources],
-                env=podman.environment, stdin=subprocess.DEVNULL, capture_output=True, text=True,
-                timeout=BUILD_TIMEOUT_S, check=False,
-            )  # fmt: skip
+                env=podman.environment,
+                stdin=subprocess.DEVNULL,
+                capture_output=True,
+                text=True,
+                timeout=BUILD_TIMEOUT_S,
+                check=False,
+            )
             assert done.returncode == 0, f"mmdebstrap failed:\n{done.stderr}"
             podman.run("import", "--change", f"ENV PATH={_PATH}", archive, name, timeout_s=BUILD_TIMEOUT_S)
 

@@ -136,8 +136,13 @@ class Podman:
         """Run `podman ARGUMENTS` and return the result, whatever its exit status."""
         return subprocess.run(
             self.command("podman", *arguments),
-            env=self.environment, input=stdin, capture_output=True, text=True, timeout=timeout_s, check=False,
-        )  # fmt: skip
+            env=self.environment,
+            input=stdin,
+            capture_output=True,
+            text=True,
+            timeout=timeout_s,
+            check=False,
+        )
 
     def run(self, *arguments: str | Path, stdin: str = "", timeout_s: float = 2 * DEADLINE_S) -> str:
         """Run `podman ARGUMENTS` and return its standard output. Raise AssertionError if it fails."""

@@ -80,9 +80,14 @@ def _root_folder(board: Board) -> Path:
     def extract(root: Path) -> None:
         packages = "python3,libpython3-dev" if board == ARMV7 else "python3"
         _run(
-            "mmdebstrap", "--mode=chrootless", "--variant=extract", f"--arch={board.architecture}",
-            f"--include={packages}", board.suite, root,
-        )  # fmt: skip
+            "mmdebstrap",
+            "--mode=chrootless",
+            "--variant=extract",
+            f"--arch={board.architecture}",
+            f"--include={packages}",
+            board.suite,
+            root,
+        )
         if not (root / "lib").exists():
             (root / "lib").symlink_to("usr/lib")  # Debian 13 leaves this link to a package that is not extracted.
         wrapper = root / "usr" / "bin" / "python3"
@@ -105,14 +110,22 @@ def cross_built_msgspec(board: Board) -> Path:
 
     def build(folder: Path) -> None:
         _run(
-            sys.executable, "-m", "pip", "wheel", "--no-cache-dir", "--no-deps", "--no-binary=msgspec",
-            "--wheel-dir", folder, f"msgspec=={version}",
+            sys.executable,
+            "-m",
+            "pip",
+            "wheel",
+            "--no-cache-dir",
+            "--no-deps",
+            "--no-binary=msgspec",
+            "--wheel-dir",
+            folder,
+            f"msgspec=={version}",
             CC=f"{_ARMV7_TRIPLET}-gcc",
             CFLAGS=f"-O2 -DNDEBUG -fwrapv -I{root}/usr/include/python{board.python} -idirafter {root}/usr/include",
             # The board's libraries must be found before this machine's, which setuptools adds.
             LDSHARED=f"{_ARMV7_TRIPLET}-gcc -shared -L/usr/{_ARMV7_TRIPLET}/lib",
             SETUPTOOLS_EXT_SUFFIX=f".cpython-{tag}-{_ARMV7_TRIPLET}.so",
-        )  # fmt: skip
+        )
         (wheel,) = folder.glob("*.whl")
         wheel.rename(folder / f"msgspec-{version}-cp{tag}-cp{tag}-linux_armv7l.whl")
 

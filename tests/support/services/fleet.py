@@ -100,11 +100,12 @@ class Fleet:
         if site:
             self.run("devices", "set", name, f"site={site}", "--new", "--dir", self.data_dir)
         broker = f"mqtts://{_HOST}:{mqtt_port or self.mqtt_port}"
-        command = edgewater(
-            "agent", "run", "--identity", folder / "identity", "--mqtt", broker,
-            "--dir", folder / "spool", "--run-dir", folder, "--http-port", "0", "--spool-commit-interval-s", "0",
-            *(["--accept-deployments"] if accepts else []), *options,
-        )  # fmt: skip
+        arguments = ["--identity", folder / "identity", "--mqtt", broker, "--dir", folder / "spool"]
+        arguments += ["--run-dir", folder, "--http-port", "0", "--spool-commit-interval-s", "0"]
+        if accepts:
+            arguments.append("--accept-deployments")
+        command = edgewater("agent", "run", *arguments, *options)
+
         agent = self.devices[name] = self._exits.enter_context(Product(folder, f"agent-{name}", command))
         agent.ready()
         until(lambda: (agent.status() or {}).get("connected"), what=f"the connection of {name}")
@@ -221,26 +222,22 @@ def fleet_on_mosquitto(directory: Path) -> Iterator[Fleet]:
         log = exits.enter_context(EmbeddedLog(fleet.data_dir / "log", fleet.run_dir, "--identity", log_identity))
         to_broker, to_log = ("--mqtt", broker.url), ("--bootstrap-servers", log.bootstrap_servers)
         to_lake = ("--lake", fleet.data_dir / "lake")
-        fleet.start_service(
-            "bridge", "bridge", "run", *to_broker, *to_log, "--identity", fleet.issue("service:bridge"),
-            "--partitions", "2",
-        )  # fmt: skip
-        fleet.start_service(
-            "worker", "worker", "run", *to_log, *to_lake, "--identity", fleet.issue("service:worker"),
-            "--commit-interval-s", "0.5",
-        )  # fmt: skip
+
+        bridge_options = ["--identity", fleet.issue("service:bridge"), "--partitions", "2"]
+        fleet.start_service("bridge", "bridge", "run", *to_broker, *to_log, *bridge_options)
+        worker_options = ["--identity", fleet.issue("service:worker"), "--commit-interval-s", "0.5"]
+        fleet.start_service("worker", "worker", "run", *to_log, *to_lake, *worker_options)
         until((fleet.data_dir / "lake" / "lake.json").exists, what="the lake")
         rules = fleet.write("gateway.toml", '[[calls]]\nfunction = "@logs"\ncallers = ["service:controller"]\n')
-        gateway = fleet.start_service(
-            "gateway", "gateway", *to_broker, "--port", "0", "--identity", fleet.issue("service:gateway"),
-            "--config", rules,
-        )  # fmt: skip
+        gateway_options = ["--port", "0", "--identity", fleet.issue("service:gateway"), "--config", rules]
+        gateway = fleet.start_service("gateway", "gateway", *to_broker, *gateway_options)
+
         port = free_port()
-        fleet.start_service(
-            "controller", "controller", "run", "--dir", directory / "controller", *to_broker, *to_lake,
-            "--identity", fleet.issue("service:controller"), "--port", str(port), "--gateway", gateway["url"],
-            "--offline-after-s", str(_OFFLINE_AFTER_S),
-        )  # fmt: skip
+        controller_options = ["--dir", directory / "controller", *to_broker, *to_lake]
+        controller_options += ["--identity", fleet.issue("service:controller"), "--port", str(port)]
+        controller_options += ["--gateway", gateway["url"], "--offline-after-s", str(_OFFLINE_AFTER_S)]
+        fleet.start_service("controller", "controller", "run", *controller_options)
+
         invitation = fleet.run("enroll", "user:anna", "--ca", fleet.ca_dir, "--controller", f"{_HOST}:{port}")
         fleet.run(*invitation.splitlines()[0].split()[1:])
         fleet.operator_identity = directory / "home" / ".config" / "edgewater" / "login"

@@ -55,9 +55,16 @@ class Device:
     def create(self, *texts: str, flush_interval_s: float = 0.01, port: int = 0, **options: Any) -> None:
         sources = [self.save(text, file) for file, text in enumerate(texts)]
         self.supervisor = FunctionSupervisor(
-            sources, self._submit, self.clock, batch_rows=1000, flush_interval_s=flush_interval_s,
-            want=self.filters.append, http=HttpSettings(port=port), start=self._warm.start, **options,
-        )  # fmt: skip
+            sources,
+            self._submit,
+            self.clock,
+            batch_rows=1000,
+            flush_interval_s=flush_interval_s,
+            want=self.filters.append,
+            http=HttpSettings(port=port),
+            start=self._warm.start,
+            **options,
+        )
 
     def save(self, text: str, file: int = 0) -> FunctionSource:
         path = self.folder / f"file_{file}.py"

@@ -56,9 +56,11 @@ class KafkaNodes:
     def admin(self) -> Any:
         """Return a new admin client. The caller must close it."""
         return KafkaAdminClient(
-            bootstrap_servers=self.bootstrap_servers, bootstrap_timeout_ms=10_000, request_timeout_ms=5000,
+            bootstrap_servers=self.bootstrap_servers,
+            bootstrap_timeout_ms=10_000,
+            request_timeout_ms=5000,
             reconnect_backoff_max_ms=500,
-        )  # fmt: skip
+        )
 
     def _call_admin(self, request: Callable[[Any], T]) -> T:
         """Call `request` with an admin client until a node responds. The cluster may still advertise dead nodes."""

@@ -61,7 +61,7 @@ async def _serve(settings: LogSettings, started: Future[LogThread]) -> None:
         coordinator = GroupCoordinator(settings, store.offsets, loop)
         broker = BrokerContext(
             settings, store, coordinator, SystemClock(), loop, "127.0.0.1", 0, unsent=connections.unsent
-        )  # fmt: skip
+        )
         server = await loop.create_server(lambda: KafkaConnection(broker, connections), "127.0.0.1", 0)
         broker.port = server.sockets[0].getsockname()[1]
         started.set_result(LogThread(f"127.0.0.1:{broker.port}", connections, loop, ended))

@@ -28,7 +28,7 @@ UNITS = range(1, 31)
 
 @dataclass
 class Meters:
-    """For a unit in `dead`, the bus reports that there is no answer. One in `mute` gets no response at all."""
+    """The simulated meters. A request for a unit in `dead` gets an error, and one in `mute` gets no response."""
 
     port: int
     dead: set[int] = field(default_factory=set)

@@ -49,7 +49,7 @@ class Mosquitto:
         return self._process.pid
 
     def start(self) -> Self:
-        """Start it, and wait until it accepts connections."""
+        """Start the broker, and wait until it accepts connections."""
         for _ in range(5):
             if self._try_start(self.port or free_port()):
                 return self

@@ -86,9 +86,12 @@ class Moto:
         with self._log.open("ab") as log:
             process = subprocess.Popen(
                 python_module("tests.support.services.moto_server", self._port_file),
-                cwd=ROOT, stdin=subprocess.DEVNULL, stdout=log, stderr=log,
+                cwd=ROOT,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
                 env=os.environ | {"MOTO_S3_DEFAULT_MAX_KEYS": str(self._names_a_page)},
-            )  # fmt: skip
+            )
         self._process = process
 
         def ready() -> bool:

@@ -23,9 +23,16 @@ class MqttClient:
     """A connected paho client (MQTT 3.1.1, clean session). Messages collect in `received`, oldest first."""
 
     def __init__(
-        self, host: str, port: int, client_id: str, *, will: tuple[str, bytes] | None = None,
-        timeout_s: float = DEADLINE_S, tls: ssl.SSLContext | None = None, login: tuple[str, str] | None = None,
-    ) -> None:  # fmt: skip
+        self,
+        host: str,
+        port: int,
+        client_id: str,
+        *,
+        will: tuple[str, bytes] | None = None,
+        timeout_s: float = DEADLINE_S,
+        tls: ssl.SSLContext | None = None,
+        login: tuple[str, str] | None = None,
+    ) -> None:
         self.received: list[tuple[str, bytes]] = []
         self.retained: list[bool] = []
         self.disconnects = 0

@@ -47,8 +47,13 @@ def fetch_once(target: Path, command: Callable[[Path], Sequence[str | Path]]) ->
         output_dir = Path(folder, "made")
         done = subprocess.run(
             [str(part) for part in command(output_dir)],
-            cwd=folder, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=FETCH_TIMEOUT_S, check=False,
-        )  # fmt: skip
+            cwd=folder,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=FETCH_TIMEOUT_S,
+            check=False,
+        )
         if done.returncode != 0:
             raise OSError("\n".join((done.stdout + done.stderr).strip().splitlines()[-5:]))
         # A second process may have been quicker; both copies are the same.

@@ -25,7 +25,7 @@ __all__ = ["PostgresPort", "serve_postgres"]
 
 @dataclass(frozen=True)
 class PostgresPort:
-    """How to connect. `ca` is the file that verifies the server's certificate."""
+    """The connection parameters. `ca` is the file that verifies the server's certificate."""
 
     port: int
     ca: Path

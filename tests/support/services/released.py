@@ -28,7 +28,7 @@ def released_program(commit: str) -> Path:
     """Return the folder with the packages of that release. Tests share it, and must not change it."""
     requires("released-wheels")
     target = unpacked_release(commit)
-    # Else a mixture would be two of today's.
+    # Verify the import path. Otherwise a test of mixed versions could run the current code twice.
     command = [sys.executable, "-P", "-c", "import stream_jobs; print(stream_jobs.__file__)"]
     result = subprocess.run(command, env=os.environ | released_environment(target), capture_output=True, check=True)
     assert Path(os.fsdecode(result.stdout)).is_relative_to(target)
@@ -47,7 +47,7 @@ def run_by(product: Product, program: Path | None) -> Product:
     """
     part, *options = product.command[3:]
     arguments = [part, *(_RELEASED_OPTIONS.get((part, option), option) for option in options)]
-    # The name by which every version can be started: launchers on devices use it.
+    # Every version has this module, because the launchers on devices use it.
     product.command = python_module("edge_agent.cli", *arguments)
     product.environment.pop("PYTHONPATH", None)
     product.environment |= {} if program is None else released_environment(program)

@@ -57,9 +57,14 @@ class SeaweedFs(S3Server):
         log = self._directory / "seaweedfs.log"
         with log.open("ab") as file:
             process = self._process = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=file, stderr=file, cwd=self.data, start_new_session=True,
+                command,
+                stdin=subprocess.DEVNULL,
+                stdout=file,
+                stderr=file,
+                cwd=self.data,
+                start_new_session=True,
                 env=variables | self.environment() | self._variables,
-            )  # fmt: skip
+            )
 
         def is_ready() -> bool:
             assert process.poll() is None, f"SeaweedFS exited with {process.returncode}:\n{log.read_text()[-2000:]}"

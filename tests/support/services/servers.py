@@ -95,7 +95,7 @@ class EmbeddedMqtt(ProductServer):
 
     def __init__(self, run_dir: Path, *options: str) -> None:
         super().__init__("mqtt", run_dir)
-        self.port = free_port()  # not one of the system's: while this is down, a connection might be given that
+        self.port = free_port()  # An ephemeral port could be taken by a connection during a restart.
         self._options = options
 
     def command(self, port: int) -> list[str]:

@@ -63,19 +63,17 @@ class ShardsChain:
     def bridge_named(self, name: str, *options: str, run_dir: Path | None = None) -> Product:
         """Return a bridge process that has not been started."""
         run_dir = run_dir or self.run_dir
-        command = edgewater(
-            "bridge", "run", "--mqtt", self.services.mqtt_url, "--bootstrap-servers",
-            self.services.bootstrap_servers, "--run-dir", run_dir, "--name", name, "--partitions", str(PARTITIONS),
-            "--checkpoint-interval-s", "1", "--delivery-timeout-s", "5", *options,
-        )  # fmt: skip
+        arguments = ["--mqtt", self.services.mqtt_url, "--bootstrap-servers", self.services.bootstrap_servers]
+        arguments += ["--run-dir", run_dir, "--name", name, "--partitions", str(PARTITIONS)]
+        arguments += ["--checkpoint-interval-s", "1", "--delivery-timeout-s", "5"]
+        command = edgewater("bridge", "run", *arguments, *options)
         return Product(run_dir, name, command)
 
     def worker_named(self, name: str) -> Product:
         """Return a worker process that has not been started."""
-        command = edgewater(
-            "worker", "run", "--bootstrap-servers", self.services.bootstrap_servers, "--lake", self.lake, "--run-dir",
-            self.run_dir, "--name", name, "--session-timeout-s", "3", "--commit-interval-s", "0.5",
-        )  # fmt: skip
+        arguments = ["--bootstrap-servers", self.services.bootstrap_servers, "--lake", self.lake]
+        arguments += ["--run-dir", self.run_dir, "--name", name]
+        command = edgewater("worker", "run", *arguments, "--session-timeout-s", "3", "--commit-interval-s", "0.5")
         return Product(self.run_dir, name, command)
 
     def start_process(self, product: Product) -> Product:
@@ -170,7 +168,7 @@ class ShardsChain:
         until(
             lambda: all(device.drained for device in self.devices if device is not others_of),
             what=f"devices to drain: {[(d.name, d.trimmed, d.accepted) for d in self.devices if not d.drained]}",
-        )  # fmt: skip
+        )
 
     def restart_producing(self) -> None:
         """Let the devices produce batches again after `quiet`."""
@@ -182,8 +180,10 @@ class ShardsChain:
         """Assert that the lake has every row exactly once, in seq order per device. Return the number of rows."""
         expected = sorted(
             (device.name, device.epoch, seq, row, value_of(device.name, seq, row))
-            for device in self.devices for seq in range(1, device.accepted + 1) for row in range(ROWS)
-        )  # fmt: skip
+            for device in self.devices
+            for seq in range(1, device.accepted + 1)
+            for row in range(ROWS)
+        )
         until(lambda: self.count_lake_rows() >= len(expected), what=f"{len(expected)} rows in the lake", poll_s=0.3)
         rows = self._query("SELECT device, epoch, seq, row, value, received_at FROM readings ORDER BY ALL")
         assert [(r["device"], r["epoch"], r["seq"], r["row"], r["value"]) for r in rows] == expected

@@ -42,22 +42,24 @@ def identities(ca: Authority, directory: Path) -> dict[str, str]:
 
 
 def send_through_pipeline(
-    directory: Path, mqtt_url: str, bootstrap_servers: str, own: dict[str, str], tls: ssl.SSLContext | None = None,
-    *, batches: int = 50, before_sending: Callable[[Product, Product], None] = lambda *_: None,
-) -> int:  # fmt: skip
+    directory: Path,
+    mqtt_url: str,
+    bootstrap_servers: str,
+    own: dict[str, str],
+    tls: ssl.SSLContext | None = None,
+    *,
+    batches: int = 50,
+    before_sending: Callable[[Product, Product], None] = lambda *_: None,
+) -> int:
     """Send `batches` from a device that connects with `tls`, and return the number of rows in the lake.
 
     All batches must be acknowledged. `before_sending` is called with the running bridge and worker.
     """
     run_dir, lake_dir = directory / "run", directory / "lake"
-    bridge = edgewater(
-        "bridge", "run", "--mqtt", mqtt_url, "--bootstrap-servers", bootstrap_servers, "--run-dir", run_dir,
-        "--identity", own["bridge"], "--partitions", "2",
-    )  # fmt: skip
-    worker = edgewater(
-        "worker", "run", "--bootstrap-servers", bootstrap_servers, "--run-dir", run_dir, "--lake", lake_dir,
-        "--identity", own["worker"], "--commit-interval-s", "0.1", "--session-timeout-s", "6",
-    )  # fmt: skip
+    common = ["--bootstrap-servers", bootstrap_servers, "--run-dir", run_dir]
+    bridge = edgewater("bridge", "run", "--mqtt", mqtt_url, *common, "--identity", own["bridge"], "--partitions", "2")
+    worker = edgewater("worker", "run", *common, "--lake", lake_dir, "--identity", own["worker"])
+    worker += ["--commit-interval-s", "0.1", "--session-timeout-s", "6"]
 
     def rows() -> int:
         if not (lake_dir / "lake.json").exists():
@@ -83,10 +85,8 @@ def join_step_group(directory: Path, bootstrap_servers: str, own: dict[str, str]
     """Wait until a worker's engine has joined the group of a `key=` step. Call `send_through_pipeline()` first."""
     run_dir, file = directory / "run", directory / "counter.py"
     file.write_text(KEYED_JOB)
-    command = (
-        "worker", "run", "--bootstrap-servers", bootstrap_servers, "--run-dir", run_dir, "--lake", directory / "lake",
-        "--identity", own["worker"], "--session-timeout-s", "6",
-    )  # fmt: skip
+    command = ["worker", "run", "--bootstrap-servers", bootstrap_servers, "--run-dir", run_dir]
+    command += ["--lake", directory / "lake", "--identity", own["worker"], "--session-timeout-s", "6"]
     with (
         Product(run_dir, "worker", edgewater(*command)) as worker,
         Product(run_dir, "worker-counter", edgewater(*command, "--job", file, "--shared-engine", "true")),

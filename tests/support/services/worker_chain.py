@@ -45,9 +45,14 @@ class Chain:
     def worker(self, name: str = "worker", job: Path | None = None, **environment: str) -> Product:
         """Return a worker process that has not been started. It runs the job file `job`, or the default job."""
         options = {
-            "bootstrap-servers": self.log.bootstrap_servers, "lake": self.lake, "run-dir": self.run_dir,
-            "name": name, "session-timeout-s": SESSION_TIMEOUT_S, "commit-interval-s": 0.1, "held-s": 0,
-        }  # fmt: skip
+            "bootstrap-servers": self.log.bootstrap_servers,
+            "lake": self.lake,
+            "run-dir": self.run_dir,
+            "name": name,
+            "session-timeout-s": SESSION_TIMEOUT_S,
+            "commit-interval-s": 0.1,
+            "held-s": 0,
+        }
         options |= {} if job is None else {"job": job}
         flags = [str(part) for option, value in options.items() for part in (f"--{option}", value)]
         command = edgewater("worker", "run", *flags)
@@ -82,9 +87,10 @@ class Chain:
         """Wait until the lake has as many rows as the ledger, then assert that their keys and values match."""
         expected = expected_rows(self.ledger)
         until(
-            lambda: landed_rows(self.lake) >= len(expected), timeout_s,
+            lambda: landed_rows(self.lake) >= len(expected),
+            timeout_s,
             f"{len(expected)} rows in the lake",
-        )  # fmt: skip
+        )
         rows = self.query("SELECT device, epoch, seq, row, value FROM readings ORDER BY ALL")
         assert [tuple(row.values()) for row in rows] == expected
         (counted,) = self.query("SELECT sum(count)::BIGINT AS n FROM readings_1m")

@@ -85,7 +85,7 @@ def read_with_spark(
 
     `tables` maps each name to a folder and a Delta version (None for the latest). `queries` refer to these names.
     """
-    request, answer = directory / "wanted.json", directory / "answer.pickle"
+    request, answer = directory / "request.json", directory / "answer.pickle"
     plain = {name: (str(folder), version) for name, (folder, version) in tables.items()}
     request.write_text(json.dumps({"tables": plain, "queries": list(queries)}))
     environment = os.environ | {"PYTHONPATH": str(_python()), "SPARK_LOCAL_DIRS": str(directory), "TZ": "UTC"}
@@ -93,9 +93,14 @@ def read_with_spark(
     environment |= {"JAVA_HOME": str(java.parent.parent), "SPARK_LOCAL_IP": "127.0.0.1"}
     done = subprocess.run(
         [sys.executable, "-P", _HERE / "reader.py", _jars(), request, answer],
-        env=environment, cwd=directory, stdin=subprocess.DEVNULL, capture_output=True, text=True,
-        timeout=READ_TIMEOUT_S, check=False,
-    )  # fmt: skip
+        env=environment,
+        cwd=directory,
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        timeout=READ_TIMEOUT_S,
+        check=False,
+    )
     assert done.returncode == 0, f"Spark ended with {done.returncode}:\n{done.stdout[-2000:]}\n{done.stderr[-6000:]}"
     result = pickle.loads(answer.read_bytes())  # noqa: S301 - written by our own process just now
     return {name: SparkTable(*table) for name, table in result["tables"].items()}, result["answers"]

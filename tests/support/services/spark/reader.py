@@ -1,4 +1,4 @@
-"""The Spark process that `read_with_spark` starts, with the arguments JARS WANTED ANSWER.
+"""The Spark process that `read_with_spark` starts, with the arguments JARS REQUEST ANSWER.
 
 It collects all rows in memory and writes them to the file ANSWER as a pickle of plain values.
 """

@@ -19,10 +19,20 @@ __all__ = ["NODE_SCRIPT", "aiospb_folder", "encode_field", "encode_metric", "enc
 NODE_SCRIPT = Path(__file__).with_name("node.py")
 _REQUIREMENTS = Path(__file__).with_name("requirements.txt")
 _METRIC_FIELDS = {
-    "name": 1, "alias": 2, "timestamp": 3, "datatype": 4, "is_historical": 5, "is_null": 7, "int_value": 10,
-    "long_value": 11, "double_value": 13, "string_value": 15, "bytes_value": 16, "dataset_value": 17,
+    "name": 1,
+    "alias": 2,
+    "timestamp": 3,
+    "datatype": 4,
+    "is_historical": 5,
+    "is_null": 7,
+    "int_value": 10,
+    "long_value": 11,
+    "double_value": 13,
+    "string_value": 15,
+    "bytes_value": 16,
+    "dataset_value": 17,
     "template_value": 18,
-}  # fmt: skip
+}
 
 
 def _encode_varint(number: int) -> bytes:
