@@ -1,9 +1,11 @@
 # Development tasks. Needs Python 3.11 or newer and make, nothing else:
-# `make demo` and `make test` build the environment in .venv from the locked requirements first.
+# `make demo` and `make test` first install what they need into .venv, from the locked requirements.
 
 SHELL := /bin/sh
 VENV := .venv
 BIN := $(VENV)/bin
+DEMO_STAMP := $(VENV)/.installed-demo
+TEST_STAMP := $(VENV)/.installed-test
 STAMP := $(VENV)/.installed
 LOCK := requirements/dev.txt
 DIRECTORY ?=
@@ -12,6 +14,7 @@ SEED ?=
 SERVICES ?= embedded
 SEEDS ?= 2000
 PARTS ?=
+VERSIONS ?= newest
 BENCHMARKS := small_devices end_to_end many_bridges queries derived_tables stateful_steps postgres_port table_files device
 
 # Do not depend on a terminal, a home directory or the user's pip settings.
@@ -23,18 +26,17 @@ unexport PYTHONPATH PYTHONHOME
 # The tests start thousands of processes; without the bytecode cache, each would recompile Edgewater.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help install demo test test-ci test-all explore chaos simulate fuzz lint format types console imports audit build light-install bench reference docs lock clean
+.PHONY: help venv install demo test test-ci test-all test-versions explore chaos simulate fuzz lint format types console imports audit build light-install bench reference docs lock clean
 
 help:  ## list the targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## */\1\t/' | expand -t 20
 
-install: $(STAMP)  ## create the environment in .venv
+install: $(STAMP)  ## install everything that a developer needs into .venv
 
-# Runs again only when the lock or pyproject.toml changed (or an earlier run failed). The lock is complete, so pip
-# does not resolve (--no-deps): it would look beyond the lock for `pwdlib[argon2]` once a newer one is published.
 # Prefer the system's Python: distributions use profile-guided optimization, which makes it up to 50 % faster.
-$(STAMP): $(LOCK) pyproject.toml
+venv:
 	@set -eu; \
+	if $(BIN)/python -c 'import pip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then exit 0; fi; \
 	python=""; bare=""; \
 	for candidate in $${PYTHON:-/usr/bin/python3 python3 python3.14 python3.13 python3.12 python3.11 python}; do \
 	  if ! "$$candidate" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then continue; fi; \
@@ -50,18 +52,27 @@ $(STAMP): $(LOCK) pyproject.toml
 	  echo "The part of Python that makes environments (venv with ensurepip) is missing; on Debian or Ubuntu:" >&2; \
 	  echo "    apt-get install python3-venv     (or $$package)" >&2; exit 1; \
 	fi; \
-	if ! $(BIN)/python -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then \
-	  rm -rf $(VENV); "$$python" -m venv $(VENV); \
-	fi; \
-	echo "installing the locked requirements into $(VENV) (once; about a minute)"; \
-	$(BIN)/python -m pip install --quiet --no-compile --no-deps --require-hashes -r $(LOCK); \
-	$(BIN)/python -m pip install --quiet --no-deps --no-build-isolation --editable .; \
-	touch $(STAMP)
+	echo "creating $(VENV)"; rm -rf $(VENV); "$$python" -m venv $(VENV)
 
-demo: $(STAMP)  ## run the whole pipeline on this computer's readings, in about a minute
+# Each stage adds to the one before it, and runs again only when its requirements have changed.
+$(DEMO_STAMP): requirements/demo.txt pyproject.toml
+	@$(MAKE) --no-print-directory venv
+	@$(BIN)/python -m tools.install $<
+	@$(BIN)/python -m pip install --quiet --no-deps --no-build-isolation --editable .
+	@touch $@
+
+$(TEST_STAMP): requirements/test.txt $(DEMO_STAMP)
+	@$(BIN)/python -m tools.install $<
+	@touch $@
+
+$(STAMP): $(LOCK) $(TEST_STAMP)
+	@$(BIN)/python -m tools.install $<
+	@touch $@
+
+demo: $(DEMO_STAMP)  ## run the whole pipeline on this computer's readings, in about a minute
 	@$(BIN)/edgewater demo
 
-test: $(STAMP)  ## the quick tests, with fixed seeds; needs only Python and takes about two minutes
+test: $(TEST_STAMP)  ## the quick tests, with fixed seeds; needs only Python and takes about two minutes
 	@$(BIN)/python -m tools.run_suites --quick
 
 test-ci: $(STAMP) node_modules/.installed  ## the other tests that are not marked `extended`; needs the programs that `.ci/install` installs
@@ -69,6 +80,13 @@ test-ci: $(STAMP) node_modules/.installed  ## the other tests that are not marke
 
 test-all: $(STAMP) node_modules/.installed  ## every test and check, or PARTS="words"; resumes; needs the programs that `.ci/install all` installs
 	@$(if $(SEED),EDGEWATER_SEED=$(SEED)) $(BIN)/python -m tools.run_suites $(PARTS)
+
+test-versions: VERSIONS_VENV = .cache/versions/$(VERSIONS)
+test-versions:  ## the quick tests with the VERSIONS=newest or lowest that pyproject.toml allows, on PYTHON=path
+	@rm -rf "$(VERSIONS_VENV)"
+	@$(MAKE) --no-print-directory venv VENV="$(VERSIONS_VENV)"
+	@$(VERSIONS_VENV)/bin/python -m tools.install --versions $(VERSIONS)
+	@$(VERSIONS_VENV)/bin/python -m tools.run_suites --quick
 
 explore: $(STAMP)  ## search for faults with new seeds, chaos and fuzzing for about MINUTES=n
 	@$(BIN)/python -m tools.explore --minutes "$(MINUTES)"
@@ -135,14 +153,18 @@ lock:  ## update requirements/*.txt from pyproject.toml, keeping other pins (UPG
 	    --generate-hashes --no-header --quiet $(if $(UPGRADE),--upgrade) --output-file .cache/dev.txt >/dev/null; \
 	{ echo "# Written by \`make lock\` from pyproject.toml: everything a developer needs, pinned with hashes."; \
 	  cat .cache/dev.txt; } > .cache/lock.txt; mv .cache/lock.txt $(LOCK); \
-	subset() { name=$$1; shift; \
-	  { echo "# Written by \`make lock\`: the part of dev.txt that deploy/Dockerfile installs for the $$name."; \
+	subset() { name=$$1; purpose=$$2; shift 2; \
+	  { echo "# Written by \`make lock\`: the part of dev.txt that $$purpose."; \
 	    .cache/lock/bin/uv pip compile "$$@" --constraint $(LOCK) --universal --python-version 3.11 \
 	        --generate-hashes --no-header --no-annotate --quiet; } > .cache/lock.txt; \
 	  mv .cache/lock.txt requirements/$$name.txt; }; \
-	subset agent pyproject.toml; \
-	subset server pyproject.toml --extra all --extra chat --extra deploy --extra telemetry; \
-	echo hatchling | subset build -
+	subset agent "deploy/Dockerfile installs for the agent" pyproject.toml; \
+	subset server "deploy/Dockerfile installs for the server" pyproject.toml --extra all --extra chat --extra telemetry; \
+	echo hatchling | subset build "deploy/Dockerfile installs for the build" -; \
+	echo uv | subset uv "installs the rest" -; \
+	subset demo "the demo needs, with the commands that it suggests" pyproject.toml \
+	    --extra stream --extra embedded --extra console --group editable; \
+	subset test "the quick tests need" pyproject.toml --extra all --extra chat --extra telemetry --group test
 
 clean:  ## remove build and test output
 	rm -rf $(VENV) .cache build dist .pytest_cache .mypy_cache .ruff_cache .import_linter_cache .hypothesis

@@ -11,7 +11,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from edgewater.errors import SettingsError, StopError
-from edgewater.system.pip_settings import parse_download_settings
+from edgewater.system.pip_settings import parse_pip_settings
 
 from .steps import run_system_command
 
@@ -27,7 +27,7 @@ def download_version(version: str, folder: Path) -> None:
 
     Raise SettingsError if pip has no index of the user's own, and StopError if pip fails.
     """
-    settings = parse_download_settings(_run_pip("config", "list"))
+    settings = parse_pip_settings(_run_pip("config", "list"), "download")
     restrictions = _restrict_to_own_index(settings)
 
     download = ("download", "--only-binary=:all:", "--disable-pip-version-check", "--dest", folder)

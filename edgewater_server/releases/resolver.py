@@ -20,7 +20,7 @@ from pathlib import Path
 from edgewater.errors import RejectError, StopError
 from edgewater.install_advice import advise_install
 from edgewater.protocol.releases import Platform
-from edgewater.system.pip_settings import parse_download_settings
+from edgewater.system.pip_settings import build_uv_environment, list_uv_options, parse_pip_settings
 
 from .platforms import format_marker, get_uv_platform, list_wheel_tags
 from .requirements import AGENT_PACKAGES
@@ -30,8 +30,6 @@ __all__ = ["WheelResolver"]
 _TIMEOUT_S = 1800
 _OUTPUT_LINES_SHOWN = 12
 _PIN = re.compile(r"^[A-Za-z0-9._-]+==[^\s;]+", re.MULTILINE)
-_UV_VARIABLES_KEPT = ("UV_CACHE_DIR", "UV_HTTP_TIMEOUT", "UV_NATIVE_TLS", "UV_OFFLINE", "UV_SYSTEM_CERTS")
-"""uv's other settings could make it choose versions that pip's indexes lack."""
 
 
 class WheelResolver:
@@ -74,10 +72,8 @@ class WheelResolver:
             "uv", "pip", "compile", str(inputs), target, "--python-version", platform.python,
             "--python", sys.executable, "--only-binary", ":all:", "--overrides", str(overrides),
             "--output-file", str(output), "--project", str(folder),
-            "--index-strategy", "unsafe-best-match",  # This is how pip chooses among several indexes.
             "--no-header", "--no-annotate", "--no-python-downloads", "--quiet", "--color", "never",
-            *(["--no-index"] if self._pip_settings.get("no-index", "").lower() in ("1", "true", "yes", "on") else []),
-            *(f"--find-links={link}" for link in (*self._list_pip_links(), *self._find_links)),
+            *list_uv_options(self._pip_settings), *(f"--find-links={link}" for link in self._find_links),
             environment=self._make_uv_environment(),
         )  # fmt: skip
         if result.returncode != 0:
@@ -102,32 +98,12 @@ class WheelResolver:
             raise StopError(
                 f"pip's configuration cannot be read; correct it:\n{_shorten(result.stderr + result.stdout)}"
             )
-        return parse_download_settings(result.stdout)
-
-    def _list_pip_links(self) -> list[str]:
-        # pip ignores a folder that does not exist, whereas uv fails.
-        links = self._pip_settings.get("find-links", "").split()
-        return [link for link in links if "://" in link or os.path.exists(link)]
+        return parse_pip_settings(result.stdout, "download")
 
     def _make_uv_environment(self) -> dict[str, str]:
-        """Return uv's environment. It carries the indexes, because other users can read a password in an argument."""
-        environment = {
-            name: value
-            for name, value in os.environ.items()
-            if not name.startswith("UV_") or name in _UV_VARIABLES_KEPT
-        }
+        environment = build_uv_environment(self._pip_settings)
         environment["UV_NO_WRAP"] = "1"
         environment["XDG_CONFIG_HOME"] = str(self._folder)  # It has no uv.toml.
-        for key, name in (
-            ("index-url", "UV_DEFAULT_INDEX"),
-            ("extra-index-url", "UV_INDEX"),
-            ("trusted-host", "UV_INSECURE_HOST"),
-        ):
-            if value := self._pip_settings.get(key):
-                environment[name] = " ".join(value.split())
-        for key, name in (("cert", "SSL_CERT_FILE"), ("client-cert", "SSL_CLIENT_CERT"), ("proxy", "ALL_PROXY")):
-            if value := self._pip_settings.get(key):
-                environment[name] = value
         return environment
 
 

@@ -59,8 +59,8 @@ def test_build_downloads_only_what_is_pinned_by_hash() -> None:
     assert [line for line in installs if "--require-hashes" not in line and "--no-index" not in line] == []
 
 
-@pytest.mark.parametrize("name", ["agent", "build", "server"])
-def test_requirements_of_the_images_are_part_of_the_lock(name: str) -> None:
+@pytest.mark.parametrize("name", ["agent", "build", "demo", "server", "test", "uv"])
+def test_shorter_lists_of_requirements_are_part_of_the_lock(name: str) -> None:
     pins, locked = read_pins(name), read_pins("dev")
     assert pins
     assert [pin for pin, hashes in pins.items() if locked.get(pin) != hashes] == [], "run `make lock`"

@@ -77,7 +77,9 @@ def test_lock_file_has_every_declared_dependency() -> None:
     with (ROOT / "pyproject.toml").open("rb") as file:
         document = tomllib.load(file)
     project = document["project"]
-    declared = [*project["dependencies"], *document["dependency-groups"]["dev"]]
+    declared = [*project["dependencies"]]
+    for group in document["dependency-groups"].values():
+        declared += [entry for entry in group if isinstance(entry, str)]
     for extra in project["optional-dependencies"].values():
         declared += extra
     on_linux = [one for one in declared if "win32" not in one]  # The lock is for developers, who need Linux.
