@@ -100,6 +100,7 @@ class BackgroundPublisher:
         published = 0
         started_s = last_progress_s = self._clock.monotonic_s()
         last_error = ""
+
         while not self._should_stop():
             try:
                 number = self._applier.apply()
@@ -108,8 +109,10 @@ class BackgroundPublisher:
                     delay_s = self._intervals.shortest_s
                     published = number
                     last_progress_s = now_s
+
                 is_tenure_over = not self.keeps_lease and now_s - started_s > TENURE_S
-                if (is_tenure_over or now_s - last_progress_s > IDLE_S) and self._applier.release_if_idle():
+                is_idle = now_s - last_progress_s > IDLE_S
+                if (is_tenure_over or is_idle) and self._applier.release_if_idle():
                     started_s = now_s  # Another thread may acquire the lease again before this one has ended.
                     continue
             except RetryError as error:
@@ -118,6 +121,7 @@ class BackgroundPublisher:
                     last_error = str(error)
                     _log.info("committed, but not applied yet: %s", last_error)
                 delay_s = self._intervals.longest_s
+
             self._stop_requested.wait(delay_s)
             delay_s = min(delay_s * 1.5, self._intervals.longest_s)
 

@@ -117,42 +117,64 @@ def _infer_clock_history(log_state: LogState) -> ClockHistory:
 
 
 def encode_checkpoint(log_state: LogState) -> bytes:
-    history = log_state.clock_history
-    lease = log_state.lease
-    return encode_checksummed(
-        _Checkpoint(
-            format=CHECKPOINT_FORMAT,
-            version=_choose_checkpoint_version(log_state),
-            number=log_state.number,
-            clock_us=log_state.clock_us,
-            lease=_StoredLease(lease.number, lease.lease, lease.sign_number, lease.sign_us) if lease else None,
-            chains=[
-                _StoredPosition(
-                    job=job,
-                    partition=partition,
-                    transaction=chain.transaction,
-                    staging=chain.staging,
-                    offset=chain.offset,
-                    topic_id=chain.topic_id,
-                    state=chain.state,
-                    last_record_crc=chain.last_record_crc,
-                    outbox=chain.outbox,
-                )
-                for (job, partition), chain in log_state.chains.items()
-            ],
-            tables={
-                name: _StoredTable(table.schema, table.created, table.schema_number, table.files, table.former_schemas)
-                for name, table in log_state.tables.items()
-            },
-            decided=log_state.decided,
-            aborted=log_state.aborted,
-            removed=log_state.removed,
-            pending=list(log_state.pending.values()),
-            publications=[_StoredSnapshot(p.number, p.through, p.versions, p.at_us) for p in log_state.publications],
-            forgotten_through=log_state.forgotten_through,
-            invalidations=log_state.journal.compact(),
-            clock_history=None if history == _infer_clock_history(log_state) else history,
-        )
+    lease = None
+    if (state := log_state.lease) is not None:
+        lease = _StoredLease(state.number, state.lease, state.sign_number, state.sign_us)
+
+    positions = [_to_stored_position(job, partition, chain) for (job, partition), chain in log_state.chains.items()]
+    tables = {
+        name: _StoredTable(table.schema, table.created, table.schema_number, table.files, table.former_schemas)
+        for name, table in log_state.tables.items()
+    }
+    snapshots = [
+        _StoredSnapshot(snapshot.number, snapshot.through, snapshot.versions, snapshot.at_us)
+        for snapshot in log_state.publications
+    ]
+    can_infer_history = log_state.clock_history == _infer_clock_history(log_state)
+
+    checkpoint = _Checkpoint(
+        format=CHECKPOINT_FORMAT,
+        version=_choose_checkpoint_version(log_state),
+        number=log_state.number,
+        clock_us=log_state.clock_us,
+        lease=lease,
+        chains=positions,
+        tables=tables,
+        decided=log_state.decided,
+        aborted=log_state.aborted,
+        removed=log_state.removed,
+        pending=list(log_state.pending.values()),
+        publications=snapshots,
+        forgotten_through=log_state.forgotten_through,
+        invalidations=log_state.journal.compact(),
+        clock_history=None if can_infer_history else log_state.clock_history,
+    )
+    return encode_checksummed(checkpoint)
+
+
+def _to_stored_position(job: str, partition: int, position: PositionState) -> _StoredPosition:
+    return _StoredPosition(
+        job=job,
+        partition=partition,
+        transaction=position.transaction,
+        staging=position.staging,
+        offset=position.offset,
+        topic_id=position.topic_id,
+        state=position.state,
+        last_record_crc=position.last_record_crc,
+        outbox=position.outbox,
+    )
+
+
+def _from_stored_position(stored: _StoredPosition) -> PositionState:
+    return PositionState(
+        transaction=stored.transaction,
+        staging=stored.staging,
+        offset=stored.offset,
+        topic_id=stored.topic_id,
+        last_record_crc=stored.last_record_crc,
+        state=stored.state,
+        outbox=stored.outbox,
     )
 
 
@@ -162,32 +184,25 @@ def decode_checkpoint(content: bytes, number: int, parameters: LakeParameters) -
     log_state = LogState(parameters)
     log_state.number = stored.number
     log_state.clock_us = stored.clock_us
-    if stored.lease is not None:
-        log_state.lease = LeaseState(
-            stored.lease.number, stored.lease.lease, stored.lease.sign_number, stored.lease.sign_us
-        )
-    log_state.chains = {
-        (chain.job, chain.partition): PositionState(
-            chain.transaction,
-            chain.staging,
-            chain.offset,
-            chain.topic_id,
-            chain.last_record_crc,
-            chain.state,
-            chain.outbox,
-        )
-        for chain in stored.chains
-    }
+    if (lease := stored.lease) is not None:
+        log_state.lease = LeaseState(lease.number, lease.lease, lease.sign_number, lease.sign_us)
+
+    log_state.chains = {(chain.job, chain.partition): _from_stored_position(chain) for chain in stored.chains}
     log_state.tables = {
         name: TableState(table.schema, table.created, table.schema_number, table.files, table.former_schemas)
         for name, table in stored.tables.items()
     }
+
     log_state.decided = stored.decided
     log_state.aborted = stored.aborted
     log_state.removed = stored.removed
     log_state.pending = {record.number: record for record in stored.pending}
-    log_state.publications = [PublishedSnapshot(p.number, p.through, p.versions, p.at_us) for p in stored.publications]
+    log_state.publications = [
+        PublishedSnapshot(snapshot.number, snapshot.through, snapshot.versions, snapshot.at_us)
+        for snapshot in stored.publications
+    ]
     log_state.forgotten_through = stored.forgotten_through
+
     log_state.clock_history = stored.clock_history or _infer_clock_history(log_state)
     log_state.journal = stored.invalidations or Journal(since=log_state.published_through)
     if stored.invalidations is None:  # An older release wrote the checkpoint.

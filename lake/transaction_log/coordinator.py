@@ -111,6 +111,7 @@ class Coordinator:
         self._lease_monitor = LeaseMonitor(clock)
         self._holder = holder
         self._held = 0
+        """The number of the lease record under which the current round of applying publishes."""
         self._log_lock = threading.RLock()
         self._apply_lock = threading.Lock()
         self._publisher = None if pauses is None else BackgroundPublisher(self, clock, pauses)
@@ -139,9 +140,9 @@ class Coordinator:
 
         def body(log_state: LogState) -> RecordBody | None:
             nonlocal reason
-            reason = log_state.why_aborted(decision, log_state.number + 1) or (
-                None if keeps_file_types_consistent(log_state, decision) else "schema"
-            )
+            reason = log_state.why_aborted(decision, log_state.number + 1)
+            if reason is None and not keeps_file_types_consistent(log_state, decision):
+                reason = "schema"
             if reason is None and find_conflict is not None:
                 reason = find_conflict(log_state)
             return None if reason else decision
@@ -152,6 +153,8 @@ class Coordinator:
                 number, reason = added
                 if reason is None:
                     return number
+
+            # An earlier call may have committed it without learning the outcome.
             log_state = self._log.state
             if decision.staging in log_state.decided:
                 self._log.sync()
@@ -183,6 +186,7 @@ class Coordinator:
                     versions = group.published | self._apply_tables(group)
                 if self._publish(group.through, versions):
                     self._upkeep(group)
+
             with self._log_lock:
                 self._log.announce()
                 return self._log.state.published_through
@@ -194,18 +198,21 @@ class Coordinator:
         with self._log_lock:
             if not self._log.poll().pending or not self._acquire_lease_if_free():
                 return None
+
             self._log.sync()
             log_state = self._log.state
             if not log_state.pending:
                 return None  # The previous leader published them before we took over.
             assert log_state.lease is not None, "held"
             self._held = log_state.lease.number
+
             through = max(log_state.pending)
             changes: dict[str, dict[int, TableChange]] = {}
             for number, record in log_state.pending.items():
                 assert isinstance(record.body, Decision), "only decisions are pending"
                 for name, change in record.body.changes.items():
                     changes.setdefault(name, {})[number] = change
+
             return _ApplyRound(
                 through=through,
                 at_ms=log_state.pending[through].at_us // 1000,
@@ -230,7 +237,8 @@ class Coordinator:
             planned = self._log.poll().published_through
             is_recent = self._log.is_recent()
             self._log.confirm()
-            return (is_recent or planned == self._log.state.published_through) and self._acquire_lease_if_free()
+            is_plan_current = is_recent or planned == self._log.state.published_through
+            return is_plan_current and self._acquire_lease_if_free()
 
     def keep_lease(self) -> None:
         """From now on, release the lease only when the lake is idle. A handle that runs maintenance calls this."""
@@ -276,12 +284,14 @@ class Coordinator:
             return True
         if not self._lease_monitor.is_free(state):
             return False
+
         if state is not None and state.lease.duration_ms:
             number = self._log.state.number
             self._log.confirm()  # A polled state may lack the holder's last heartbeat.
             state = self._log.state.lease
             if self._log.state.number != number and not self._lease_monitor.is_free(state):
                 return False
+
         replaces = state.number if state else 0
         if self._add_lease(replaces, LEASE_DURATION_MS) is None:
             return False
@@ -314,8 +324,15 @@ class Coordinator:
             current_lease = log_state.lease.number if log_state.lease else 0
             return lease if current_lease == replaces else None
 
-        added = self._log.add(body, "lake.lease")
-        return added[0] if added is not None and added[1] is None else None
+        return self._add_record(body, "lake.lease")
+
+    def _add_record(self, body: Callable[[LogState], RecordBody | None], point: str) -> int | None:
+        """Append a record and return its number, or None if `body` returns None or the record is rejected."""
+        added = self._log.add(body, point)
+        if added is None:
+            return None
+        number, rejection = added
+        return number if rejection is None else None
 
     def _apply_tables(self, group: _ApplyRound) -> dict[str, int]:
         """Commit to each table's Delta log and return the new versions.
@@ -336,6 +353,7 @@ class Coordinator:
         )
         if quick or len(names) < 2:
             return {name: commit(name) for name in names}
+
         with ThreadPoolExecutor(min(len(names), _APPLY_THREADS), "lake-apply") as executor:
             return dict(zip(names, executor.map(commit, names), strict=True))
 
@@ -347,9 +365,9 @@ class Coordinator:
             return publication if log_state.lease and log_state.lease.number == self._held else None
 
         with self._log_lock:
-            added = self._log.add(body, "lake.publish")
+            number = self._add_record(body, "lake.publish")
             self._log.announce()
-        return added is not None and added[1] is None
+        return number is not None
 
     def _upkeep(self, group: _ApplyRound) -> None:
         """Write a checkpoint if one is due, and delete what it replaces. Call this only after publishing."""

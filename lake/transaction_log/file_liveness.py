@@ -49,7 +49,7 @@ class FileClassifier:
     """Classifies files by one state of the transaction log, which must not change while this is in use."""
 
     def __init__(self, log_state: LogState) -> None:
-        self._fold = log_state
+        self._log_state = log_state
         self._referenced_paths = _find_referenced_paths(log_state)
 
     def classify(self, path: str) -> FileState:
@@ -59,24 +59,26 @@ class FileClassifier:
             return FileState.FOREIGN
         if path in self._referenced_paths or self._is_in_table(path):
             return FileState.NEEDED
-        if staging in self._fold.aborted:
+        if staging in self._log_state.aborted:
             return FileState.GIVEN_UP
-        return FileState.OPEN if may_be_decided(self._fold, staging) else FileState.UNNEEDED
+        return FileState.OPEN if may_be_decided(self._log_state, staging) else FileState.UNNEEDED
 
     def is_deletable(self, path: str) -> bool:
         return self.classify(path) in (FileState.GIVEN_UP, FileState.UNNEEDED)
 
     def is_orphan(self, path: str) -> bool:
         """Return True if the file can be deleted and belongs to no commit that the log's state remembers."""
-        return self.is_deletable(path) and paths.parse_staging_id(path) not in self._fold.decided
+        return self.is_deletable(path) and paths.parse_staging_id(path) not in self._log_state.decided
 
     def _is_in_table(self, path: str) -> bool:
         folder, _, name = path.rpartition("/")
+        if folder == paths.STATES:
+            return False
+
         table = folder.rpartition("/")[2]
-        state = self._fold.tables.get(table)
-        return folder != paths.STATES and (
-            (state is not None and name in state.files) or name in self._fold.removed.get(table, ())
-        )
+        state = self._log_state.tables.get(table)
+        is_live = state is not None and name in state.files
+        return is_live or name in self._log_state.removed.get(table, ())
 
 
 def _find_referenced_paths(log_state: LogState) -> set[str]:
@@ -86,6 +88,7 @@ def _find_referenced_paths(log_state: LogState) -> set[str]:
         assert isinstance(record.body, Decision), "only decisions are pending"
         for name, change in record.body.changes.items():
             referenced.update(f"{paths.table_folder(name)}/{file.path}" for file in change.removes)
+
     for chain in log_state.chains.values():
         referenced.update(blob.path for blob in list_blobs(chain) if blob.path is not None)
     return referenced
@@ -93,5 +96,7 @@ def _find_referenced_paths(log_state: LogState) -> set[str]:
 
 def list_blobs(position: PositionState) -> list[Blob]:
     """Return the parts of a consumer position's state and outbox."""
-    blobs = [position.state.base, *position.state.deltas, position.outbox.content if position.outbox else None]
+    blobs = [position.state.base, *position.state.deltas]
+    if position.outbox is not None:
+        blobs.append(position.outbox.content)
     return [blob for blob in blobs if blob is not None]

@@ -38,8 +38,13 @@ JournalEntry = tuple[int, Region]
 def find_time_axis(columns: Iterable[Column]) -> str | None:
     """Return the column that regions of a table refer to: `ts`, else the first timestamp, else the first date."""
     candidates = _list_stable_columns(columns)
-    names = [column.name for kind in ("timestamp", "date") for column in candidates if column.type == kind]
-    return "ts" if "ts" in names else next(iter(names), None)
+    timestamps = [column.name for column in candidates if column.type == "timestamp"]
+    dates = [column.name for column in candidates if column.type == "date"]
+
+    names = timestamps + dates
+    if "ts" in names:
+        return "ts"
+    return names[0] if names else None
 
 
 def find_device_column(columns: Iterable[Column]) -> str | None:
@@ -73,7 +78,12 @@ class Journal:
         """Return the rows of `table` that transactions after the number `after` have added or deleted."""
         if after < self.since:
             return EVERYTHING
-        return merge_spans(span for number, region in self.tables.get(table, ()) if number > after for span in region)
+
+        spans: list[Span] = []
+        for number, region in self.tables.get(table, ()):
+            if number > after:
+                spans += region
+        return merge_spans(spans)
 
     def find_latest_time(self, table: str) -> int:
         """Return the end of the latest change with known times. Later rows of `table` are unlikely."""
@@ -87,12 +97,20 @@ class Journal:
 
 def _merge_entries(entries: tuple[JournalEntry, ...]) -> tuple[JournalEntry, ...]:
     """Merge the entries whose ages, counted in records, lie between the same powers of four."""
-    newest = entries[-1][0]
+    newest, _ = entries[-1]
+
+    def classify_age(entry: JournalEntry) -> int:
+        number, _ = entry
+        return ((newest - number).bit_length() + 1) // 2
+
     merged = []
-    for _, group in groupby(entries, lambda entry: ((newest - entry[0]).bit_length() + 1) // 2):
-        *older, last = group
-        spans = (span for _, region in (*older, last) for span in region)
-        merged.append((last[0], merge_spans(spans, _MERGED_SPANS_MAX)) if older else last)
+    for _, group in groupby(entries, classify_age):
+        similar = list(group)
+        last_number, region = similar[-1]
+        if len(similar) > 1:
+            spans = (span for _, changed in similar for span in changed)
+            region = merge_spans(spans, _MERGED_SPANS_MAX)
+        merged.append((last_number, region))
     return tuple(merged)
 
 
@@ -110,8 +128,10 @@ def _get_changed_region(change: TableChange, columns: Iterable[Column], note: st
 def _get_file_span(file: File, time: str | None) -> Span:
     """Return the times that a file's statistics allow."""
     bounds = [file.stats.get(name, {}).get(time) for name in ("minValues", "maxValues")]
-    if not all(isinstance(bound, str) for bound in bounds) or file.stats.get("nullCount", {}).get(time) != 0:
+    may_have_nulls = file.stats.get("nullCount", {}).get(time) != 0
+    if may_have_nulls or not all(isinstance(bound, str) for bound in bounds):
         return EVERYTHING[0]
+
     try:
         low, high = (datetime_to_us(datetime.fromisoformat(bound).replace(tzinfo=UTC)) for bound in bounds)
     except ValueError:

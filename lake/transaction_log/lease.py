@@ -50,7 +50,8 @@ def get_process_namespace() -> str:
 
 
 @lru_cache(maxsize=1)
-def _read_process_namespace(_own: int) -> str:
+def _read_process_namespace(_pid: int) -> str:
+    """The argument is only the key of the cache, so that a forked process reads its own namespace."""
     boot = _read_text_or_empty("/proc/sys/kernel/random/boot_id")
     try:
         namespace = os.readlink("/proc/self/ns/pid")
@@ -62,8 +63,9 @@ def _read_process_namespace(_own: int) -> str:
 def _read_start_time(process: int) -> str:
     """Return a process's start time in clock ticks since boot (proc(5), field 22), which exposes a reused PID."""
     stat = _read_text_or_empty(f"/proc/{process}/stat")
+    # The second field is the program's name in parentheses, which may contain spaces and parentheses itself.
     fields = stat.rpartition(")")[2].split()
-    if len(fields) < 20 or fields[0] in ("Z", "X"):
+    if len(fields) < 20 or fields[0] in ("Z", "X"):  # These are the states of a zombie and of a dead process.
         return ""
     return fields[19]
 
@@ -99,6 +101,7 @@ class LeaseMonitor:
             return True
         if self._holder_is_gone(state):
             return True
+
         duration_s = state.lease.duration_ms / 1000
         activity = (state.number, state.sign_number)
         if activity != self._last_activity:
@@ -116,12 +119,11 @@ class LeaseMonitor:
         The check is rate-limited, because waiting writers call it very often.
         """
         now_s = self._clock.monotonic_s()
-        if (
-            self._last_liveness_check is not None
-            and self._last_liveness_check[0] == state.number
-            and now_s - self._last_liveness_check[1] < _LIVENESS_CHECK_INTERVAL_S
-        ):
-            return self._was_gone
+        if self._last_liveness_check is not None:
+            checked_lease, checked_at_s = self._last_liveness_check
+            if checked_lease == state.number and now_s - checked_at_s < _LIVENESS_CHECK_INTERVAL_S:
+                return self._was_gone
+
         self._last_liveness_check = state.number, now_s
         self._was_gone = process_is_gone(state.lease.place, state.lease.process)
         return self._was_gone

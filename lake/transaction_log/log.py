@@ -61,6 +61,7 @@ class TransactionLog:
         self._durable_through = 0
         self._checkpoint = 0
         self._trusted = 0
+        """The number up to which the applied records are known to be part of the log (see `refresh()`)."""
         self._clock_seen = 0, 0.0
         self._uptime = Uptime(clock)
         self.state = LogState(parameters)
@@ -68,10 +69,13 @@ class TransactionLog:
     def refresh(self) -> LogState:
         """Apply all records that are in the log now, and return the resulting state."""
         if not self.state.number:
-            self._load(self._checkpoints()[1])
+            _, highest = self._checkpoints()
+            self._load(highest)
+
         for _ in range(_READS_MAX):
             while (content := self._storage.read(paths.transaction_path(self.state.number + 1))) is not None:
                 self.state.apply(decode_record(content, self.state.number + 1))
+
             # Records are deleted up to the second-newest checkpoint. If that lies above the last record we trusted, a
             # missing number may not be the end of the log, and a record that we read may have been put into the deleted
             # range by a slow writer.
@@ -100,12 +104,14 @@ class TransactionLog:
     def _checkpoints(self) -> tuple[int, int]:
         """Return the numbers of the second-newest and the newest checkpoint, with 0 for one that does not exist."""
         numbers = paths.parse_record_numbers(self._storage.list(paths.CHECKPOINTS))
-        return (numbers[-2] if len(numbers) > 1 else 0), (numbers[-1] if numbers else 0)
+        second_newest, newest = [0, 0, *numbers][-2:]
+        return second_newest, newest
 
     def _load(self, number: int) -> None:
         content = self._storage.read(paths.checkpoint_path(number)) if number else None
         if content is None:
             return  # It was deleted in the meantime, so a newer one exists.
+
         self.state = decode_checkpoint(content, number, self._parameters)
         if self.state.number != number:
             raise StopError(f"checkpoint {number} says that it is {self.state.number}; is this file in its place?")
@@ -118,6 +124,7 @@ class TransactionLog:
         reader = TransactionLog(self._storage, self._parameters, self._clock, self._writer)
         if checkpoints:
             reader._load(checkpoints[0])
+
         records = []
         while (content := self._storage.read(paths.transaction_path(reader.state.number + 1))) is not None:
             record = decode_record(content, reader.state.number + 1)
@@ -149,24 +156,32 @@ class TransactionLog:
                 if not skips_reading:
                     self.refresh()
                 self.sync()
+
                 record_body = body(self.state)
                 if record_body is None:
                     if skips_reading:
-                        continue
+                        continue  # `body` may have declined because of an outdated state.
                     return None
+
                 number = self.state.number + 1
-                at_us = self.time_us() if isinstance(record_body, Lease) else self._clock.time_us()
-                if at_us > self.state.clock_us + CLOCK_AHEAD_S_MAX * 1e6:
-                    self._check_clock()
-                version = choose_record_version(record_body)
-                witnessed = self._uptime.has_witnessed(self.state.clock_history.latest_us, at_us)
-                record = Record(RECORD_FORMAT, version, number, identifier, at_us, self._writer, record_body, witnessed)
+                record = self._build_record(number, identifier, record_body)
                 if not self._create(record, point):
                     continue
+
             if self._checkpoints()[0] >= number:
                 continue  # Our record is not in the log: this range had been cleaned before we wrote it.
             return number, self._apply_own(record)
         raise RetryError(f"no free number in the transaction log within {ATTEMPTS_MAX} tries; other writers are faster")
+
+    def _build_record(self, number: int, identifier: str, body: RecordBody) -> Record:
+        """Return the record with the current time. Raise RetryError if this machine's clock is far ahead."""
+        at_us = self.time_us() if isinstance(body, Lease) else self._clock.time_us()
+        if at_us > self.state.clock_us + CLOCK_AHEAD_S_MAX * 1e6:
+            self._check_clock()
+
+        version = choose_record_version(body)
+        witnessed = self._uptime.has_witnessed(self.state.clock_history.latest_us, at_us)
+        return Record(RECORD_FORMAT, version, number, identifier, at_us, self._writer, body, witnessed)
 
     def assess_clock(self, now_us: int) -> ClockHistory:
         """Return the clock's history as it would be after a record at `now_us`."""
@@ -184,9 +199,12 @@ class TransactionLog:
         now_s = self._clock.monotonic_s()
         if clock_us <= own_us + CLOCK_AHEAD_S_MAX * 1e6:
             return own_us
-        if self._clock_seen[0] != clock_us:
+
+        seen_us, seen_at_s = self._clock_seen
+        if seen_us != clock_us:
             self._clock_seen = clock_us, now_s
-        return clock_us + round((now_s - self._clock_seen[1]) * 1e6)
+            return clock_us
+        return clock_us + round((now_s - seen_at_s) * 1e6)
 
     def _check_clock(self) -> None:
         """Raise RetryError if this machine's clock is far ahead of the storage's.
@@ -232,6 +250,7 @@ class TransactionLog:
         number = self.state.number
         path = paths.checkpoint_path(number)
         if not self._storage.create(path, encode_checkpoint(self.state), "lake.checkpoint"):
+            # Another process has written it. Its name must be durable before any record is deleted.
             self._storage.sync(paths.CHECKPOINTS)
         self._checkpoint = number
         self._delete_old_records()
@@ -241,6 +260,7 @@ class TransactionLog:
         checkpoints = paths.parse_record_numbers(self._storage.list(paths.CHECKPOINTS))
         if len(checkpoints) < 2:
             return
+
         through = checkpoints[-2]
         numbers = paths.parse_record_numbers(self._storage.list(paths.TRANSACTIONS))
         self._delete_records([paths.transaction_path(number) for number in numbers if number <= through])

@@ -41,6 +41,7 @@ from lake.transaction_log.records import (
     Publication,
     Record,
     StoredPositionUpdate,
+    TableChange,
 )
 
 __all__ = [
@@ -143,6 +144,25 @@ def merge_schemas(present: tuple[Column, ...], proposed: tuple[Column, ...]) -> 
             return None
         columns[column.name] = column
     return tuple(columns.values())
+
+
+def _apply_schema_change(table: TableState, change: TableChange, number: int) -> None:
+    """Give the table the columns that it has after the accepted transaction `number`."""
+    if not change.schema:
+        return
+
+    if change.replaces_schema:
+        table.former_schemas[number] = table.schema
+        table.schema = change.schema
+        table.created = table.schema_number = number
+        return
+
+    schema = merge_schemas(table.schema, change.schema)
+    assert schema is not None, "checked by _schema_conflict"
+    # If two writers created the table concurrently, the files of one may lack columns.
+    if schema != table.schema or len(change.schema) < len(schema):
+        table.schema = schema
+        table.schema_number = number
 
 
 class LogState:
@@ -254,7 +274,8 @@ class LogState:
             return "chain"
         for link in links:
             head = self.chains.get((link.job, link.partition))
-            if link.origin != (head.transaction if head else 0):
+            last_transaction = head.transaction if head else 0
+            if link.origin != last_transaction:
                 return "chain"
         return None
 
@@ -278,10 +299,12 @@ class LogState:
             previously_removed = self.removed.get(name, {}).keys()
             added = {file.path for file in change.adds}
             removed = {file.path for file in change.removes}
+
             if len(added) != len(change.adds) or len(removed) != len(change.removes):
                 return "files"
             # Every process applies every record, so use set operations on the key views instead of a Python loop.
-            if not (live.isdisjoint(added) and previously_removed.isdisjoint(added)) or not live >= removed:
+            are_new = live.isdisjoint(added) and previously_removed.isdisjoint(added)
+            if not are_new or not live >= removed:
                 return "files"
         return None
 
@@ -289,30 +312,24 @@ class LogState:
         reason = self.why_aborted(body, record.number)
         if reason is not None:
             return reason
+
         self._drop_expired_ids()
         self.decided[body.staging] = record.number
         for link in body.links:
             self.chains[link.job, link.partition] = PositionState(
                 record.number, body.staging, link.offset, link.topic_id, link.last_record_crc, link.state, link.outbox
             )
+
         for name, change in body.changes.items():
             table = self.tables.setdefault(name, TableState((), record.number, record.number))
-            if change.schema and change.replaces_schema:
-                table.former_schemas[record.number] = table.schema
-                table.schema = change.schema
-                table.created = table.schema_number = record.number
-            elif change.schema:
-                schema = merge_schemas(table.schema, change.schema)
-                assert schema is not None, "checked by _schema_conflict"
-                # If two writers created the table concurrently, the files of one may lack columns.
-                if schema != table.schema or len(change.schema) < len(schema):
-                    table.schema = schema
-                    table.schema_number = record.number
+            _apply_schema_change(table, change, record.number)
+
             for removed in change.removes:
                 del table.files[removed.path]
                 self.removed.setdefault(name, {})[removed.path] = self.clock_us
             for file in change.adds:
                 table.files[file.path] = record.number
+
         self.pending[record.number] = record
         self.record_changes(record)
         return None
@@ -331,7 +348,8 @@ class LogState:
         return reason
 
     def _apply_lease(self, record: Record, body: Lease) -> str | None:
-        if body.replaces != (self.lease.number if self.lease else 0):
+        current_lease = self.lease.number if self.lease else 0
+        if body.replaces != current_lease:
             return "lease"
         self.lease = LeaseState(record.number, body, record.number, record.at_us)
         return None
@@ -341,12 +359,19 @@ class LogState:
             return "lease"
         if body.through not in self.pending:
             return "order"
+
         self.lease.sign_number = record.number
         self.lease.sign_us = record.at_us
-        for number in [number for number in self.pending if number <= body.through]:
+
+        published = [number for number in self.pending if number <= body.through]
+        for number in published:
             self._start_removal_grace_period(self.pending.pop(number))
         self.publications.append(PublishedSnapshot(record.number, body.through, body.versions, record.at_us))
-        self._drop_expired_snapshots()
+
+        kept_us = self.parameters.snapshots_kept_s * 1_000_000
+        oldest_us = self.clock_us - self.clock_history.sum_forward_jumps(kept_us) - kept_us
+        self._drop_expired_snapshots(oldest_us)
+        self._drop_expired_removals(oldest_us)
         return None
 
     def _start_removal_grace_period(self, published: Record) -> None:
@@ -373,23 +398,35 @@ class LogState:
         assert base is not None, "checked by _staging_conflict"
         return self.number - base > self.parameters.staging_expires_after
 
-    def _drop_expired_snapshots(self) -> None:
-        kept_us = self.parameters.snapshots_kept_s * 1_000_000
-        oldest_us = self.clock_us - self.clock_history.sum_forward_jumps(kept_us) - kept_us
+    def _drop_expired_snapshots(self, oldest_us: int) -> None:
+
         expired_count = max(0, len(self.publications) - PUBLICATIONS_MAX)
         # A snapshot's retention time starts when the next one is published.
         while expired_count < len(self.publications) - 1 and self.publications[expired_count + 1].at_us < oldest_us:
             expired_count += 1
-        if expired_count:
-            self.forgotten_through = self.publications[expired_count - 1].through
-            del self.publications[:expired_count]
-            for table in self.tables.values():
-                for number in [number for number in table.former_schemas if number <= self.publications[0].through]:
-                    del table.former_schemas[number]
+
+        if not expired_count:
+            return
+        self.forgotten_through = self.publications[expired_count - 1].through
+        del self.publications[:expired_count]
+
+        oldest_snapshot = self.publications[0]
+        for table in self.tables.values():
+            unneeded = [number for number in table.former_schemas if number <= oldest_snapshot.through]
+            for number in unneeded:
+                del table.former_schemas[number]
+
+    def _drop_expired_removals(self, oldest_us: int) -> None:
         for name, paths in list(self.removed.items()):
             # Collect the paths first: finding the first entry of a dict gets slower with each entry deleted from its
             # front.
-            for path in [path for path, _ in takewhile(lambda item: item[1] < oldest_us, paths.items())]:
+            expired = []
+            for path, removed_at_us in paths.items():
+                if removed_at_us >= oldest_us:
+                    break
+                expired.append(path)
+
+            for path in expired:
                 del paths[path]
             if not paths:
                 del self.removed[name]

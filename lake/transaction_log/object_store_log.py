@@ -56,6 +56,7 @@ class _ObjectStoreLog(TransactionLog):
         with self._schedule.check():
             super().refresh()
         self._is_verified = True
+
         if self.state.published_through != published and not is_expected:
             self._schedule.speed_up()
         return self.state
@@ -64,10 +65,13 @@ class _ObjectStoreLog(TransactionLog):
         schedule = self._schedule
         if not self._polls or not self._is_verified or schedule.is_signalled():
             return self.refresh()
+
         # A pending commit is about to be published, and somebody may be waiting for that.
         is_hurried = bool(self.state.pending)
-        if not (schedule.is_older_than(INTERVAL_MIN_S) if is_hurried else schedule.is_poll_due()):
+        is_due = schedule.is_older_than(INTERVAL_MIN_S) if is_hurried else schedule.is_poll_due()
+        if not is_due:
             return self.state
+
         with schedule.check():
             if self._has_later_records():
                 return self.refresh()
@@ -91,7 +95,8 @@ class _ObjectStoreLog(TransactionLog):
     def add(self, body: Callable[[LogState], RecordBody | None], point: str) -> tuple[int, str | None] | None:
         def note_kind(log_state: LogState) -> RecordBody | None:
             record_body = body(log_state)
-            self._has_unannounced_records |= record_body is not None and not isinstance(record_body, Lease)
+            if record_body is not None and not isinstance(record_body, Lease):
+                self._has_unannounced_records = True
             return record_body
 
         try:

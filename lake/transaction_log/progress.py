@@ -25,14 +25,18 @@ class LakeProgress:
 
 
 def summarize_progress(log_state: LogState) -> LakeProgress:
-    last = log_state.pending[max(log_state.pending)] if log_state.pending else None
-    if last:
-        at_us = last.at_us
+    number = log_state.published_through
+    at_us = None
+    if log_state.pending:
+        number = max(log_state.pending)
+        at_us = log_state.pending[number].at_us
     elif log_state.published:
         at_us = log_state.published.at_us
-    else:
-        at_us = None
-    number = last.number if last else log_state.published_through
+
     return LakeProgress(
-        number, at_us, log_state.published_through, len(log_state.pending), tuple(sorted(log_state.chains))
+        transaction=number,
+        transaction_at_us=at_us,
+        published=log_state.published_through,
+        waiting=len(log_state.pending),
+        chains=tuple(sorted(log_state.chains)),
     )

@@ -234,15 +234,20 @@ def choose_version(columns: Iterable[Column]) -> int:
 
 def choose_record_version(body: RecordBody) -> int:
     """Return the lowest version of a record with this body."""
-    changes = body.changes.values() if isinstance(body, Decision) else ()
-    if any(change.replaces_schema for change in changes):
-        return REPLACED_SCHEMA_VERSION
-    return choose_version(column for change in changes for column in change.schema or ())
+    if not isinstance(body, Decision):
+        return VERSION
+
+    columns: list[Column] = []
+    for change in body.changes.values():
+        if change.replaces_schema:
+            return REPLACED_SCHEMA_VERSION
+        columns += change.schema or ()
+    return choose_version(columns)
 
 
 def encode_checksummed(value: object) -> bytes:
     """Encode a struct as one line of JSON. Its last member is the CRC-32 of everything before `,"crc32"`."""
-    text = msgspec.json.encode(value)[:-1]
+    text = msgspec.json.encode(value)[:-1]  # The checksum goes before the closing brace.
     return text + b',"crc32":"%08x"}\n' % zlib.crc32(text)
 
 
@@ -258,6 +263,7 @@ def decode_checksummed(content: bytes, format: str, type: type[T], name: str) ->
             f"{name} is damaged: its checksum does not match, and nothing after it can be read; "
             "run `edgewater lake repair`"
         )
+
     text += b"}"
     try:
         # Every process reads every record, so decode only once. The header is decoded separately only if the version
@@ -298,6 +304,7 @@ def encode_record(record: Record) -> bytes:
             raise LimitError(
                 "links of a transaction", len(record.body.links), LINKS_MAX, "commit fewer partitions at once"
             )
+
     content = encode_checksummed(record)
     if len(content) > RECORD_BYTES_MAX:
         raise LimitError("transaction record bytes", len(content), RECORD_BYTES_MAX, "change fewer files at once")

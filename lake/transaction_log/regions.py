@@ -57,9 +57,9 @@ class Span(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     def clamp(self) -> Span:
         """Return the span with its bounds moved into the supported years. It keeps all its rows."""
-        return Span(
-            min(max(self.start, BEFORE_ALL), AFTER_ALL - 1), max(min(self.end, AFTER_ALL), BEFORE_ALL + 1), self.devices
-        )
+        start = min(max(self.start, BEFORE_ALL), AFTER_ALL - 1)
+        end = max(min(self.end, AFTER_ALL), BEFORE_ALL + 1)
+        return Span(start, end, self.devices)
 
 
 Region = tuple[Span, ...]
@@ -76,22 +76,28 @@ def merge_spans(spans: Iterable[Span], limit: int = SPANS_MAX) -> Region:
             merged[-1] = _join(merged[-1], span)
         else:
             merged.append(span)
+
     while len(merged) > limit:
         # Join up to half of the neighbors in each pass, so that thousands of spans take few passes.
         costs = [_area(_join(left, right)) - _area(left) - _area(right) for left, right in pairwise(merged)]
         count = min(len(merged) - limit, (len(costs) + 1) // 2)
-        for index in sorted(sorted(range(len(costs)), key=costs.__getitem__)[:count], reverse=True):
+        cheapest = sorted(range(len(costs)), key=costs.__getitem__)[:count]
+
+        # Start at the end, so that a join does not move the spans that are still to be joined.
+        for index in sorted(cheapest, reverse=True):
             merged[index : index + 2] = [_join(merged[index], merged[index + 1])]
     return tuple(merged)
 
 
 def clip_region(region: Region, start: int = BEFORE_ALL, end: int = AFTER_ALL) -> Region:
     """Return exactly the part of `region` from `start` up to `end`."""
-    return tuple(
-        Span(max(span.start, start), min(span.end, end), span.devices)
-        for span in region
-        if max(span.start, start) < min(span.end, end)
-    )
+    clipped = []
+    for span in region:
+        clipped_start = max(span.start, start)
+        clipped_end = min(span.end, end)
+        if clipped_start < clipped_end:
+            clipped.append(Span(clipped_start, clipped_end, span.devices))
+    return tuple(clipped)
 
 
 def intersect_regions(first: Region, second: Region) -> Region:
@@ -108,8 +114,10 @@ def intersect_regions(first: Region, second: Region) -> Region:
 
 def _split_overlaps(spans: Iterable[Span]) -> list[Span]:
     """Cut the spans at each other's bounds, and return the pieces in the order of time."""
-    waiting = sorted((span for span in spans if span.start < span.end), key=lambda span: -span.start)
+    waiting = [span for span in spans if span.start < span.end]
+    waiting.sort(key=lambda span: -span.start)  # The earliest span comes last, where `pop()` takes it.
     bounds = sorted({bound for span in waiting for bound in (span.start, span.end)})
+
     pieces = []
     open_until: dict[tuple[str, ...] | None, int] = {}
     for start, end in pairwise(bounds):

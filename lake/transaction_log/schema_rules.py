@@ -34,10 +34,14 @@ def evolve_schema(present: tuple[Column, ...], proposed: tuple[Column, ...]) -> 
     merged = merge_schemas(present, proposed)
     if merged is None or len(merged) > COLUMNS_MAX:
         return None
+
     types = {column.name: column.type for column in merged}
     if any(types[column.name] != column.type for column in proposed):
         return None
-    return merged if len({name.lower() for name in types}) == len(types) else None
+    lowercase_names = {name.lower() for name in types}
+    if len(lowercase_names) != len(types):
+        return None
+    return merged
 
 
 def widens(present: tuple[Column, ...], columns: tuple[Column, ...]) -> bool:

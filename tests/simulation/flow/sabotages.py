@@ -521,7 +521,7 @@ SABOTAGES = (
         (
             Edit(
                 "lake.transaction_log.file_liveness:FileClassifier.classify",
-                "FileState.OPEN if may_be_decided(self._fold, staging) else FileState.UNNEEDED",
+                "FileState.OPEN if may_be_decided(self._log_state, staging) else FileState.UNNEEDED",
                 "FileState.GIVEN_UP",
             ),
         ),
