@@ -85,7 +85,7 @@ LIMITS: dict[str, dict[str, float]] = {
         "up, Ctrl-C to exit, s": 20
     },
     "faults/test_brokers.py::test_devices_fail_over_from_a_killed_broker_and_return_with_each_row_landing_once": {
-        # Twice broker_return_s and a margin. The 30 s cool-down of a failed broker must not delay the return.
+        # Twice broker_failback_s and a margin. The 30 s cool-down of a failed broker must not delay the return.
         "devices back at a restarted broker, s": 13
     },
     "faults/test_calls.py::test_routed_calls_succeed_more_often_than_direct_calls_while_devices_fail": {

@@ -148,7 +148,7 @@ class Agent:
             self._identity = create_renewer(Path(settings.identity), settings.proxy, self._clock)
         endpoints = parse_mqtt_endpoints(settings.mqtt, "mqtt")
         reconnect = ReconnectPolicy(
-            endpoints, settings.balancing, rng, settings.broker_return_s, settings.send_interval_s
+            endpoints, settings.balancing, rng, settings.broker_failback_s, settings.send_interval_s
         )
         spool_settings = SpoolSettings(
             settings.spool_bytes_max, settings.spool_policy, settings.compress, settings.ledger

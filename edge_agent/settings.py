@@ -61,12 +61,12 @@ class AgentSettings:
         "", help="HTTP proxy for the brokers and the CA, http://[user:password@]host:port; empty: none", secret=True
     )
     balancing: str = setting("round-robin", help="how to choose among several brokers", choices=STRATEGIES)
-    broker_return_s: float = setting(
+    broker_failback_s: float = setting(
         120.0,
-        name="broker_failback_s",
         help="fail back to a broker within this time after it recovers; 0: never fail back",
         minimum=0,
         maximum=86_400,
+        was=("broker_return_s",),
     )
     mqtt_version: str = setting("3.1.1", help="MQTT protocol version", choices=("3.1.1", "5"))
     dir: Path = setting(Path("edgewater-agent"), help="folder of the spool; each agent needs its own")

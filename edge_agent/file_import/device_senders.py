@@ -157,7 +157,7 @@ class DeviceSenderPool:
         sender = Sender(
             spool,
             uplink,
-            ReconnectPolicy(self._endpoints, settings.balancing, generator, settings.broker_return_s),
+            ReconnectPolicy(self._endpoints, settings.balancing, generator, settings.broker_failback_s),
             connect=AgentConnectionFactory(settings, spool.device),
             clock=self._clock,
             answer=self._on_submit_result,

@@ -65,18 +65,16 @@ def setting(
     minimum: float | None = None,
     maximum: float | None = None,
     choices: tuple[str, ...] = (),
-    name: str = "",
     was: tuple[str, ...] = (),
     switch: bool = False,
     secret: bool = False,
 ) -> Any:
     """Declare a field of a settings dataclass.
 
-    `name` is the name that users see, if it differs from the field's. The field's own name is then a hidden alias, like
-    the former names in `was`. The option of a `switch` takes no value, and sets the setting to true. A `secret`
-    is left out of `repr()` and of error messages.
+    The setting has the field's name. `was` lists its former names, which are still accepted but not shown. The option
+    of a `switch` takes no value, and sets the setting to true. A `secret` is left out of `repr()` and error messages.
     """
-    metadata = {"help": help, "minimum": minimum, "maximum": maximum, "choices": choices, "name": name, "was": was}
+    metadata = {"help": help, "minimum": minimum, "maximum": maximum, "choices": choices, "was": was}
     return dataclasses.field(default=default, repr=not secret, metadata=metadata | {"switch": switch, "secret": secret})
 
 
@@ -92,27 +90,15 @@ def _list_own_fields(cls: type[Any]) -> list[dataclasses.Field[Any]]:
     return [field for field in dataclasses.fields(cls) if "inherited" not in field.metadata]
 
 
-def _get_public_name(field: dataclasses.Field[Any]) -> str:
-    return str(field.metadata["name"] or field.name)
-
-
-def _get_aliases(field: dataclasses.Field[Any]) -> list[str]:
-    return [name for name in (field.name, *field.metadata["was"]) if name != _get_public_name(field)]
-
-
 def get_declared_fields(cls: type[Any]) -> dict[str, tuple[type[Any], dataclasses.Field[Any]]]:
-    """Return the type and the dataclass field of each setting by public name, in order of declaration."""
+    """Return the type and the dataclass field of each setting by name, in order of declaration."""
     hints = typing.get_type_hints(cls)
-    return {_get_public_name(field): (hints[field.name], field) for field in _list_own_fields(cls)}
+    return {field.name: (hints[field.name], field) for field in _list_own_fields(cls)}
 
 
 def get_accepted_names(cls: type[Any]) -> dict[str, str]:
-    """Map every accepted name, current or former, to the name of the dataclass field."""
-    return {name: field.name for name, field in _get_fields_by_accepted_name(cls).items()}
-
-
-def _get_fields_by_accepted_name(cls: type[Any]) -> dict[str, dataclasses.Field[Any]]:
-    return {name: field for field in _list_own_fields(cls) for name in (_get_public_name(field), *_get_aliases(field))}
+    """Map every accepted name, current or former, to the current name."""
+    return {name: field.name for field in _list_own_fields(cls) for name in (field.name, *field.metadata["was"])}
 
 
 def load_settings(
@@ -133,7 +119,7 @@ def load_settings(
         SettingsError: A setting is invalid. The message gives the file and line, the variable or the option.
     """
     fields = get_declared_fields(cls)
-    names = {name: _get_public_name(field) for name, field in _get_fields_by_accepted_name(cls).items()}
+    names = get_accepted_names(cls)
     values: dict[str, Any] = {}
 
     def set_value(name: str, raw: object, where: str, locations: dict[str, str]) -> None:
@@ -163,15 +149,18 @@ def load_settings(
                 set_value(name, raw, f"[{section}] {name}", source_locations)
             except SettingsError as error:
                 raise SettingsError(f"{document.location(section, name)} {error}") from None
+
     source_locations = {}
     for variable, raw_text in (os.environ if environment is None else environment).items():
         setting_name = _setting_for_variable(variable, raw_text, section, names)
         if setting_name is not None:
             set_value(setting_name, raw_text, f"environment variable {variable}", source_locations)
+
     source_locations = {}
     for name, raw in (flags or {}).items():
         if raw is not None:
             set_value(name, raw, f"option --{name.replace('_', '-')}", source_locations)
+
     return cls(**(_load_shared_sections(cls, file, environment) | values))
 
 
@@ -244,7 +233,7 @@ def add_options(parser: argparse.ArgumentParser, cls: type[Any]) -> None:
             metavar=get_metavar(name, kind, field),
             help=f"{field.metadata['help']} (default: {format_default(name, field.default)})".replace("%", "%%"),
         )
-        for old in _get_aliases(field):
+        for old in field.metadata["was"]:
             parser.add_argument(f"--{old.replace('_', '-')}", default=None, help=argparse.SUPPRESS)
 
 

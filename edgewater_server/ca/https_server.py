@@ -7,7 +7,7 @@ Guarantees: a response is sent only after it has been committed, and a request w
 
 Limits: a connection carries one request of at most REQUEST_BYTES_MAX plus headers. It must finish within
 `request_timeout_s`, from the start of the handshake to the end of the response. There are at most `connections_max`
-threads, and `wrong_tokens_max` limits failed attempts.
+threads, and `invalid_tokens_max` limits failed attempts.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ class CaServer(socketserver.ThreadingTCPServer):
         """Raise OSError if the port cannot be bound."""
         self.authority = authority
         self.settings = settings
-        self.attempts = FailureRateLimiter(settings.wrong_tokens_max)
+        self.attempts = FailureRateLimiter(settings.invalid_tokens_max)
         self._identity = identity
         self._connection_slots = threading.BoundedSemaphore(settings.connections_max)
         self.address_family = socket.AF_INET6 if ":" in settings.host else socket.AF_INET

@@ -1,6 +1,6 @@
 """Background maintenance of the log: retention, compaction, segment summaries, and deletions that a full disk delayed.
 
-These steps run every upkeep_interval_ms:
+These steps run every maintenance_interval_ms:
 
     1. Topics with retention.ms or retention.bytes lose their oldest segments. The deletions are counted.
     2. The active segment of a compacted topic is rolled if max.compaction.lag.ms requires it.
@@ -102,9 +102,9 @@ class LogMaintenance:
         return list(self._failures.values())
 
     async def run(self) -> None:
-        """Run maintenance every upkeep_interval_ms until cancelled."""
+        """Run maintenance every maintenance_interval_ms until cancelled."""
         while True:
-            await asyncio.sleep(self._settings.upkeep_interval_ms / 1000)
+            await asyncio.sleep(self._settings.maintenance_interval_ms / 1000)
             await self.run_once()
 
     async def run_once(self) -> None:

@@ -35,12 +35,12 @@ class LogSettings:
         maximum=1024 * MIB,
     )
     bytes_max: int = setting(0, help="total size of all segments at which appends are rejected; 0: no limit", minimum=0)
-    upkeep_interval_ms: int = setting(
+    maintenance_interval_ms: int = setting(
         5000,
-        name="maintenance_interval_ms",
         help="interval between checks for retention and compaction",
         minimum=10,
         maximum=3_600_000,
+        was=("upkeep_interval_ms",),
     )
     compaction_keys_max: int = setting(
         100_000,

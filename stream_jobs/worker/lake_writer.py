@@ -109,13 +109,13 @@ class LakeWriter:
         check: SchemaCheck | None = None,
         tables: Callable[[], Collection[str]] = tuple,
         retention_s: Mapping[str, int] | None = None,
-        held_s: float = 0.0,
+        commit_delay_max_s: float = 0.0,
     ) -> None:
         """Create a writer.
 
         `link` builds the lake's update of a consumer position. `check` conforms rows to a table of the lake, and
-        `tables` lists the existing tables. `retention_s` is the retention period by table. `held_s` is how long rows
-        may stay uncommitted (see `OpenTransaction`).
+        `tables` lists the existing tables. `retention_s` is the retention period by table. Rows may stay
+        uncommitted for `commit_delay_max_s` (see `OpenTransaction`).
         """
         self.job_name = job.name
         self.counts = WorkerCounters()
@@ -143,8 +143,8 @@ class LakeWriter:
         """The problem that was found when each partition was last restored."""
         self._jobs_ahead: dict[int, dict[str, int]] = {}
         self._first_table: Sequence[int] | None = None
-        self._held_s = held_s
-        self._open_transaction = OpenTransaction(held_s)
+        self._commit_delay_max_s = commit_delay_max_s
+        self._open_transaction = OpenTransaction(commit_delay_max_s)
         self._rejections = 0
         self.failing = FailingSteps(clock)
         self._unlogged_failures: Counter[str] = Counter()
@@ -186,7 +186,7 @@ class LakeWriter:
     def _restore_once(self, numbers: Sequence[int]) -> dict[int, AssignedPartition]:
         try:
             crash_point("worker.take_up.before")
-            self._open_transaction = OpenTransaction(self._held_s)
+            self._open_transaction = OpenTransaction(self._commit_delay_max_s)
             self._lake.flush_uncommitted([(self._job.name, number) for number in numbers])
             log = self._get_log_client()
             self._handovers.clear_cache()
@@ -411,7 +411,7 @@ class LakeWriter:
         ):
             self._record_written(result, started_ns)
             return result
-        self._open_transaction = OpenTransaction(self._held_s)
+        self._open_transaction = OpenTransaction(self._commit_delay_max_s)
         crash_point("worker.prepare.before")
         try:
             self.last_transaction = commit_micro_batch(

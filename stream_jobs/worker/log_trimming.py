@@ -1,4 +1,4 @@
-"""Delete the records of the message log that all consumers have processed and that are older than `log_kept_s`.
+"""Delete the records of the message log that all consumers have processed and that are older than `log_retention_s`.
 
 Each partition of `edgewater.batches` is retained from the lowest of these offsets:
 
@@ -6,7 +6,7 @@ Each partition of `edgewater.batches` is retained from the lowest of these offse
 - The committed offset of each consumer group, which covers jobs of other lakes and other programs. The group
   of a job that was deleted from this lake does not count.
 - The offset of the bridges' oldest checkpoint. If there is none, everything is retained.
-- The offset of the first record that is younger than `log_kept_s`.
+- The offset of the first record that is younger than `log_retention_s`.
 
 One earlier record is retained as well, because the lake recognizes the log by that record's checksum.
 
@@ -117,7 +117,7 @@ class LogTrimmer:
         self,
         open_log: Callable[[], TrimmableLog],
         positions: Callable[[], Mapping[tuple[str, int], ConsumedPosition]],
-        kept_s: float,
+        retention_s: float,
         clock: Clock,
         find_trusted_time: Callable[[int], int] = lambda now_us: now_us,
     ) -> None:
@@ -128,9 +128,9 @@ class LogTrimmer:
         self._find_trusted_time = find_trusted_time
         self._open_log = open_log
         self._positions = positions
-        self._kept_ms = round(kept_s * 1000)
+        self._retention_ms = round(retention_s * 1000)
         self._clock = clock
-        self._interval_s = min(INTERVAL_S, max(1.0, kept_s))
+        self._interval_s = min(INTERVAL_S, max(1.0, retention_s))
         self._due_s = 0.0
         self._bounds: dict[int, RetentionBound] = {}
         self.records = 0
@@ -172,7 +172,7 @@ class LogTrimmer:
         groups = log.committed_offsets(LOG_BATCHES)
         committed = {group: offsets for group, offsets in groups.items() if group not in ignored_groups}
         now_us = self._clock.time_us()
-        before_ms = self._find_trusted_time(now_us) // 1000 - self._kept_ms
+        before_ms = self._find_trusted_time(now_us) // 1000 - self._retention_ms
         deleted = 0
         for partition in range(log.partition_count(LOG_BATCHES)):
             start, _ = log.offsets(LOG_BATCHES, partition)

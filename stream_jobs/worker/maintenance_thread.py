@@ -6,8 +6,8 @@ Every worker has this thread, but only the one whose process holds the lake's le
 Guarantees: writing does not depend on this thread, and stopping it at any point is as safe as `kill -9`. An unexpected
 error raises a service alert and stops maintenance, but not writing.
 
-Limits: the thread works for `upkeep_share` of the time, at up to `upkeep_bytes_per_s`. After an error it backs off for
-at most BACKOFF_S_MAX.
+Limits: the thread works for `maintenance_share` of the time, at up to `maintenance_bytes_per_s`. After an error it
+backs off for at most BACKOFF_S_MAX.
 """
 
 from __future__ import annotations

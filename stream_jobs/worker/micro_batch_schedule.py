@@ -1,8 +1,8 @@
 """Decide when the worker processes its next micro-batch.
 
-One is due every `commit_interval_s`, or as soon as `step_bytes_max` is buffered. While less than LOW_TRAFFIC_BYTES is
-buffered, micro-batches are further apart (see `WorkerSettings.micro_batch_intervals_s`). A reading that may start or
-end an alarm then waits at most half an interval (see `threshold_watch.py`).
+One is due every `commit_interval_s`, or as soon as `transaction_bytes_max` is buffered. While less than
+LOW_TRAFFIC_BYTES is buffered, micro-batches are further apart (see `WorkerSettings.micro_batch_intervals_s`). A reading
+that may start or end an alarm then waits at most half an interval (see `threshold_watch.py`).
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ class MicroBatchSchedule:
     def on_micro_batch_done(self) -> None:
         """Schedule the records that arrived during a micro-batch: as usual, or immediately if they fill another."""
         self._due.clear()
-        if self._buffer.pending_bytes >= self._settings.step_bytes_max:
+        if self._buffer.pending_bytes >= self._settings.transaction_bytes_max:
             self._due.set()
         if not self._buffer.pending_bytes:
             self.arrived.clear()

@@ -34,11 +34,11 @@ MINUTE_CHUNKS_MAX = 4
 class OpenTransaction:
     """The rows and partitions of the next transaction. Only the micro-batch thread may use it."""
 
-    def __init__(self, held_s: float) -> None:
-        """`held_s` is the longest time that rows may stay uncommitted. With 0, every micro-batch is committed."""
+    def __init__(self, commit_delay_max_s: float) -> None:
+        """Rows stay uncommitted for at most `commit_delay_max_s`. With 0, every micro-batch is committed."""
         self.appends = AppendBuffer()
         self.partitions: dict[int, AssignedPartition] = {}
-        self._held_s = held_s
+        self._commit_delay_max_s = commit_delay_max_s
         self._since_s = 0.0
 
     def add(self, partitions: Iterable[AssignedPartition], now_s: float) -> None:
@@ -62,8 +62,8 @@ class OpenTransaction:
             tables[MINUTES] = [merged]
 
     def is_due(self, now_s: float) -> bool:
-        """Return True if the transaction is not empty and has been open for `held_s`."""
-        return bool(self.partitions) and now_s >= self._since_s + self._held_s
+        """Return True if the transaction is not empty and has been open for `commit_delay_max_s`."""
+        return bool(self.partitions) and now_s >= self._since_s + self._commit_delay_max_s
 
     def can_defer_commit(
         self, records: Mapping[int, Sequence[ConsumedRecord]], result: MicroBatchResult, now_s: float

@@ -346,12 +346,12 @@ class _WorkerProcess:
                 check=AppendGuard(commits, clock).check,
                 tables=lambda: commits.snapshot(held=False).tables,
                 retention_s=self._retention_s,
-                held_s=settings.held_s,
+                commit_delay_max_s=settings.commit_delay_max_s,
             )
 
         def report(fields: Mapping[str, Any]) -> None:
             # `edgewater import` reads this to warn about rows that are older than the retention period.
-            retention = {"retention_s": self._retention_s} if settings.upkeep else {}
+            retention = {"retention_s": self._retention_s} if settings.maintenance else {}
             stalled = fields["stalled"] or _describe_stall()
             fields = {**fields, **names.fields(), "job": job.name}
             fields["notices"] = views.list_notices(fields["warnings"] or ())
@@ -373,20 +373,20 @@ class _WorkerProcess:
         self._closers.append(names.close)
         sink = _ErrorRecordingSink(service)
         source.attach(sink)
-        if settings.upkeep:
+        if settings.maintenance:
             trimmer = LogTrimmer(
                 open_log,
                 list_current_positions,
-                settings.log_kept_s,
+                settings.log_retention_s,
                 SystemClock(),
                 commits.coordinator.find_trusted_time,
             )
             maintenance = MaintenanceThread(
                 lambda: self._create_maintenance(commits),
-                settings.upkeep_share,
+                settings.maintenance_share,
                 SystemClock(),
                 service.raise_alert,
-                settings.upkeep_bytes_per_s,
+                settings.maintenance_bytes_per_s,
                 trimmer if settings.trim_log else None,
             )
             maintenance.start()

@@ -178,7 +178,7 @@ class WorkerService:
             if verdict is taken:
                 if not arrived.is_set():
                     self._schedule.on_first_record()
-                if buffer.pending_bytes >= self._settings.step_bytes_max:
+                if buffer.pending_bytes >= self._settings.transaction_bytes_max:
                     self._schedule.make_due()
                 if pending_seeks:
                     pending_seeks.pop(record.partition, None)
@@ -250,7 +250,7 @@ class WorkerService:
 
     async def _run_micro_batch(self) -> None:
         async with self._lock:
-            buffered = self._buffer.take_micro_batch(self._settings.step_bytes_max)
+            buffered = self._buffer.take_micro_batch(self._settings.transaction_bytes_max)
             is_due = self.writer.has_uncommitted if self._stopping else self.writer.is_commit_due()
             if not buffered and not is_due:
                 self._schedule.on_micro_batch_done()

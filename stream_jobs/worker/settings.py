@@ -29,6 +29,7 @@ _OBJECT_STORE_INTERVALS_S = 2.0, 30.0
 class WorkerSettings:
     """All settings of one worker process."""
 
+    # What the worker reads, runs and writes
     bootstrap_servers: str = setting("127.0.0.1:9092", help="address of the message log: host:port[,host:port...]")
     identity: str = setting("", help="folder with the key, certificate and CA certificates for the log; empty: no TLS")
     job: str = setting("", help="job file to run; empty: the default job, which writes every stream")
@@ -37,6 +38,8 @@ class WorkerSettings:
     name: str = setting(
         "worker", help="unique name of this worker, used for its status file and client id; worker-JOB with a job file"
     )
+
+    # Transactions
     commit_interval_s: float = setting(
         0.0,
         help="how long batches are collected for one transaction; with low traffic four times as long, up to 2 s; "
@@ -44,21 +47,23 @@ class WorkerSettings:
         minimum=0,
         maximum=60,
     )
-    held_s: float = setting(
+    commit_delay_max_s: float = setting(
         300.0,
-        name="commit_delay_max_s",
         help="how long rows may stay uncommitted while traffic is low; queries see them in the meantime, but other "
         "readers of the Delta tables do not; 0: commit immediately",
         minimum=0,
         maximum=3600,
+        was=("held_s",),
     )
-    step_bytes_max: int = setting(
+    transaction_bytes_max: int = setting(
         16 * MIB,
-        name="transaction_bytes_max",
         help="maximum decompressed size of the messages in one transaction",
         minimum=MIB,
         maximum=1024 * MIB,
+        was=("step_bytes_max",),
     )
+
+    # A job's steps and derived tables
     step_timeout_s: float = setting(120.0, help="time limit for one call of a job's step", minimum=0.1)
     step_memory_bytes_max: int = setting(2048 * MIB, help="memory limit for one call of a job's step", minimum=16 * MIB)
     refresh_timeout_s: float = setting(
@@ -72,6 +77,8 @@ class WorkerSettings:
         help="leave the job's stateful steps and stored and final tables to the engine process of the default worker "
         "that has the same run_dir, which saves memory; `edgewater up` turns this on",
     )
+
+    # Buffering and timeouts
     buffer_bytes_max: int = setting(
         64 * MIB,
         help="maximum decompressed size of buffered messages; at the limit, reading from the log pauses",
@@ -90,33 +97,36 @@ class WorkerSettings:
     stop_timeout_s: float = setting(
         5.0, help="time allowed for the last transaction at shutdown", minimum=0, maximum=60
     )
-    upkeep: bool = setting(
-        True, name="maintenance", help="maintain the lake in the background: compact small files and delete unused ones"
+
+    # Maintenance of the lake and the log
+    maintenance: bool = setting(
+        True, help="maintain the lake in the background: compact small files and delete unused ones", was=("upkeep",)
     )
-    upkeep_share: float = setting(
+    maintenance_share: float = setting(
         0.2,
-        name="maintenance_share",
         help="fraction of the time that maintenance may use one CPU core",
         minimum=0.001,
         maximum=1,
+        was=("upkeep_share",),
     )
-    upkeep_bytes_per_s: int = setting(
+    maintenance_bytes_per_s: int = setting(
         0,
-        name="maintenance_bytes_per_s",
         help="maximum bytes per second that maintenance reads and writes, averaged over its merges; 0: no limit",
         minimum=0,
-        was=("upkeep_bytes_per_second",),
+        was=("upkeep_bytes_per_s", "upkeep_bytes_per_second"),
     )
     verify_bucket: bool = setting(
         False, help="check a lake in an object store for damage, as one in a folder is; downloads up to 86 GB a day"
     )
     trim_log: bool = setting(True, help="delete records of the log that every job and group has consumed")
-    log_kept_s: float = setting(
-        86_400.0, name="log_retention_s", help="how long the log keeps records that were consumed", minimum=0
+    log_retention_s: float = setting(
+        86_400.0, help="how long the log keeps records that were consumed", minimum=0, was=("log_kept_s",)
     )
     retention: str = setting(
         "", help="age at which rows are deleted, like readings=30d,readings_1m=2y (h, d, w, y); empty: never"
     )
+
+    # Sections that other services read too
     kafka_client: KafkaConnection = shared_section(KafkaConnection(), inherited=("bootstrap_servers",))
     status: StatusSettings = shared_section(StatusSettings(), inherited=())
 
@@ -127,10 +137,13 @@ class WorkerSettings:
     @property
     def micro_batch_intervals_s(self) -> tuple[float, float]:
         """How long records are collected for a micro-batch, and how far apart micro-batches are with low traffic."""
-        if not self.commit_interval_s and "://" in self.lake:
+        is_object_store = "://" in self.lake
+        if is_object_store and not self.commit_interval_s:
             return _OBJECT_STORE_INTERVALS_S
+
         interval_s = max(_INTERVAL_MIN_S, self.commit_interval_s or _DIRECTORY_INTERVAL_S)
-        return interval_s, min(_LOW_TRAFFIC_S_MAX, _LOW_TRAFFIC_INTERVALS * interval_s)
+        low_traffic_s = min(_LOW_TRAFFIC_S_MAX, _LOW_TRAFFIC_INTERVALS * interval_s)
+        return interval_s, low_traffic_s
 
     @property
     def status_log(self) -> KafkaConnection | None:
@@ -138,4 +151,6 @@ class WorkerSettings:
         return self.log_connection if self.status.share else None
 
 
-assert WorkerSettings().buffer_bytes_max >= 4 * WorkerSettings().step_bytes_max >= 16 * limits.BATCH_BYTES_MAX
+# By default, the buffer holds several transactions, and a transaction holds several of the largest batches.
+assert WorkerSettings.buffer_bytes_max >= 4 * WorkerSettings.transaction_bytes_max
+assert WorkerSettings.transaction_bytes_max >= 4 * limits.BATCH_BYTES_MAX

@@ -83,7 +83,7 @@ def test_devices_fail_over_from_a_killed_broker_and_return_with_each_row_landing
         f"figure: three brokers, {sorted(counts.values())} of {len(DEVICES)} devices at each; one with "
         f"{len(theirs)} killed: "
         f"flowing again after {min(flowing_s):.1f} to {max(flowing_s):.1f} s at {len(elsewhere)} others, all back "
-        f"{back_s:.1f} s after it (broker_return_s {RETURN_S:g}); {comparison.accepted} rows, {comparison.missing} "
+        f"{back_s:.1f} s after it (broker_failback_s {RETURN_S:g}); {comparison.accepted} rows, {comparison.missing} "
         f"missing, {comparison.doubled} doubled"
     )
     assert comparison.equal, comparison

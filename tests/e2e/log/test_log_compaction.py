@@ -79,7 +79,7 @@ def read_all(log: LogServer) -> dict[int, tuple[bytes, bytes | None]]:
 def test_log_killed_during_compaction_keeps_the_last_value_of_each_key_at_its_offset(
     tmp_path: Path, point: str
 ) -> None:
-    with LogServer(tmp_path, upkeep_interval_ms=300) as log:
+    with LogServer(tmp_path, maintenance_interval_ms=300) as log:
         log.stop()
         os.environ["EDGEWATER_CRASH_POINT"] = point
         try:
@@ -156,7 +156,7 @@ def test_delete_records_frees_disk_survives_sigkill_and_rejects_invalid_offsets(
 
 
 def test_retention_deletes_and_counts_segments_only_in_topics_that_set_it(tmp_path: Path) -> None:
-    with LogServer(tmp_path, segment_bytes=65536, upkeep_interval_ms=100) as log:
+    with LogServer(tmp_path, segment_bytes=65536, maintenance_interval_ms=100) as log:
         make_topic(log, {"retention.bytes": "200000"})
         admin = KafkaAdminClient(bootstrap_servers=log.bootstrap)
         admin.create_topics([NewTopic("kept", 1, 1)])

@@ -27,7 +27,7 @@ def small(tmp_path: Path) -> Iterator[LogServer]:
     disk.mkdir()
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=2560k", "tmpfs", disk], check=True)
     try:
-        with LogServer(tmp_path, segment_bytes=65536, upkeep_interval_ms=200) as server:
+        with LogServer(tmp_path, segment_bytes=65536, maintenance_interval_ms=200) as server:
             yield server
     finally:
         subprocess.run(["umount", "--lazy", disk], check=True)

@@ -62,7 +62,7 @@ def test_worker_keeps_group_membership_and_a_bounded_buffer_during_a_lake_outage
     reports: list[Mapping[str, Any]] = []
     settings = WorkerSettings(
         bootstrap_servers=log.bootstrap_servers, session_timeout_s=SESSION_TIMEOUT_S, commit_interval_s=0.05,
-        buffer_bytes_max=2 << 20, step_bytes_max=1 << 20,
+        buffer_bytes_max=2 << 20, transaction_bytes_max=1 << 20,
     )  # fmt: skip
     batches = [("pi", seq, 1000) for seq in range(1, 201)]
 

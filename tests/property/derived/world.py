@@ -68,7 +68,7 @@ class Worker:
             clock=self._clock,
             alarm=_raise_alarm,
             check=self.lake.check,
-            held_s=_FOREVER_S,
+            commit_delay_max_s=_FOREVER_S,
         )
         self._partitions = self._writer.restore_partitions([0], lambda: False)
         self._finish_turn()

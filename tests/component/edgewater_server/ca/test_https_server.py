@@ -37,7 +37,7 @@ class Bench:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self.place = TestedAuthority(directory, int(time.time()))
-        settings = CaSettings(port=0, connections_max=3, request_timeout_s=DEADLINE_S, wrong_tokens_max=5)
+        settings = CaSettings(port=0, connections_max=3, request_timeout_s=DEADLINE_S, invalid_tokens_max=5)
         self.server = CaServer(
             self.place.authority,
             CaServerCertificate(self.place.authority, lambda: ["127.0.0.1", "localhost"]),

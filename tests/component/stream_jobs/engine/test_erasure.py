@@ -44,11 +44,11 @@ class World:
         self.log = MemoryLog()
         self._cleanup = cleanup
 
-    def start_worker(self, job: Job = default_job, held_s: float = 0.0) -> Callable[[], None]:
+    def start_worker(self, job: Job = default_job, commit_delay_max_s: float = 0.0) -> Callable[[], None]:
         """Return a function that makes a new worker write the rest of the log."""
         writer = LakeWriter(
             job=job, lake=self.commits, link=PositionUpdate, open_log=lambda: self.log, clock=SystemClock(),
-            alarm=pytest.fail, check=self.commits.check, held_s=held_s,
+            alarm=pytest.fail, check=self.commits.check, commit_delay_max_s=commit_delay_max_s,
         )  # fmt: skip
         self._cleanup.callback(writer.close)
         partitions = writer.restore_partitions([0], lambda: False)
@@ -101,7 +101,7 @@ def _shared_message(seq: int, *devices: str) -> bytes:
 
 def test_erase_removes_the_device_from_every_table_in_one_transaction(world: World) -> None:
     world.log.append(0, readings_message("7", 1), readings_message("bob", 1), readings_message("7", 2)[:-1])
-    write = world.start_worker(held_s=300)
+    write = world.start_worker(commit_delay_max_s=300)
     write()
     update_registry(world.commits, {"7": {"owner": "Anna", "a.unit": "kg"}, "bob": {"site": "x"}}, datetime.now(UTC))
     dead_letters = pa.table({"device": ["7"], "reason": ["why"]})
@@ -126,7 +126,7 @@ def test_erase_removes_the_device_from_every_table_in_one_transaction(world: Wor
 
 
 def test_erase_removes_held_rows_and_keeps_those_of_other_devices(world: World) -> None:
-    write = world.start_worker(held_s=300)
+    write = world.start_worker(commit_delay_max_s=300)
     for seq in (1, 2):
         world.log.append(0, readings_message("anna", seq), readings_message("bob", seq))
         write()

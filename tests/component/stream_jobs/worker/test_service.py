@@ -148,7 +148,7 @@ def test_repeated_records_are_dropped_and_a_skipped_one_causes_a_seek() -> None:
 
 
 def test_full_buffer_blocks_offer_until_the_lake_recovers() -> None:
-    world = World(buffer_bytes_max=2 * MIB, step_bytes_max=MIB)
+    world = World(buffer_bytes_max=2 * MIB, transaction_bytes_max=MIB)
     made = world.batches(150, rows=1000)
     world.lake.prepare_errors = [RetryError("disk full")] * 10_000
 

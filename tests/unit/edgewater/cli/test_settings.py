@@ -22,10 +22,8 @@ def test_uncommented_sample_loads_as_the_defaults(
     assert main(["settings", section]) == 0
     text = re.sub(r"^# (\w+ = )", r"\1", capsys.readouterr().out, flags=re.MULTILINE)
     cls = import_settings_class(section)
-    public_names = {
-        field.metadata["name"] or field.name for field in dataclasses.fields(cls) if "name" in field.metadata
-    }
-    assert set(tomllib.loads(text)[section]) == public_names
+    field_names = {field.name for field in dataclasses.fields(cls) if "help" in field.metadata}
+    assert set(tomllib.loads(text)[section]) == field_names
     file = tmp_path / "edgewater.toml"
     file.write_text(text)
     assert load_settings(cls, section, file=file, environment={}) == cls()

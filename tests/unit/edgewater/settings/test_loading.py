@@ -80,24 +80,24 @@ def test_former_names_are_hidden_from_help_sample_and_hints(capsys: pytest.Captu
 
 @dataclass(frozen=True, kw_only=True)
 class Aliased:
-    """A setting whose public name differs from its field's."""
+    """A setting with a unit and a former name."""
 
-    held_s: float = setting(1.0, name="delay_s", help="time")
+    delay_s: float = setting(1.0, help="time", was=("held_s",))
 
 
 @pytest.mark.parametrize("name", ["delay_s", "held_s"])
-def test_public_name_and_field_name_set_the_field_in_every_source(tmp_path: Path, name: str) -> None:
+def test_current_and_former_name_set_the_field_in_every_source(tmp_path: Path, name: str) -> None:
     file = tmp_path / "e.toml"
     file.write_text(f"[example]\n{name} = '2min'\n")
     parser = argparse.ArgumentParser()
     add_options(parser, Aliased)
     flags = flags_from(parser.parse_args([f"--{name.replace('_', '-')}", "4"]), Aliased)
-    assert load_settings(Aliased, "example", file=file, environment={}).held_s == 120
-    assert load_settings(Aliased, "example", environment={f"EDGEWATER_EXAMPLE__{name.upper()}": "3"}).held_s == 3
-    assert load_settings(Aliased, "example", file=file, environment={}, flags=flags).held_s == 4
+    assert load_settings(Aliased, "example", file=file, environment={}).delay_s == 120
+    assert load_settings(Aliased, "example", environment={f"EDGEWATER_EXAMPLE__{name.upper()}": "3"}).delay_s == 3
+    assert load_settings(Aliased, "example", file=file, environment={}, flags=flags).delay_s == 4
 
 
-def test_help_sample_and_errors_show_the_public_name_instead_of_the_field_name() -> None:
+def test_help_sample_and_errors_show_the_current_name_instead_of_the_former_name() -> None:
     parser = argparse.ArgumentParser()
     add_options(parser, Aliased)
     text = parser.format_help() + render_sample_section(Aliased, "example")

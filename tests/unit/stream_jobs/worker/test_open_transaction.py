@@ -48,7 +48,7 @@ def test_minutes_of_many_micro_batches_are_merged_and_still_match_the_readings(t
     with open_commits(tmp_path, create=True) as commits:
         writer = LakeWriter(
             job=job, lake=commits, link=PositionUpdate, open_log=lambda: log, clock=clock, alarm=print,
-            check=AppendGuard(commits, clock).check, held_s=300,
+            check=AppendGuard(commits, clock).check, commit_delay_max_s=300,
         )  # fmt: skip
         with closing(writer):
             partitions = writer.restore_partitions([0], lambda: False)
