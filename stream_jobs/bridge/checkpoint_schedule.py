@@ -76,21 +76,25 @@ class CheckpointScheduler:
 
         Raise LogChangedError if the log no longer matches the deduplication state.
         """
-        part = self._reader
-        bridge = self._reader.state
-        assert bridge is not None
+        reader = self._reader
+        state = reader.state
+        assert state is not None
         self._written_at_s = now_s
-        if client.topic_id(LOG_BATCHES) != part.topic_id:
+
+        if client.topic_id(LOG_BATCHES) != reader.topic_id:
             raise LogChangedError(f"{LOG_BATCHES} was recreated while the bridge was running")
-        part.read_back(bridge.dedup.next_offset)
-        value = self._encode_checkpoint(part.topic_id, bridge.dedup, part.last_crc)
+        # This reads nothing new. It verifies that the log still has the last record of the state.
+        reader.read_back(state.dedup.next_offset)
+
+        value = self._encode_checkpoint(reader.topic_id, state.dedup, reader.last_crc)
         size = CHECKPOINT_BYTES_MAX if value is None else len(value)
         self._records_due = self._settings.checkpoint_records * (1 + size // STEP_BYTES)
+
         if value is not None:
             crash_point("bridge.checkpoint.before")
             records = self._split(value)
             self._in_flight = len(records)
-            self.offset = bridge.dedup.next_offset
+            self.offset = state.dedup.next_offset
             for record in records:
                 append(record)
 
@@ -100,10 +104,11 @@ class CheckpointScheduler:
         value = self._encode_checkpoint(restored.topic_id, restored.dedup, restored.last_crc)
         if value is None:
             return  # The stale checkpoints stay. They are recognized by the checksum of their last record.
+
         crash_point("bridge.replace.before")
-        position = min(producer.append_now(LOG_CHECKPOINTS, partition, None, record) for record in self._split(value))
+        offsets = [producer.append_now(LOG_CHECKPOINTS, partition, None, record) for record in self._split(value)]
         crash_point("bridge.replace.written")
-        client.delete_records(LOG_CHECKPOINTS, partition, position)
+        client.delete_records(LOG_CHECKPOINTS, partition, min(offsets))
         crash_point("bridge.replace.after")
 
     def _split(self, value: bytes) -> list[bytes]:
@@ -125,12 +130,14 @@ class CheckpointScheduler:
         self._in_flight -= 1
         if self._in_flight:
             return
+
         results, self._results = self._results, []
         if client is None or any(part.error is not None for part in results):
-            self.offset = 0
+            self.offset = 0  # No record counts as covered, so a checkpoint becomes due again.
             return
         crash_point("bridge.checkpoint.after")
         self._counters.checkpoints += 1
+
         position = min(part.offset for part in results)
         if position < 0:
             return  # The checkpoint is durable, but its offset is unknown.
@@ -138,6 +145,7 @@ class CheckpointScheduler:
         self._positions.append(position)
         if not has_older:
             return
+
         try:
             client.delete_records(LOG_CHECKPOINTS, self._reader.number, self._positions[0])
             crash_point("bridge.checkpoint.deleted")

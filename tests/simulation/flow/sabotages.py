@@ -275,8 +275,8 @@ SABOTAGES = (
         (
             Edit(
                 f"{BRIDGE}read_back_target",
-                "return offset + 1\n    return None if offset",
-                "return None\n    return None if offset",
+                "if offset > following:\n        return offset + 1",
+                "if offset > following:\n        return None",
             ),
             Edit(
                 f"{BRIDGE}complete_append",
@@ -322,10 +322,10 @@ SABOTAGES = (
         (
             Edit(
                 f"{CHECKPOINTS}write",
-                "value = self._encode_checkpoint(part.topic_id, bridge.dedup, part.last_crc)",
-                "stale = PartitionDedup.from_bytes(bridge.dedup.to_bytes())\n"
-                "    for state in stale.epochs().values(): state.acknowledged = max(0, state.acknowledged - 1)\n"
-                "    value = self._encode_checkpoint(part.topic_id, stale, part.last_crc)",
+                "value = self._encode_checkpoint(reader.topic_id, state.dedup, reader.last_crc)",
+                "stale = PartitionDedup.from_bytes(state.dedup.to_bytes())\n"
+                "    for epoch in stale.epochs().values(): epoch.acknowledged = max(0, epoch.acknowledged - 1)\n"
+                "    value = self._encode_checkpoint(reader.topic_id, stale, reader.last_crc)",
             ),
         ),
         focus=("kill_bridge",),
