@@ -148,7 +148,7 @@ class Chain:
             until(lambda agent=agent: (self.revive(), not agent.alive)[1], timeout_s, f"the end of {device}")
             assert agent.returncode == 0, f"{device} ended with {agent.returncode}:\n{agent.tail()}"
 
-    def landed(self, timeout_s: float = 2 * DEADLINE_S) -> LedgerComparison:
+    def wait_for_lake(self, timeout_s: float = 2 * DEADLINE_S) -> LedgerComparison:
         """Wait until the lake has every accepted row, and return the last comparison even if it shows differences."""
         last: list[LedgerComparison] = []
 

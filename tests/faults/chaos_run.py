@@ -73,7 +73,7 @@ def chaos(
             until(lambda: (chain.revive(), reader.report.rows > 0)[1], _SETTLE_S, "the first rows")
             injector.play(faults, for_s, snapshots, lambda: not pictures or count_pictures(chain.lake) >= pictures)
             chain.drain(_DRAIN_S)
-            comparison = chain.landed(_SETTLE_S)
+            comparison = chain.wait_for_lake(_SETTLE_S)
             assert comparison.equal, comparison
             assert not (missing := chain.list_missing_rows()), missing
             until(
@@ -126,7 +126,7 @@ def back_pressure(services: Services, directory: Path, for_s: float) -> tuple[st
         until(lambda: chain.accepted_rows() > 1000, _SETTLE_S, "the first rows")
         peaks, waiting = stall_lake_and_log(chain, services, for_s)
         chain.drain(_DRAIN_S)
-        comparison = chain.landed(_SETTLE_S)
+        comparison = chain.wait_for_lake(_SETTLE_S)
         assert comparison.equal, comparison
         assert not (missing := chain.list_missing_rows()), missing
     assert peaks.buffer_bytes <= BUFFER_BYTES_MAX + BATCH_BYTES_MAX, "the buffer is over by more than one message"

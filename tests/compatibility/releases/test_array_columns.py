@@ -62,6 +62,6 @@ def test_worker_of_the_release_stops_at_an_array_column_and_loses_no_row_by_its_
             worker.wait()
             run_by(worker, None).start()
             chain.drain()
-            assert (landed := chain.landed()).equal, landed
+            assert (landed := chain.wait_for_lake()).equal, landed
         finally:
             chain.stop()

@@ -74,7 +74,7 @@ def _kill(chain: Chain, name: str, generator: random.Random) -> None:
 
 def _lands(chain: Chain, services: Services) -> None:
     chain.drain()
-    landed = chain.landed()
+    landed = chain.wait_for_lake()
     assert landed.equal, landed
     assert landed.accepted > ROWS_BETWEEN
     assert not (unstored := chain.list_missing_rows()), unstored

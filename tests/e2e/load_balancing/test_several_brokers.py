@@ -84,18 +84,18 @@ def test_agents_spread_over_brokers_by_weight_and_fail_over_when_one_dies(
 ) -> None:
     """Each broker's share must be within four standard deviations of the expected one."""
     weights = (3, 2, 1) if strategy == "weighted" else (1, 1, 1)
-    urls = ",".join(f"{broker.url};weight={weight}" for broker, weight in zip(brokers.each, weights, strict=True))
+    urls = ",".join(f"{broker.url};weight={weight}" for broker, weight in zip(brokers.members, weights, strict=True))
     with ExitStack() as stack:
         agents = Agents(urls, strategy, random.Random(seed))
         stack.callback(agents.close)
         counts = Counter(connection.url for connection in agents.take(Connected, AGENTS))
-        found = [counts[broker.url] for broker in brokers.each]
+        found = [counts[broker.url] for broker in brokers.members]
         for count, weight in zip(found, weights, strict=True):
             share = weight / sum(weights)
             assert abs(count - AGENTS * share) <= 4 * (AGENTS * share * (1 - share)) ** 0.5, (strategy, found)
-        brokers.each[0].kill()
+        brokers.members[0].kill()
         lost = agents.take(Disconnected, found[0])
-        assert {connection.url for connection in lost} == {brokers.each[0].url}
+        assert {connection.url for connection in lost} == {brokers.members[0].url}
         for connection in lost:
             choice = agents.chosen[connection]
             choice.record_failure(connection.url, 0.0)
@@ -105,7 +105,7 @@ def test_agents_spread_over_brokers_by_weight_and_fail_over_when_one_dies(
             f"figure: {strategy}: {found} agents at each broker; of the dead one's {found[0]} went "
             f"{list(after.values())}"
         )
-        assert brokers.each[0].url not in after
+        assert brokers.members[0].url not in after
         assert found[0] < 8 or len(after) == 2, after
 
 
@@ -116,7 +116,7 @@ def _over(brokers: Any, log: EmbeddedLog, directory: Path) -> Services:
 def test_bridge_serves_the_third_broker_while_one_is_paused_and_one_is_dead(
     brokers: Brokers, embedded_log: EmbeddedLog, tmp_path: Path
 ) -> None:
-    devices = [ScriptedDevice(broker.url, f"pump-{number}") for number, broker in enumerate(brokers.each)]
+    devices = [ScriptedDevice(broker.url, f"pump-{number}") for number, broker in enumerate(brokers.members)]
     services = _over(brokers, embedded_log, tmp_path)
     with _bridge(services) as bridge, ExitStack() as stack:
         _ready(bridge)
@@ -125,9 +125,9 @@ def test_bridge_serves_the_third_broker_while_one_is_paused_and_one_is_dead(
             stack.enter_context(device)
             device.accept(100)
         _drained(devices)
-        os.kill(brokers.each[0].pid, signal.SIGSTOP)
+        os.kill(brokers.members[0].pid, signal.SIGSTOP)
         try:
-            brokers.each[1].kill()
+            brokers.members[1].kill()
             for device in devices:
                 device.accept(300)
             _drained(devices[2:])
@@ -135,8 +135,8 @@ def test_bridge_serves_the_third_broker_while_one_is_paused_and_one_is_dead(
             assert _status(bridge)["brokers"][2]["state"] == "connected"
             assert _status(bridge)["ready"]
         finally:
-            os.kill(brokers.each[0].pid, signal.SIGCONT)
-        brokers.each[1].start()
+            os.kill(brokers.members[0].pid, signal.SIGCONT)
+        brokers.members[1].start()
         _drained(devices)
     _check(services, devices)
 
@@ -147,7 +147,7 @@ def test_mapping_receives_from_every_broker_and_continues_while_one_is_down(
     process = mapping(tmp_path, brokers.url, embedded_log)
 
     def publish(number: int, *values: int) -> None:
-        broker = brokers.each[number]
+        broker = brokers.members[number]
         with MqttClient(broker.host, broker.port, f"sensor-{number}") as sensor:
             for value in values:
                 sensor.publish("sensors/attic/v", str(value).encode())
@@ -158,12 +158,12 @@ def test_mapping_receives_from_every_broker_and_continues_while_one_is_down(
         for number in range(3):
             publish(number, number)
         until(lambda: status(process)["durable_rows"] == 3, what="a row from each")
-        brokers.each[0].kill()
+        brokers.members[0].kill()
         until(lambda: status(process)["brokers"][0]["state"] != "connected", what="the broker gone")
         publish(1, 10, 11)
         until(lambda: status(process)["durable_rows"] == 5, what="rows of the others")
         assert status(process)["ready"]
-        brokers.each[0].start()
+        brokers.members[0].start()
         until(lambda: status(process)["brokers"][0]["state"] == "connected", what="the broker back")
         publish(0, 20)
         until(lambda: status(process)["durable_rows"] == 6, what="its rows again")

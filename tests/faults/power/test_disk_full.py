@@ -84,6 +84,6 @@ def _scenario(chain: Chain, log_disk: Path, lake_disk: Path, spool_disk: Path) -
     wait_for_increase("rows_durable")
     until(lambda: not (agent.status() or {}).get("last_error"), what="the agent's status to be clear again")
     chain.drain()
-    comparison = chain.landed()
+    comparison = chain.wait_for_lake()
     assert comparison.equal, comparison
     print(f"figure: full disks: {alerts}; {comparison.accepted} rows accepted, each landed once")

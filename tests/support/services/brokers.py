@@ -12,40 +12,40 @@ __all__ = ["Brokers"]
 
 
 class Brokers:
-    """A group of `count` brokers. The individual brokers are in `each`."""
+    """A group of `count` brokers. The individual brokers are in `members`."""
 
     def __init__(self, directory: Path, count: int = 3) -> None:
-        self.each = [Mosquitto(directory / f"broker-{number}") for number in range(count)]
+        self.members = [Mosquitto(directory / f"broker-{number}") for number in range(count)]
         self._stack = ExitStack()
 
     @property
     def url(self) -> str:
         """The URLs of all brokers, in the format of the `mqtt` setting."""
-        return ",".join(broker.url for broker in self.each)
+        return ",".join(broker.url for broker in self.members)
 
     @property
     def pid(self) -> int:
         """The process ID of the first broker."""
-        return self.each[0].pid
+        return self.members[0].pid
 
     def start(self) -> Self:
         """Start all brokers."""
-        for broker in self.each:
+        for broker in self.members:
             broker.start()
         return self
 
     def kill(self) -> None:
         """Send SIGKILL to all brokers."""
-        for broker in self.each:
+        for broker in self.members:
             broker.kill()
 
     def stop(self) -> None:
         """Send SIGTERM to all brokers."""
-        for broker in self.each:
+        for broker in self.members:
             broker.stop()
 
     def __enter__(self) -> Self:
-        for broker in self.each:
+        for broker in self.members:
             self._stack.enter_context(broker)
         return self
 
