@@ -25,7 +25,7 @@ from edgewater.protocol.dedup import PartitionDedup
 from stream_jobs.jobs.append_buffer import AppendBuffer
 from stream_jobs.jobs.default_job import job
 from stream_jobs.worker.step import PhaseTimer, process_micro_batch
-from tests.support.fakes.worker_world import ALL_MINE, epoch, records_of
+from tests.support.fakes.worker_fakes import ALL_MINE, epoch, records_of
 
 MAKERS = {
     "float64": (float_column, st.floats(allow_nan=False)),

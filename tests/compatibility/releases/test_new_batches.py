@@ -15,7 +15,7 @@ from edgewater.protocol import columns, wire
 from edgewater.protocol.sharding import shard_of
 from lake.commits import open_commits
 from tests.support.data.child_batches import children_message
-from tests.support.fakes.worker_world import NOW_US, epoch, readings_message
+from tests.support.fakes.worker_fakes import NOW_US, epoch, readings_message
 from tests.support.ports import free_port
 from tests.support.processes import Product, edgewater
 from tests.support.services.released import released_program, run_by, runs_release

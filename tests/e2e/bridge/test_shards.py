@@ -9,7 +9,7 @@ from pathlib import Path
 
 import lake
 from edgewater import limits
-from tests.support.fakes.worker_world import COUNTING_JOB
+from tests.support.fakes.worker_fakes import COUNTING_JOB
 from tests.support.processes import Product, edgewater
 from tests.support.services.servers import Services, embedded_services
 from tests.support.services.shards_chain import PARTITIONS, ROWS, ShardsChain

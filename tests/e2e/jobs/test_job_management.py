@@ -12,7 +12,7 @@ import pytest
 from edgewater.cli.main import main
 from edgewater.system.status_file import read_status
 from lake.commits import open_commits
-from tests.support.fakes.worker_world import expected_rows
+from tests.support.fakes.worker_fakes import expected_rows
 from tests.support.processes import Product, edgewater
 from tests.support.services.worker_chain import Chain
 from tests.support.wait import DEADLINE_S, until

@@ -24,7 +24,7 @@ from edgewater.protocol.dead_letter_records import encode_dead_letter
 from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import LOG_BATCHES, batch_topic
 from tests.support.fakes.bridge_device import ScriptedDevice
-from tests.support.fakes.worker_world import NOW_US, epoch, readings_message
+from tests.support.fakes.worker_fakes import NOW_US, epoch, readings_message
 from tests.support.processes import Product, edgewater
 from tests.support.services.servers import embedded_services
 from tests.support.services.worker_chain import Chain

@@ -24,7 +24,7 @@ from lake.stores.paths import table_folder
 from lake.tables.delta import DeltaLog
 from tests.support.data.lake_rows import landed_rows
 from tests.support.data.plain_readers import READERS, count_rows, files_of
-from tests.support.fakes.worker_world import NOW_US, epoch, readings_message
+from tests.support.fakes.worker_fakes import NOW_US, epoch, readings_message
 from tests.support.faults.lake_keeper import run_maintenance
 from tests.support.processes import edgewater
 from tests.support.required import requires

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from stream_jobs.kafka_client import LogProducer
-from tests.support.fakes.worker_world import epoch
+from tests.support.fakes.worker_fakes import epoch
 from tests.support.processes import Product
 from tests.support.services.worker_chain import PARTITIONS, Chain
 from tests.support.wait import until

@@ -21,7 +21,7 @@ from stream_jobs.worker.faust_source import FaustSource
 from stream_jobs.worker.lake_writer import LakeWriter
 from stream_jobs.worker.service import WorkerService
 from stream_jobs.worker.settings import WorkerSettings
-from tests.support.fakes.worker_world import Link, MemoryLake, readings_message
+from tests.support.fakes.worker_fakes import Link, MemoryLake, readings_message
 from tests.support.services.servers import EmbeddedLog
 from tests.support.wait import DEADLINE_S, PATIENCE, until_async
 

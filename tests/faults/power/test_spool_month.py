@@ -23,7 +23,7 @@ from edgewater.system.clock import ManualClock
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.worker.step import PhaseTimer, process_micro_batch
 from tests.support.data.spooled import DEVICE, body
-from tests.support.fakes.worker_world import ALL_MINE, records_of
+from tests.support.fakes.worker_fakes import ALL_MINE, records_of
 
 STREAMS = {"alarms": 0, "readings": 1, "vibration": 3}
 OFFERED = 100

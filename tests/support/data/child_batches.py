@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from edgewater.protocol import columns, wire
-from tests.support.fakes.worker_world import NOW_US, epoch
+from tests.support.fakes.worker_fakes import NOW_US, epoch
 
 __all__ = ["children_body", "children_message"]
 

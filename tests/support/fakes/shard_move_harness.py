@@ -16,7 +16,7 @@ from stream_jobs.worker.resume_position import AssignedPartition, fetch_partitio
 from stream_jobs.worker.shard_handover import HandoverTracker
 from tests.support.fakes.bridge_harness import BridgeHarness, ViolationError
 from tests.support.fakes.fake_log import FakeLogClient
-from tests.support.fakes.worker_world import Link, MemoryLake
+from tests.support.fakes.worker_fakes import Link, MemoryLake
 
 __all__ = ["PARTITIONS", "ShardMoveHarness"]
 

@@ -15,7 +15,7 @@ from edgewater.protocol.topics import LOG_BATCHES
 from stream_jobs.kafka_client import LogClient
 from tests.support.data.lake_rows import landed_rows
 from tests.support.fakes.bridge_device import ScriptedDevice
-from tests.support.fakes.worker_world import readings_message, value_of
+from tests.support.fakes.worker_fakes import readings_message, value_of
 from tests.support.forked import run
 from tests.support.processes import ROOT, Product, edgewater
 from tests.support.wait import DEADLINE_S, until

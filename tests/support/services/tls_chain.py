@@ -9,7 +9,7 @@ from pathlib import Path
 from tests.support.data.certificates import Authority
 from tests.support.data.lake_rows import landed_rows
 from tests.support.fakes.bridge_device import ScriptedDevice
-from tests.support.fakes.worker_world import readings_message
+from tests.support.fakes.worker_fakes import readings_message
 from tests.support.processes import Product, edgewater
 from tests.support.wait import DEADLINE_S, until
 

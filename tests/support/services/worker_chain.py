@@ -15,7 +15,7 @@ from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import LOG_BATCHES
 from stream_jobs.kafka_client import LogClient, LogProducer, ensure_topics
 from tests.support.data.lake_rows import landed_rows
-from tests.support.fakes.worker_world import expected_rows, readings_message
+from tests.support.fakes.worker_fakes import expected_rows, readings_message
 from tests.support.processes import Product, edgewater
 from tests.support.services.servers import EmbeddedLog
 from tests.support.wait import DEADLINE_S, until

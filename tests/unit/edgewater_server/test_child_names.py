@@ -21,7 +21,7 @@ from stream_jobs.worker.step import PhaseTimer, process_micro_batch
 from tests.support.data.child_batches import children_body, children_message
 from tests.support.data.mapped_rows import RECEIVED_US, make_decoder
 from tests.support.fakes.identities import TestedAuthority
-from tests.support.fakes.worker_world import ALL_MINE, epoch, records_of
+from tests.support.fakes.worker_fakes import ALL_MINE, epoch, records_of
 
 CHILD = "gw1~meter-7"
 

@@ -25,7 +25,7 @@ from stream_jobs.worker.resume_position import AssignedPartition
 from stream_jobs.worker.step import PhaseTimer, process_micro_batch
 from stream_jobs.worker.step_commit import build_position_updates
 from tests.support.data.child_batches import children_message
-from tests.support.fakes.worker_world import ALL_MINE, NOW_US, epoch, readings_message, records_of
+from tests.support.fakes.worker_fakes import ALL_MINE, NOW_US, epoch, readings_message, records_of
 
 JOB = """
 from edgewater import Job

@@ -25,7 +25,7 @@ from stream_jobs.mappings.formats.line_protocol import describe_line
 from stream_jobs.worker.record_buffer import ConsumedRecord
 from stream_jobs.worker.step import PhaseTimer, process_micro_batch
 from tests.support.data.keyed_steps import catch_up, start_steps
-from tests.support.fakes.worker_world import ALL_MINE, COUNTING_JOB, NOW_US, epoch, readings_message, records_of
+from tests.support.fakes.worker_fakes import ALL_MINE, COUNTING_JOB, NOW_US, epoch, readings_message, records_of
 
 _JOB = """
 import pyarrow.compute as pc

@@ -32,7 +32,7 @@ from stream_jobs.worker.lake_writer import LakeWriter
 from tests.support.data.keyed_steps import catch_up, start_steps
 from tests.support.data.lake_rows import readings
 from tests.support.data.minutes import assert_minutes_match_readings, ingest
-from tests.support.fakes.worker_world import NOW_US, MemoryLog, epoch, readings_message, records_of
+from tests.support.fakes.worker_fakes import NOW_US, MemoryLog, epoch, readings_message, records_of
 
 
 class World:

@@ -22,7 +22,7 @@ from stream_jobs.worker.record_buffer import ConsumedRecord
 from stream_jobs.worker.service import WorkerService
 from stream_jobs.worker.settings import WorkerSettings
 from stream_jobs.worker.threshold_watch import ReadingThresholds, ThresholdWatch, write_thresholds
-from tests.support.fakes.worker_world import NAMES, Link, MemoryLake, MemoryLog, expected_rows, readings_message
+from tests.support.fakes.worker_fakes import NAMES, Link, MemoryLake, MemoryLog, expected_rows, readings_message
 from tests.support.wait import DEADLINE_S, PATIENCE, until_async
 
 MIB = 1 << 20

@@ -17,7 +17,7 @@ from lake.tables.staging import PositionUpdate as StoredLink
 from stream_jobs.worker.resume_position import AssignedPartition
 from stream_jobs.worker.step import PhaseTimer
 from stream_jobs.worker.step_commit import AbandonedError, commit_micro_batch, retry_until_aborted
-from tests.support.fakes.worker_world import ALL_MINE, Link, MemoryLake, readings_message
+from tests.support.fakes.worker_fakes import ALL_MINE, Link, MemoryLake, readings_message
 
 
 def once(action: Callable[[], Any]) -> Any:

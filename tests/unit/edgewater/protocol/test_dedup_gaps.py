@@ -21,7 +21,7 @@ from edgewater.protocol.wire import (
     parse_message_header,
 )
 from stream_jobs.checkpoints.restore import try_decode_header
-from tests.support.fakes.worker_world import ALL_MINE, NOW_US, epoch, readings_message
+from tests.support.fakes.worker_fakes import ALL_MINE, NOW_US, epoch, readings_message
 
 DEVICE = "pi"
 SHARD = shard_of(DEVICE)

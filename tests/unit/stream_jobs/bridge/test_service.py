@@ -31,7 +31,7 @@ from stream_jobs.kafka_connection import KafkaConnection
 from stream_jobs.shard_sets import parse_shards
 from tests.support.fakes.bridge_harness import BridgeHarness, FakeDevice
 from tests.support.fakes.fake_log import FakeLogClient
-from tests.support.fakes.worker_world import readings_message
+from tests.support.fakes.worker_fakes import readings_message
 
 
 @pytest.fixture

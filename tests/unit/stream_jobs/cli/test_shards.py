@@ -11,7 +11,7 @@ from edgewater.protocol.topics import LOG_BATCHES, LOG_TABLES
 from edgewater.system.clock import ManualClock
 from stream_jobs import kafka_client
 from tests.support.fakes.fake_log import FakeLog, FakeLogClient, FakeLogProducer
-from tests.support.fakes.worker_world import readings_message
+from tests.support.fakes.worker_fakes import readings_message
 
 PARTITIONS = 3
 

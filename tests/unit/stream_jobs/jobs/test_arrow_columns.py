@@ -26,7 +26,7 @@ from stream_jobs.jobs.arrow_columns import (
     check_stream_columns,
     match_declared_columns,
 )
-from tests.support.fakes.worker_world import NOW_US, epoch
+from tests.support.fakes.worker_fakes import NOW_US, epoch
 
 EVERYTHING: StreamColumns = {
     "at": "timestamp",

@@ -26,7 +26,7 @@ from stream_jobs.mappings.sessions import SharedProducerNames
 from stream_jobs.mappings.shard_placement import compute_placements
 from stream_jobs.worker.record_buffer import ConsumedRecord
 from stream_jobs.worker.step import PhaseTimer, process_micro_batch
-from tests.support.fakes.worker_world import ALL_MINE, epoch, readings_message
+from tests.support.fakes.worker_fakes import ALL_MINE, epoch, readings_message
 
 READINGS = {"ts": "timestamp", "name": "dictionary", "value": "float64"}
 DEVICES = [f"sensor-{number}" for number in range(300)]

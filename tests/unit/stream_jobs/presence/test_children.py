@@ -17,7 +17,7 @@ from stream_jobs.presence.expectations import Expectations
 from stream_jobs.presence.tracker import PresenceTracker
 from tests.support.data.child_batches import children_message
 from tests.support.fakes.bridge_harness import BridgeHarness
-from tests.support.fakes.worker_world import epoch
+from tests.support.fakes.worker_fakes import epoch
 
 S = 1_000_000
 DAY_S = 86_400

@@ -27,7 +27,7 @@ from stream_jobs.mqtt_client.persistent_session import SessionMessage
 from stream_jobs.presence.files import PresenceFiles
 from stream_jobs.presence.tracker import PresenceTracker
 from tests.support.fakes.bridge_harness import BridgeHarness
-from tests.support.fakes.worker_world import readings_message
+from tests.support.fakes.worker_fakes import readings_message
 
 
 class MappingSetup:

@@ -18,7 +18,7 @@ from stream_jobs.jobs import arrow_columns
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.worker import body_layouts, decoding
 from stream_jobs.worker.step import PhaseTimer, process_micro_batch
-from tests.support.fakes.worker_world import ALL_MINE, NOW_US, epoch, readings_message, records_of
+from tests.support.fakes.worker_fakes import ALL_MINE, NOW_US, epoch, readings_message, records_of
 
 NAMES = [("cpu", "ram"), ("ram", "cpu"), ("cpu", "fan"), ("temperature",)]
 

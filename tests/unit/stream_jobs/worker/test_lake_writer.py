@@ -25,7 +25,7 @@ from stream_jobs.checkpoints.records import encode_checkpoint
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.jobs.job import Job
 from stream_jobs.worker.lake_writer import REJECTIONS_MAX, LakeWriter
-from tests.support.fakes.worker_world import (
+from tests.support.fakes.worker_fakes import (
     NOW_US,
     Link,
     MemoryLake,

@@ -19,7 +19,7 @@ from stream_jobs.jobs.default_job import job
 from stream_jobs.worker.lake_writer import LakeWriter
 from stream_jobs.worker.open_transaction import MINUTE_CHUNKS_MAX, OpenTransaction
 from tests.support.data.lake_rows import readings
-from tests.support.fakes.worker_world import NOW_US, MemoryLog, epoch, records_of
+from tests.support.fakes.worker_fakes import NOW_US, MemoryLog, epoch, records_of
 
 MINUTES_SQL = "SELECT minute, name, count, nan_count, sum, min, max, last_ts FROM readings_1m ORDER BY ALL"
 ORACLE_SQL = """

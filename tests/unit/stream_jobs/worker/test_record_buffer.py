@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from edgewater import limits
 from stream_jobs.worker.record_buffer import ConsumedRecord, OfferResult, RecordBuffer, estimate_memory_bytes
-from tests.support.fakes.worker_world import readings_message
+from tests.support.fakes.worker_fakes import readings_message
 
 
 def record(offset: int, partition: int = 0, value: bytes = b"x" * 100) -> ConsumedRecord:

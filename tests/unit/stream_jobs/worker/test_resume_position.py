@@ -17,7 +17,7 @@ from stream_jobs.worker.resume_position import (
     fetch_partition_info,
     restore_assigned_partition,
 )
-from tests.support.fakes.worker_world import ALL_MINE, MemoryLog, epoch, readings_message
+from tests.support.fakes.worker_fakes import ALL_MINE, MemoryLog, epoch, readings_message
 
 
 @dataclass(frozen=True)

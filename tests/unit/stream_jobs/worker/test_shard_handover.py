@@ -13,7 +13,7 @@ from stream_jobs.worker.record_buffer import ConsumedRecord, OfferResult, Record
 from stream_jobs.worker.resume_position import AssignedPartition
 from stream_jobs.worker.shard_handover import HandoverTracker, PendingHandover, parse_in_marker
 from tests.component.stream_jobs.worker.test_service import World, run
-from tests.support.fakes.worker_world import Link, MemoryLog, epoch, expected_rows, readings_message
+from tests.support.fakes.worker_fakes import Link, MemoryLog, epoch, expected_rows, readings_message
 from tests.support.wait import until_async
 
 DEVICE = next(f"dev-{n}" for n in range(1000) if first_table(2).partitions[shard_of(f"dev-{n}")] == 0)

@@ -22,7 +22,7 @@ from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.jobs.job import Job
 from stream_jobs.worker.record_buffer import ConsumedRecord
 from stream_jobs.worker.step import MicroBatchResult, PhaseTimer, process_micro_batch
-from tests.support.fakes.worker_world import (
+from tests.support.fakes.worker_fakes import (
     ALL_MINE,
     NOW_US,
     epoch,

@@ -8,7 +8,7 @@ from edgewater.errors import RejectError
 from edgewater.protocol.dedup import PartitionDedup
 from stream_jobs.worker.resume_position import AssignedPartition
 from stream_jobs.worker.upgrade_offsets import build_upgrade_updates, find_jobs_ahead, list_skipping_jobs
-from tests.support.fakes.worker_world import ALL_MINE, Link, MemoryLake
+from tests.support.fakes.worker_fakes import ALL_MINE, Link, MemoryLake
 
 
 def at(offset: int, topic_id: str = "log") -> AssignedPartition:

@@ -20,7 +20,7 @@ from edgewater.protocol.shard_tables import (
 from stream_jobs.bridge.shards.load_sampling import PartitionSample, compute_shard_rates, sample_partition
 from stream_jobs.bridge.shards.rebalance_plan import compute_imbalance, plan_rebalance
 from stream_jobs.cli.shards import format_shard_ranges
-from tests.support.fakes.worker_world import MemoryLog, readings_message
+from tests.support.fakes.worker_fakes import MemoryLog, readings_message
 
 
 @pytest.mark.parametrize(("before", "after"), [(1, 2), (2, 3), (3, 4), (4, 6), (8, 9), (16, 20), (100, 101)])
