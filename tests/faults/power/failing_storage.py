@@ -16,7 +16,7 @@ OPERATIONS = ("create", "read", "list", "delete", "sync", "open_output", "sync_f
 
 
 class FailingStorage(DirectoryStorage):
-    """As with a real store, the caller cannot tell whether a failed operation took effect."""
+    """Storage that, like a real store, does not tell its caller whether a failed operation took effect."""
 
     def __init__(self, root: str | Path, nth: int, *, answer_lost: bool) -> None:
         super().__init__(root)
