@@ -130,11 +130,13 @@ def borrow_database(
             except OSError:  # The folder cannot be created, or belongs to someone else.
                 entry.connection.close()
                 entry = None
+
         is_new = entry is None
         if entry is None:
             with defer_ctrl_c():
                 spill = folder.enter_context(spill_folder())
                 entry = _CachedDatabase(key, connect(), spill, monotonic() + AGE_MAX_S)
+
         # A new instance lends its root connection. A cached one lends a fresh connection, so that per-connection
         # settings of earlier queries, such as the seed of random(), do not apply.
         connection = entry.connection if is_new else entry.connection.cursor()
@@ -160,6 +162,7 @@ def _close_expired() -> None:
             del _shared_databases[name]
         expired = [entry for entry in _cached_databases if entry.expires_at_s <= now_s]
         _cached_databases[:] = [entry for entry in _cached_databases if entry.expires_at_s > now_s]
+
     for entry in expired:
         entry.connection.close()
 
@@ -223,6 +226,7 @@ def close_idle_databases() -> None:
         for entry in entries:
             _cached_databases.remove(entry)
             entry.connection.close()
+
         # DuckDB keeps all but its buffers on the C library's heap. The console may not have loaded pyarrow yet.
         if (get_pool := getattr(sys.modules.get("pyarrow"), "system_memory_pool", None)) is not None:
             get_pool().release_unused()

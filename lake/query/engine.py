@@ -150,12 +150,13 @@ def stream_query(
             yield ResultStream(schema, read_batch)
         return
 
-    key: object = None
+    key: object = None  # Without a key, the query gets a new instance, which is closed afterwards.
     if is_checked:
         key = _CheckedKey(list_table_roots(relations), limits.memory_bytes, limits.threads)
     elif keep and is_stateless_query(sql) and not any(relation.is_materialized for relation in relations):
         key = _build_cache_key(relations, limits, sql)
     accepts = key.accepts if isinstance(key, _CheckedKey) else None
+
     with borrow_database(key, lambda: duckdb.connect(":memory:"), accepts) as instance:
         query = Statement(instance.connection, relations, sql, parameters, limits)
         with QueryDeadline(instance.connection, limits.remaining_s, limits.cancel) as query.deadline:
@@ -167,11 +168,13 @@ def stream_query(
                     elif isinstance(key, _ViewsKey):
                         update_views(instance, relations, limits, sql)
                     elif instance.is_new:
+                        # A cached instance needs nothing here, because its key describes the same views.
                         spill = str(instance.spill)
                         windows = needs_macros(sql, relations)
                         create_views_and_lock_down(instance.connection, relations, spill, limits, windows=windows)
                     set_timezone(instance, sql, limits.timezone)
                     reader = query.start(batch_rows, schema_only=schema_only)
+
                 result = _stream_reader(query, reader)
                 yield result
                 instance.is_reusable = result.is_exhausted
@@ -187,6 +190,7 @@ def stream_file_query(sql: str, limits: QueryLimits, batch_rows: int) -> Iterato
         configure_instance(connection, str(spill), limits)
         # Each file is read once, so a cache would only make the memory grow with the files.
         connection.execute("SET enable_external_file_cache = false")
+
         query = FileStatement(connection, [], sql, None, limits)
         with QueryDeadline(connection, None) as query.deadline:
             try:
@@ -253,15 +257,12 @@ def run_internal_query(relation: Relation, sql: str, parameters: QueryParameters
         configure_instance(connection, "", limits)
         return connection
 
+    # The first view has the stored rows. It becomes a CTE, which leaves nothing behind in the shared instance.
     name, rows = next(iter(build_view_definitions(relation).items()))
+    statement = f"WITH {quote_identifier(name)} AS NOT MATERIALIZED ({rows}) {sql}"
+
     with open_shared_cursor("open", connect) as connection:
-        query = InternalStatement(
-            connection,
-            [relation],
-            f"WITH {quote_identifier(name)} AS NOT MATERIALIZED ({rows}) {sql}",
-            parameters,
-            limits,
-        )
+        query = InternalStatement(connection, [relation], statement, parameters, limits)
         with QueryDeadline(connection, limits.remaining_s) as query.deadline:
             with query.translate_errors():
                 register_arrow_sources(connection, [relation])
@@ -301,6 +302,7 @@ def read_small_table(relation: Relation) -> pa.Table:
     """Return all rows of one of Edgewater's small tables, without the cost of a new DuckDB instance."""
     if relation.filesystem is not None:
         return run_query([relation], f"FROM {quote_identifier(relation.name)}", is_checked=True).arrow()
+
     with open_shared_cursor("parser", lambda: duckdb.connect(":memory:")) as connection:
         select = build_view_definitions(relation)[relation.name]
         query = InternalStatement(connection, [relation], select, None, _NO_LIMITS)
@@ -331,8 +333,7 @@ def build_select(
 ) -> tuple[str, list[object]]:
     """Return a SELECT of `columns` (None for all) that applies every (column, operator, value), and its parameters."""
     selected = "*" if columns is None else ", ".join(map(quote_identifier, columns))
-    where = " AND ".join(f"{quote_identifier(name)} {operator} ?" for name, operator, _ in conditions)
-    return (
-        f"SELECT {selected} FROM {quote_identifier(table)}" + (f" WHERE {where}" if where else ""),  # noqa: S608 - names are quoted
-        [value for _, _, value in conditions],
-    )
+    sql = f"SELECT {selected} FROM {quote_identifier(table)}"  # noqa: S608 - names are quoted
+    if conditions:
+        sql += " WHERE " + " AND ".join(f"{quote_identifier(name)} {operator} ?" for name, operator, _ in conditions)
+    return sql, [value for _, _, value in conditions]

@@ -115,17 +115,17 @@ def _explain_failure(
     position = _extract_position(reason)
     # A name with a space belongs to a part of a built-in view.
     relations = {name: columns for name, columns in relations.items() if " " not in name}
+
     if hint := _explain_dotted_column(reason, sql, relations):
         return hint + position
     if match := _UNKNOWN_TABLE.search(reason):
-        return (
-            f"there is no table {match[1]}{_suggest_name(match[1], relations)}{position}\ntables: "
-            f"{_format_names(sorted(relations))}"
-        )
+        hint = _suggest_name(match[1], relations)
+        return f"there is no table {match[1]}{hint}{position}\ntables: {_format_names(sorted(relations))}"
     if match := _UNKNOWN_QUALIFIED_COLUMN.search(reason):
         return _explain_unknown_column(match[2], _find_relevant_columns(sql, relations), position, names)
     if match := _UNKNOWN_COLUMN.search(reason):
         return _explain_unknown_column(match[1], _find_relevant_columns(sql, relations), position, names)
+
     if match := _UNSIGNED_OVERFLOW.search(reason):
         return f"the UHUGEINT {match[1]} is too large for a signed number of 128 bits; cast it to VARCHAR or DOUBLE"
     if match := _MISSING_FILE.search(reason):
@@ -133,12 +133,12 @@ def _explain_failure(
     if match := _UNKNOWN_FUNCTION.search(reason):
         # DuckDB often suggests installing an extension, which is not possible here.
         suggestion = re.search(r"^Did you mean \"(.+?)\"", reason, re.MULTILINE)
-        return (
-            f"there is no function {match[1]}" + (f"; did you mean {suggestion[1]}?" if suggestion else "") + position
-        )
+        hint = f"; did you mean {suggestion[1]}?" if suggestion else ""
+        return f"there is no function {match[1]}{hint}{position}"
     if _DAMAGED_FILE.search(reason):
         cause = _ERROR_PREFIX.sub("", reason.splitlines()[0], count=1)
         return f"{cause}; a file of the lake seems to be damaged, so run `edgewater lake repair`"
+
     return _ERROR_PREFIX.sub("", reason, count=1)
 
 
@@ -164,6 +164,7 @@ def _explain_unknown_column(
     listed = f"\ncolumns: {_format_names(columns)}" if columns else ""
     # SQL reads double-quoted text as an identifier, which is the usual cause of an implausible column name.
     hint = "; text is written in single quotes" if re.search(r"\W", name) else _suggest_name(name, columns)
+
     reading = next((candidate for candidate in names() if candidate.lower() == name.lower()), None)
     if reading is not None:
         hint = f", but readings of that name: write FROM wide, or WHERE name = {quote_literal(reading)}"
@@ -187,7 +188,11 @@ def _suggest_name(name: str, candidates: Iterable[str]) -> str:
 def _find_relevant_columns(sql: str, relations: Mapping[str, Sequence[str]]) -> list[str]:
     """Return the columns of the relations that the SQL mentions."""
     words = {word.lower() for word in re.findall(r"\w+", sql)}
-    return list(dict.fromkeys(column for name in relations if name in words for column in relations[name]))
+    columns: list[str] = []
+    for name in relations:
+        if name in words:
+            columns += relations[name]
+    return list(dict.fromkeys(columns))
 
 
 def _format_names(names: Sequence[str]) -> str:

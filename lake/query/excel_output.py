@@ -70,21 +70,25 @@ def write_excel(schema: pa.Schema, batches: Iterable[pa.RecordBatch], output: IO
     """
     if len(schema) > COLUMNS_MAX:
         raise RejectError(f"the result has {len(schema):,} columns, and Excel holds {COLUMNS_MAX:,}; {_INSTEAD}")
+
     with tempfile.TemporaryDirectory(prefix="edgewater-excel-") as directory:
         rows_path = Path(directory, "rows.arrow")
         book_path = Path(directory, "result.xlsx")
         try:
             # Writing cells is slow. Reading all rows first refuses too many at once, and lets the query end in time.
             _store_rows(schema, batches, rows_path)
+
             options = {"constant_memory": True, "tmpdir": directory, "use_zip64": True}
             with pa.OSFile(str(rows_path)) as rows, xlsxwriter.Workbook(book_path, options) as book:
-                if len(zones := {kind.tz for kind in schema.types if pa.types.is_timestamp(kind)} - {None}) == 1:
+                zones = {kind.tz for kind in schema.types if pa.types.is_timestamp(kind)} - {None}
+                if len(zones) == 1:
                     book.set_custom_property(WORKBOOK_ZONE_PROPERTY, zones.pop())
                 _write_sheet(book, schema.names, pa.ipc.open_stream(rows))
         except (OSError, FileCreateError) as error:
             raise StopError(
                 f"cannot build the workbook in {tempfile.gettempdir()}: {error}; free up space, or set TMPDIR"
             ) from error
+
         with book_path.open("rb") as file:
             shutil.copyfileobj(file, output)
 
@@ -109,9 +113,11 @@ def _write_sheet(book: Any, names: list[str], batches: Iterable[pa.RecordBatch])
     # With the format "@", text also stays text when someone edits the cell.
     text_format = get_format("@")
     header_format = book.add_format({"num_format": "@", "bold": True})
+
     for column, name in enumerate(names):
         sheet.write_string(0, column, _check_length(name, name), header_format)
     widths = [len(name) for name in names]
+
     for row, cells in enumerate(_iter_rows(batches), start=1):
         for column, cell in enumerate(cells):
             if isinstance(cell, _Number):
@@ -123,6 +129,7 @@ def _write_sheet(book: Any, names: list[str], batches: Iterable[pa.RecordBatch])
             elif cell is not None:
                 sheet.write_number(row, column, cell)
             widths[column] = max(widths[column], _estimate_width(cell))
+
     for column, width in enumerate(widths):
         sheet.set_column(column, column, min(width, _COLUMN_WIDTH_MAX) + 2)
 
@@ -155,10 +162,12 @@ def _convert_column(column: pa.Array, name: str) -> list[_Cell]:
     kind = column.type
     if pa.types.is_timestamp(kind) or pa.types.is_date32(kind):
         return _convert_dates(column, name)
+
     convert: Any
     if pa.types.is_floating(kind):
-        # By way of text, a FLOAT 0.1 does not become 0.100000001490116.
-        column = column if pa.types.is_float64(kind) else column.cast(pa.string()).cast(pa.float64())
+        if not pa.types.is_float64(kind):
+            # By way of text, a FLOAT 0.1 does not become 0.100000001490116.
+            column = column.cast(pa.string()).cast(pa.float64())
         convert = _convert_float
     elif pa.types.is_integer(kind) or pa.types.is_decimal(kind):
         convert = _convert_exact_number
@@ -220,12 +229,17 @@ def _convert_dates(column: pa.Array, name: str) -> list[_Cell]:
         infinity = 2**63 - 1
         per_second = {"s": 1, "ms": 10**3, "us": 10**6, "ns": 10**9}[kind.unit]
         convert = partial(_convert_timestamp, per_second=per_second, zone=ZoneInfo(kind.tz) if kind.tz else None)
+
+    # A date that Excel does not have is written as text. The column is converted only if there is such a date.
     get_texts = cache(lambda: _convert_like_csv(column, name))
     special: dict[int | None, _Cell] = {None: None, infinity: "infinity", -infinity: "-infinity"}
-    return [
-        special[number] if number in special else convert(number) or get_texts()[index]
-        for index, number in enumerate(numbers.to_pylist())
-    ]
+    cells: list[_Cell] = []
+    for index, number in enumerate(numbers.to_pylist()):
+        if number in special:
+            cells.append(special[number])
+        else:
+            cells.append(convert(number) or get_texts()[index])
+    return cells
 
 
 def _convert_date(days: int) -> _Number | None:

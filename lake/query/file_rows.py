@@ -78,6 +78,7 @@ class QueryRows:
                 f"the query gives the columns {', '.join(schema.names)}; it needs device, ts, name and value, each "
                 "once; rename them with AS"
             )
+
         indexes = [names.index(name) for name in _COLUMNS]
         device, ts, name, value = (schema.types[index] for index in indexes)
         if not (_is_text(device) and _is_text(name)):
@@ -91,6 +92,7 @@ class QueryRows:
         value_tests = (_is_text, pa.types.is_integer, pa.types.is_floating, pa.types.is_decimal, pa.types.is_boolean)
         if not any(test(value) for test in value_tests):
             raise StopError(f"the column value is {value}; cast it to DOUBLE or VARCHAR")
+
         self._notes = [f"the column {name} is left out" for name in schema.names if name.lower() not in _COLUMNS]
         if getattr(ts, "tz", None) is None:
             self._notes.append("ts has no zone, so it is taken as UTC; for another, use AT TIME ZONE 'Europe/Berlin'")
@@ -105,6 +107,7 @@ class QueryRows:
             raise RejectError("ts is NULL, or outside the years 1 to 9999")
         if not name or len(name.encode()) > _NAME_BYTES_MAX:
             raise RejectError(f"name is {quote_value(name)}; use 1 to {_NAME_BYTES_MAX} bytes")
+
         number, text = self._convert_value(value)
         builder.rows += 1
         self._empty_rows += number is None and text is None

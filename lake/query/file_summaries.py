@@ -76,6 +76,8 @@ def list_complete_summaries(snapshot: InternalSnapshot, table: str) -> dict[str,
     """Return those of `Snapshot.summaries()` that lack no candidate. Raise RejectError if an old one is damaged."""
     stored = snapshot.summaries(table)
     summaries = {file: stored[file] for file in snapshot.files(table) if file in stored}
+
+    # Only a summary of version 0.2 can be incomplete, and its file name shows the version.
     old = [summary for summary in summaries.values() if not summary.rpartition("/")[2].startswith(SUMMARY_PREFIX)]
     cached = _old_summaries.get(table, {})
     is_ahead = {summary: cached[summary] for summary in old if summary in cached}
@@ -84,6 +86,7 @@ def list_complete_summaries(snapshot: InternalSnapshot, table: str) -> dict[str,
         with ThreadPoolExecutor(_THREADS) as pool:
             is_ahead.update(zip(unread, pool.map(check, unread), strict=True))
     _old_summaries[table] = is_ahead
+
     return {file: summary for file, summary in summaries.items() if not is_ahead.get(summary)}
 
 
@@ -92,13 +95,16 @@ def has_row_ahead(summary: str, filesystem: FileSystem | None) -> bool:
     import pyarrow.parquet as pq
 
     try:
-        with pq.ParquetFile(
-            summary if filesystem is None else summary.partition("://")[2], filesystem=filesystem
-        ) as file:
+        with pq.ParquetFile(_to_path(summary, filesystem), filesystem=filesystem) as file:
             times, arrivals = (column.cast(pa.int64()) for column in file.read(["ts", "received_at"]).columns)
     except pa.ArrowInvalid as error:
         raise RejectError(f"the file {summary} is damaged: {error}; run `edgewater lake repair`") from error
     return bool(pc.any(pc.greater(times, pc.add(arrivals, AHEAD_US))).as_py())
+
+
+def _to_path(location: str, filesystem: FileSystem | None) -> str:
+    """Return the location as `filesystem` expects it: without the scheme, for an object store."""
+    return location if filesystem is None else location.partition("://")[2]
 
 
 def encode_summary(rows: pa.Table, time_range: TimeRange, path: str) -> bytes:
@@ -114,18 +120,21 @@ def encode_summary(rows: pa.Table, time_range: TimeRange, path: str) -> bytes:
 
 def measure_time_range(times: pa.ChunkedArray) -> TimeRange:
     """Return the range of timestamps that are in memory."""
-    bounds = pc.min_max(times.cast(pa.int64())).as_py()
-    return _combine_bounds(len(times), [] if bounds["min"] is None else [(*bounds.values(),)], times.null_count > 0)
+    extremes = pc.min_max(times.cast(pa.int64())).as_py()
+    bounds = [] if extremes["min"] is None else [(extremes["min"], extremes["max"])]
+    return _combine_bounds(len(times), bounds, has_nulls=times.null_count > 0)
 
 
 def read_time_ranges(files: Sequence[str], filesystem: FileSystem | None, column: str = "ts") -> list[TimeRange]:
     """Return the range of `column` in each data file, or that of `ts` for a summary. Only footers are read."""
     ranges = {file: cached for file in files if (cached := _cache.get((file, column))) is not None}
     new = [file for file in files if file not in ranges]
+
     # Threads pay off only while they wait for an object store.
     with ThreadPoolExecutor(1 if filesystem is None else _THREADS) as pool:
         reads = [partial(_read_time_range, file, filesystem, column) for file in new]
         read = dict(zip(new, pool.map(read_parquet, new, reads), strict=True))
+
     if len(_cache) + len(read) > FILES_CACHED:
         _cache.clear()
     _cache.update({(file, column): time_range for file, time_range in read.items()})
@@ -136,18 +145,20 @@ def read_time_ranges(files: Sequence[str], filesystem: FileSystem | None, column
 def _read_time_range(file: str, filesystem: FileSystem | None, name: str) -> TimeRange:
     import pyarrow.parquet as pq
 
-    with pq.ParquetFile(file if filesystem is None else file.partition("://")[2], filesystem=filesystem) as parquet:
+    with pq.ParquetFile(_to_path(file, filesystem), filesystem=filesystem) as parquet:
         metadata = parquet.metadata
     if stored := (metadata.metadata or {}).get(_TIME_RANGE_KEY):
         return TimeRange(**json.loads(stored))
     if name not in metadata.schema.names:
-        return _combine_bounds(metadata.num_rows, [], True)
+        return _combine_bounds(metadata.num_rows, [], has_nulls=True)
+
     column = metadata.schema.names.index(name)
     groups = [metadata.row_group(group).column(column).statistics for group in range(metadata.num_row_groups)]
-    if any(
-        group is None or not group.has_null_count or (group.num_values and not group.has_min_max) for group in groups
-    ):
-        return TimeRange(metadata.num_rows, -_INT64_MAX, _INT64_MAX, True)
+    for group in groups:
+        if group is None or not group.has_null_count or (group.num_values and not group.has_min_max):
+            # Without complete statistics, the file may hold any time.
+            return TimeRange(metadata.num_rows, -_INT64_MAX, _INT64_MAX, has_nulls=True)
+
     bounds = [(group.min_raw, group.max_raw) for group in groups if group.has_min_max]
     return _combine_bounds(metadata.num_rows, bounds, any(group.null_count for group in groups))
 

@@ -77,9 +77,8 @@ def build_latest_relations(snapshot: InternalSnapshot, skipped: Collection[str] 
     relations: list[Relation] = []
     selects = []
     for table in (READINGS, READINGS_TEXT):
-        inputs, select = build_candidates(
-            snapshot, table, [file for file in snapshot.files(table) if file not in skipped]
-        )
+        files = [file for file in snapshot.files(table) if file not in skipped]
+        inputs, select = build_candidates(snapshot, table, files)
         relations += inputs
         selects.append(select)
     return [*relations, Relation(LATEST, _COLUMNS, None, select=_combine(*selects))]
@@ -94,22 +93,25 @@ def build_candidates(
     """
     where = f"device IN ({', '.join(map(quote_literal, devices))})" if devices else "true"
     summaries = list_complete_summaries(snapshot, table)
-    whole = snapshot.relation_with_files(table, [file for file in files if file not in summaries])
-    whole = replace(whole, name=f"{table} without summary")
-    columns = tuple(column for column in whole.columns if column.name in ("device", "name", *_ROW_COLUMNS))
+    unsummarized = snapshot.relation_with_files(table, [file for file in files if file not in summaries])
+    unsummarized = replace(unsummarized, name=f"{table} without summary")
+
+    columns = tuple(column for column in unsummarized.columns if column.name in ("device", "name", *_ROW_COLUMNS))
     summary_files = [summaries[file] for file in files if file in summaries]
-    summarized = Relation(f"{table} summaries", columns, summary_files, filesystem=whole.filesystem)
+    summarized = Relation(f"{table} summaries", columns, summary_files, filesystem=unsummarized.filesystem)
+
     relations = [summarized]
     rows = f"SELECT {_ROW_LIST} FROM {quote_identifier(summarized.name)} WHERE {where}"  # noqa: S608 - quoted
-    if whole.files or whole.rows is not None:
-        relations.append(whole)
-        rows += f" UNION ALL {_preselect(whole.name, where)}"
+    if unsummarized.files or unsummarized.rows is not None:
+        relations.append(unsummarized)
+        rows += f" UNION ALL {_preselect(unsummarized.name, where)}"
     return relations, _select_latest(f"({rows})")
 
 
 def build_summary_sql(table: str) -> str:
     """Return a SELECT of the candidates of each device and name in `table`, even if they have no value."""
-    return f"{_select_latest(f'({_preselect(table)})')} ORDER BY device, name"
+    candidates = _select_latest(f"({_preselect(table)})")
+    return f"{candidates} ORDER BY device, name"
 
 
 def _preselect(table: str, where: str = "true") -> str:
@@ -125,7 +127,8 @@ def _select_latest(source: str) -> str:
     names = [*map(quote_identifier, _ROW_COLUMNS)]
     newest = f"first(struct_pack({', '.join(names)}) ORDER BY {_LATEST_FIRST})"
     groups = f"SELECT device, name, {newest} AS newest FROM {source} GROUP BY device, name, {IS_AHEAD_SQL}"  # noqa: S608 - constants
-    return f"SELECT device, name, {', '.join(f'newest.{name} AS {name}' for name in names)} FROM ({groups})"  # noqa: S608
+    unpacked = ", ".join(f"newest.{name} AS {name}" for name in names)
+    return f"SELECT device, name, {unpacked} FROM ({groups})"  # noqa: S608 - constants
 
 
 def _combine(numbers: str, texts: str) -> str:

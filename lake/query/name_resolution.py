@@ -44,10 +44,12 @@ def prepare_query(
         # A name with a space belongs to a part of a view.
         sql = f"FROM ({match[1]}) WHERE NOT contains(name, ' ')"
     sql = name_macro_inputs(sql)
+
     reads_view = any(item.name == WIDE and item.select and not item.job for item in relations)
     if reads_view and WIDE not in snapshot.tables and re.search(r"\b(limit|fetch)\b", sql, re.IGNORECASE):
         from lake.query.wide_range import restrict_wide
 
+        # The queries that restrict the view count towards the time limit.
         limits = replace(limits, started_s=time.monotonic())
         relations, sql = restrict_wide(snapshot, relations, sql, parameters, limits)
     return relations, sql, parameters, limits
@@ -55,27 +57,28 @@ def prepare_query(
 
 def resolve_names(snapshot: InternalSnapshot, sql: str, timezone: str = "UTC") -> list[Relation]:
     """Return the tables and views that `sql` may read in `timezone`, each after those that it reads."""
+    # Names are searched for in `text`: the SQL, and the SQL or the inputs of each view and macro that it uses.
     saved = find_required_queries(sql, snapshot.saved_queries)
-    text = "\n".join([sql, *(query.query for query in saved)]).lower().replace("mean_of", "mean_of readings_1m")
+    text = "\n".join([sql, *(query.query for query in saved)]).lower()
+    text = text.replace("mean_of", "mean_of readings_1m")
     hours = _build_hours_relations(snapshot) if _HOURS_NAME.search(text) else []
-    text += f" {STORED_HOURS} readings_1m" if hours else ""
+    if hours:
+        text += f" {STORED_HOURS} readings_1m"
     merged = snapshot.find_merged_tables(text)
     text = "\n".join([text, *(name for table in merged for name in table.reads)])
+
     tables = snapshot.tables
     uses_wide = WIDE not in tables and re.search(rf"\b{WIDE}\b", text) is not None
     uses_registry = _REGISTRY_VIEW_NAME.search(text) is not None
-    relations = {}
-    for table in sorted({*tables, *BUILTIN_TABLES}):
-        # Files are listed only for tables that the SQL names. A query that reaches another table indirectly gets an
-        # error.
-        is_named = table in text or (uses_wide and table in (READINGS, READINGS_TEXT))
-        is_named = is_named or (uses_registry and table in (READINGS, "edgewater_devices", "edgewater_limits"))
-        relations[table] = snapshot.relation_with_files(table, snapshot.files(table) if is_named else None)
+    relations = _build_table_relations(snapshot, text, uses_wide=uses_wide, uses_registry=uses_registry)
+
     wide_columns = snapshot.wide_columns() if uses_wide else []
     if uses_wide:
         relations[WIDE] = _build_wide_relation(snapshot, wide_columns, text, saved)
     elif WIDE not in tables and (relations[READINGS].files or relations[READINGS].rows is not None):
+        # If the user takes a reading's name for a column, the error then points to `wide`.
         relations[READINGS] = replace(relations[READINGS], names=lambda: snapshot.distinct_values(READINGS))
+
     views = [*hours]
     if uses_registry:
         from lake.devices.registry_tables import DEVICES, build_registry_relations
@@ -84,16 +87,37 @@ def resolve_names(snapshot: InternalSnapshot, sql: str, timezone: str = "UTC") -
     if re.search(rf"\b{LATEST}\b", text) and has_latest_view(snapshot):
         views += build_latest_relations(snapshot)
     for merged_table in merged:
-        views += merged_table.build_relations(
-            relations.pop(merged_table.entry.name, None), materialize=timezone != "UTC"
-        )
+        stored = relations.pop(merged_table.entry.name, None)
+        views += merged_table.build_relations(stored, materialize=timezone != "UTC")
     for query in saved:
         views += _build_saved_relations(snapshot, query, wide_columns, text)
+
     if timezone == "UTC":
         return [*relations.values(), *views]
     from lake.query.utc_views import keep_views_in_utc
 
     return keep_views_in_utc([*relations.values(), *views], [query.name for query in saved], sql, timezone)
+
+
+def _build_table_relations(
+    snapshot: InternalSnapshot, text: str, *, uses_wide: bool, uses_registry: bool
+) -> dict[str, Relation]:
+    """Return a relation for every table, by name.
+
+    Files are listed only for the tables that `text` names and for the inputs of the built-in views that it uses. A
+    query that reaches another table indirectly gets an error.
+    """
+    view_inputs: set[str] = set()
+    if uses_wide:
+        view_inputs |= {READINGS, READINGS_TEXT}
+    if uses_registry:
+        view_inputs |= {READINGS, "edgewater_devices", "edgewater_limits"}
+
+    relations = {}
+    for table in sorted({*snapshot.tables, *BUILTIN_TABLES}):
+        is_read = table in text or table in view_inputs
+        relations[table] = snapshot.relation_with_files(table, snapshot.files(table) if is_read else None)
+    return relations
 
 
 def _build_hours_relations(snapshot: InternalSnapshot) -> list[Relation]:
@@ -112,9 +136,13 @@ def _build_saved_relations(
         return [view]
     from lake.derived.pinned_columns import get_pins
 
-    pins = [column for entry in snapshot.catalog if entry.name == query.name for column in get_pins(entry)]
+    pins: list[WideColumn] = []
+    for entry in snapshot.catalog:
+        if entry.name == query.name:
+            pins += get_pins(entry)
     if {*pins} <= {*usual}:
         return [view]
+
     wide = _build_wide_relation(snapshot, apply_pins(usual, pins, query.query.lower()), sql, [query])
     name = f"{WIDE} of {query.name}"
     return [replace(wide, name=name), replace(view, select=_redirect_wide(query, name))]

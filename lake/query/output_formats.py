@@ -161,12 +161,15 @@ def format_interval(months: int, days: int, nanoseconds: int) -> str:
     """Format an interval in its two largest units: `11 d 16 h`, `7 min 46 s`, `0.25 s`."""
     seconds = days * 86_400 + nanoseconds / 1e9
     if months * seconds < 0:
+        # The signs differ, and a month has no fixed length, so the two parts cannot be added.
         return f"{format_interval(months, 0, 0)} {format_interval(0, days, nanoseconds)}"
+
     sign = "-" if months < 0 or seconds < 0 else ""
     months = abs(months)
     seconds = abs(seconds)
     if not months and seconds < 60:
         return f"{sign}{seconds:.3g} s"
+
     rounded_s = round(seconds)
     counts = {
         "y": months // 12,
@@ -216,28 +219,35 @@ def _to_python_values(column: Any, name: str) -> list[Any]:
 
 def _stringify_columns(table: pa.Table, *, for_csv: bool) -> pa.Table:
     """Convert to text the columns whose values Python's types or, with `for_csv`, CSV cannot always represent."""
-    columns = []
-    for field, column in zip(table.schema, table.columns, strict=True):
-        if pa.types.is_dictionary(field.type):
-            column = column.cast(field.type.value_type)  # noqa: PLW2901
-        if pa.types.is_timestamp(field.type):
-            column = _format_timestamps(column)  # noqa: PLW2901
-        elif pa.types.is_date(field.type):
-            column = column.cast(pa.string())  # noqa: PLW2901
-        elif pa.types.is_binary(field.type) or pa.types.is_large_binary(field.type):
-            column = pa.chunked_array([[v if v is None else v.hex() for v in column.to_pylist()]], pa.string())  # noqa: PLW2901
-        elif for_csv and _needs_json_in_csv(field.type):
-            column = pa.chunked_array(  # noqa: PLW2901
-                [[v if v is None else _to_json_text(v) for v in _to_python_values(column, field.name)]], pa.string()
-            )
-        columns.append(column)
+    columns = [
+        _stringify_column(column, field, for_csv=for_csv)
+        for field, column in zip(table.schema, table.columns, strict=True)
+    ]
     return pa.table(columns, names=table.column_names) if columns else table
+
+
+def _stringify_column(column: pa.ChunkedArray, field: pa.Field, *, for_csv: bool) -> pa.ChunkedArray:
+    if pa.types.is_dictionary(field.type):
+        return column.cast(field.type.value_type)
+    if pa.types.is_timestamp(field.type):
+        return _format_timestamps(column)
+    if pa.types.is_date(field.type):
+        return column.cast(pa.string())
+
+    if pa.types.is_binary(field.type) or pa.types.is_large_binary(field.type):
+        texts = [None if value is None else value.hex() for value in column.to_pylist()]
+        return pa.chunked_array([texts], pa.string())
+    if for_csv and _needs_json_in_csv(field.type):
+        texts = [None if value is None else _to_json_text(value) for value in _to_python_values(column, field.name)]
+        return pa.chunked_array([texts], pa.string())
+    return column
 
 
 def _format_timestamps(column: pa.ChunkedArray) -> pa.ChunkedArray:
     kind = column.type
     if kind.tz not in (None, "UTC"):
         return _format_local_timestamps(column)
+
     zone = "Z" if kind.tz else ""
     if len(column) <= _FEW_ROWS and kind.unit == "us":
         numbers = [number for chunk in column.chunks for number in chunk.view(pa.int64()).to_pylist()]
@@ -249,6 +259,7 @@ def _format_timestamps(column: pa.ChunkedArray) -> pa.ChunkedArray:
                 for time_us in numbers
             ]
             return pa.chunked_array([texts], pa.string())
+
     naive = column.cast(pa.timestamp(kind.unit)) if kind.tz else column
     return pc.binary_join_element_wise(naive.cast(pa.string()), zone, "")
 
@@ -268,7 +279,10 @@ def _format_local_time(number: int | None, unit: str, zone: ZoneInfo) -> str | N
     # Arrow is faster, but knows no summer time after the last change that a zone's file lists, in 2037 at the latest.
     if number is None:
         return None
-    time_us, nanoseconds = (number // 1000, f"{number % 1000:03}") if unit == "ns" else (number, "")
+
+    time_us, nanoseconds = number, ""
+    if unit == "ns":
+        time_us, nanoseconds = number // 1000, f"{number % 1000:03}"
     try:
         text = (_UTC_EPOCH + timedelta(microseconds=time_us)).astimezone(zone).isoformat(" ", "microseconds")
     except OverflowError:

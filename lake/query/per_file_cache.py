@@ -50,29 +50,32 @@ def query_per_file(
     files = relation.files
     if relation.filesystem is not None or not files:
         return run_internal_query(relation, f"SELECT {sql}", parameters, limits).arrow()
+
+    # Uncommitted rows are in no file yet, so their result is not cached.
     uncommitted_results = []
     if relation.rows is not None:
-        uncommitted_results = [
-            run_internal_query(replace(relation, files=None), f"SELECT {sql}", parameters, limits).arrow()
-        ]
+        uncommitted = replace(relation, files=None)
+        uncommitted_results.append(run_internal_query(uncommitted, f"SELECT {sql}", parameters, limits).arrow())
         relation = replace(relation, rows=None)
+
     cache_key = (relation.name, columns, where, *parameters)
     with _lock:
         cached = _cache[cache_key][1] if cache_key in _cache else {}
         if cached:
             _cache.move_to_end(cache_key)
+
     uncached_files = [file for file in files if file not in cached]
     if uncached_files:
         sql = f'SELECT "{_FILE_COLUMN}", {sql} ORDER BY "{_FILE_COLUMN}"'
-        result = run_internal_query(
-            replace(relation, files=uncached_files, file_column=_FILE_COLUMN), sql, parameters, limits
-        ).arrow()
+        uncached = replace(relation, files=uncached_files, file_column=_FILE_COLUMN)
+        result = run_internal_query(uncached, sql, parameters, limits).arrow()
+
         live = set(live)
         _drop_removed_files(relation.name, live)
-        cached = {file: rows for file, rows in cached.items() if file in live} | _split_by_file(
-            result.combine_chunks(), uncached_files
-        )
+        still_live = {file: rows for file, rows in cached.items() if file in live}
+        cached = still_live | _split_by_file(result.combine_chunks(), uncached_files)
         _add_to_cache(cache_key, cached)
+
     return pa.concat_tables([*uncommitted_results, *(cached[file] for file in files)])
 
 

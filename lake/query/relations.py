@@ -96,6 +96,7 @@ def build_view_definitions(relation: Relation) -> dict[str, str]:
     rows = _build_rows_sql(relation)
     if not is_mergeable(relation.columns):
         return {relation.name: rows}
+
     partials = _name_partials(relation)
     # Skip the merge for an unreadable view: binding it takes DuckDB as long as all other views together.
     is_read = relation.files is not None or relation.rows is not None
@@ -110,34 +111,49 @@ def _build_rows_sql(relation: Relation, wrap: Callable[[str], str] = str) -> str
     if relation.reading_columns:
         readings = replace(relation, columns=(*relation.reading_columns, MINUTE_COLUMN), reading_columns=())
         return build_partials_sql(_build_rows_sql(readings, add_minute_column), relation.file_column)
+
     columns = ", ".join(quote_identifier(column.name) for column in relation.columns)
-    typed = ", ".join(
+    typed_nulls = ", ".join(
         f"NULL::{SQL_TYPES[column.type]} AS {quote_identifier(column.name)}" for column in relation.columns
     )
+
     if relation.rows is not None:
         rows = f"SELECT {columns} FROM {wrap(quote_identifier(rows_name(relation)))}"  # noqa: S608 - names are quoted
-        return f"{_build_rows_sql(replace(relation, rows=None), wrap)} UNION ALL {rows}" if relation.files else rows
+        if not relation.files:
+            return rows
+        rows_in_files = _build_rows_sql(replace(relation, rows=None), wrap)
+        return f"{rows_in_files} UNION ALL {rows}"
+
     if relation.files is None:
         types = {column.name: SQL_TYPES[column.type] for column in relation.columns}
         return build_unreadable_view(relation.name, types)
     if not relation.files:
-        return f"SELECT {typed} WHERE false"
+        return f"SELECT {typed_nulls} WHERE false"
     if relation.filesystem is not None:
         return f"SELECT {columns} FROM {wrap(quote_identifier(dataset_name(relation)))}"  # noqa: S608 - names are quoted
+
     # Without hive_partitioning = false, a folder such as site=a in the lake's path would become a column. Without
     # can_have_nan, DuckDB assumes that Parquet's bounds cover all values, although they omit NaN.
-    options = "hive_partitioning = false, can_have_nan = true" + (", union_by_name = true" if relation.evolved else "")
+    options = "hive_partitioning = false, can_have_nan = true"
+    if relation.evolved:
+        options += ", union_by_name = true"
     if relation.file_column is not None:
         options += f", filename = {quote_literal(relation.file_column)}"
         columns += f", {quote_identifier(relation.file_column)}"
-    files = wrap(f"read_parquet([{', '.join(quote_literal(escape_glob(file)) for file in relation.files)}], {options})")
+    paths = ", ".join(quote_literal(escape_glob(file)) for file in relation.files)
+    files = wrap(f"read_parquet([{paths}], {options})")
+
     if relation.evolved:
-        return f"SELECT {columns} FROM (SELECT {typed} WHERE false UNION ALL BY NAME SELECT * FROM {files})"  # noqa: S608
+        # The empty SELECT supplies the columns that none of these files has.
+        return f"SELECT {columns} FROM (SELECT {typed_nulls} WHERE false UNION ALL BY NAME SELECT * FROM {files})"  # noqa: S608
+
     rows = f"SELECT {columns} FROM {files}"  # noqa: S608 - names and file names are quoted
     if len(relation.files) == 1 and any(column.type in ("float", "double") for column in relation.columns):
         # DuckDB answers min() and max() of a single file from its bounds. Those of floats are not values of rows:
         # can_have_nan makes the upper one NaN, and Parquet writes -0.0 for 0.0. A union makes DuckDB read the rows.
-        return f"{rows} UNION ALL SELECT {typed}{'' if relation.file_column is None else ', NULL'} WHERE false"
+        if relation.file_column is not None:
+            typed_nulls += ", NULL"
+        return f"{rows} UNION ALL SELECT {typed_nulls} WHERE false"
     return rows
 
 

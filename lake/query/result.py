@@ -145,21 +145,24 @@ class Result:
         """
         if not self.columns:
             return "(no columns)"
+
         visible = self._table.slice(0, rows_max)
         numeric = [is_number(field.type) for field in visible.schema]
         rows = [list(map(escape_text, self.columns)), *format_cells(visible)]
         uncut = [
-            right or pa.types.is_temporal(field.type) or field.name in whole
-            for field, right in zip(visible.schema, numeric, strict=True)
+            is_numeric or pa.types.is_temporal(field.type) or field.name in whole
+            for field, is_numeric in zip(visible.schema, numeric, strict=True)
         ]
         text = format_table(
             rows, numeric, width=width, whole=uncut, cell_width_max=cell_characters_max, ellipsis=ellipsis
         )
+
         lines = list(text.lines)
         if not len(self):
             lines.append("(no rows)")
         if len(self) > rows_max or total:
-            lines.append(f"({visible.num_rows:,} of {total or f'{len(self):,}'} rows; {hint}, LIMIT and WHERE choose)")
+            total = total or f"{len(self):,}"
+            lines.append(f"({visible.num_rows:,} of {total} rows; {hint}, LIMIT and WHERE choose)")
         if text.columns_left_out:
             names = ", ".join(map(escape_text, self.columns[-text.columns_left_out :]))
             lines.append(f"(no room for {names}; {hint})")

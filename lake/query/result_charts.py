@@ -43,6 +43,7 @@ def render_charts(table: pa.Table, *, width: int, ascii_only: bool = False) -> l
     """Return lines of at most `width` characters that draw `table`. Raise RejectError if it has nothing to draw."""
     width = min(_WIDTH_MAX, max(_WIDTH_MIN, width))
     table = table.combine_chunks()
+
     label_columns = [field.name for field in table.schema if _is_text(field.type)]
     value_columns = [field.name for field in table.schema if is_number(field.type)]
     first = table.schema.field(0) if table.num_columns else None
@@ -50,7 +51,8 @@ def render_charts(table: pa.Table, *, width: int, ascii_only: bool = False) -> l
     if x_column in value_columns and len(value_columns) > 1:
         value_columns.remove(x_column)
     elif x_column in value_columns:
-        x_column = None
+        x_column = None  # The only numeric column is needed as the series.
+
     if not value_columns or len(set(table.column_names)) < table.num_columns:
         raise RejectError(
             "a chart needs a numeric column, and columns of different names; for instance "
@@ -58,6 +60,7 @@ def render_charts(table: pa.Table, *, width: int, ascii_only: bool = False) -> l
         )
     if table.num_rows == 0:
         return ["(no rows)"]
+
     if x_column is None and len(value_columns) == 1 and label_columns and _has_unique_labels(table, label_columns):
         return _render_bars(table, label_columns, value_columns[0], width, ascii_only)
     return _render_all_series(table, x_column, label_columns, value_columns, width, ascii_only)
@@ -83,6 +86,7 @@ def _render_bars(table: pa.Table, names: list[str], value_column: str, width: in
     dots = "~" if ascii_only else "…"
     labels = [truncate_to_width(" ".join(row), _LABEL_MAX, dots) for row in format_cells(rows.select(names))]
     widest = max(map(display_width, labels), default=0)
+
     lines = [f"{escape_text(value_column)} by {', '.join(map(escape_text, names))}"]
     lines += render_bar_chart(
         [pad_to_width(label, widest) for label in labels],
@@ -100,7 +104,9 @@ def _render_all_series(
     total = groups * len(numbers)
     lines: list[str] = []
     for series in _split_into_series(table, x_column, names, numbers):
-        lines += [*([""] if lines else []), truncate_to_width(series.title, width, "~" if ascii_only else "…")]
+        if lines:
+            lines.append("")
+        lines.append(truncate_to_width(series.title, width, "~" if ascii_only else "…"))
         lines += _render_series(series, width, ascii_only)
     return lines + _format_omission_note(min(total, CHARTS_MAX), total, "charts", "WHERE chooses")
 
@@ -115,27 +121,30 @@ def _split_into_series(
     """Yield at most `CHARTS_MAX` series, sorted by name."""
     if x_column is not None:
         table = table.filter(pc.is_valid(table[x_column])).sort_by(x_column)
+
     groups: list[dict[str, Any]] = [{}]
     if names:
         labels = table.group_by(names, use_threads=False).aggregate([])
         groups = labels.sort_by([(name, "ascending") for name in names]).slice(0, CHARTS_MAX).to_pylist()
+
     count = 0
     for group in groups:
         rows = table
         for name, value in group.items():
             column = rows[name]
             rows = rows.filter(pc.is_null(column) if value is None else pc.equal(column, value))
+        x_values = None if x_column is None else rows[x_column]
+
         for number in numbers:
             if count == CHARTS_MAX:
                 return
             count += 1
             parts = [str(value) for value in group.values()]
             # For `SELECT ts, name, value`, the name alone is the title.
-            parts += [] if parts and numbers == ["value"] else [number]
+            if not parts or numbers != ["value"]:
+                parts.append(number)
             title = " ".join(map(escape_text, parts))
-            yield _Series(
-                title, None if x_column is None else rows[x_column], rows[number].cast(pa.float64(), safe=False)
-            )
+            yield _Series(title, x_values, rows[number].cast(pa.float64(), safe=False))
 
 
 def _render_series(series: _Series, width: int, ascii_only: bool) -> list[str]:
@@ -144,10 +153,12 @@ def _render_series(series: _Series, width: int, ascii_only: bool) -> list[str]:
     values = series.values.filter(is_finite).to_pylist()
     if not values:
         return ["(no values)"]
+
     y_labels = [f"{value:.6g}" for value in (min(values), max(values))]
     plot_width = max(1, width - max(map(len, y_labels)) - 2)
     if series.x_values is None:
         return render_column_chart(values, width=plot_width, ascii_only=ascii_only)
+
     x_values = series.x_values
     y_values = pc.if_else(is_finite, series.values, None).to_pylist()
     positions = _to_x_positions(x_values)
@@ -157,6 +168,7 @@ def _render_series(series: _Series, width: int, ascii_only: bool) -> list[str]:
         # The averages have longer labels than the original extremes, which leaves less width for the plot.
         resampled = _resample(positions, y_values, max(1, plot_width - excess))
         lines = render_column_chart(resampled, width=plot_width, ascii_only=ascii_only)
+
     margin = lines[0].index("|")
     left, right = _format_axis_labels(x_values)
     # The chart's bottom line spans its full width.
@@ -177,15 +189,15 @@ def _to_x_positions(x_values: Any) -> list[float]:
 
 
 def _resample(positions: list[float], values: list[float | None], width_max: int) -> list[float | None]:
-    """Distribute `values` over at most `width_max` buckets by position. Return each bucket's mean, or None if it is
-    empty.
-    """
+    """Distribute `values` by position over at most `width_max` buckets, and return their means (None if empty)."""
     low, high = positions[0], positions[-1]
     steps = sorted(b - a for a, b in itertools.pairwise(positions) if b > a)
     if not steps:
         return [_mean([value for value in values if value is not None])]
+
     # Size the buckets by the median step, so that regularly spaced values leave no gaps.
-    bucket_count = int(min(width_max, max(2, round((high - low) / steps[len(steps) // 2]) + 1)))
+    median_step = steps[len(steps) // 2]
+    bucket_count = int(min(width_max, max(2, round((high - low) / median_step) + 1)))
     buckets: list[list[float]] = [[] for _ in range(bucket_count)]
     for position, value in zip(positions, values, strict=True):
         if value is not None:

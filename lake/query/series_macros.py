@@ -37,16 +37,20 @@ def _select_pieces(merge: str) -> str:
         SELECT device, name, ts::TIMESTAMPTZ AS ts, {merge}(value::DOUBLE) AS value
         FROM (FROM query_table(rows) UNION ALL BY NAME SELECT NULL AS unset_clock WHERE false)
         WHERE ts IS NOT NULL AND isfinite(value::DOUBLE) AND unset_clock IS NULL GROUP BY ALL"""
+
     steps = f"SELECT *, {DUCKDB_BUCKET}(every::INTERVAL, timezone({_CLOCK}, ts), {_OFFSET}) AS step FROM ({readings})"
     # A step within an hour that is skipped or repeated can begin after a reading with a later local time.
     begins_later = f"{follows_clock('every')} AND {window_start('step', _CLOCK)} > ts"
     first_step = f"CASE WHEN {begins_later} THEN step - every::INTERVAL ELSE step END"
+
     spans = f"""
         SELECT *, lead(value) OVER series AS next_value, lead(first_step) OVER series AS last_step,
             CASE WHEN max_gap IS NULL OR epoch_us(lead(ts) OVER series) - epoch_us(ts) <= epoch_us(max_gap::INTERVAL)
                 THEN lead(ts) OVER series END AS next_ts
         FROM (SELECT *, {first_step} AS first_step FROM ({steps}))
         WINDOW series AS (PARTITION BY device, name ORDER BY ts)"""
+
+    # The [start, end] of each window that a span touches. Within one window, the span's own end is enough.
     windows = f"""
         CASE WHEN next_ts IS NULL OR first_step = last_step THEN [[{window_start("first_step", _CLOCK)}, NULL]]
         ELSE [[{window_start("start", _CLOCK)}, {window_start("(start + every::INTERVAL)", _CLOCK)}]

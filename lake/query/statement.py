@@ -59,7 +59,7 @@ class Statement:
         While an object store is unavailable, the query is started again, because no row has been returned yet.
         """
         attempts = pace_attempts()
-        next(attempts)
+        next(attempts)  # The first attempt. Each further `next()` waits for the backoff.
         while True:
             try:
                 return self._start_once(batch_rows, schema_only=schema_only)
@@ -74,18 +74,24 @@ class Statement:
             advice = _CHANGE_ADVICE if any(statement.type.name in _CHANGES for statement in statements) else ""
             raise RejectError(f"a query is one SELECT statement, this is {kind}: {quote_value(self._sql)}{advice}")
         self._reject_writes()
+
+        # `limit()` and `project()` make the statement a subquery, which cannot have a semicolon.
         sql = _remove_semicolons(self._sql) if schema_only else self._sql
         relation: Any = self._connection.sql(sql, params=self._parameters)
         if projection := build_exact_projection(relation.columns, [str(sql_type) for sql_type in relation.types]):
             relation = self._connection.sql(_remove_semicolons(sql), params=self._parameters).project(projection)
-        if not schema_only:
-            if batch_rows > READ_ROWS and any(map(_is_large_sql_type, relation.types)):
-                reader = relation.to_arrow_reader(READ_ROWS)
-                return pa.RecordBatchReader.from_batches(reader.schema, _join_batches(reader, batch_rows))
-            return relation.to_arrow_reader(batch_rows)
-        # LIMIT 0 renames columns that have the same name.
-        fields = zip(relation.limit(0).to_arrow_table().schema, relation.columns, strict=True)
-        return pa.RecordBatchReader.from_batches(pa.schema(field.with_name(name) for field, name in fields), [])
+
+        if schema_only:
+            # LIMIT 0 renames columns that have the same name.
+            fields = zip(relation.limit(0).to_arrow_table().schema, relation.columns, strict=True)
+            schema = pa.schema(field.with_name(name) for field, name in fields)
+            return pa.RecordBatchReader.from_batches(schema, [])
+
+        if batch_rows > READ_ROWS and any(map(_is_large_sql_type, relation.types)):
+            # DuckDB limits a batch only by its rows, so read small ones and join them up to a number of bytes.
+            reader = relation.to_arrow_reader(READ_ROWS)
+            return pa.RecordBatchReader.from_batches(reader.schema, _join_batches(reader, batch_rows))
+        return relation.to_arrow_reader(batch_rows)
 
     def _reject_writes(self) -> None:
         reject_hidden_writes(self._sql)
@@ -104,24 +110,25 @@ class Statement:
             if "Query interrupted" in str(error):
                 raise KeyboardInterrupt from None  # This is how DuckDB reports a signal.
             raise
+
         if self.deadline.interrupted_by_user:
             raise KeyboardInterrupt
         if self.deadline.timed_out or self.deadline.is_cancelled:
             raise self._build_error("")
 
     def _add_error_position(self, error: Exception) -> str:
-        """Return the error's text with its position in the SQL. DuckDB omits that for a relation, but reports it for
-        EXPLAIN.
-        """
+        """Return the error's text with its position in the SQL, which DuckDB gives for EXPLAIN but not a relation."""
         reason = str(error)
         if "\nLINE " in reason or not isinstance(error, duckdb.BinderException | duckdb.CatalogException):
             return reason
+
         try:
             self._connection.execute(f"EXPLAIN\n{self._sql}", self._parameters)
         except duckdb.Error as explain_error:
             head, separator, position = str(explain_error).partition("\nLINE ")
             number, _, rest = position.partition(":")
             if separator and number.isdecimal() and head.splitlines()[0] == reason.splitlines()[0]:
+                # The word EXPLAIN took the first line.
                 return f"{reason}\n\nLINE {int(number) - 1}:{rest}"
         return reason
 
@@ -146,12 +153,14 @@ class Statement:
             return outage
         if self.deadline.timed_out:
             return build_timeout_error(self._limits)
+
         columns: dict[str, list[str]] = {}
         for relation in self._relations:
-            columns |= {name: [column.name for column in relation.columns] for name in build_view_definitions(relation)}
-        kind = QueryTooLargeError if is_out_of_memory(reason) else RejectError
-        names = next((relation.names for relation in self._relations if relation.names is not None), tuple)
-        return kind(explain_query_error(reason, self._sql, columns, names, self._limits.memory_option))
+            for view in build_view_definitions(relation):
+                columns[view] = [column.name for column in relation.columns]
+        list_readings = next((relation.names for relation in self._relations if relation.names is not None), tuple)
+        message = explain_query_error(reason, self._sql, columns, list_readings, self._limits.memory_option)
+        return QueryTooLargeError(message) if is_out_of_memory(reason) else RejectError(message)
 
 
 class FileStatement(Statement):

@@ -32,8 +32,10 @@ def reads_only_views(sql: str, relations: Sequence[Relation]) -> bool:
     """Return True if `sql`, and the SQL of the jobs' views among `relations`, read nothing but `relations`."""
     if any(relation.macros for relation in relations):
         return False  # The tree does not show what a macro reads.
+
     views = {name.lower() for relation in relations for name in list_view_names(relation)}
-    for text in [sql, *(relation.select or "" for relation in relations if relation.job)]:
+    job_selects = [relation.select or "" for relation in relations if relation.job]
+    for text in [sql, *job_selects]:
         tables = _find_tables(text) if len(text) <= _CHARACTERS_MAX else None
         if tables is None or not tables <= views:
             return False

@@ -41,12 +41,15 @@ def render_column_chart(
     finite = [value for value in values if value is not None and math.isfinite(value)]
     if not finite:
         return ["(no values)"]
+
     bars: Sequence[float | None] = values if None in values else _average_into_buckets(finite, width)
     drawn = [value for value in bars if value is not None]
     low, high = min(drawn), max(drawn)
     # Halve the values, because the difference between two extreme floats could overflow.
     span = (high / 2 - low / 2) or 1.0
+    # A level is a bar's height in eighths of a line. The lowest value gets one, so that it differs from a blank.
     levels = [0 if value is None else max(1, round((value / 2 - low / 2) / span * height * 8)) for value in bars]
+
     top, bottom = f"{high:.6g}{unit}", f"{low:.6g}{unit}"
     margin = max(len(top), len(bottom))
     glyphs = _ASCII if ascii_only else _EIGHTHS
@@ -73,6 +76,10 @@ def render_bar_chart(
     lines = []
     for label, value, number in zip(labels, values, numbers, strict=True):
         eighths = round(abs(value) / highest * bar_width * 8)
-        bar = "#" * round(eighths / 8) if ascii_only else "█" * (eighths // 8) + _PARTS[eighths % 8].strip()
+        if ascii_only:
+            bar = "#" * round(eighths / 8)
+        else:
+            full_cells, remainder = divmod(eighths, 8)
+            bar = "█" * full_cells + _PARTS[remainder].strip()
         lines.append(f"{label} |{bar} {number}".rstrip())
     return lines

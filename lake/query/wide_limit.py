@@ -85,11 +85,13 @@ def _describe(
 ) -> LimitedQuery:
     select, reads_only_wide = _find_select(root)
     modifiers = {modifier["type"]: modifier for modifier in select["modifiers"]}
-    _require([m["type"] for m in select["modifiers"]] in (["LIMIT_MODIFIER"], ["ORDER_MODIFIER", "LIMIT_MODIFIER"]))
+    modifier_types = [modifier["type"] for modifier in select["modifiers"]]
+    _require(modifier_types in (["LIMIT_MODIFIER"], ["ORDER_MODIFIER", "LIMIT_MODIFIER"]))
     limit = modifiers["LIMIT_MODIFIER"]
     orders = modifiers.get("ORDER_MODIFIER", {}).get("orders", [])
     _require(limit["limit_type"] == "ROW_COUNT" and limit["limit"])
     rows = sum(_read_count(limit[part], values) for part in ("limit", "offset") if limit[part])
+
     expressions = [*select["select_list"], *(order["expression"] for order in orders)]
     nodes = walk_syntax_tree([expressions, select["where_clause"]])
     _require(not any(node.get("class") in _UNSUPPORTED_EXPRESSIONS for node in nodes))
@@ -97,18 +99,22 @@ def _describe(
         # The filter has a fixed time, so any other use of the clock would disagree with it.
         _require(is_deterministic(root))
         sql = format_query(root)
+
     scope = _Scope(select, columns)
     _require(not orders or scope.is_time(orders[0]["expression"]))
     conditions = [scope.resolve(condition) for condition in _split_conjunction(select["where_clause"])]
     _require(is_deterministic(conditions) and not any(map(_has_star, conditions)))
+
+    # Conditions on the keys can be applied to the readings. The others need the pivoted rows.
     on_keys = [condition for condition in conditions if _list_columns(condition) <= _KEY_COLUMNS]
+    on_values = [condition for condition in conditions if condition not in on_keys]
     return LimitedQuery(
         sql,
         rows,
         # Without an order any rows will do, and the newest are the most useful.
         is_descending=not orders or orders[0]["type"] == "DESCENDING",
         key_filter=" AND ".join(map(_format_expression, on_keys)) or "true",
-        value_filter=" AND ".join(_format_expression(item) for item in conditions if item not in on_keys),
+        value_filter=" AND ".join(map(_format_expression, on_values)),
         calls=tuple(_format_expression(scope.resolve(call)) for call in _list_calls(expressions)),
         parameters=values,
         reads_only_wide=reads_only_wide,
@@ -124,6 +130,7 @@ def _find_select(root: Node) -> tuple[Node, bool]:
     tables = [node for node in nodes if node.get("type") == "BASE_TABLE"]
     scans = [table for table in tables if table["table_name"].lower() == WIDE]
     _require(WIDE not in ctes and len(scans) == 1)
+
     (scan,) = scans
     _require(not (scan["sample"] or scan["column_name_alias"] or scan["at_clause"]))
     select = next((node for node in nodes if node.get("type") == "SELECT_NODE" and node["from_table"] is scan), {})
@@ -137,7 +144,9 @@ def _read_count(expression: Node, values: Mapping[str, object]) -> int:
     if expression["class"] == "PARAMETER":
         count = values.get(expression["identifier"].lower())
     elif expression["class"] == "CONSTANT" and expression["literal"]["kind"] == "INTEGER":
-        count = int(text) if (text := expression["literal"]["text"]).isdecimal() else None
+        text = expression["literal"]["text"]
+        if text.isdecimal():
+            count = int(text)
     if not isinstance(count, int) or count < 0:
         raise _UnsupportedError
     return count
@@ -180,7 +189,10 @@ def _list_calls(expressions: Iterable[Node]) -> list[Node]:
     """Return the expressions that call a function, including those in `* REPLACE (...)`."""
     values = []
     for item in expressions:
-        values += [entry["value"] for entry in item["replace_list"]] if item["class"] == "STAR" else [item]
+        if item["class"] == "STAR":
+            values += [entry["value"] for entry in item["replace_list"]]
+        else:
+            values.append(item)
     return [item for item in values if any(node.get("class") == "FUNCTION" for node in walk_syntax_tree(item))]
 
 
@@ -209,6 +221,8 @@ class _Scope:
             return {key: self.resolve(value, aliases) for key, value in tree.items()}
         if column := self._find_column(tree):
             return tree | {"column_names": [column]}
+
+        # Any other name must be the alias of one selected expression. `aliases` detects one that refers to itself.
         name = ".".join(tree["column_names"]).lower()
         named = self._list_named(name)
         _require(len(named) == 1 and len(tree["column_names"]) == 1 and name not in aliases)
@@ -216,20 +230,23 @@ class _Scope:
 
     def is_time(self, key: Node) -> bool:
         """Return True if the sort key is certainly the view's `ts`. A selected column of its name has priority."""
-        if key["class"] == "STAR":
-            is_all = key["columns"] and not any(
-                key[part] for part in ("expr", "exclude_list", "qualified_exclude_list")
-            )
+        if key["class"] == "STAR":  # ORDER BY ALL
+            is_narrowed = any(key[part] for part in ("expr", "exclude_list", "qualified_exclude_list"))
+            is_all = key["columns"] and not is_narrowed
             return is_all and not key["replace_list"] and self._find_column(self._items[0]) == "ts"
-        if key["class"] == "CONSTANT":
-            before = self._items[: (position := _read_count(key, {}))]
+
+        if key["class"] == "CONSTANT":  # ORDER BY 2
+            position = _read_count(key, {})
+            before = self._items[:position]
             is_known = 0 < position == len(before) and not any(map(_has_star, before))
             return is_known and self._find_column(before[-1]) == "ts"
+
         if key["class"] != "COLUMN_REF" or not all(map(self._keeps_names, self._items)):
             return False
         named = self._list_named(key["column_names"][-1].lower())
         is_qualified = len(key["column_names"]) > 1
-        return all(self._find_column(item) == "ts" for item in ([key, *named] if is_qualified else named or [key]))
+        meanings = [key, *named] if is_qualified or not named else named
+        return all(self._find_column(item) == "ts" for item in meanings)
 
     def _keeps_names(self, item: Node) -> bool:
         """Return False if a selected item could have the name `ts`, or a star an alias, and be something else."""

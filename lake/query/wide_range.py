@@ -60,26 +60,35 @@ def restrict_wide(
     """Return the relations and the statement to run. Both are unchanged if the statement needs the whole view."""
     by_name = {relation.name: relation for relation in relations}
     wide = by_name[WIDE]
-    if any(re.search(rf"\b{WIDE}\b", item.select or "", re.IGNORECASE) for item in relations if item is not wide):
-        return relations, sql
-    has_texts = f"FROM {READINGS_TEXT}" in (wide.select or "")
+    other_selects = [relation.select or "" for relation in relations if relation is not wide]
+    if any(re.search(rf"\b{WIDE}\b", select, re.IGNORECASE) for select in other_selects):
+        return relations, sql  # Another view reads `wide`, and may need all of its rows.
+
+    table_names = [READINGS]
+    if f"FROM {READINGS_TEXT}" in (wide.select or ""):
+        table_names.append(READINGS_TEXT)
+
     try:
-        tables = [_Table.load(snapshot, by_name[name]) for name in (READINGS, READINGS_TEXT)[: 1 + has_texts]]
+        tables = [_Table.load(snapshot, by_name[name]) for name in table_names]
         ranges = [item for table in tables for item in table.list_ranges()]
         is_finite = all(item.low_us > -_TIME_US_MAX and item.high_us < _TIME_US_MAX for item in ranges)
         if sum(item.rows for item in ranges) < LAKE_ROWS_MIN or not is_finite:
             return relations, sql
-        query = find_limited_query(sql, parameters, {c.name.lower() for c in wide.columns}, time.time_ns() // 1000)
+
+        column_names = {column.name.lower() for column in wide.columns}
+        query = find_limited_query(sql, parameters, column_names, time.time_ns() // 1000)
         if query is None or not 0 < query.rows <= LIMIT_MAX:
             return relations, sql
         times = _Search(query, wide, tables, limits).find_times()
     except (RejectError, OSError, pa.ArrowException):
-        return relations, sql
+        return relations, sql  # The statement runs on the whole view, and reports its own error.
+
     condition, periods = _describe_times(sorted({*times}), is_sparse=bool(query.value_filter))
     if any(item.has_nulls for item in ranges):
         condition = f"({condition}) OR ts IS NULL"
     by_name[WIDE] = replace(wide, select=f"FROM ({wide.select}) WHERE {condition}")
     if query.reads_only_wide:
+        # Nothing else reads these tables, so they need only the files of those times.
         by_name |= {table.relation.name: table.select_periods(periods) for table in tables}
     return [*by_name.values()], query.sql
 
@@ -123,11 +132,10 @@ class _Table:
 
     def select_periods(self, periods: Sequence[tuple[int, int]]) -> Relation:
         """Return the table with only the files that may have rows in `periods`, or without a time."""
-        files = [
-            file
-            for file, item in self.ranges.items()
-            if item.has_nulls or any(low <= item.high_us and item.low_us <= high for low, high in periods)
-        ]
+        files = []
+        for file, times in self.ranges.items():
+            if times.has_nulls or any(low <= times.high_us and times.low_us <= high for low, high in periods):
+                files.append(file)
         return replace(self.relation, files=files)
 
 
@@ -144,11 +152,12 @@ class _Search:
         self._limits = limits
         self._sign = -1 if query.is_descending else 1
         self._position = f"{self._sign} * epoch_us(ts)"
-        self._file_starts = {
-            file: -item.high_us if query.is_descending else item.low_us
-            for table in tables
-            for file, item in table.ranges.items()
-        }
+
+        self._file_starts: dict[str, int] = {}
+        """The first position that each file may have."""
+        for table in tables:
+            for file, times in table.ranges.items():
+                self._file_starts[file] = -times.high_us if query.is_descending else times.low_us
 
     def find_times(self) -> list[int]:
         """Return the time of each of the first `query.rows` rows. Raise RejectError if a probe fails."""
@@ -156,9 +165,13 @@ class _Search:
             # DuckDB refuses aggregates and unnest() in a WHERE clause.
             condition = " AND ".join(f"{call} IS NULL" for call in self._query.calls)
             self._run([Relation(WIDE, self._wide.columns, [])], f"SELECT 1 FROM {WIDE} WHERE {condition}")  # noqa: S608
-        positions = self._sample(-_TIME_US_MAX, _SAMPLE_READINGS if self._query.value_filter else self._query.rows)
+
+        rows_max = _SAMPLE_READINGS if self._query.value_filter else self._query.rows
+        positions = self._sample(-_TIME_US_MAX, rows_max)
+        # A sample cannot apply the value filter, and may have too few rows. It then only sizes the first period.
         if positions and (self._query.value_filter or len(positions) < self._query.rows):
-            positions = self._search_periods(positions[0], (positions[-1] - positions[0] + 1) * _GROWTH)
+            sample_length = positions[-1] - positions[0] + 1
+            positions = self._search_periods(positions[0], sample_length * _GROWTH)
         return [self._sign * position for position in positions[: self._query.rows]]
 
     def _sample(self, start: int, rows_max: int) -> list[int]:
@@ -169,15 +182,23 @@ class _Search:
         low_us, high_us = self._to_times(start, _TIME_US_MAX)
         files = [file for table in self._tables for file in table.list_files(low_us, high_us)]
         files.sort(key=self._file_starts.__getitem__)
+
         order = "DESC" if self._query.is_descending else "ASC"
         keys = f"{self._select_keys(low_us, high_us)} ORDER BY ts {order} LIMIT {_SAMPLE_READINGS}"
         sql = f"SELECT {self._position} AS position, count(*) AS readings FROM ({keys}) GROUP BY device, ts ORDER BY 1"  # noqa: S608
+
+        # Read more and more files, until no unread one starts before the last position of the sample.
         count = _FIRST_FILES
         while True:
-            relations = [replace(t.relation, files=[f for f in files[:count] if f in t.ranges]) for t in self._tables]
+            relations = []
+            for table in self._tables:
+                table_files = [file for file in files[:count] if file in table.ranges]
+                relations.append(replace(table.relation, files=table_files))
             positions, readings = (column.to_pylist() for column in self._run(relations, sql).columns)
             positions = positions[:rows_max]
-            last = positions[-1] if len(positions) == rows_max or sum(readings) == _SAMPLE_READINGS else _TIME_US_MAX
+
+            is_full = len(positions) == rows_max or sum(readings) == _SAMPLE_READINGS
+            last = positions[-1] if is_full else _TIME_US_MAX
             needed = sum(self._file_starts[file] < last for file in files)
             if needed <= count:
                 return [*positions]
@@ -185,21 +206,23 @@ class _Search:
 
     def _search_periods(self, start: int, length: int) -> list[int]:
         """Pivot one period after another, and return the positions of the first rows that pass both filters."""
-        found: list[int] = []
-        while len(found) < self._query.rows and start < _TIME_US_MAX:
+        positions: list[int] = []
+        while len(positions) < self._query.rows and start < _TIME_US_MAX:
             length = max(1, min(length, _TIME_US_MAX - start))
             period = self._to_times(start, start + length - 1)
             readings = self._count_readings(*period)
             if readings > PERIOD_READINGS_MAX and length > 1:
                 length //= _GROWTH
             elif readings:
-                found += self._pivot(*period, self._query.rows - len(found))
+                positions += self._pivot(*period, self._query.rows - len(positions))
                 start += length
+                # At this density of readings, the next period has at most three quarters of the limit.
                 length = min(length * _GROWTH, length * PERIOD_READINGS_MAX * 3 // (4 * readings))
             else:
+                # The period is empty, so jump to the next row.
                 start = min(self._sample(start, 1), default=_TIME_US_MAX)
                 length *= _GROWTH
-        return found
+        return positions
 
     def _count_readings(self, low_us: int, high_us: int) -> int:
         """Count the readings of a period that pass the key filter. Stop when they are too many."""

@@ -53,16 +53,18 @@ class WideColumn(NamedTuple):
 
 
 def wide_columns(numbers: Sequence[str], texts: Sequence[str]) -> list[WideColumn]:
-    """A column for each name of `numbers` (in `readings`) and `texts` (in `readings_text`)."""
+    """Return a column for each name of `numbers` (in `readings`) and `texts` (in `readings_text`)."""
     both = {*numbers} & {*texts}
     readings = [WideColumn(name, name, False) for name in numbers]
     readings += [WideColumn(f"{name}_text" if name in both else name, name, True) for name in texts]
+
     taken = {"device", "ts"}
     columns = []
     all_names = {column.name.lower() for column in readings}
     for column in sorted(readings):
         name = column.name.replace("\0", "")
         number = 2
+        # A numbered name must not be the name of another reading, even of one that comes later.
         while name.lower() in taken or (number > 2 and name.lower() in all_names):
             name = f"{column.name}_{number}"
             number += 1
@@ -81,24 +83,27 @@ def apply_pins(columns: Sequence[WideColumn], pins: Sequence[WideColumn], text: 
     numbers = [reading for reading, is_text in sources if not is_text]
     texts = [reading for reading, is_text in sources if is_text]
     usual = wide_columns(numbers, texts)
+
     pins_by_source: dict[tuple[str, bool], list[WideColumn]] = {}
     for pin in pins:
         pins_by_source.setdefault(pin.source, []).append(pin)
     pinned_names = {pin.name.lower() for pin in pins}
     taken = pinned_names | {column.name.lower() for column in usual}
+
     result = []
     for column in usual:
-        own = pins_by_source.get(column.source, [])
+        same_source = pins_by_source.get(column.source, [])
         if column.name.lower() not in pinned_names:
-            if not own or is_named(column, text):
-                own.append(column)
-        elif not own:
+            if not same_source or is_named(column, text):
+                same_source.append(column)
+        elif not same_source:  # The usual name is pinned to another reading.
             number = 2
             while f"{column.name}_{number}".lower() in taken:
                 number += 1
-            own.append(column._replace(name=f"{column.name}_{number}"))
-            taken.add(own[0].name.lower())
-        result += sorted(own)
+            free_name = f"{column.name}_{number}"
+            same_source.append(column._replace(name=free_name))
+            taken.add(free_name.lower())
+        result += sorted(same_source)
     return result
 
 
@@ -118,7 +123,7 @@ def count_column(columns: Sequence[WideColumn]) -> WideColumn:
 
 
 def wide_sql(columns: Sequence[WideColumn]) -> str:
-    """The SELECT behind the view, over `readings` and, where there are texts, `readings_text`."""
+    """Return the view's SELECT, which reads `readings` and, where there are texts, `readings_text`."""
     rows = f"SELECT device, ts, {_PLACE} AS place, name, value, NULL::VARCHAR AS text FROM readings"  # noqa: S608
     if any(column.is_text or not column.reading for column in columns):
         rows += f" UNION ALL SELECT device, ts, {_PLACE}, name, NULL, value FROM readings_text"  # noqa: S608
