@@ -1,6 +1,12 @@
 """The worker consumes batches from the message log and writes them to the lake exactly once.
 
-    faust_source -> service (buffering, timing, retries) -> decoding (deduplication) -> step -> step_commit -> lake
+    faust_source         fetches records from the message log
+    service              buffers them, and decides when to write a micro-batch
+    partition_restorer   restores the offset and the deduplication state of each assigned partition
+    lake_writer          writes one micro-batch, with the next three modules
+    step                 deduplicates and decodes the records (`decoding`), and runs the job's steps
+    step_commit          commits the rows together with the partitions' positions
+    publisher            makes the commit visible to readers
 
 Faust handles group membership, partition assignment and fetching. Everything else is independent of Faust, and is
 tested on lists of records.

@@ -119,8 +119,7 @@ class Worker:
             self._writer.write_micro_batch(self._partitions, {0: records} if records else {}, lambda: False, hold=hold)
 
     def _finish_turn(self) -> None:
-        if self._writer._publish_future is not None:  # Its thread must not run during the next operation.
-            self._writer._publish_future.result()
+        self._writer._publisher.wait()  # Its thread must not run during the next operation.
         self.lake.publish()
         self.lake.close()
 

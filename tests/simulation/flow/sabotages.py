@@ -40,7 +40,7 @@ DEDUP = "edgewater.protocol.dedup:PartitionDedup."
 BRIDGE = "stream_jobs.bridge.partition_state:BridgePartitionState."
 CHECKPOINTS = "stream_jobs.bridge.checkpoint_schedule:CheckpointScheduler."
 HANDOVERS = "stream_jobs.worker.shard_handover:HandoverTracker."
-LAKE_WRITER = "stream_jobs.worker.lake_writer:LakeWriter."
+RESTORER = "stream_jobs.worker.partition_restorer:PartitionRestorer."
 LAKE_FOLD = "lake.transaction_log.log_state:LogState."
 COORDINATOR = "lake.transaction_log.coordinator:Coordinator."
 
@@ -387,7 +387,7 @@ SABOTAGES = (
         "behind records that a limit deleted unlanded, their epochs go on",
         (
             Edit(
-                "stream_jobs.worker.lake_writer:restore_assigned_partition",
+                "stream_jobs.worker.partition_restorer:restore_assigned_partition",
                 "if (bridge_state := later(facts.start)) is not None:",
                 "if False:",
             ),
@@ -398,7 +398,7 @@ SABOTAGES = (
         "the deduplication state is in the transaction, acknowledged seqs too",
         (
             Edit(
-                "stream_jobs.worker.lake_writer:restore_assigned_partition",
+                "stream_jobs.worker.partition_restorer:restore_assigned_partition",
                 "else PartitionDedup.from_bytes(committed.state)",
                 "else PartitionDedup(partition, first_table)",
             ),
@@ -408,7 +408,7 @@ SABOTAGES = (
         "the lake's deduplication state has OUT",
         (
             Edit(
-                "stream_jobs.worker.lake_writer:restore_assigned_partition",
+                "stream_jobs.worker.partition_restorer:restore_assigned_partition",
                 "    dedup.next_offset = offset",
                 f"{_FORGETS_OUT}dedup.next_offset = offset",
             ),
@@ -469,7 +469,7 @@ SABOTAGES = (
         "a worker looks again at a log that was started again",
         (
             Edit(
-                f"{LAKE_WRITER}_check_log_not_restarted",
+                f"{RESTORER}check_log_not_restarted",
                 "if (self._client_generation, log.connections) != self._restored_connection:",
                 "if False:",
             ),

@@ -243,18 +243,18 @@ class Worker:
             self.loop = SimulatedLoop(world)
             settings = WorkerSettings(commit_interval_s=0.05, lake_timeout_s=60)
 
-            def writer(clock: Any, alarm: Any) -> LakeWriter:
+            def writer(clock: Any, _alarm: Any) -> LakeWriter:
                 return LakeWriter(
                     job=default_job,
                     lake=self.lake,
                     link=PositionUpdate,
                     open_log=lambda: FakeLogClient(world.log, self._fails),
                     clock=clock,
-                    alarm=alarm,
+                    alarm=lambda text: world.checks.alarmed(self.name, text),
                 )
 
             self.service = WorkerService(settings, writer, self.source, lambda _: None, world.clock)
-            self.service.raise_alert = self.service.writer._alarm = lambda text: world.checks.alarmed(self.name, text)  # type: ignore[method-assign]
+            self.service.raise_alert = lambda text: world.checks.alarmed(self.name, text)  # type: ignore[method-assign]
             self.service.write_status = lambda *_: None  # type: ignore[method-assign]
             self._upkeep = FiberExecutor(1, "upkeep")
             for executor in self.executors:

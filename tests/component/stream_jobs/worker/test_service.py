@@ -243,7 +243,7 @@ def test_failed_publish_is_retried_without_new_records() -> None:
 
     async def scenario() -> None:
         world.positions = await world.service.on_assigned([0])
-        await until_async(lambda: world.service.writer._publish_future is not None, "the first applying")
+        await until_async(lambda: world.service.writer._publisher._future is not None, "the first applying")
         world.lake.apply_errors = [RetryError("lease"), FencedError("lease")]
         await world.deliver()
         await until_async(lambda: world.written(made), "the decision")
@@ -275,7 +275,7 @@ def test_tick_after_the_writer_was_closed_starts_nothing() -> None:
     writer = World().service.writer
     writer.close()
     writer.publish_pending()
-    assert writer._publish_future is None
+    assert writer._publisher._future is None
 
 
 def test_new_assignment_aborts_the_pending_one() -> None:

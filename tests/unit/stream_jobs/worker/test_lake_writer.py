@@ -147,7 +147,7 @@ def test_replaced_log_client_counts_as_a_reconnect(world: World) -> None:
     """The log may have been truncated while it was unreachable."""
     world.step(readings_message("pi", 1))
     partitions = world.writer.restore_partitions([0], lambda: False)
-    world.writer._close_log_client()
+    world.writer._restorer.close_log_client()
     with pytest.raises(FencedError, match="may have been truncated"):
         world.writer.split_at_handovers(partitions, {0: records_of(0, [b"x"], 1)}, lambda: False)
     partitions = world.writer.restore_partitions([0], lambda: False)
@@ -316,8 +316,8 @@ def test_rows_that_would_exceed_the_table_limit_become_dead_letters(
 def test_unexpected_publish_error_stops_the_worker_even_when_idle(world: World) -> None:
     world.lake.apply_errors = [ValueError("a bug")]
     world.writer.publish_pending()
-    assert world.writer._publish_future is not None
-    wait([world.writer._publish_future])
+    assert world.writer._publisher._future is not None
+    wait([world.writer._publisher._future])
     with pytest.raises(ValueError, match="a bug"):
         world.writer.publish_pending()
 
