@@ -52,12 +52,19 @@ def drop_erased_rows(rows: Any, batches: Sequence[DecodedBatch], tombstones: Tom
     Return the remaining rows, and how many of them belong to each batch.
     """
     counts = [batch.header.rows for batch in batches]
-    shared = [batch.received_at_us for batch in batches if batch.devices is not None] if tombstones else []
-    if not shared or min(shared) > max(tombstones.values()):
+    if not tombstones:
         return rows, counts
+
+    # `drop_erased_records()` has dealt with the batches of one device.
+    arrivals_us = [batch.received_at_us for batch in batches if batch.devices is not None]
+    if not arrivals_us or min(arrivals_us) > max(tombstones.values()):
+        return rows, counts
+
+    # A device without a tombstone gets a null here, and its rows stay.
     positions = pc.index_in(rows["device"].cast(pa.string()), pa.array(tombstones.keys(), pa.string()))
     erased_at_us = pa.array(tombstones.values(), pa.int64()).take(positions)
     stays = pc.fill_null(pc.greater(rows["received_at"].cast(pa.int64()), erased_at_us), True)
+
     remaining = []
     start = 0
     for count in counts:

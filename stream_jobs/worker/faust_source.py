@@ -124,6 +124,7 @@ class _LakeConsumer(Consumer):  # type: ignore[misc,unused-ignore]
             numbers = [tp.partition for tp in self.assignment() if tp.topic == LOG_BATCHES]
             if generation == self._restored_generation or not numbers:
                 return
+
             positions = await self.taker.on_assigned(numbers)
             if positions:
                 self._restored_generation = generation
@@ -156,6 +157,7 @@ class _LakeConsumer(Consumer):  # type: ignore[misc,unused-ignore]
             for number, offset in self.taker.get_consumed_offsets(list(assigned)).items()
             if self._group_offsets.get(number) != offset
         }
+
         # The public `commit` would call this method again, and accepts no offsets.
         if not changed or not await self._commit({assigned[number]: offset for number, offset in changed.items()}):
             return False
@@ -168,8 +170,11 @@ class _LakeConsumer(Consumer):  # type: ignore[misc,unused-ignore]
             while not (self.should_stop or fetcher.should_stop):
                 # The public `getmany` yields one record at a time.
                 fetched, _ = await self._wait_next_records(_FETCH_TIMEOUT_S)
+                if not fetched:
+                    continue
+
                 generation = self.app.consumer_generation_id
-                for tp, records in (fetched or {}).items():
+                for tp, records in fetched.items():
                     if not self.flow_active or generation != self.app.consumer_generation_id:
                         break  # Another worker may own these partitions by now.
                     chunk = [
@@ -178,11 +183,9 @@ class _LakeConsumer(Consumer):  # type: ignore[misc,unused-ignore]
                     ]
                     # A full buffer must not block a rebalance.
                     await self.wait_first(self._offer(chunk), self.suspend_flow.wait())
-                if (
-                    fetched
-                    and sum(len(message.value or b"") for records in fetched.values() for message in records)
-                    < _SMALL_FETCH_BYTES
-                ):
+
+                fetched_bytes = sum(len(message.value or b"") for records in fetched.values() for message in records)
+                if fetched_bytes < _SMALL_FETCH_BYTES:
                     # The log responds as soon as it has one record. Waiting lets the next request fetch several.
                     await self.sleep(self.app.gather_s)  # type: ignore[attr-defined]
         except self.consumer_stopped_errors:
@@ -304,11 +307,13 @@ class _GroupMember:
         """Consume until `close()` is called. Raise StopError if Faust fails."""
         self._app.on_startup_finished = None
         await self._app.start()
+
         stopped = asyncio.create_task(self._app.wait_until_stopped())
         failed = asyncio.create_task(self._stopped.wait())
         await asyncio.wait({stopped, failed}, return_when=asyncio.FIRST_COMPLETED)
         for task in (stopped, failed):
             task.cancel()
+
         failure = self._failure or self._app.crash_reason
         if isinstance(failure, StopError):
             raise failure

@@ -101,12 +101,9 @@ def find_retention_bound(
         young: The first offset that is too recent to delete.
     """
     bounds = [RetentionBound(young, "its age"), RetentionBound(checkpoint or 0, "the bridges' oldest checkpoint")]
-    bounds += [
-        RetentionBound(written.get((job, partition), 0), f"job {job}") for job in sorted({job for job, _ in written})
-    ]
-    bounds += [
-        RetentionBound(offsets.get(partition, 0), f"group {group}") for group, offsets in sorted(committed.items())
-    ]
+    jobs = {job for job, _ in written}
+    bounds += [RetentionBound(written.get((job, partition), 0), f"job {job}") for job in jobs]
+    bounds += [RetentionBound(offsets.get(partition, 0), f"group {group}") for group, offsets in committed.items()]
     return min(bounds)
 
 
@@ -151,12 +148,14 @@ class LogTrimmer:
         if now_s < self._due_s:
             return None
         self._due_s = now_s + self._interval_s
+
         # A position without a topic belongs to a deleted job, or to something that reads the lake.
         every_position = self._positions()
         positions = {key: position for key, position in every_position.items() if position.topic_id}
         deleted_jobs = {job for job, _ in every_position} - {job for job, _ in positions}
         if not positions:
             return None
+
         log = self._open_log()
         try:
             deleted = self._trim_partitions(log, positions, {*map(get_consumer_group, deleted_jobs)})
@@ -173,30 +172,43 @@ class LogTrimmer:
         committed = {group: offsets for group, offsets in groups.items() if group not in ignored_groups}
         now_us = self._clock.time_us()
         before_ms = self._find_trusted_time(now_us) // 1000 - self._retention_ms
+        future_ms = (now_us + GAP_US_MAX) // 1000
+
         deleted = 0
         for partition in range(log.partition_count(LOG_BATCHES)):
             start, _ = log.offsets(LOG_BATCHES, partition)
-            first_recent = _find_first_recent(log, partition, before_ms, (now_us + GAP_US_MAX) // 1000)
+            first_recent = _find_first_recent(log, partition, before_ms, future_ms)
             if first_recent - 1 <= start:
                 self._bounds[partition] = RetentionBound(first_recent, "its age")
                 continue
+
             # After a truncation, the log has unconsumed records at offsets that every consumer has already passed.
-            written = {
-                key: position.offset if key[1] == partition and _matches_log(log, partition, topic_id, position) else 0
-                for key, position in positions.items()
-            }
-            checkpoints = [stored.checkpoint for stored in read_checkpoints(log, partition)[0]]
-            checkpoints.sort(key=lambda checkpoint: checkpoint.offset)
-            # Each comparison reads from the log, so stop at the first match.
-            valid = (checkpoint for checkpoint in checkpoints if _matches_log(log, partition, topic_id, checkpoint))
-            oldest = next((checkpoint.offset for checkpoint in valid), None)
-            bound = self._bounds[partition] = find_retention_bound(partition, written, committed, oldest, first_recent)
-            if bound.offset - 1 > start:
+            written = {}
+            for (job, number), position in positions.items():
+                is_valid = number == partition and _matches_log(log, partition, topic_id, position)
+                written[job, number] = position.offset if is_valid else 0
+            checkpoint = _find_oldest_checkpoint(log, partition, topic_id)
+            bound = find_retention_bound(partition, written, committed, checkpoint, first_recent)
+            self._bounds[partition] = bound
+
+            # The lake recognizes the log by the checksum of the record before its offset, so that one stays too.
+            new_start = bound.offset - 1
+            if new_start > start:
                 crash_point("worker.trim.before")
-                log.delete_records(LOG_BATCHES, partition, bound.offset - 1)
+                log.delete_records(LOG_BATCHES, partition, new_start)
                 crash_point("worker.trim.after")
-                deleted += bound.offset - 1 - start
+                deleted += new_start - start
         return deleted
+
+
+def _find_oldest_checkpoint(log: TrimmableLog, partition: int, topic_id: str) -> int | None:
+    """Return the offset of the bridges' oldest checkpoint that matches the log, or None if there is none."""
+    stored_checkpoints, _ = read_checkpoints(log, partition)
+    # Each comparison reads from the log, so stop at the first match.
+    for stored in sorted(stored_checkpoints, key=lambda stored: stored.checkpoint.offset):
+        if _matches_log(log, partition, topic_id, stored.checkpoint):
+            return stored.checkpoint.offset
+    return None
 
 
 def _find_first_recent(log: TrimmableLog, partition: int, before_ms: int, future_ms: int) -> int:

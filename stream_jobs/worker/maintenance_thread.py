@@ -125,7 +125,8 @@ class MaintenanceThread:
                 summary = maintenance.step(self._throttle.sleep)
                 if self._trimmer is not None and maintenance.report.elected:
                     # Trim even if compaction always has work. Otherwise the log would grow until its disk is full.
-                    summary = "; ".join(filter(None, (summary, self._trimmer.trim_if_due()))) or None
+                    trim_summary = self._trimmer.trim_if_due()
+                    summary = "; ".join(filter(None, (summary, trim_summary)))
             except EdgewaterError as error:
                 maintenance.report.record_error(str(error))
                 _log.warning("maintenance: %s", error)
@@ -134,9 +135,11 @@ class MaintenanceThread:
                     self._failure = f"lake maintenance keeps failing: {error}"
                 self._wait(backoff.next_s())
                 continue
+
             backoff.reset()
             failures = 0
             self._failure = ""
+
             self._throttle.record_bytes(maintenance.report.bytes_moved)
             self._throttle.sleep()
             if summary:

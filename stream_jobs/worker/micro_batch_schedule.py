@@ -77,6 +77,7 @@ class MicroBatchSchedule:
         if self._thresholds is not None and self._thresholds.reload():
             watch = self._thresholds
             check_interval_s /= 2
+
         while not self._is_stopping:
             wait_s = self._get_next_due_s() - self._clock.monotonic_s()
             if wait_s <= _TIMER_TOLERANCE_S:
@@ -84,6 +85,7 @@ class MicroBatchSchedule:
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._due.wait(), min(wait_s, check_interval_s))
                 return
+
             # With more traffic the next micro-batch is near anyway, and decoding records twice would be expensive.
             is_low_traffic = self._buffer.pending_bytes < LOW_TRAFFIC_BYTES
             if watch is not None and is_low_traffic and watch.is_urgent(self._buffer.peek_new_records()):

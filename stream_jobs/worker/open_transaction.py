@@ -75,10 +75,12 @@ class OpenTransaction:
         """
         if self.is_due(now_s) or result.dead_letters or result.skipped_rows:
             return False
+
         values = [record.value for items in records.values() for record in items]
-        return sum(map(len, values)) < LOW_TRAFFIC_BYTES and not any(
-            value[4:5] == bytes((Kind.OUT,)) for value in values
-        )
+        if sum(map(len, values)) >= LOW_TRAFFIC_BYTES:
+            return False
+        out_kind = bytes((Kind.OUT,))
+        return not any(value[4:5] == out_kind for value in values)  # The fifth byte of a message is its kind.
 
 
 def _count_readings(partials: Rows) -> int:

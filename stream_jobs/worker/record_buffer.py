@@ -120,6 +120,7 @@ class RecordBuffer:
             return OfferResult.HELD
         if record.offset != expected:
             return OfferResult.OLD if record.offset < expected else OfferResult.AHEAD
+
         self._expected[record.partition] = expected + 1
         self._records.setdefault(record.partition, []).append(record)
         self._bytes += estimate_memory_bytes(record.value)
@@ -143,13 +144,15 @@ class RecordBuffer:
             self._in_progress_bytes = self.bytes
             self._bytes = 0
             return batch
+
         for partition in list(self._records):
             records = self._records.pop(partition)
             for index, record in enumerate(records):
                 if self._in_progress_bytes >= bytes_max:
                     self._records[partition] = records[index:]
                     break
-                self._in_progress_bytes += (size := estimate_memory_bytes(record.value))
+                size = estimate_memory_bytes(record.value)
+                self._in_progress_bytes += size
                 self._bytes -= size
                 batch.setdefault(partition, []).append(record)
         return batch

@@ -158,11 +158,14 @@ def read_bridge_checkpoint(log: Any, partition: int, start: int) -> BridgeCheckp
     usable, _ = find_valid_checkpoint(log, partition, checkpoints, log.topic_id(LOG_BATCHES))
     if usable is None or usable.checkpoint.offset < start:
         return None
+
     headers = []
     start_ms = None
     for record in log.read(LOG_BATCHES, partition, start, usable.checkpoint.offset):
-        start_ms = record.append_time_ms if start_ms is None else start_ms
-        if (header := try_decode_header(record.value)[0]) is not None:
+        if start_ms is None:
+            start_ms = record.append_time_ms
+        header, _ = try_decode_header(record.value)
+        if header is not None:
             headers.append(header)
     return BridgeCheckpointState(PartitionDedup.from_bytes(usable.checkpoint.state), headers, start_ms)
 
@@ -187,7 +190,8 @@ def rebuild_lost_state(log: LogView, partition: int, head: CommittedPosition, fi
 
     for record in log.read(LOG_BATCHES, partition, start, min(head.offset, end)):
         header, body = try_decode_header(record.value)
-        dedup.apply(record.offset, record.append_time_ms, header, bytes(body) if header and not header.device else b"")
+        marker_body = bytes(body) if header and not header.device else b""
+        dedup.apply(record.offset, record.append_time_ms, header, marker_body)
     return dedup.to_bytes()
 
 
@@ -198,6 +202,8 @@ def choose_resume_offset(partition: int, head: CommittedPosition | None, facts: 
         if facts.start:
             return facts.start, f"{name} begins at {facts.start}: what was before is deleted and was never written here"
         return 0, ""
+
+    # Offsets can be compared only within one topic, so check that first.
     if facts.topic_id != head.topic_id:
         return facts.start, (
             f"{name} was made anew (topic {facts.topic_id}, the lake knows {head.topic_id}): read again from "
@@ -213,6 +219,8 @@ def choose_resume_offset(partition: int, head: CommittedPosition | None, facts: 
             f"{name} begins at {facts.start}, the lake is at {head.offset}: "
             f"{count_of(facts.start - head.offset, 'record was', 'records were')} deleted before they were written"
         )
+
+    # The offset is within the log, but a truncated log may have grown past it again.
     if facts.last_crc is not None and facts.last_crc != head.last_record_crc:
         return facts.start, (
             f"{name} has another record at {head.offset - 1} than the lake consumed there: the log was rewound; read "
@@ -239,8 +247,11 @@ def restore_assigned_partition(
     committed = head if head is not None and head.state else None
     dedup = PartitionDedup(partition, first_table) if committed is None else PartitionDedup.from_bytes(committed.state)
     offset, problem = choose_resume_offset(partition, committed, facts)
+
     same_log = committed is None or committed.topic_id == facts.topic_id
-    if same_log and facts.start > (committed.offset if committed else 0):
+    consumed_until = committed.offset if committed else 0
+    if same_log and facts.start > consumed_until:
+        # Records were deleted before they were written. Skip their seqs, or every later batch would follow a gap.
         if (bridge_state := later(facts.start)) is not None:
             lost_batches = dedup.skip_deleted_records(
                 bridge_state.dedup, offset, bridge_state.headers, bridge_state.start_ms
@@ -256,6 +267,7 @@ def restore_assigned_partition(
             dedup.rewind(first_table, [PartitionDedup.from_bytes(state) for state in states])
         if bridge_state is not None:
             dedup.skip_deleted_records(bridge_state.dedup, offset, bridge_state.headers, bridge_state.start_ms)
+
     dedup.next_offset = offset
     transaction = 0 if head is None else head.transaction
     return AssignedPartition(partition, dedup, transaction, facts.topic_id, facts.last_crc or 0), problem

@@ -66,15 +66,19 @@ class WorkerService:
         self.writer = make_writer(self._clock, self.raise_alert)
         self._source = source
         self._report = report
+
         self._buffer = RecordBuffer(settings.buffer_bytes_max)
         self._positions = ReadPositions(source, self._buffer, self._clock)
         self._schedule = MicroBatchSchedule(settings, self._buffer, self._clock, thresholds)
         self._thread = StepThread()
+
         self._partitions: dict[int, AssignedPartition] = {}
         self._generation = 0
+        """Grows whenever the partitions are given up or restored. Work that began before that must not be applied."""
         self.idle_problem = ""
         """Why the log or the lake could not be reached while no records arrived."""
         self._lock = asyncio.Lock()
+        """Held while the step thread works on the partitions, so that a restore never overlaps a micro-batch."""
         self._has_capacity = asyncio.Event()
         self._next_idle_check_s = 0.0
         self._written_offsets: dict[int, int] = {}
@@ -127,6 +131,7 @@ class WorkerService:
             if generation != self._generation:
                 return {}
             positions = self._set_partitions(partitions)
+
         _log.info("partitions %s", ", ".join(f"{number} from {offset}" for number, offset in sorted(positions.items())))
         self._assigned_once = True
         self.write_status()
@@ -152,12 +157,12 @@ class WorkerService:
         self._buffer.reset({})
         self._has_capacity.set()
         _log.warning("restoring partitions %s again: %s", sorted(numbers), reason)
+
+        def should_abort() -> bool:
+            return self._stopping or generation != self._generation
+
         try:
-            partitions = await self._thread.run(
-                lambda: self.writer.restore_partitions(
-                    numbers, lambda: self._stopping or generation != self._generation
-                )
-            )
+            partitions = await self._thread.run(lambda: self.writer.restore_partitions(numbers, should_abort))
         except AbandonedError as error:
             _log.info("restore aborted: %s", error)  # If a rebalance interrupted this, it restores the new assignment.
             return
@@ -173,6 +178,7 @@ class WorkerService:
         arrived = self._schedule.arrived
         pending_seeks = self._positions.pending_seeks
         taken = OfferResult.TAKEN
+
         for record in records:
             verdict = buffer.offer(record)
             if verdict is taken:
@@ -186,6 +192,8 @@ class WorkerService:
                 first_missing = await self._positions.seek_back(record, self._are_offsets_missing)
                 if first_missing is not None:
                     await self._skip_missing_offsets(record, first_missing)
+
+            # Waiting here stops Faust from fetching more.
             while buffer.full and not self._stopping:
                 self._has_capacity.clear()
                 await self._has_capacity.wait()
@@ -198,14 +206,15 @@ class WorkerService:
         """
         async with self._lock:
             try:
-                deleted = await self._thread.run(lambda: self.writer.fetch_start_offset(record.partition)) > expected
+                log_start = await self._thread.run(lambda: self.writer.fetch_start_offset(record.partition))
             except (RetryError, FencedError):
                 return
             if self._buffer.get_expected_offset(record.partition) != expected:
                 return
-            if deleted:
+            if log_start > expected:
                 await self._reload(f"the log has deleted {expected} to {record.offset - 1} of {record.partition}")
                 return
+
         self.raise_alert(
             f"the log has no records {expected} to {record.offset - 1} of partition {record.partition}; "
             f"continuing at {record.offset}"
@@ -251,10 +260,12 @@ class WorkerService:
     async def _run_micro_batch(self) -> None:
         async with self._lock:
             buffered = self._buffer.take_micro_batch(self._settings.transaction_bytes_max)
+            # At shutdown, uncommitted rows are committed whatever their age.
             is_due = self.writer.has_uncommitted if self._stopping else self.writer.is_commit_due()
             if not buffered and not is_due:
                 self._schedule.on_micro_batch_done()
                 return
+
             self._schedule.restart_interval()
             generation = self._generation
 
@@ -298,6 +309,7 @@ class WorkerService:
         """Resume the partitions whose shard handover is complete."""
         if not self._pending_handovers or self._lock.locked():
             return
+
         async with self._lock:
             generation = self._generation
             handovers = list(self._pending_handovers.values())
@@ -328,9 +340,11 @@ class WorkerService:
             await asyncio.wait_for(self._run_micro_batch(), self._settings.stop_timeout_s)
         except (TimeoutError, AbandonedError):
             _log.warning("the buffered records were not written; they are read again at the next start")
-        self._generation += 1
+
+        self._generation += 1  # This aborts a write that is still retrying.
         self.writer.wake()
         self._thread.close()
+
         closing = asyncio.get_running_loop().run_in_executor(None, self.writer.close)
         try:
             await asyncio.wait_for(asyncio.shield(closing), max(1.0, self._settings.stop_timeout_s))
@@ -349,12 +363,13 @@ class WorkerService:
             self._thread.beat()
 
     async def _tick_forever(self) -> None:
-        batches = None
+        previous_batches = None
         while True:
             has_work = self._buffer.bytes or self.writer.has_uncommitted or self._pending_handovers
-            is_idle = self._assigned_once and not has_work and batches == self.writer.counts.batches
-            batches = self.writer.counts.batches
+            is_idle = self._assigned_once and not has_work and previous_batches == self.writer.counts.batches
+            previous_batches = self.writer.counts.batches
             await asyncio.sleep(_IDLE_TICK_S if is_idle else _TICK_S)
+
             await self._check_rewound()
             await self._resume_after_handovers()
             if self.writer.is_commit_due():
@@ -381,6 +396,7 @@ class WorkerService:
             if not partitions:
                 self.idle_problem = ""
                 return
+
             try:
                 await self._thread.run(lambda: self.writer.check_idle(partitions))
             except RetryError as error:

@@ -14,7 +14,7 @@ Guarantees: a wait ends in one of three cases:
 - The job's state has released the shard. A truncated log can have the OUT marker at a different offset.
 - The log has deleted the records up to the OUT marker.
 
-A position in a log that has since been truncated does not count, because its worker rereads that partition.
+A position in a log that has since been truncated does not ready_count, because its worker rereads that partition.
 """
 
 from __future__ import annotations
@@ -86,18 +86,19 @@ class HandoverTracker:
         ready: dict[int, Sequence[ConsumedRecord]] = {}
         pending: list[PendingHandover] = []
         for number, items in records.items():
-            count = len(items)
+            ready_count = len(items)
             for index, record in enumerate(items):
                 handover = parse_in_marker(record)
+                # An IN marker that is repeated or late has no newer table number, and moves nothing.
                 if handover is None or handover.table_number <= partitions[number].dedup.table_number(handover.shard):
                     continue
                 if not self._may_pass(partitions[number], handover):
                     pending.append(handover)
-                    count = index
+                    ready_count = index
                     break
                 self._go_on_from_lake(partitions[number], handover)
-            if count:
-                ready[number] = items[:count]
+            if ready_count:
+                ready[number] = items[:ready_count]
         return ready, pending
 
     def _may_pass(self, partition: AssignedPartition, waiting: PendingHandover) -> bool:
@@ -111,23 +112,29 @@ class HandoverTracker:
         head = self._get_position(waiting.out_partition)
         if head is None or not head.state or waiting.out_partition == partition.number:
             return
+
         if self._cached_state is None or self._cached_state[:2] != (waiting.out_partition, head.transaction):
             self._cached_state = waiting.out_partition, head.transaction, PartitionDedup.from_bytes(head.state)
-        partition.dedup.merge_acknowledged(waiting.shard, self._cached_state[2])
+        _, _, old_dedup = self._cached_state
+        partition.dedup.merge_acknowledged(waiting.shard, old_dedup)
 
     def is_complete(self, handover: PendingHandover, topic_id: str) -> bool:
         """Return True if every record up to the OUT marker is either in the lake or no longer in the log."""
         key = handover.out_partition, topic_id
         if self._reached_offsets.get(key, -1) > handover.out_offset:
             return True
+
         head = self._get_position(handover.out_partition)
         if head is not None and head.state and head.topic_id == topic_id and self._matches_current_log(key[0], head):
             if head.offset > handover.out_offset:
                 self._reached_offsets[key] = head.offset
                 return True
+
+            # After a truncation, the job may have passed the OUT marker at another offset.
             dedup = PartitionDedup.from_bytes(head.state)
             if not dedup.owns_shard(handover.shard) and dedup.table_number(handover.shard) >= handover.table_number:
                 return True
+
         start, _ = self._log().offsets(LOG_BATCHES, handover.out_partition)
         return start > handover.out_offset
 

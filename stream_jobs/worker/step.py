@@ -119,6 +119,7 @@ def process_micro_batch(
         for partition, items in records.items():
             deduplicate(dedups[partition], items, deduplicated)
     result = process_deduplicated(job, deduplicated, phases, appends, tombstones, jobs_ahead=jobs_ahead)
+
     headers = [item.header for item in deduplicated.accepted if item.header.kind is _BATCH]
     result.streams = {header.stream for header in headers}
     if tracing.ON:
@@ -143,6 +144,7 @@ def process_deduplicated(
         if jobs_ahead:
             for group in decoded.groups.values():
                 decoded.dead_letters += make_letters_for_jobs_ahead(group, jobs_ahead)
+
     processor = _GroupProcessor(job, phases, appends or AppendBuffer(), deduplicated, decoded, tombstones)
     for group in decoded.groups.values():
         processor.process(group)
@@ -165,6 +167,7 @@ class _GroupProcessor:
         self._job = job
         self._phases = phases
         self._decoded = decoded
+        # Every job reads the same records, so only the default job stores those that deduplication rejects.
         self._dead_letters = (deduplicated.dead_letters if job.is_default else []) + decoded.dead_letters
         self._appends = appends
         self._result = MicroBatchResult(outcomes=deduplicated.outcomes)
@@ -177,17 +180,21 @@ class _GroupProcessor:
             self._dead_letters += rejected
         if rows is None:
             return
+
         rows, batch_rows = drop_erased_rows(rows, batches, self._tombstones)
         if not rows.num_rows:
             return
         if 0 in batch_rows:
+            # Leave out the batches whose rows were all erased.
             batches = [*compress(batches, batch_rows)]
             records = [*compress(records, batch_rows)]
             batch_rows = [*filter(None, batch_rows)]
+
         with self._phases.measure("steps"):
             output = run_steps(self._job, group.stream, rows, batch_rows, into=self._appends)
-        names = [step.name for step in self._job.get_steps(group.stream)]
-        self._result.steps.update(names)
+        step_names = [step.name for step in self._job.get_steps(group.stream)]
+        self._result.steps.update(step_names)
+
         # For each batch, the number of its rows that each failing step rejected.
         rejections: dict[int, list[int]] = {}
         for failure in output.failures:
@@ -197,9 +204,12 @@ class _GroupProcessor:
                 self._add_dead_letter(failure, batch, record)
                 rejected_rows = batch.header.rows
             else:
+                # The batch has several devices, and the step may accept the rows of some of them.
                 rejected_rows = self._retry_per_device(failure, group, batch, record)
             rejections.setdefault(failure.batch, []).append(rejected_rows)
-        rejected_by_all = [min(counts) for counts in rejections.values() if len(counts) == len(names)]
+
+        # A batch counts as written unless every step has failed for it.
+        rejected_by_all = [min(counts) for counts in rejections.values() if len(counts) == len(step_names)]
         self._result.rows += rows.num_rows - sum(rejected_by_all)
         self._result.batches += len(batches) - len(rejected_by_all)
         if "ts" in rows.column_names and pa.types.is_timestamp(rows["ts"].type):
@@ -226,8 +236,10 @@ class _GroupProcessor:
             # Arrow accepts a few values that no agent sends and that cannot be encoded again, such as a very long text.
             self._add_dead_letter(failure, batch, record)
             return batch.header.rows
+
         rows = build_arrow_table([part for part, _ in parts], group.columns)
         output = run_steps(job, group.stream, rows, [part.header.rows for part, _ in parts], into=self._appends)
+
         rejected_rows = 0
         for part_failure in output.failures:
             part, message = parts[part_failure.batch]
@@ -244,6 +256,7 @@ class _GroupProcessor:
             self._appends.add_unchecked(DEAD_LETTERS, build_dead_letter_rows(letters))
         if skipped:
             self._appends.add_unchecked(SKIPPED, build_skipped_rows(skipped))
+
         result.dead_letters = len(letters)
         result.skipped_rows = sum(entry.rows or 0 for entry in skipped)
         result.appends = {name: concat_chunks(parts) for name, parts in self._appends.tables.items()}
@@ -258,6 +271,7 @@ def _sample_timestamps(rows: Any) -> tuple[Any, Any]:
     if rows["unset_clock"].null_count < rows.num_rows:
         # The age of a row from an unset clock is unknown.
         rows = rows.filter(pc.is_null(rows["unset_clock"]))
+
     stride = max(1, rows.num_rows // _SAMPLE_ROWS)
     sampled = rows.select(["ts", "received_at"]).take(pa.array(range(0, rows.num_rows, stride), pa.int64()))
     return sampled["ts"], sampled["received_at"]
@@ -279,15 +293,19 @@ def _convert_valid_batches(
     except DecodeError as error:
         if len(batches) == 1:
             return None, [], [], [reject_record(records[0], str(error), parse_message_header(records[0].value))]
+
     middle = len(batches) // 2
-    halves = [
-        _convert_valid_batches(batches[part], records[part], columns)
-        for part in (slice(None, middle), slice(middle, None))
-    ]
-    tables = [half[0] for half in halves if half[0] is not None]
-    return (
-        pa.concat_tables(tables).unify_dictionaries().combine_chunks() if tables else None,
-        [*halves[0][1], *halves[1][1]],
-        [*halves[0][2], *halves[1][2]],
-        halves[0][3] + halves[1][3],
-    )
+    tables = []
+    valid_batches: list[DecodedBatch] = []
+    valid_records: list[ConsumedRecord] = []
+    rejected: list[RejectedRecord] = []
+    for half in (slice(None, middle), slice(middle, None)):
+        table, half_batches, half_records, half_rejected = _convert_valid_batches(batches[half], records[half], columns)
+        if table is not None:
+            tables.append(table)
+        valid_batches += half_batches
+        valid_records += half_records
+        rejected += half_rejected
+
+    rows = pa.concat_tables(tables).unify_dictionaries().combine_chunks() if tables else None
+    return rows, valid_batches, valid_records, rejected

@@ -128,10 +128,13 @@ def commit_micro_batch(
         links = build_position_updates(advanced, job, link)
     with phases.measure("parquet"):
         prepared = retry(lambda: lake.prepare(appends, links))
+
     crash_point("worker.decide.before")
     with phases.measure("decide"):
         transaction: int = retry(lambda: lake.commit(prepared))
     crash_point("worker.decide.after")
+
+    # Remember what the lake now has, from which `_encode_dedup_state()` chooses between a delta and a full state.
     for partition, update in zip(advanced, links, strict=True):
         partition.transaction = transaction
         if not getattr(update, "is_change", False):
@@ -155,5 +158,8 @@ def _encode_dedup_state(partition: AssignedPartition) -> tuple[bytes, bool]:
         total_bytes = sum(partition.delta_sizes) + len(delta)
         if total_bytes <= partition.full_state_bytes * DELTAS_FRACTION_MAX and len(partition.delta_sizes) < DELTAS_MAX:
             return delta, True
+
     full_state = partition.dedup.to_bytes(changed_later=True)
-    return (partition.dedup.to_bytes() if len(full_state) < DELTA_THRESHOLD_BYTES else full_state), False
+    if len(full_state) < DELTA_THRESHOLD_BYTES:
+        return partition.dedup.to_bytes(), False  # No delta will follow a state this small.
+    return full_state, False

@@ -92,6 +92,7 @@ class ThresholdWatch:
 
     def is_urgent(self, records: Iterable[ConsumedRecord]) -> bool:
         """Return True if a value in `records` may start or end an alarm. Pass each record only once."""
+        # `any()` would stop at the first urgent value, but `_follow()` has to remember all of them.
         return sum(self._follow(*row) for record in records for row in self._list_watched_rows(record)) > 0
 
     def _list_watched_rows(self, record: ConsumedRecord) -> Iterator[tuple[str, str, int, float]]:
@@ -100,10 +101,13 @@ class ThresholdWatch:
             header, body = decode_header(record.value)
             if header.kind is not Kind.BATCH or header.stream != READINGS:
                 return
+
+            # The names are decoded first, because the other columns are needed only if one of them is watched.
             columns = {column.name: column for column in decode_columns(header, body)}
             names = decode_column_values(columns["name"])
             if self._thresholds.keys().isdisjoint(names):
                 return
+
             times = decode_column_values(columns["ts"])
             values = decode_column_values(columns["value"])
             if is_child_batch(header):
@@ -114,6 +118,7 @@ class ThresholdWatch:
                 devices = [header.device] * header.rows
         except (DecodeError, LookupError, UnicodeDecodeError):
             return  # The micro-batch stores this record as a dead letter, with the reason.
+
         for device, name, at_us, value in zip(devices, names, times, values, strict=True):
             if name in self._thresholds and type(at_us) is int and type(value) is float and not math.isnan(value):
                 yield device, name, at_us, value
@@ -127,7 +132,10 @@ class ThresholdWatch:
             return False
         if series is None or series.zone != zone:
             series = self._series[device, name] = _Series(zone, at_us, at_us)
-        before_s, after_s = (series.last_us - series.entered_us) / 1e6, (at_us - series.entered_us) / 1e6
+
+        # These are the times that the series had spent in its zone at the previous value and at this one.
+        before_s = (series.last_us - series.entered_us) / 1e6
+        after_s = (at_us - series.entered_us) / 1e6
         series.last_us = at_us
         series.values += 1
         return series.values <= thresholds.values or any(before_s < delay <= after_s for delay in thresholds.delays_s)

@@ -75,12 +75,13 @@ class EngineThread(Generic[E]):
             except Exception as error:  # noqa: BLE001 - the other engines of this process must continue
                 is_bug = not isinstance(error, EdgewaterError)
                 self._report(f"a fix of {type(error).__name__}: {error}", with_traceback=is_bug)
-                self.engine = None
+                self.engine = None  # The next step creates a new engine.
                 delay_s = backoff.next_s()
             else:
                 self.waiting_for = ""
                 backoff.reset()
             self._stopping.wait(delay_s)
+
         try:
             if self.engine is not None:
                 self._finish(self.engine)
