@@ -25,6 +25,8 @@ from typing import Any, TypeVar
 
 import pyarrow as pa
 
+from edgewater.status.ingest import BridgeStatus, DevicesStatus
+
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import lake
@@ -113,7 +115,7 @@ def build_presence(names: Sequence[str]) -> tuple[PresenceTracker, Acknowledgeme
 def measure_presence(names: Sequence[str], directory: Path) -> bool:
     run_dir = directory / "run"
     config = directory / "edgewater.toml"
-    StatusFile(run_dir, "bridge").write(ready=True, state="running")
+    StatusFile(run_dir, "bridge").write(BridgeStatus(ready=True, state="running"))
     files = PresenceFiles(str(run_dir), "bridge", build_presence(names)[0], 0)
     _, write_us = measure_cpu(lambda: files.write(time.time_ns() // 1000), len(names))
     size = sum(file.stat().st_size for file in (run_dir / ALL_DEVICES).glob("*.json"))
@@ -131,7 +133,9 @@ def measure_presence(names: Sequence[str], directory: Path) -> bool:
     _, list_us = measure_cpu(lambda: collect_all_devices(observe_stack(directory)), len(names))
     print(row("restore the list", restore_us, "", ""), row("describe all devices", list_us, "", ""), sep="\n")
     for case, mapped in (("one service", []), ("two services", ["other"]), ("two that share a device", names[:1])):
-        StatusFile(run_dir, "mapping-devices").write(known=len(mapped), devices=[{"device": name} for name in mapped])
+        StatusFile(run_dir, "mapping-devices").write(
+            DevicesStatus(known=len(mapped), devices=[{"device": name} for name in mapped])
+        )
         _, poll_us = measure_cpu(lambda: collect_device_stats(observe_stack(directory)), len(names))
         print(row(f"poll the status: {case}", poll_us, "", ""))
     return len(listed["devices"]) == len(restored) == len(names)

@@ -185,7 +185,7 @@ def bare_run(rate: int, seconds: float) -> dict[str, Any]:
         run = supervisor.run_dir
         command = edgewater_command("mqtt", "run", "--host", "127.0.0.1", "--port", "0", "--run-dir", run)
         supervisor.start(Service("mqtt", command))
-        port = supervisor.wait_ready("mqtt")["port"]
+        port = supervisor.wait_ready("mqtt").port
         script = Path(__file__).parent / "support" / "bare_pipeline.py"
         arguments = [sys.executable, str(script), str(port), str(rate), str(seconds), folder]
         with subprocess.Popen([*arguments, "read"], stdout=subprocess.PIPE, text=True) as reader:

@@ -117,7 +117,7 @@ def publish_json(directory: Path, rate: int) -> Iterator[None]:
     client = Client(CallbackAPIVersion.VERSION2)
     stopping = threading.Event()
     generator = random.Random(1)
-    client.connect("127.0.0.1", read_status_files(directory)[0]["mqtt"]["port"])
+    client.connect("127.0.0.1", read_status_files(directory)[0]["mqtt"].port)
     client.loop_start()
 
     def send() -> None:
@@ -183,7 +183,7 @@ def use_stack(directory: Path) -> Iterator[None]:
     client = Client(CallbackAPIVersion.VERSION2)
     stopping = threading.Event()
     sent = 0
-    client.connect("127.0.0.1", files["mqtt"]["port"])
+    client.connect("127.0.0.1", files["mqtt"].port)
     client.loop_start()
 
     def send() -> None:
@@ -193,7 +193,7 @@ def use_stack(directory: Path) -> Iterator[None]:
             sent += 1
 
     def get(path: str) -> http.client.HTTPResponse:
-        connection = http.client.HTTPConnection("127.0.0.1", files["console"]["port"], timeout=300)
+        connection = http.client.HTTPConnection("127.0.0.1", files["console"].port, timeout=300)
         connection.request("GET", path, headers={"Connection": "close"})
         return connection.getresponse()
 
@@ -221,7 +221,7 @@ def use_stack(directory: Path) -> Iterator[None]:
 def measure_delays(directory: Path, probes: int) -> dict[str, float]:
     """Return the mean seconds from publishing a value until each table has it, and until its alarm is sent."""
     client = Client(CallbackAPIVersion.VERSION2)
-    client.connect("127.0.0.1", read_status_files(directory)[0]["mqtt"]["port"])
+    client.connect("127.0.0.1", read_status_files(directory)[0]["mqtt"].port)
     client.loop_start()
     sent_s: dict[str, float] = {}
     delays: dict[str, dict[str, float]] = {name: {} for name in ("readings", "copied", "keyed", "alarm")}
@@ -260,7 +260,7 @@ def measure_delays(directory: Path, probes: int) -> dict[str, float]:
 
 def measure_processes(directory: Path, pid: int, seconds: float) -> dict[str, tuple[float, ...]]:
     """Watch a stack for `seconds`, and return the figures of each process and of `all`."""
-    names = {status["pid"]: name for name, status in read_status_files(directory)[0].items()} | {pid: "up"}
+    names = {status.pid: name for name, status in read_status_files(directory)[0].items()} | {pid: "up"}
     pids = [pid, *descendants(pid)]
     before = {process: (read_cpu_s(process), count_wakeups(process)) for process in pids}
     began_s = time.monotonic()

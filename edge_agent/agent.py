@@ -45,6 +45,7 @@ from edge_agent.uplink.spool_writer import SubmittedBatch
 from edgewater.errors import EdgewaterError, SettingsError, StopError
 from edgewater.protocol import acknowledgements, topics
 from edgewater.protocol.mqtt_url import parse_mqtt_endpoints, parse_mqtt_url
+from edgewater.status.agent import AgentStatus
 from edgewater.system.clock import SystemClock
 from edgewater.system.health import process_health
 from edgewater.system.last_good_files import locate
@@ -415,7 +416,7 @@ class Agent:
             certificate_problem or self._supervisor.problem or deployment_problem or run_problem
         )
         self._report_stuck_calls()
-        self._status.write(**self.get_status_fields(state))
+        self._status.write(self._build_status(state))
 
     def _report_stuck_calls(self) -> None:
         functions = self._supervisor.functions
@@ -426,55 +427,55 @@ class Agent:
         self.sender.health_reporter.stuck_call = "; ".join(stuck.values())
 
     def get_status_fields(self, state: str) -> dict[str, Any]:
-        """Return the fields of the status file. Counters start with the process, except for the spool's contents."""
+        """Return the JSON object of the status file, for `@support` and for the launcher's trial of an upgrade."""
+        return self._status.stamp(self._build_status(state)).to_document()
+
+    def _build_status(self, state: str) -> AgentStatus:
         counts = self._spool.counts
         sender = self.sender.status
         uplink = self.sender.send_window
         clock_corrector = self.sender.clock_corrector
-        return {
-            "state": state,
-            "device": self.device,
-            "ready": True,
-            "batches_accepted": counts.accepted_batches,
-            "rows_accepted": counts.accepted_rows,
-            "batches_sent": sender.batches_sent,
-            "rows_sent": sender.rows_sent,
-            "bytes_sent": sender.bytes_sent,
-            "messages_resent": sender.messages_resent,
-            "batches_durable": counts.trimmed_batches,
-            "rows_durable": counts.trimmed_rows,
-            "batches_dropped": counts.dropped_batches,
-            "rows_dropped": counts.dropped_rows,
-            "batches_damaged": counts.damaged_batches,
-            "rows_damaged": counts.damaged_rows,
-            "spool_batches": self._spool.batches,
-            "spool_bytes": self._spool.bytes,
-            "spool_bytes_max": self._settings.spool_bytes_max,
-            "unacked_bytes": uplink.unacked_bytes,
-            "clock": "not set" if clock_corrector is not None and clock_corrector.problem else "set",
-            "connected": sender.connected_url,
-            "bridge_answered": sender.session_answered,
-            "connections": sender.connections,
-            "reconnects": sender.reconnects,
-            "hellos": sender.hellos,
-            "last_error": sender.last_error,
-            "stalled": self.sender.delivery.stalled,
-            "function_rows_lost": self._supervisor.losses.rows,
-            "function_messages_lost": self._supervisor.losses.messages,
-            "functions": self._supervisor.describe_functions(),
-            "notices": list_hints(self._supervisor.functions),
-            "warnings": self._stream_names.check(
+        identity = self._identity
+
+        return AgentStatus(
+            state=state,
+            device=self.device,
+            ready=True,
+            batches_accepted=counts.accepted_batches,
+            rows_accepted=counts.accepted_rows,
+            batches_sent=sender.batches_sent,
+            rows_sent=sender.rows_sent,
+            bytes_sent=sender.bytes_sent,
+            messages_resent=sender.messages_resent,
+            batches_durable=counts.trimmed_batches,
+            rows_durable=counts.trimmed_rows,
+            batches_dropped=counts.dropped_batches,
+            rows_dropped=counts.dropped_rows,
+            batches_damaged=counts.damaged_batches,
+            rows_damaged=counts.damaged_rows,
+            spool_batches=self._spool.batches,
+            spool_bytes=self._spool.bytes,
+            spool_bytes_max=self._settings.spool_bytes_max,
+            unacked_bytes=uplink.unacked_bytes,
+            clock="not set" if clock_corrector is not None and clock_corrector.problem else "set",
+            connected=sender.connected_url,
+            bridge_answered=sender.session_answered,
+            connections=sender.connections,
+            reconnects=sender.reconnects,
+            hellos=sender.hellos,
+            last_error=sender.last_error,
+            stalled=self.sender.delivery.stalled,
+            function_rows_lost=self._supervisor.losses.rows,
+            function_messages_lost=self._supervisor.losses.messages,
+            functions=self._supervisor.describe_functions(),
+            notices=list_hints(self._supervisor.functions),
+            warnings=self._stream_names.check(
                 (function.name, function.declaration) for function in self._supervisor.functions
             ),
-            **self._get_identity_fields(),
-            **({} if self._deployments is None else {"deployments": self._deployments.get_status_fields()}),
-        }
-
-    def _get_identity_fields(self) -> dict[str, Any]:
-        if self._identity is None:
-            return {}
-        problem = self._identity.problem
-        return {"identity": self._identity.status(), "alarms": [problem] if problem else []}
+            identity=None if identity is None else identity.status(),
+            alarms=[identity.problem] if identity is not None and identity.problem else [],
+            deployments=None if self._deployments is None else self._deployments.get_status_fields(),
+        )
 
 
 class AgentConnectionFactory:

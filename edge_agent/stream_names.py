@@ -9,9 +9,11 @@ from __future__ import annotations
 import logging
 from collections.abc import Collection, Iterable
 from dataclasses import asdict
+from typing import cast
 
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from edgewater.settings.unmatched_names import WARNINGS_MAX, UnmatchedName, find_nearest, list_examples
+from edgewater.status.base import UnmatchedNameEntry
 
 from .functions.api import FunctionDeclaration
 
@@ -29,7 +31,7 @@ class StreamNameChecker:
         self._functions: list[tuple[str, FunctionDeclaration]] = []
         self._warnings: list[UnmatchedName] | None = None
 
-    def check(self, functions: Iterable[tuple[str, FunctionDeclaration | None]]) -> list[dict[str, str]] | None:
+    def check(self, functions: Iterable[tuple[str, FunctionDeclaration | None]]) -> list[UnmatchedNameEntry] | None:
         """Return the warnings for the status file, and log new ones. While a function loads, the last result stays."""
         functions = list(functions)
         loaded = [(name, declaration) for name, declaration in functions if declaration is not None]
@@ -40,7 +42,11 @@ class StreamNameChecker:
             for warning in self._warnings:
                 if warning not in previous:
                     _log.warning("%s", warning)
-        return None if self._warnings is None else [asdict(warning) for warning in self._warnings]
+        return (
+            None
+            if self._warnings is None
+            else [cast("UnmatchedNameEntry", asdict(warning)) for warning in self._warnings]
+        )
 
     def _find_unmatched(self) -> list[UnmatchedName]:
         written = {declaration.stream for _, declaration in self._functions}

@@ -30,16 +30,20 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Self
+from typing import Self, TypeVar
 
 from edgewater.cli.error_messages import make_printable
 from edgewater.errors import StopError
 from edgewater.limits import MIB
+from edgewater.status.agent import AgentStatus
+from edgewater.status.base import Status
+from edgewater.status.decoding import load_status
 from edgewater.system import last_good_files
 from edgewater.system.backoff import Backoff
-from edgewater.system.status_file import read_status
 
 __all__ = ["Service", "Supervisor", "exit_with_parent"]
+
+S = TypeVar("S", bound=Status)
 
 _log = logging.getLogger("edgewater.supervisor")
 FAILURES_MAX = 5
@@ -193,17 +197,17 @@ class Supervisor:
                 preexec_fn=exit_with_parent(service.orphan_signal),  # noqa: PLW1509 - the supervisor has no threads
             )
 
-    def status(self, name: str) -> dict[str, Any] | None:
+    def status(self, name: str, status_type: type[S]) -> S | None:
         """Return the status that the child's current process wrote, or None if it has not written one yet."""
         process = self.services[name].process
-        status = read_status(self.run_dir, name)
-        return status if status is not None and process is not None and status.get("pid") == process.pid else None
+        status = load_status(self.run_dir, name, status_type)
+        return status if status is not None and process is not None and status.pid == process.pid else None
 
     def is_ready(self, name: str) -> bool:
         """Return True if the child's current process has written its status or printed its `ready_line`."""
         service = self.services[name]
         if not service.ready_line:
-            return self.status(name) is not None
+            return self.status(name, Status) is not None
         with contextlib.suppress(FileNotFoundError):
             return service.process is not None and service.ready_line.encode() in self._read_output(name, LOG_BYTES_MAX)
         return False
@@ -212,9 +216,9 @@ class Supervisor:
         self,
         name: str,
         timeout_s: float = 30.0,
-        ready: Callable[[dict[str, Any]], object] = lambda _status: True,
+        ready: Callable[[Status], object] = lambda _status: True,
         unless: Callable[[], bool] = lambda: False,
-    ) -> dict[str, Any]:
+    ) -> Status:
         """Wait until the child has a status for which `ready` is true, and return that status.
 
         A slow start is reported to `on_event`, with what the child is waiting for. On timeout, raise StopError with the
@@ -222,13 +226,15 @@ class Supervisor:
         """
         deadline = time.monotonic() + timeout_s
         notice_at_s = time.monotonic() + SLOW_START_NOTICE_S
-        while (status := self.status(name)) is None or not ready(status):
+        while (status := self.status(name, Status)) is None or not ready(status):
             self.check()
             if unless():
-                return {}
+                return Status()
             if time.monotonic() >= notice_at_s:
                 notice_at_s = time.monotonic() + 3 * SLOW_START_NOTICE_S
-                reason = "" if status is None else status.get("waiting_for") or status.get("last_error") or ""
+                reason = "" if status is None else status.waiting_for
+                if isinstance(status, AgentStatus):
+                    reason = status.last_error
                 self._on_event(
                     f"waiting for {name}" + (f", which is waiting for {reason}" if reason else " to be ready")
                 )
@@ -353,7 +359,7 @@ class Supervisor:
     def restart(self, name: str, *, by_signal: bool = False) -> None:
         """Stop a child gracefully and start it again. With `by_signal`, a ready child gets SIGUSR1 instead."""
         service = self.services[name]
-        if by_signal and service.process is not None and self.status(name) is not None:
+        if by_signal and service.process is not None and self.status(name, Status) is not None:
             service.process.send_signal(signal.SIGUSR1)
             return
         self._stop_services([service])

@@ -5,8 +5,9 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+from edgewater.status.decoding import load_status
+from edgewater.status.services import UpStatus
 from edgewater.system.process_state import is_alive
-from edgewater.system.status_file import read_status
 from lake.stores.object_store_url import is_url
 from lake.stores.paths import CHECKPOINTS, IDENTITY, TRANSACTIONS
 
@@ -31,18 +32,17 @@ def find_lake_of(directory: Path) -> str | None:
         return str(directory)
     own = str(directory / LAKE_SUBFOLDER) if _is_lake(directory / LAKE_SUBFOLDER) else None
     try:
-        status = read_status(directory / "run", "up") or {}
+        status = load_status(directory / "run", "up", UpStatus)
     except OSError:
         return own  # A user who may read the lake need not be allowed to read the status files.
-    reported = status.get("lake")
-    pid = status.get("pid")
-    at = status.get("at")
-    if not isinstance(reported, str):
+    if status is None or not status.lake:
         return own
+
+    reported = status.lake
     # A copy of a stack's directory still names the original's lake, and a command must not change that one.
     if not is_url(reported) and Path(reported).name == LAKE_SUBFOLDER and Path(reported, "../run/up.json").exists():
         return own
-    is_running = type(pid) is int and pid > 0 and isinstance(at, float) and is_alive(pid, at)
+    is_running = status.pid > 0 and is_alive(status.pid, status.at)
     return reported if is_running or own is None else own
 
 

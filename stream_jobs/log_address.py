@@ -9,7 +9,9 @@ import argparse
 from pathlib import Path
 
 from edgewater.errors import StopError
-from edgewater.system.status_file import read_status
+from edgewater.status.brokers import KafkaStatus, LogStatus
+from edgewater.status.decoding import load_status
+from edgewater.status.services import UpStatus
 
 from .kafka_connection import KafkaConnection, load_log_connection
 
@@ -64,14 +66,15 @@ def resolve_bootstrap_servers(servers: str, directory: Path | None) -> str:
     """
     if servers or directory is None:
         return servers or BOOTSTRAP_DEFAULT
-    kafka = read_status(directory / "run", "kafka") or {}
-    if kafka.get("bootstrap_servers"):
-        return str(kafka["bootstrap_servers"])
-    log = read_status(directory / "run", "log") or {}
-    if log.get("port"):
-        return f"{log.get('host')}:{log['port']}"
-    if external := (read_status(directory / "run", "up") or {}).get("bootstrap_servers"):
-        return str(external)
+
+    run_dir = directory / "run"
+    if (kafka := load_status(run_dir, "kafka", KafkaStatus)) and kafka.bootstrap_servers:
+        return kafka.bootstrap_servers
+    if (log := load_status(run_dir, "log", LogStatus)) and log.port:
+        return f"{log.host}:{log.port}"
+    if (up := load_status(run_dir, "up", UpStatus)) and up.bootstrap_servers:
+        return up.bootstrap_servers
+
     raise StopError(
         f"no log runs in {directory}; start one (`edgewater kafka up --dir {directory}`, or `edgewater up`), or give "
         "--bootstrap-servers"

@@ -11,6 +11,8 @@ import logging
 from collections import deque
 from typing import Any, NamedTuple
 
+from edgewater.status.base import Alert
+
 __all__ = ["ServiceAlertLog"]
 
 ALERTS_MAX = 20
@@ -40,4 +42,4 @@ class ServiceAlertLog:
 
     def get_status_fields(self) -> dict[str, Any]:
         alerts = list(self.latest)  # Another thread may add one during a loop over the deque itself.
-        return {"alarm_count": self.count, "alarms": [{"at": alert.at_s, "text": alert.text} for alert in alerts]}
+        return {"alarm_count": self.count, "alarms": [Alert(at=alert.at_s, text=alert.text) for alert in alerts]}

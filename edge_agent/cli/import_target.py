@@ -16,8 +16,10 @@ from edge_agent.settings import AgentSettings, validate_agent_settings
 from edgewater.protocol.mqtt_url import parse_mqtt_endpoints
 from edgewater.protocol.names import sanitize_device_name
 from edgewater.settings.loading import load_settings
+from edgewater.status.decoding import load_status
+from edgewater.status.jobs import WorkerStatus
+from edgewater.status.services import UpStatus
 from edgewater.system.clock import SystemClock
-from edgewater.system.status_file import read_status
 
 if TYPE_CHECKING:
     from edge_agent.file_import.imports.import_run import Importer
@@ -53,10 +55,9 @@ def find_import_target(arguments: argparse.Namespace) -> ImportTarget:
     directory: Path = arguments.dir
     if not (directory / "run").is_dir() and (directory.parent / "run").is_dir():
         directory = directory.parent  # The user gave the lake's folder instead of the data folder.
-    stack = read_status(directory / "run", "up") or {}
-    updated_at = stack.get("at")
-    fresh = isinstance(updated_at, float) and updated_at > time.time() - _STATUS_MAX_AGE_S
-    url = str(stack.get("mqtt_url") or "") if fresh and stack.get("state") == "running" else ""
+    stack = load_status(directory / "run", "up", UpStatus)
+    stack_state = stack.state if stack is not None and stack.at > time.time() - _STATUS_MAX_AGE_S else "stopped"
+    url = stack.mqtt_url if stack is not None and stack_state == "running" else ""
     broker = arguments.mqtt
     if not broker and not stack and not (directory / "up.lock").exists():
         configured = load_settings(AgentSettings, "agent", file=arguments.config).mqtt
@@ -68,14 +69,14 @@ def find_import_target(arguments: argparse.Namespace) -> ImportTarget:
         return ImportTarget(broker, state, find_cluster_retention(directory, arguments.config))
     if not url:
         option = "" if directory == DIRECTORY_DEFAULT else f" --dir {shlex.quote(str(directory))}"
-        starting = "is just starting; try again" if fresh and stack.get("state") == "starting" else "does not run"
+        starting = "is just starting; try again" if stack_state == "starting" else "does not run"
         problem = (
             f"the stack in {directory} {starting}; start it in another terminal: edgewater up{option}, or name a "
             "broker elsewhere with --mqtt"
         )
         return ImportTarget("", directory / "import", {}, directory, problem)
-    retention_s = (read_status(directory / "run", "worker") or {}).get("retention_s")
-    return ImportTarget(url, directory / "import", retention_s if isinstance(retention_s, dict) else {}, directory)
+    worker = load_status(directory / "run", "worker", WorkerStatus) or WorkerStatus()
+    return ImportTarget(url, directory / "import", worker.retention_s or {}, directory)
 
 
 def open_importer(target: ImportTarget, arguments: argparse.Namespace) -> Importer:

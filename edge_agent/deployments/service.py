@@ -35,6 +35,7 @@ from edgewater.protocol.deployments import (
     ReportRequest,
     SignedState,
 )
+from edgewater.status.agent import DeploymentsEntry
 from edgewater.system.clock import Clock
 from edgewater.tls.identity import read_certificate_info
 from edgewater.tls.identity_files import CERTIFICATE
@@ -315,12 +316,21 @@ class DeploymentService:
         certificate_problem = "" if self._renewer is None else self._renewer.problem
         return self.link.problem or self._refusal or self._reconciler.problem or certificate_problem
 
-    def get_status_fields(self) -> dict[str, Any]:
+    def get_status_fields(self) -> DeploymentsEntry:
         """Return the entry `deployments` of the agent's status file."""
-        fields = ("name", "revision", "state", "current_revision", "version", "reason")
         return {
             "problem": self.problem,
             "state_id": self._reconciler.state.id,
             "controller_answered": self._controller_answered,
-            "deployments": [{field: getattr(item, field) for field in fields} for item in self._deployments],
+            "deployments": [
+                {
+                    "name": item.name,
+                    "revision": item.revision,
+                    "state": item.state,
+                    "current_revision": item.current_revision,
+                    "version": item.version,
+                    "reason": item.reason,
+                }
+                for item in self._deployments
+            ],
         }

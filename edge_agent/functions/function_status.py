@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
-from typing import Any
 
+from edgewater.status.agent import FunctionEntry
 from edgewater.system.notices import Notice
 from edgewater.text.units import format_duration
 
@@ -43,14 +43,12 @@ def _describe_state(function: FunctionProcess) -> str:
 
 def describe_function(
     function: FunctionProcess, url: str, problem: str, predecessors: Sequence[FunctionProcess]
-) -> dict[str, Any]:
+) -> FunctionEntry:
     """Return the status entry. It includes the mailboxes of `predecessors`, which stay open while a file reloads."""
     declaration = function.declaration
     report = function.report
-    http = {"url": url, "requests": report.calls, "errors_4xx": report.refused, "errors_5xx": report.failed}
-    return {
+    entry: FunctionEntry = {
         "name": function.label,
-        **(http if declaration is not None and declaration.http else {}),
         "state": _describe_state(function),
         "version": function.version.hex(),
         "starts": function.starts,
@@ -67,3 +65,7 @@ def describe_function(
         "last_error": problem,
         "stuck_call": describe_stuck_call(function),
     }
+
+    if declaration is not None and declaration.http:
+        entry |= {"url": url, "requests": report.calls, "errors_4xx": report.refused, "errors_5xx": report.failed}
+    return entry

@@ -29,6 +29,7 @@ from typing import Any, NamedTuple
 
 from edgewater.errors import DecodeError
 from edgewater.protocol.call_messages import Reply
+from edgewater.status.agent import FunctionEntry
 from edgewater.system.clock import Clock
 
 from .admission import FunctionAdmission, SetTopicFilters
@@ -509,7 +510,7 @@ class FunctionSupervisor:
     def _get_problem(self, function: FunctionProcess) -> str:
         return function.problem or self._reloads.problem(function.source)
 
-    def describe_functions(self) -> list[dict[str, Any]]:
+    def describe_functions(self) -> list[FunctionEntry]:
         """Return each function's entry for the status file."""
         return [
             describe_function(

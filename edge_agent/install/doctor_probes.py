@@ -42,7 +42,8 @@ from edgewater.protocol.deployments import AGENT_DEPLOYMENT
 from edgewater.protocol.load_balancing import parse_endpoints
 from edgewater.protocol.mqtt_url import parse_mqtt_url
 from edgewater.settings.loading import load_settings
-from edgewater.system.status_file import read_status
+from edgewater.status.agent import AgentStatus
+from edgewater.status.decoding import load_status
 from edgewater.text.plurals import count_of
 from edgewater.tls.certificate_names import MQTT_SERVICE
 from edgewater.tls.http_proxy import HttpProxy, open_connection, parse_proxy
@@ -67,8 +68,9 @@ def collect_device_evidence(layout: InstallLayout) -> DeviceEvidence:
     settings = load_settings(AgentSettings, "agent", file=layout.resolve(layout.settings), environment={})
     device = settings.device or default_device_name()
     spool = layout.resolve(settings.dir)
-    status = read_status(layout.resolve(Path(settings.run_dir or layout.run)), f"agent-{device}") or {}
-    running = status.get("state") != "stopped" and time.time() - status.get("at", 0) < STATUS_MAX_AGE_S
+    run_dir = layout.resolve(Path(settings.run_dir or layout.run))
+    status = load_status(run_dir, f"agent-{device}", AgentStatus) or AgentStatus(state="stopped")
+    running = status.state != "stopped" and time.time() - status.at < STATUS_MAX_AGE_S
     identity = getattr(settings, "identity", "")
     folder = layout.resolve(Path(identity)) if identity else None
     brokers, bridge_time_s = _probe_brokers(settings, device, folder, ask=not running)
@@ -92,8 +94,8 @@ def collect_device_evidence(layout: InstallLayout) -> DeviceEvidence:
         owner=USER if layout.system else pwd.getpwuid(os.getuid()).pw_name,
         brokers=tuple(brokers),
         running=running,
-        running_answered=running and status.get("bridge_answered") is True,
-        running_problem=str(status.get("last_error", "")) if running else "",
+        running_answered=running and status.bridge_answered is True,
+        running_problem=status.last_error if running else "",
         service_state=state,
         restarts=restarts,
         trial=_describe_upgrade(trial, status),
@@ -104,8 +106,9 @@ def collect_device_evidence(layout: InstallLayout) -> DeviceEvidence:
     )
 
 
-def _describe_upgrade(trial: dict[str, Any], status: dict[str, Any]) -> str:
-    for entry in status.get("deployments", {}).get("deployments", ()):
+def _describe_upgrade(trial: dict[str, Any], status: AgentStatus) -> str:
+    deployments = [] if status.deployments is None else status.deployments["deployments"]
+    for entry in deployments:
         if entry["name"] == AGENT_DEPLOYMENT:
             agent = f"the downloaded agent {entry['version']}" if entry["version"] else "the installed agent"
             return f"it is {agent} (revision {entry['revision']} of {entry['name']}: {entry['state']})"
@@ -117,7 +120,7 @@ def _probe_deployments(
     settings: AgentSettings,
     device: str,
     brokers: list[BrokerEvidence],
-    status: dict[str, Any] | None,
+    status: AgentStatus | None,
 ) -> DeploymentEvidence | None:
     if not (settings.accept_deployments or layout.resolve(layout.deployments_marker).is_file()):
         return None
@@ -139,8 +142,8 @@ def _probe_deployments(
         refusing_brokers=tuple(
             name for url, name in reached if _refuses_deployment_topics(url, device, context, proxy)
         ),
-        agent_accepts=None if status is None else "deployments" in status,
-        agent_problem=str((status or {}).get("deployments", {}).get("problem", "")),
+        agent_accepts=None if status is None else status.deployments is not None,
+        agent_problem=status.deployments["problem"] if status and status.deployments else "",
     )
 
 

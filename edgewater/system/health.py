@@ -9,8 +9,11 @@ Guarantees: a process is alive until its first heartbeat, however long its start
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping
-from typing import Any
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from edgewater.status.base import Status
 
 __all__ = ["STALE_S", "ProcessHealth", "find_peer_problem", "find_status_problem", "process_health"]
 
@@ -19,24 +22,24 @@ STALE_S = 30.0
 _NOT_READY_STATES = ("starting", "stopping", "draining", "stopped")
 
 
-def find_status_problem(status: Mapping[str, Any]) -> str:
+def find_status_problem(status: Status) -> str:
     """Return why a service with this status cannot do its work, or "". Its own `ready` overrides `waiting_for`."""
-    if status.get("state") in _NOT_READY_STATES:
-        return str(status["state"])
-    waiting_for = status.get("waiting_for")
-    if status.get("ready", not waiting_for):
+    if status.state in _NOT_READY_STATES:
+        return status.state
+
+    is_ready = not status.waiting_for if status.ready is None else status.ready
+    if is_ready:
         return ""
-    if waiting_for:
-        return f"waiting for {waiting_for}"
-    details = [f"{label}: {status[key]}" for key, label in (("mqtt", "MQTT"), ("log", "log")) if status.get(key)]
-    return "; ".join(filter(None, [*details, status.get("log_error")])) or "not connected"
+    if status.waiting_for:
+        return f"waiting for {status.waiting_for}"
+    return status.describe_connections() or "not connected"
 
 
-def find_peer_problem(name: str, status: Mapping[str, Any] | None) -> str:
+def find_peer_problem(name: str, status: Status | None) -> str:
     """Return why the local process `name` is not ready according to its status file, or ""."""
     if status is None:
         return f"{name}: starting"
-    age_s = time.time() - status["at"]
+    age_s = time.time() - status.at
     problem = f"no status for {age_s:.0f} s" if age_s > STALE_S else find_status_problem(status)
     return problem and f"{name}: {problem}"
 
@@ -47,7 +50,7 @@ class ProcessHealth:
     def __init__(self, monotonic_s: Callable[[], float] = time.monotonic) -> None:
         self._monotonic_s = monotonic_s
         self._beats_s: dict[str, float] = {}
-        self._status: Mapping[str, Any] = {"state": "starting"}
+        self._status: Status | None = None
         self._status_at_s: float | None = None
         self._checks: list[Callable[[], str]] = []
 
@@ -60,7 +63,7 @@ class ProcessHealth:
         for loop in self._beats_s.copy():
             self.beat(loop)
 
-    def report(self, status: Mapping[str, Any]) -> None:
+    def report(self, status: Status) -> None:
         """Record the service's status, and a heartbeat of its main loop."""
         self._status = status
         self._status_at_s = self._monotonic_s()
@@ -83,7 +86,7 @@ class ProcessHealth:
         return (
             self.find_liveness_problem(timeout_s)
             or next(filter(None, (check() for check in self._checks)), "")
-            or find_status_problem(self._status)
+            or ("starting" if self._status is None else find_status_problem(self._status))
             or (f"no status for {age_s:.0f} s; see the service's log" if age_s > STALE_S else "")
         )
 

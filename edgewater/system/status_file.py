@@ -18,6 +18,7 @@ STALE_AFTER_S are deleted when a process next creates one.
 from __future__ import annotations
 
 import contextlib
+import copy
 import json
 import logging
 import os
@@ -25,11 +26,14 @@ import secrets
 import stat
 import time
 from pathlib import Path
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from edgewater.errors import LimitError
 from edgewater.system.atomic_files import Sync, open_replacement
 from edgewater.system.health import process_health
+
+if TYPE_CHECKING:
+    from edgewater.status.base import Status
 
 __all__ = ["StatusFile", "StatusSink", "get_status_sink", "read_status", "remove_status", "set_status_sink"]
 
@@ -39,6 +43,7 @@ STATUS_BYTES_MAX = 256 * 1024
 STALE_AFTER_S = 7 * 86_400.0
 _SHARED_MEMORY = Path("/dev/shm")  # noqa: S108 - a per-user folder with unguessable file names is used
 _DISK_COPY_SUFFIX = ".kept"
+_PROBLEM_STARTS_MAX = 100
 
 
 class StatusSink(Protocol):
@@ -84,6 +89,7 @@ class StatusFile:
         self._name = name
         self._bytes_max = bytes_max
         self._started_at = time.time()
+        self._problem_starts: dict[str, float] = {}
         self._failing = False
         self._save_interval_s = kept_every_s
         self._saved_at_s = time.monotonic()
@@ -95,23 +101,40 @@ class StatusFile:
         """Save the next status to disk without waiting for the interval, as before a shutdown."""
         self._saved_at_s = float("-inf")
 
-    def write(self, **fields: Any) -> None:
-        """Write the name, pid, start time, current time and `fields` as JSON, if there is a destination."""
+    def stamp(self, status: Status) -> Status:
+        """Return a copy of `status` with this process's identity, the time, and the start of each problem."""
+        stamped = copy.copy(status)
+        stamped.name = self._name
+        stamped.pid = os.getpid()
+        stamped.started_at = self._started_at
+        stamped.at = time.time()
+
+        problems = [*stamped.find_problems(self._name), *stamped.find_damage(self._name)]
+        keys = [problem.local_key for problem in problems[:_PROBLEM_STARTS_MAX]]
+        stamped.problem_starts = {key: self._problem_starts.get(key, stamped.at) for key in keys}
+        return stamped
+
+    def write(self, status: Status) -> None:
+        """Stamp `status` and write it as JSON, if there is a destination."""
+        status = self.stamp(status)
+        self._problem_starts = status.problem_starts
         if self._is_service:
-            process_health.report(fields)
+            process_health.report(status)
+
         sink = _sink if self._is_service else None
         if self.path is None and sink is None:
             return
         if sink is not None and sink.problem:
-            fields["sharing_problem"] = sink.problem
-        document = {"name": self._name, "pid": os.getpid(), "started_at": self._started_at, "at": time.time(), **fields}
-        data = json.dumps(document, separators=(",", ":")).encode()
+            status.sharing_problem = sink.problem
+
+        data = json.dumps(status.to_document(), separators=(",", ":")).encode()
         if sink is not None and len(data) <= self._bytes_max:
             sink.put_status(self._name, data)
         if self.path is None:
             return
         if len(data) > self._bytes_max:
             raise LimitError("status_bytes", len(data), self._bytes_max, "report fewer fields")
+
         try:
             _replace(self._file, data)
             if self._save_interval_s and time.monotonic() >= self._saved_at_s + self._save_interval_s:
@@ -166,9 +189,9 @@ def _delete_stale_files(folder: Path) -> None:
 
 
 def read_status(run_dir: Path | str, name: str, bytes_max: int = STATUS_BYTES_MAX) -> dict[str, Any] | None:
-    """Return the latest status of `name`, or None if there is none or a power loss has corrupted it.
+    """Return the latest JSON object of `name`, or None if there is none or a power loss has corrupted it.
 
-    After a reboot this is the copy that was saved to disk.
+    After a reboot this is the copy that was saved to disk. `load_status()` returns it as a Struct.
     """
     path = Path(run_dir) / f"{name}.json"
     return _read(path, bytes_max) or _read(path.with_suffix(_DISK_COPY_SUFFIX), bytes_max)

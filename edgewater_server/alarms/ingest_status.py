@@ -6,8 +6,12 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NotRequired, TypedDict
 
+from edgewater.status.base import Status
+from edgewater.status.ingest import BridgeStatus
+from edgewater.status.jobs import WorkerStatus
+from edgewater.status.kinds import get_service_kind
 from edgewater_server.status.device_stats import PresenceList, read_presence_list
-from edgewater_server.status.raw_values import StackObservation, as_string
+from edgewater_server.status.observation import StackObservation
 from edgewater_server.status.reader import observe_stack
 from edgewater_server.status.report import build_status_report
 from edgewater_server.status.report_types import (
@@ -69,7 +73,7 @@ def read_ingest_status(directory: Path, needs_devices: bool) -> IngestStatus:
             if worker["name"] in running and worker["job"] == DEFAULT_JOB
             for partition in worker["partitions"]
         },
-        "deployment_problems": _get_deployment_problems(report, bool(stack.files.get("controller", {}).get("ready"))),
+        "deployment_problems": _get_deployment_problems(report, bool(stack.files.get("controller", Status()).ready)),
     }
     return _adapt_to_cluster(status, stack)
 
@@ -85,20 +89,22 @@ def _adapt_to_cluster(status: IngestStatus, stack: StackObservation) -> IngestSt
     gone = {
         name
         for name, service in stack.cluster.services.items()
-        if service.is_replaced or (service.status.get("state") == "stopped" and service.unheard_s > _RESTART_S)
+        if service.is_replaced or (service.status.state == "stopped" and service.unheard_s > _RESTART_S)
     }
     bridges = [bridge for bridge in status["bridges"] if bridge["name"] not in gone]
+    workers = {name for name, worker in stack.select(WorkerStatus).items() if worker.job == DEFAULT_JOB}
+    shard_ranges = {name: bridge.shard_ranges for name, bridge in stack.select(BridgeStatus).items()}
     written_at = [
         process["wrote"] or 0.0
         for process in status["processes"]
-        if process["state"] == "running" and stack.files[process["name"]].get("job") == DEFAULT_JOB
+        if process["state"] == "running" and process["name"] in workers
     ]
     return status | {
         "partitions_age_s": status["at"] - min([status["at"], *written_at]),
         "processes": [process for process in status["processes"] if process["name"] not in gone],
         "bridges": bridges,
         "gaps": ["a bridge"] if count_missing_shards(stack) else [],
-        "shards": " ".join(as_string(stack.files[bridge["name"]].get("shard_ranges")) for bridge in bridges),
+        "shards": " ".join(shard_ranges.get(bridge["name"], "") for bridge in bridges),
     }
 
 
@@ -136,5 +142,4 @@ def identify_ingest_processes(document: IngestStatus) -> str:
 
 
 def _list_ingest_processes(document: IngestStatus) -> list[ProcessStatus]:
-    prefixes = ("bridge", "mqtt", "mapping", *(service["name"] for service in document["bridges"]))
-    return [service for service in document["processes"] if service["name"].startswith(prefixes)]
+    return [service for service in document["processes"] if get_service_kind(service["kind"]).hears_devices]

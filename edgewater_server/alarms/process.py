@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from edgewater.errors import RetryError
+from edgewater.status.services import AlarmsStatus
 from edgewater.system.clock import SystemClock
 from edgewater.system.notices import Notice
 from edgewater.system.status_file import StatusFile
@@ -61,7 +62,7 @@ def run_alarms(file: Path, directory: Path, run_dir: Path | None, name: str, log
             _AlarmProcess(rules_file, directory, lake, ownership, status, stopping).run()
         finally:
             ownership.release()
-    status.write(state="stopped")
+    status.write(AlarmsStatus(state="stopped"))
     return 0
 
 
@@ -161,7 +162,7 @@ class _AlarmProcess:
             _log.warning("alarm evaluation is delayed: %s", error)
             self._fields["waiting_for"] = waiting_for
         if is_persistent:
-            self._status.write(**self._fields, ready=False, state="waiting")
+            self._status.write(AlarmsStatus(**self._fields, ready=False, state="waiting"))
         elif self._fields:
             self._write_ready_status()
         self._stopping.wait(INTERVAL_S if is_persistent else INTERVAL_S / _POLLS_PER_INTERVAL)
@@ -169,12 +170,15 @@ class _AlarmProcess:
 
     def _write_ready_status(self) -> None:
         # A failing receiver or rule does not keep the service from evaluating the others.
-        self._status.write(**self._fields, ready=True, state="waiting" if self._fields["waiting_for"] else "running")
+        self._status.write(
+            AlarmsStatus(**self._fields, ready=True, state="waiting" if self._fields["waiting_for"] else "running")
+        )
 
     def _write_standby_status(self, state: str) -> None:
-        self._status.write(
+        status = AlarmsStatus(
             state=state,
             ready=state == "standby",
             alarms_watched=len(self._rules_file.rules.alarms),
             waiting_for=self._rules_file.error[:2000],
         )
+        self._status.write(status)

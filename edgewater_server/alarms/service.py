@@ -22,6 +22,7 @@ from typing import Any
 import msgspec
 import pyarrow as pa
 
+from edgewater.status.services import OpenAlarm
 from edgewater.system.clock import Clock, SystemClock, read_utc
 from edgewater.system.pacing import compute_period_s
 from lake.commits import Commits
@@ -361,7 +362,7 @@ class AlarmService:
             "rules": [[text[:100] for text in (item.name, item.condition, ", ".join(item.to))] for item in rules],
         }
 
-    def _describe_open_alarms(self) -> list[dict[str, Any]]:
+    def _describe_open_alarms(self) -> list[OpenAlarm]:
         """Describe the most severe open alarms, the newest first."""
         alarms = heapq.nlargest(
             _OPEN_IN_STATUS_MAX,

@@ -17,6 +17,7 @@ import time
 from pathlib import Path
 
 from edgewater.errors import RejectError
+from edgewater.status.services import CaStatus
 from edgewater.system.listen_addresses import format_host_port, listen_error
 from edgewater.system.status_file import StatusFile
 from edgewater.system.stop_signals import handle_stop_signals
@@ -92,8 +93,8 @@ def _refresh_until_stopped(
             for problem in problems:
                 if problem not in previous_problems:
                     log.warning("%s", problem)
-        status.write(state="running", ready=True, url=url, alarms=problems)
-    status.write(state="stopped", ready=False, url=url, alarms=problems)
+        status.write(CaStatus(state="running", ready=True, url=url, alarms=problems))
+    status.write(CaStatus(state="stopped", ready=False, url=url, alarms=problems))
 
 
 def _default_url(host: str, port: int) -> str:

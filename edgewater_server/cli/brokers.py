@@ -228,7 +228,7 @@ def _kafka_up(arguments: argparse.Namespace) -> int:
     given_flags = {name: value for name, value in flags.items() if value is not None}
     cluster, started = start_cluster(directory, settings, command, given_flags)
     already = "" if started else "already, "
-    print(f"Kafka serves clients at {cluster['bootstrap_servers']} ({already}process {cluster['pid']})")
+    print(f"Kafka serves clients at {cluster.bootstrap_servers} ({already}process {cluster.pid})")
     print(f"logs: {directory / 'kafka.log'} and {directory}/node-*/log")
     print(f"to stop it: edgewater kafka down --dir {arguments.dir}")
     return 0

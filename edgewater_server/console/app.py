@@ -59,7 +59,9 @@ from starlette.responses import HTMLResponse, JSONResponse, Response, StreamingR
 from starlette.routing import Route
 
 from edgewater.errors import EdgewaterError, LimitError, RejectError, RetryError, StopError, quote_value
-from edgewater_server.status.reader import get_lake_location, observe_stack, read_service_status
+from edgewater.status.services import AlarmsStatus, GatewayStatus
+from edgewater_server.status.alarm_summary import find_alarm_status
+from edgewater_server.status.reader import get_lake_location, observe_services, observe_stack
 
 from .arrow_api import ArrowApi
 from .dashboards.routes import DashboardHandler, DashboardRequest, list_dashboard_routes
@@ -253,18 +255,21 @@ class ConsoleApp:
     def _get_alarms(self, request: Request) -> Response:
         from edgewater_server.alarms.table import LISTED_MAX, list_alarms
 
-        status, is_alive = read_service_status(self._poller.directory, "alarms")
+        services = observe_services(self._poller.directory)
+        status = find_alarm_status(services)
+        is_alive = bool(services.select_alive(AlarmsStatus))
+
         now_s = time.time()
         since_s = min(max(_get_number_param(request, "from", now_s - ALARMS_SHOWN_S), 0), now_s)
         since = datetime.fromtimestamp(since_s, UTC)
         alarms = list_alarms(self.get_snapshot(), since, request.query_params.get("device"))
         document = {"alarms": alarms, "more": len(alarms) == LISTED_MAX, "judged": is_alive}
-        lists = {key: status.get(key, []) for key in ("rules", "failing_receivers")}
+        lists = {"rules": list(status.rules), "failing_receivers": list(status.failing_receivers)}
         return _encode_response({**document, **lists})
 
     def _get_calls(self, _: Request) -> Response:
-        status, is_alive = read_service_status(self._poller.directory, "gateway")
-        return JSONResponse(status if is_alive else {})
+        gateway = observe_services(self._poller.directory).select_alive(GatewayStatus).get("gateway")
+        return JSONResponse({} if gateway is None else gateway.to_document())
 
     async def _post_change(self, request: Request) -> Response:
         from .write_api import apply_change

@@ -9,9 +9,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TypedDict
 
+from edgewater.status.jobs import WorkerStatus
+from edgewater.status.kinds import get_service_kind
 from edgewater.text.plurals import count_of
 from edgewater.text.units import format_duration
-from edgewater_server.status.raw_values import StackObservation, as_mapping, as_number
+from edgewater_server.status.observation import StackObservation
 from edgewater_server.status.report_types import StatusReport
 
 __all__ = ["NOT_RUNNING", "Delay", "list_delays"]
@@ -21,7 +23,6 @@ BACKLOG_BATCHES_MAX = 10
 """A device that is up to date has some seconds of batches that wait for their acknowledgement. For a fast one that is
 more than this, so a page mentions a backlog only if the device's values are old too."""
 _DELAYING_KINDS = ("service", "disk", "step", "table")
-_SERVICES_WITHOUT_READINGS = ("console", "controller", "gateway")
 
 
 class Delay(TypedDict):
@@ -52,16 +53,21 @@ def _find_service_delays(report: StatusReport) -> Iterator[Delay]:
         for process in report["processes"]
         if process["state"] in ("stale", "down", "stopped")
     }
+    harmless = {
+        process["name"] for process in report["processes"] if not get_service_kind(process["kind"]).delays_readings
+    }
+
     for problem in report["problem_details"]:
-        if problem["kind"] in _DELAYING_KINDS and problem["part"] not in _SERVICES_WITHOUT_READINGS:
+        if problem["kind"] in _DELAYING_KINDS and problem["part"] not in harmless:
             yield {"text": problem["text"], "since": last_written.get(problem["part"]), "device": ""}
 
 
 def _find_lags(report: StatusReport, observation: StackObservation) -> Iterator[Delay]:
+    statuses = observation.select(WorkerStatus)
     for worker in report["workers"]:
         # The age of the rows themselves would count an import of last year's readings as a delay.
-        freshness = as_mapping(observation.files[worker["name"]].get("freshness"))
-        lag_s = as_number(freshness.get("since_log_p50_s")) or 0.0
+        freshness = statuses[worker["name"]].freshness
+        lag_s = freshness.get("since_log_p50_s") or 0.0
         if lag_s > LAG_MAX_S and worker["lag_records"] and observation.alive.get(worker["name"]):
             yield {"text": f"job {worker['job']} is {format_duration(lag_s)} behind", "since": None, "device": ""}
 

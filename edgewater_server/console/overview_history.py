@@ -9,7 +9,8 @@ import itertools
 from collections import deque
 from collections.abc import Iterable
 
-from edgewater_server.status.raw_values import StackObservation, StatusFields, as_mapping, as_mappings, as_number
+from edgewater.status.services import HistoryEntry
+from edgewater_server.status.observation import StackObservation
 from edgewater_server.status.report import build_status_report
 
 from .overview import get_row_rates
@@ -30,13 +31,10 @@ class OverviewHistory:
         since: When each problem was first seen, by its title. It is None for one that existed before the history.
     """
 
-    def __init__(self, saved: StatusFields | None = None) -> None:
-        saved = saved or {}
-        points = (
-            (as_number(point.get("log")), as_number(point.get("lake"))) for point in as_mappings(saved.get("rates"))
-        )
-        self.rates = deque(points, maxlen=POINTS_MAX)
-        self.since = {title: as_number(at_s) for title, at_s in as_mapping(saved.get("since")).items()}
+    def __init__(self, saved: HistoryEntry | None = None) -> None:
+        saved = saved or {"rates": [], "since": {}}
+        self.rates = deque(((point["log"], point["lake"]) for point in saved["rates"]), maxlen=POINTS_MAX)
+        self.since = saved["since"]
         self._last_point: StackObservation | None = None
 
     def add(self, observation: StackObservation, problem_titles: Iterable[str]) -> None:
@@ -49,7 +47,7 @@ class OverviewHistory:
             self.rates.append(get_row_rates(build_status_report(observation, self._last_point)))
             self._last_point = observation
 
-    def to_json(self) -> dict[str, object]:
+    def to_json(self) -> HistoryEntry:
         """Return the history, cut to fit into a status file."""
         since = (item for item in self.since.items() if len(item[0]) <= _SAVED_TITLE_CHARACTERS_MAX)
         return {

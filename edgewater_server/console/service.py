@@ -18,6 +18,7 @@ import socket
 from collections.abc import Callable
 from pathlib import Path
 
+from edgewater.status.services import ConsoleStatus
 from edgewater.system.listen_addresses import client_host, format_host_port, is_loopback
 from edgewater.system.status_file import StatusFile
 from edgewater.system.stop_signals import handle_stop_signals_in_loop
@@ -137,7 +138,7 @@ async def _serve(
     landlock_problem = explain_missing_landlock()
     async with postgres:
         while not serving.done():
-            status.write(host=host, port=port, landlock_problem=landlock_problem)
+            status.write(ConsoleStatus(host=host, port=port, landlock_problem=landlock_problem))
             await asyncio.to_thread(poller.poll_services)
             if lake_polls.done():
                 lake_polls.result()  # An unexpected error stops the console.

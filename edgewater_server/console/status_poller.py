@@ -14,7 +14,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from edgewater.errors import StopError
-from edgewater_server.status.raw_values import StackObservation, as_mapping
+from edgewater.status.services import UpStatus
+from edgewater_server.status.observation import StackObservation
 from edgewater_server.status.reader import LakeStatsReader, get_lake_location, observe_stack
 from edgewater_server.status.report import build_status_report
 from edgewater_server.status.report_types import LakeStats, StatusReport
@@ -96,8 +97,8 @@ class StatusPoller:
 
     def _add_history(self, overview: Overview, sample: StackObservation) -> None:
         if self._history is None:
-            up = sample.files["up"] if sample.alive.get("up") else {}
-            self._history = OverviewHistory(as_mapping(up.get("history")))
+            up = sample.select_alive(UpStatus).get("up")
+            self._history = OverviewHistory(None if up is None else up.history)
         self._history.add(sample, [problem["title"] for problem in overview["needs"]])
         for problem in overview["needs"]:
             problem["since"] = self._history.since[problem["title"]]

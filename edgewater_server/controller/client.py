@@ -29,11 +29,11 @@ from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.releases import check_deployment_name
 from edgewater.settings.loading import load_settings
+from edgewater.status.services import ControllerStatus
 from edgewater.text.escaping import escape_text
 from edgewater.tls.certificate_names import CONTROLLER_SERVICE
 from edgewater.tls.handshake_errors import ServerRefusedError, explain_tls_error
 from edgewater.tls.identity import client_context
-from edgewater_server.status.raw_values import as_string
 from edgewater_server.status.reader import read_status_files
 
 from .api_types import (
@@ -100,7 +100,8 @@ def _find_stack_url(directory: Path) -> str:
     if url := load_settings(ControllerSettings, "controller").url:
         return url
     files, alive = read_status_files(directory)
-    return as_string(files["controller"].get("url")) if alive.get("controller") else ""
+    status = files.get("controller")
+    return status.url if isinstance(status, ControllerStatus) and alive.get("controller") else ""
 
 
 class ControllerClient:

@@ -6,6 +6,7 @@ import math
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
+from edgewater.status.services import DeploymentProblem
 from edgewater.system.pacing import compute_period_s
 from edgewater.text.plurals import count_of
 from stream_jobs.service_alerts import ServiceAlertLog
@@ -68,7 +69,7 @@ class DeploymentHealth:
                 self._alerts.record(f"deployment {condition.deployment} {condition.text}", fleet.get_now())
 
     def get_status_fields(self) -> dict[str, Any]:
-        problems = [
+        problems: list[DeploymentProblem] = [
             {"deployment": condition.deployment, "kind": condition.kind, "text": condition.text}
             for condition in self._conditions
             if condition.kind != "rolled back"

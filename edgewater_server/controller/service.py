@@ -20,6 +20,7 @@ from edgewater.errors import RetryError, SettingsError
 from edgewater.limits import MIB
 from edgewater.protocol.deployments import REPORTED_TOPIC_PREFIX, SIGNER_NAME
 from edgewater.protocol.mqtt_url import parse_mqtt_endpoints
+from edgewater.status.services import ControllerStatus
 from edgewater.system.clock import SystemClock
 from edgewater.system.listen_addresses import client_host, format_host_port
 from edgewater.system.status_file import StatusFile
@@ -106,7 +107,7 @@ class _Service:
             self._fleet.save_devices(with_seen=True)
         except RetryError as error:
             log.warning("%s", error)
-        self._status.write(state="stopped")
+        self._status.write(ControllerStatus(state="stopped"))
 
     async def _watch_registry(self) -> None:
         while True:
@@ -152,7 +153,7 @@ class _Service:
             self._obstacle = obstacle
             if obstacle and not obstacle.startswith("MQTT"):  # A connection logs its own problems.
                 log.warning("rollouts wait for %s", obstacle)
-        self._status.write(
+        status = ControllerStatus(
             url=self._url,
             ready=self._is_ready,
             waiting_for=self._obstacle,
@@ -162,6 +163,7 @@ class _Service:
             sent_file_bytes=self._reconciler.downloads.sent_bytes,
             **self._health.get_status_fields(),
         )
+        self._status.write(status)
 
     def _describe_obstacle(self) -> str:
         if self._reconciler.store_problem:

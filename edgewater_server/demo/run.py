@@ -19,12 +19,13 @@ import sys
 import tempfile
 import time
 from pathlib import Path
-from typing import Any
 
 import lake
 from edgewater.errors import StopError
 from edgewater.protocol.names import sanitize_device_name
-from edgewater.system.status_file import read_status
+from edgewater.status.agent import AgentStatus
+from edgewater.status.decoding import load_status
+from edgewater.status.jobs import WorkerStatus
 from edgewater_server.stack.stack import Stack
 from lake.query.terminal_plots import render_column_chart
 from lake.stores.paths import IDENTITY
@@ -114,15 +115,17 @@ class Demo:
             return snapshot.rows("readings") if "readings" in snapshot.tables else 0
 
     def _read_progress(self, agent: str, note: str, verified_rows: int = 0) -> DemoProgress:
-        device: dict[str, Any] = self._read_status(agent)
-        worker: dict[str, Any] = self._read_status("worker")
-        freshness = worker.get("freshness") or {}
+        run_dir = self._stack.supervisor.run_dir
+        device = load_status(run_dir, agent, AgentStatus) or AgentStatus()
+        worker = load_status(run_dir, "worker", WorkerStatus) or WorkerStatus()
+        freshness = worker.freshness
+
         # Each service reports at its own pace, but a row that has reached a stage has passed those before it.
-        landed = max(verified_rows, self._earlier_rows + worker.get("rows_landed", 0))
-        durable = max(landed, device.get("rows_durable", 0))
+        landed = max(verified_rows, self._earlier_rows + worker.rows_landed)
+        durable = max(landed, device.rows_durable)
         # The agent counts a row again when it resends it.
-        accepted = max(durable, device.get("rows_accepted", 0))
-        sent = max(durable, min(accepted, self._earlier_rows + device.get("rows_sent", 0)))
+        accepted = max(durable, device.rows_accepted)
+        sent = max(durable, min(accepted, self._earlier_rows + device.rows_sent))
         return DemoProgress(
             accepted=accepted,
             sent=sent,
@@ -132,9 +135,6 @@ class Demo:
             freshness_p99_s=freshness.get("p99_s"),
             note=note,
         )
-
-    def _read_status(self, name: str) -> dict[str, Any]:
-        return read_status(self._stack.supervisor.run_dir, name) or {}
 
     def _drain_and_compare(self, agent: str) -> LedgerComparison:
         """Let the agent empty its spool, then compare the lake with the ledger until they match or time runs out."""

@@ -18,12 +18,15 @@ from pathlib import Path
 from edgewater.errors import DecodeError, SettingsError, StopError
 from edgewater.protocol.mqtt_url import parse_mqtt_url
 from edgewater.settings.unmatched_names import RETENTION_SETTING
+from edgewater.status.base import Status
+from edgewater.status.ingest import DevicesStatus
+from edgewater.status.services import ConsoleStatus
 from edgewater.system.listen_addresses import format_host_port, is_loopback
 from edgewater.tls import identity as identities
 from edgewater.tls.certificate import parse_certificate_info
 from edgewater.tls.certificate_names import MQTT_SERVICE
 from edgewater.tls.handshake_errors import ServerRefusedError
-from edgewater_server.status.raw_values import StackObservation, StatusFields, as_int, as_mappings, as_number
+from edgewater_server.status.observation import StackObservation
 from edgewater_server.status.warnings import collect_warnings
 from lake.location import LAKE_VARIABLE, find_lake_of
 
@@ -50,7 +53,6 @@ __all__ = ["collect_security_evidence"]
 
 PORTS_MAX = 64
 _DAY_S = 86_400.0
-_DEVICES_FILE_SUFFIX = "-devices"
 _SOURCE_PACKAGES = ("edgewater_server", "edge_agent", "edgewater", "lake", "stream_jobs")
 _LOOPBACK_FOR_WILDCARD = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 - compared, not listened at
 _PROTOCOL_BY_COMMAND = {"mqtt": "mqtt", "log": "log", "kafka": "log", "agent": "http"}
@@ -96,7 +98,7 @@ class RunningService:
 
 def collect_security_evidence(
     directory: Path,
-    files: Mapping[str, StatusFields],
+    files: Mapping[str, Status],
     alive: Mapping[str, bool],
     brokers: Sequence[str] = (),
     identity_folders: Sequence[Path] = (),
@@ -108,9 +110,9 @@ def collect_security_evidence(
     """
     # A bridge also writes a second status file about its devices, which is not a separate service.
     services = [
-        RunningService(name, as_int(files[name].get("pid")))
+        RunningService(name, files[name].pid)
         for name, is_alive in alive.items()
-        if is_alive and not name.endswith(_DEVICES_FILE_SUFFIX)
+        if is_alive and not isinstance(files[name], DevicesStatus)
     ]
     processes = tuple(service.to_evidence() for service in services)
     urls = [*brokers, *(url for service in services for url in service.brokers)]
@@ -121,12 +123,7 @@ def collect_security_evidence(
     all_identity_folders = sorted({folder.resolve() for folder in [*folders, *identity_folders]})
     with ThreadPoolExecutor(8) as pool:
         identity_evidence = tuple(pool.map(lambda folder: _inspect_identity(folder, urls), all_identity_folders))
-    devices = [
-        device
-        for name in files
-        if name.endswith(_DEVICES_FILE_SUFFIX)
-        for device in as_mappings(files[name].get("devices"))
-    ]
+    devices = [device for status in files.values() if isinstance(status, DevicesStatus) for device in status.devices]
     now_s = time.time()
     settings_files = sorted({process.settings_file for process in processes if process.settings_file})
     worker = next((service for service in services if service.command == "worker"), None)
@@ -149,21 +146,19 @@ def collect_security_evidence(
         today=datetime.now(UTC).strftime("%Y-%m"),
         devices_known=len(devices) if any(service.command == "bridge" for service in services) else None,
         devices_silent=tuple(
-            str(device.get("device"))
-            for device in devices
-            if now_s - (as_number(device.get("seen_at")) or now_s) > _DAY_S
+            device["device"] for device in devices if now_s - (device.get("seen_at") or now_s) > _DAY_S
         ),
         retention=None if worker is None else worker.settings.get("retention", ""),
         retention_unmatched=tuple(warning["name"] for warning in warnings if warning["setting"] == RETENTION_SETTING),
     )
 
 
-def _inspect_console(directory: Path, status: StatusFields) -> ConsoleEvidence:
+def _inspect_console(directory: Path, status: Status) -> ConsoleEvidence:
     # The console checks for Landlock itself, because a filter of system calls may apply to it and not to the doctor.
-    problem = status.get("landlock_problem")
-    environment = local_machine.read_environment(as_int(status.get("pid")))
+    problem = status.landlock_problem if isinstance(status, ConsoleStatus) else None
+    environment = local_machine.read_environment(status.pid)
     return ConsoleEvidence(
-        landlock_problem=None if problem is None else str(problem),
+        landlock_problem=problem,
         lake=find_lake_of(directory) or environment.get(LAKE_VARIABLE, ""),
     )
 

@@ -7,9 +7,9 @@ from pathlib import Path
 
 from edgewater.errors import StopError, redact_url
 from edgewater.settings.loading import load_settings
+from edgewater.status.services import GatewayStatus
 from edgewater.tls.certificate_names import GATEWAY_SERVICE
 from edgewater.tls.identity import client_context
-from edgewater_server.status.raw_values import as_string
 from edgewater_server.status.reader import read_status_files
 
 from .settings import GatewaySettings
@@ -22,7 +22,8 @@ def find_gateway_url(directory: Path) -> str:
     if url := load_settings(GatewaySettings, "gateway").url:
         return url
     files, alive = read_status_files(directory)
-    return as_string(files["gateway"].get("url")) if alive.get("gateway") else ""
+    status = files.get("gateway")
+    return status.url if isinstance(status, GatewayStatus) and alive.get("gateway") else ""
 
 
 def create_connection(url: str, identity: Path | None, timeout_s: float, option: str) -> http.client.HTTPConnection:

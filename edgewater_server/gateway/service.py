@@ -17,6 +17,7 @@ from typing import Any
 
 from edgewater.errors import SettingsError
 from edgewater.protocol.mqtt_url import parse_mqtt_endpoints
+from edgewater.status.services import GatewayStatus
 from edgewater.system.file_versions import file_version
 from edgewater.system.last_good_files import locate
 from edgewater.system.listen_addresses import client_host, format_host_port, is_loopback
@@ -106,11 +107,13 @@ async def _serve(
             f"MQTT broker {broker.name} {broker.problem}" for broker in devices.brokers if broker.subscription_refused
         ]
         status.write(
-            url=url,
-            ready=devices.connected,
-            waiting_for=_describe_obstacle(devices),
-            alarms=[problem, *refusals] if problem else refusals,
-            **_build_call_status(gateway, router),
+            GatewayStatus(
+                url=url,
+                ready=devices.connected,
+                waiting_for=_describe_obstacle(devices),
+                alarms=[problem, *refusals] if problem else refusals,
+                **_build_call_status(gateway, router),
+            )
         )
         await asyncio.wait([serving], timeout=0.5 if devices.connected else 0.05)
     await serving

@@ -33,6 +33,7 @@ from pathlib import Path
 
 from edgewater.errors import SettingsError, StopError, quote_value
 from edgewater.settings.loading import setting
+from edgewater.status.brokers import KafkaStatus
 from edgewater.system.atomic_files import Sync, open_replacement
 from edgewater.system.durable_folders import make_folder
 from edgewater.system.listen_addresses import is_loopback
@@ -314,13 +315,15 @@ def run(directory: Path, run_dir: Path | None, settings: KafkaSettings) -> int:
             if settings.restart:
                 cluster.restart_exited_nodes()
             status.write(
-                host=settings.host,
-                port=cluster.nodes[0].port,
-                bootstrap_servers=cluster.bootstrap_servers,
-                settings=asdict(settings),
-                ports={str(node.number): node.port for node in cluster.nodes},
-                pids={str(number): pid for number, pid in cluster.pids.items()},
-                ends={str(number): count for number, count in cluster.exit_counts.items()},
+                KafkaStatus(
+                    host=settings.host,
+                    port=cluster.nodes[0].port,
+                    bootstrap_servers=cluster.bootstrap_servers,
+                    settings=asdict(settings),
+                    ports={str(node.number): node.port for node in cluster.nodes},
+                    pids={str(number): pid for number, pid in cluster.pids.items()},
+                    ends={str(number): count for number, count in cluster.exit_counts.items()},
+                )
             )
             if not cluster.pids and not settings.restart:
                 _log.error("no Kafka node runs any more; see the logs under %s", directory)

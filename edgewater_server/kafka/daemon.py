@@ -26,38 +26,25 @@ from pathlib import Path
 from typing import TypedDict
 
 from edgewater.errors import SettingsError, StopError
+from edgewater.status.brokers import KafkaStatus
+from edgewater.status.decoding import load_status
 from edgewater.system.process_state import is_alive
-from edgewater.system.status_file import read_status
 from edgewater.text.escaping import escape_text
 from edgewater.text.plurals import count_of
 from edgewater.text.units import format_duration
 from edgewater_server.status.cluster_types import ClusterReport
 from edgewater_server.status.data_directory import find_lock_holder
-from edgewater_server.status.raw_values import StatusFields, as_int, as_mapping, as_number, as_string
 from stream_jobs.kafka_connection import KafkaConnection
 
 from .cluster import KafkaSettings
 
-__all__ = ["KafkaStatus", "print_cluster_status", "read_cluster_status", "start_cluster", "stop_cluster"]
+__all__ = ["print_cluster_status", "read_cluster_status", "start_cluster", "stop_cluster"]
 
 DOWN_TIMEOUT_S = 40.0
 KILL_TIMEOUT_S = 10.0
 STARTUP_ALLOWANCE_S = 30.0
 _POLL_S = 0.05
 _TAIL_CHARACTERS = 1000
-
-
-class KafkaStatus(TypedDict):
-    """The status file of `edgewater kafka run`. `ports`, `pids` and `ends` (exit counts) are keyed by node number."""
-
-    pid: int
-    started_at: float
-    port: int
-    bootstrap_servers: str
-    settings: StatusFields
-    ports: dict[str, int]
-    pids: dict[str, int]
-    ends: dict[str, int]
 
 
 class _NodeStatus(TypedDict):
@@ -70,27 +57,10 @@ class _NodeStatus(TypedDict):
 def read_cluster_status(directory: Path) -> KafkaStatus | None:
     """Return the status of the cluster in `directory`, or None if no cluster serves clients there."""
     try:
-        file = read_status(directory / "run", "kafka") or {}
+        status = load_status(directory / "run", "kafka", KafkaStatus)
     except OSError as error:
         raise StopError(f"{directory / 'run' / 'kafka.json'} cannot be read ({error}); remove it") from None
-    pid = as_int(file.get("pid"))
-    at_s = as_number(file.get("at")) or 0.0
-    if pid <= 0 or not is_alive(pid, at_s):
-        return None
-
-    def by_node(key: str) -> dict[str, int]:
-        return {number: as_int(value) for number, value in as_mapping(file.get(key)).items()}
-
-    return {
-        "pid": pid,
-        "started_at": as_number(file.get("started_at")) or at_s,
-        "port": as_int(file.get("port")),
-        "bootstrap_servers": as_string(file.get("bootstrap_servers")),
-        "settings": as_mapping(file.get("settings")),
-        "ports": by_node("ports"),
-        "pids": by_node("pids"),
-        "ends": by_node("ends"),
-    }
+    return status if status is not None and status.pid > 0 and is_alive(status.pid, status.at) else None
 
 
 def start_cluster(
@@ -133,7 +103,7 @@ def start_cluster(
 
 
 def _check_settings_match(directory: Path, status: KafkaStatus, requested: Mapping[str, object]) -> None:
-    actual = {**status["settings"], "port": status["port"]}
+    actual = {**status.settings, "port": status.port}
     conflicts = {
         name: value
         for name, value in requested.items()
@@ -142,7 +112,7 @@ def _check_settings_match(directory: Path, status: KafkaStatus, requested: Mappi
     if conflicts:
         details = ", ".join(f"{name} {actual.get(name)} (requested: {value})" for name, value in conflicts.items())
         raise SettingsError(
-            f"a cluster runs in {directory} (process {status['pid']}) with {details}; stop it first: edgewater kafka "
+            f"a cluster runs in {directory} (process {status.pid}) with {details}; stop it first: edgewater kafka "
             f"down --dir {directory}"
         )
 
@@ -153,7 +123,7 @@ def _wait_until_ready(
     deadline_s = time.monotonic() + timeout_s
     while time.monotonic() < deadline_s:
         status = read_cluster_status(directory)
-        if status is not None and status["pid"] == pid:
+        if status is not None and status.pid == pid:
             return status
         if not is_running():
             log_tail = log.read_text("utf-8", "replace")[-_TAIL_CHARACTERS:].strip() if log.exists() else ""
@@ -192,24 +162,22 @@ def print_cluster_status(directory: Path, *, as_json: bool) -> int:
         print(json.dumps({"running": False}) if as_json else f"no Kafka runs in {directory}")
         return 1
     nodes: list[_NodeStatus] = [
-        {"node": number, "port": port, "pid": status["pids"].get(number), "ends": status["ends"].get(number, 0)}
-        for number, port in status["ports"].items()
+        {"node": number, "port": port, "pid": status.pids.get(number), "ends": status.ends.get(number, 0)}
+        for number, port in status.ports.items()
     ]
     problems = [f"node {node['node']} is not running; it will be restarted" for node in nodes if not node["pid"]]
     cluster: ClusterReport | None = None
     try:
-        identity = as_string(status["settings"].get("identity"))
-        cluster = fetch_cluster_status(
-            KafkaConnection(bootstrap_servers=status["bootstrap_servers"], identity=identity)
-        )
+        identity = status.settings.get("identity", "")
+        cluster = fetch_cluster_status(KafkaConnection(bootstrap_servers=status.bootstrap_servers, identity=identity))
     except StopError as error:
         problems.append(str(error))
     if as_json:
-        document = {"running": True, "pid": status["pid"], "bootstrap_servers": status["bootstrap_servers"]}
+        document = {"running": True, "pid": status.pid, "bootstrap_servers": status.bootstrap_servers}
         print(json.dumps({**document, "nodes": nodes, "problems": problems, "cluster": cluster}, indent=2))
     else:
-        up_for = format_duration(time.time() - status["started_at"])
-        print(f"{status['bootstrap_servers']}   process {status['pid']}, up for {up_for}")
+        up_for = format_duration(time.time() - (status.started_at or status.at))
+        print(f"{status.bootstrap_servers}   process {status.pid}, up for {up_for}")
         for problem in problems:
             print(f"problem: {escape_text(problem)}")
         for node in nodes:

@@ -14,10 +14,12 @@ import asyncio
 import errno
 import logging
 import time
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from edgewater.errors import SettingsError, StopError, quote_value
+from edgewater.status.brokers import LogStatus
 from edgewater.system.clock import SystemClock
 from edgewater.system.listen_addresses import is_loopback, listen_error
 from edgewater.system.status_file import StatusFile
@@ -176,7 +178,7 @@ async def _listen(
         connections.close_timed_out(loop.time())
         if admission is not None:
             admission.refresh()
-        status.write(**_build_status(broker, committer, maintenance, listener, start_s))
+        status.write(_build_status(broker, committer, maintenance, listener, start_s))
         if maintenance_task.done():
             maintenance_task.result()
         try:
@@ -215,44 +217,46 @@ def _build_status(
     maintenance: LogMaintenance,
     listener: _ListenerState,
     start_s: float,
-) -> dict[str, Any]:
+) -> LogStatus:
     store = broker.store
     counters = committer.counters
     connections = listener.connections
-    return {
-        "host": broker.host,
-        "port": broker.port,
-        "start_s": round(start_s, 3),
-        "topics": len(store.topics),
-        "partitions": store.partition_count,
-        "bytes": store.usage.bytes,
-        "bytes_max": broker.settings.bytes_max,
-        "appends": store.appends,
-        "bytes_cut": store.bytes_cut,
-        "bytes_scanned": store.bytes_scanned,
-        "files_set_aside": store.set_aside,
-        "records_expired": maintenance.expired.records,
-        "bytes_expired": maintenance.expired.bytes,
-        "compaction_passes": maintenance.counts.passes,
-        "compaction_records_removed": maintenance.counts.records_removed,
-        "compaction_bytes_removed": maintenance.counts.bytes_removed,
-        "compaction_batches_undecodable": maintenance.counts.batches_undecodable,
-        "groups": len(broker.coordinator.names),
-        "connections": len(connections.open),
-        "connections_max": broker.settings.connections_max,
-        "connections_idle": connections.idle_closed,
-        "requests": connections.requests,
-        **connections.violations.counts(),
-        "bytes_incoming": connections.incoming.used + connections.unvalidated.used,
-        "bytes_unsent": connections.unsent.used,
-        "sync_rounds": counters.rounds,
-        "sync_files": counters.files,
-        "sync_failures": counters.failures,
-        "sync_seconds_total": round(counters.seconds_total, 6),
-        "sync_seconds_max": round(counters.seconds_max, 6),
-        "damage": store.describe_damage(),
-        "alarms": _collect_alerts(broker, committer, maintenance, listener),
-    }
+    violation_counts: Mapping[str, Any] = connections.violations.counts()
+
+    return LogStatus(
+        host=broker.host,
+        port=broker.port,
+        start_s=round(start_s, 3),
+        topics=len(store.topics),
+        partitions=store.partition_count,
+        bytes=store.usage.bytes,
+        bytes_max=broker.settings.bytes_max,
+        appends=store.appends,
+        bytes_cut=store.bytes_cut,
+        bytes_scanned=store.bytes_scanned,
+        files_set_aside=store.set_aside,
+        records_expired=maintenance.expired.records,
+        bytes_expired=maintenance.expired.bytes,
+        compaction_passes=maintenance.counts.passes,
+        compaction_records_removed=maintenance.counts.records_removed,
+        compaction_bytes_removed=maintenance.counts.bytes_removed,
+        compaction_batches_undecodable=maintenance.counts.batches_undecodable,
+        groups=len(broker.coordinator.names),
+        connections=len(connections.open),
+        connections_max=broker.settings.connections_max,
+        connections_idle=connections.idle_closed,
+        requests=connections.requests,
+        **violation_counts,
+        bytes_incoming=connections.incoming.used + connections.unvalidated.used,
+        bytes_unsent=connections.unsent.used,
+        sync_rounds=counters.rounds,
+        sync_files=counters.files,
+        sync_failures=counters.failures,
+        sync_seconds_total=round(counters.seconds_total, 6),
+        sync_seconds_max=round(counters.seconds_max, 6),
+        damage=store.describe_damage(),
+        alarms=_collect_alerts(broker, committer, maintenance, listener),
+    )
 
 
 def _collect_alerts(

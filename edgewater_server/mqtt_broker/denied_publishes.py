@@ -11,6 +11,7 @@ from collections import OrderedDict
 from typing import Any
 
 from edgewater.errors import quote_value
+from edgewater.status.brokers import DropEntry
 from stream_jobs.dead_letter_quotas import DeadLetterQuotas
 from stream_jobs.service_alerts import ServiceAlertLog
 
@@ -31,7 +32,7 @@ class DenialTracker:
         self._latest_by_user: OrderedDict[str, dict[str, Any]] = OrderedDict()
         self._alerts = ServiceAlertLog()
         self._dropped = 0
-        self._last_drop: dict[str, Any] | None = None
+        self._last_drop: DropEntry | None = None
 
     def record_drop(self, text: str, time_s: float) -> None:
         """Record a dropped message or connection. `text` gives the reason and the remedy."""

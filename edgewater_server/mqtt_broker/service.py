@@ -14,6 +14,7 @@ from pathlib import Path
 
 from edgewater.errors import SettingsError
 from edgewater.protocol.mqtt_url import MqttAddress
+from edgewater.status.brokers import MqttStatus
 from edgewater.system.listen_addresses import is_loopback
 from edgewater.system.status_file import StatusFile
 from edgewater.system.stop_signals import handle_stop_signals_in_loop
@@ -62,11 +63,12 @@ async def _serve(run_dir: Path | None, settings: MqttSettings, access: AccessCon
     status = StatusFile(run_dir, "mqtt")
     while not stopping.is_set():
         status.write(
-            host=settings.host,
-            port=broker.port,
-            local_port=settings.local_port,
-            **broker.counters(),
-            **broker.refusals.status_fields(),
+            MqttStatus(
+                host=settings.host,
+                port=broker.port,
+                local_port=settings.local_port,
+                **broker.refusals.status_fields() | broker.counters(),
+            )
         )
         try:
             async with asyncio.timeout(_STATUS_INTERVAL_S):

@@ -14,6 +14,7 @@ from pathlib import Path
 from edgewater.install_advice import advise_install
 from edgewater.settings.display import load_timezone
 from edgewater.settings.loading import load_settings
+from edgewater.status.services import ConsoleStatus
 from edgewater.system.allocators import get_allocator_variables
 from edgewater.system.container import is_container
 from edgewater.system.listen_addresses import format_host_port, is_loopback
@@ -72,9 +73,8 @@ def start_console(stack: Stack, saved_ports: Mapping[str, int], host: str, show:
         # Only a request to the web port would wake a console that waits for its first client.
         stack.supervisor.start(service)
     else:
-        start_on_demand(
-            stack.supervisor, service, host, port, host=host, port=port, landlock_problem=explain_missing_landlock()
-        )
+        status = ConsoleStatus(host=host, port=port, landlock_problem=explain_missing_landlock())
+        start_on_demand(stack.supervisor, service, host, port, status)
     return port
 
 

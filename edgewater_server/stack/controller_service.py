@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import asdict
 
 from edgewater.settings.loading import load_settings
+from edgewater.status.base import Status
 from edgewater.system.own_command import edgewater_command
 from edgewater_server.controller.settings import PORT, ControllerSettings
 from edgewater_server.stack.configuration import as_environment
@@ -68,7 +69,7 @@ def wait_for_controller(supervisor: Supervisor) -> None:
     service = supervisor.services.get("controller")
     deadline_s = time.monotonic() + _START_TIMEOUT_S
     while service and service.process and not service.restarts and time.monotonic() < deadline_s:
-        if supervisor.status(service.name) is not None:
+        if supervisor.status(service.name, Status) is not None:
             return
         supervisor.check()
         time.sleep(0.05)

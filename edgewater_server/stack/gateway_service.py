@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from dataclasses import asdict
 
 from edgewater.settings.loading import load_settings
+from edgewater.status.services import GatewayStatus
 from edgewater.system.listen_addresses import client_host, format_host_port
 from edgewater.system.own_command import edgewater_command
 from edgewater_server.gateway.call_rules import read_call_rules
@@ -55,6 +56,5 @@ def start_gateway(stack: Stack, addresses: StackAddresses, saved_ports: Mapping[
     if settings.identity:  # A problem with the certificate should show now.
         stack.supervisor.start(service)
     else:
-        status = {"url": url, "ready": True, "alarms": [], "outcomes": {}, "served": [], "last_calls": []}
-        start_on_demand(stack.supervisor, service, settings.host, port, **status)
+        start_on_demand(stack.supervisor, service, settings.host, port, GatewayStatus(url=url, ready=True))
     return url

@@ -10,9 +10,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 from pathlib import Path
 
+from edgewater.status.problems import Problem
 from edgewater_server.console.overview import list_problems
 from edgewater_server.console.overview_history import OverviewHistory
-from edgewater_server.status.problems import StackProblem, find_problems
+from edgewater_server.status.observation import StackObservation
+from edgewater_server.status.problems import find_problems
 from edgewater_server.status.reader import observe_stack
 from edgewater_server.status.report import build_status_report
 from edgewater_server.status.report_types import StatusReport
@@ -30,7 +32,7 @@ GRACE_PERIOD_S = 5.0
 
 @dataclass(slots=True)
 class _TrackedProblem:
-    problem: StackProblem
+    problem: Problem
     pid: int | None
     since_s: float
     seen_s: float
@@ -41,17 +43,22 @@ class _TrackedProblem:
     quiet_s: float = QUIET_S
 
 
+def _is_different(earlier: Problem, later: Problem) -> bool:
+    """Return True if a subject's problem must be printed again: its code is new, or its silence began or ended."""
+    return earlier.version != later.version or (later.kind == "device" and earlier.cause != later.cause)
+
+
 class ProblemWatch:
     """Turns the problems in successive status reports into lines to print."""
 
     def __init__(self) -> None:
         self._tracked: dict[str, _TrackedProblem] = {}
 
-    def update(self, document: StatusReport, now_s: float) -> list[str]:
-        """Return the lines to print for this status report."""
+    def update(self, now: StackObservation, document: StatusReport, now_s: float) -> list[str]:
+        """Return the lines to print. `document` is the status report of `now`."""
         pids = {process["name"]: process["pid"] for process in document["processes"] if process["alive"]}
         lines = []
-        for problem in find_problems(document):
+        for problem in find_problems(now, document):
             line = self._get_due_line(self._track(problem, pids.get(problem.part), now_s), now_s)
             lines += [line] if line else []
         for subject, tracked in list(self._tracked.items()):
@@ -67,9 +74,9 @@ class ProblemWatch:
                 lines.append(f"{subject} has recovered")
         return lines
 
-    def _track(self, problem: StackProblem, pid: int | None, now_s: float) -> _TrackedProblem:
+    def _track(self, problem: Problem, pid: int | None, now_s: float) -> _TrackedProblem:
         tracked = self._tracked.get(problem.subject)
-        if tracked is None or tracked.problem.kind != problem.kind:
+        if tracked is None or _is_different(tracked.problem, problem):
             tracked = self._tracked[problem.subject] = _TrackedProblem(problem, pid, now_s, now_s)
         elif tracked.is_resolved:
             quiet_s = min(2 * tracked.quiet_s, REMINDER_MAX_S)
@@ -120,7 +127,8 @@ class LiveAlerts:
         document = build_status_report(observation, None)
         self.history.add(observation, [problem["title"] for problem in list_problems(document)])
         lines += self._list_new_plans(document)
-        return lines + self._problems.update(document, now_s) + self._warnings.update(observation, document, now_s)
+        lines += self._problems.update(observation, document, now_s)
+        return lines + self._warnings.update(observation, document, now_s)
 
     def _list_new_plans(self, document: StatusReport) -> list[str]:
         """Return a line for each table of a job whose plan is new or has changed."""

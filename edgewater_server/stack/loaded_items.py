@@ -6,13 +6,13 @@ Limits: function files must load within LOADING_TIMEOUT_S.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from collections.abc import Callable, Sequence
 
 from edgewater.errors import StopError
 from edgewater.settings.loading import load_settings
 from edgewater.settings.sections import import_settings_class
-from edgewater_server.status.raw_values import as_mappings, as_string
+from edgewater.status.agent import AgentStatus
+from edgewater.status.jobs import WorkerStatus
 from edgewater_server.supervisor import SLOW_START_NOTICE_S, Supervisor
 
 from .configuration import StackConfig
@@ -23,13 +23,12 @@ LOADING_TIMEOUT_S = 30.0
 _POLL_INTERVAL_S = 0.05
 
 
-def check_functions_loaded(status: Mapping[str, Any]) -> tuple[bool, str]:
+def check_functions_loaded(status: AgentStatus) -> tuple[bool, str]:
     """Return whether the agent's `status` shows all functions as loaded, and the first load error or ""."""
-    functions = [function for function in status.get("functions") or () if isinstance(function, dict)]
-    for function in functions:
-        if not function.get("version") and function.get("last_error"):
-            return False, f"{function.get('name')}: {function['last_error']}"
-    return bool(functions) and all(function.get("version") for function in functions), ""
+    for function in status.functions:
+        if not function["version"] and function["last_error"]:
+            return False, f"{function['name']}: {function['last_error']}"
+    return bool(status.functions) and all(function["version"] for function in status.functions), ""
 
 
 def wait_for_functions(supervisor: Supervisor, agent: str, log_event: Callable[[str], None]) -> None:
@@ -37,7 +36,7 @@ def wait_for_functions(supervisor: Supervisor, agent: str, log_event: Callable[[
     deadline_s = time.monotonic() + LOADING_TIMEOUT_S
     notice_at_s = time.monotonic() + SLOW_START_NOTICE_S
     while True:
-        loaded, failure = check_functions_loaded(supervisor.status(agent) or {})
+        loaded, failure = check_functions_loaded(supervisor.status(agent, AgentStatus) or AgentStatus())
         if failure:
             raise StopError(f"function file {failure}")
         if loaded:
@@ -59,11 +58,13 @@ def list_loaded_items(
     supervisor: Supervisor, agent: str, job_workers: Sequence[str], configuration: StackConfig
 ) -> dict[str, list[str]]:
     """Return the names of the functions, jobs, mappings, rules and retention periods. `agent` may be ""."""
-    functions = as_mappings((supervisor.status(agent) or {}).get("functions")) if agent else []
+    agent_status = supervisor.status(agent, AgentStatus) if agent else None
+    functions = () if agent_status is None else agent_status.functions
+    workers = {name: supervisor.status(name, WorkerStatus) for name in job_workers}
     retention = load_settings(import_settings_class("worker"), "worker", file=configuration.file).retention
     return {
-        "functions": [as_string(function.get("name")) for function in functions],
-        "jobs": [as_string((supervisor.status(worker) or {}).get("job")) or worker for worker in job_workers],
+        "functions": [function["name"] for function in functions],
+        "jobs": [name if worker is None else worker.job for name, worker in workers.items()],
         "mappings": configuration.list_names("mappings", "name"),
         "alarm rules": configuration.list_names("alarms", "name"),
         "results": configuration.list_names("results", "table"),

@@ -12,6 +12,7 @@ import sys
 from pathlib import Path
 
 from edgewater.errors import StopError
+from edgewater.status.base import Status
 from edgewater.system.listen_addresses import is_loopback
 from edgewater.system.status_file import StatusFile
 from edgewater_server.listener import LISTENER_VARIABLE, open_listener
@@ -22,8 +23,8 @@ __all__ = ["start_on_demand"]
 _STANDBY = Path(__file__).with_name("standby.py")
 
 
-def start_on_demand(supervisor: Supervisor, service: Service, host: str, port: int, /, **status: object) -> None:
-    """Listen at `host:port` for `service`, whose status file has the fields `status` until it starts.
+def start_on_demand(supervisor: Supervisor, service: Service, host: str, port: int, status: Status) -> None:
+    """Listen at `host:port` for `service`, whose status file holds `status` until it starts.
 
     A service for other machines starts at once, so that problems with its certificate show when `up` starts.
     """
@@ -35,7 +36,7 @@ def start_on_demand(supervisor: Supervisor, service: Service, host: str, port: i
         supervisor.start(service)
         return
     status_path = os.path.realpath(str(StatusFile(supervisor.run_dir, service.name).path))
-    fields = json.dumps({"name": service.name, **status})
+    fields = json.dumps(status.to_document() | {"name": service.name})
     command = service.command
     environment = service.environment
     with listener:

@@ -27,6 +27,8 @@ from typing import Any, Self
 
 from edgewater.errors import StopError
 from edgewater.protocol.mqtt_url import MqttAddress
+from edgewater.status.base import Status
+from edgewater.status.brokers import LogStatus, MqttStatus
 from edgewater.system.allocators import get_allocator_variables
 from edgewater.system.listen_addresses import client_host, format_host_port, is_loopback
 from edgewater.system.own_command import edgewater_command
@@ -114,13 +116,13 @@ class Stack:
         for text in self.damage:
             self._on_event(f"warning: {text}")
 
-    def wait_for_log_client(self, name: str, ready: Callable[[dict[str, Any]], object] = lambda _status: True) -> None:
+    def wait_for_log_client(self, name: str, ready: Callable[[Status], object] = lambda _status: True) -> None:
         """Wait for a service, unless the log is damaged. It may then never be ready, but the others can still work."""
         self.supervisor.wait_ready(name, START_TIMEOUT_S, ready, self._is_log_damaged)
 
     def _is_log_damaged(self) -> bool:
-        status = self.supervisor.status("log") if "log" in self.supervisor.services else None
-        return bool(status and status.get("damage"))
+        status = self.supervisor.status("log", LogStatus) if "log" in self.supervisor.services else None
+        return bool(status and status.damage)
 
     def _remove_copies(self) -> None:
         """Remove the copies of the user's files. They may contain passwords, and must not outlive their run."""
@@ -166,11 +168,12 @@ class Stack:
         )
         bootstrap = external_log or self._start_log(log_port)
         mqtt = supervisor.wait_ready("mqtt", START_TIMEOUT_S)
-        mqtt_url = str(MqttAddress(client_host(mqtt["host"]), mqtt["port"]))
+        assert isinstance(mqtt, MqttStatus)
+        mqtt_url = str(MqttAddress(client_host(mqtt.host), mqtt.port))
         if mqtt_local_port:
             mqtt_url = str(MqttAddress(_LOOPBACK, mqtt_local_port))
-        self._pin_port("mqtt", mqtt["port"])
-        self.addresses = StackAddresses(mqtt_url, mqtt["port"], bootstrap, self.lake)
+        self._pin_port("mqtt", mqtt.port)
+        self.addresses = StackAddresses(mqtt_url, mqtt.port, bootstrap, self.lake)
         self._start(
             "bridge",
             "bridge",
@@ -183,7 +186,7 @@ class Stack:
             environment=as_environment("bridge", {"mqtt": ",".join([mqtt_url, *self.configuration.extra_brokers])}),
         )
         self._start_worker("worker", ())
-        self.wait_for_log_client("bridge", lambda status: status.get("ready"))
+        self.wait_for_log_client("bridge", lambda status: status.ready)
         if await_worker:
             supervisor.wait_ready("worker", START_TIMEOUT_S)
         return self.addresses
@@ -193,8 +196,9 @@ class Stack:
         arguments = self.configuration.build_arguments("log", {"host": _LOOPBACK, "dir": self.directory / "log"})
         self._start("log", "log", "run", "--port", str(port), *arguments, group="services")
         log = self.supervisor.wait_ready("log", START_TIMEOUT_S)
-        self._pin_port("log", log["port"])
-        return format_host_port(client_host(log["host"]), log["port"])
+        assert isinstance(log, LogStatus)
+        self._pin_port("log", log.port)
+        return format_host_port(client_host(log.host), log.port)
 
     def _check_external_log(self) -> None:
         """Raise StopError with the first problem, which the services would otherwise each meet at every restart."""

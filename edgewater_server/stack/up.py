@@ -27,6 +27,10 @@ from edgewater.errors import EdgewaterError, StopError, quote_value
 from edgewater.install_advice import advise_install
 from edgewater.protocol.mqtt_url import MQTT_PORT
 from edgewater.protocol.names import check_device, sanitize_device_name
+from edgewater.status.agent import AgentStatus
+from edgewater.status.base import Status
+from edgewater.status.ingest import MappingStatus
+from edgewater.status.services import UpStatus
 from edgewater.system.container import get_stable_hostname, is_container, prepare_volume
 from edgewater.system.health import find_peer_problem, process_health
 from edgewater.system.service_environment import wants_json_logs
@@ -38,7 +42,6 @@ from edgewater_server.stack import console_service
 from edgewater_server.stack.controller_service import start_controller, wait_for_controller
 from edgewater_server.stack.gateway_service import start_gateway
 from edgewater_server.status.data_directory import check_port, choose_port
-from edgewater_server.status.raw_values import as_mapping, as_string
 from edgewater_server.status.service_logs import format_log_line
 from lake.stores.paths import TABLES
 
@@ -167,8 +170,8 @@ class UpCommand:
     def _format_banner(self, addresses: StackAddresses, seconds: float) -> str:
         options = self.options
         job_workers = name_job_workers(options.jobs)
-        mapping_status = self._stack.supervisor.status("mapping") if self._configuration.has_mappings else None
-        mapping_port = as_mapping((mapping_status or {}).get("http"))
+        mapping = self._stack.supervisor.status("mapping", MappingStatus) if self._configuration.has_mappings else None
+        mapping_port = None if mapping is None else mapping.http
         return format_banner(
             options.directory,
             addresses,
@@ -183,7 +186,7 @@ class UpCommand:
                 self._console_port, options.directory, self._host, options.config
             ),
             gateway=self._gateway,
-            mapping_url=as_string(mapping_port.get("url")),
+            mapping_url="" if mapping_port is None else mapping_port["url"],
             loaded=list_loaded_items(self._stack.supervisor, self._agent, job_workers, self._configuration),
         )
 
@@ -293,7 +296,7 @@ class UpCommand:
                 # Do not wait for an external broker, which may be down; `status` reports that.
                 stack.supervisor.wait_ready(name, START_TIMEOUT_S)
             else:
-                stack.wait_for_log_client(name, lambda status: status.get("ready", True))
+                stack.wait_for_log_client(name, lambda status: status.ready is not False)
 
     def _choose_http_port(self, saved_ports: Mapping[str, int]) -> int:
         """Return the port of the first HTTP function. Further functions use the ports after it."""
@@ -354,17 +357,13 @@ class UpCommand:
             wait_for_functions(stack.supervisor, name, self._log_event)
             if not self._configuration.has_external_agent_broker:
                 # Wait only for the stack's own broker. An external one may be down, which `status` reports.
-                stack.supervisor.wait_ready(name, START_TIMEOUT_S, lambda status: status.get("connected"))
+                stack.supervisor.wait_ready(
+                    name, START_TIMEOUT_S, lambda status: isinstance(status, AgentStatus) and status.connected
+                )
 
     def _get_http_urls(self) -> list[str]:
-        if not self._agent:
-            return []
-        status = self._stack.supervisor.status(self._agent) or {}
-        return [
-            str(function["url"])
-            for function in status.get("functions") or ()
-            if isinstance(function, dict) and function.get("url")
-        ]
+        status = self._stack.supervisor.status(self._agent, AgentStatus) if self._agent else None
+        return [] if status is None else [function["url"] for function in status.functions if function.get("url")]
 
     # Running
 
@@ -406,11 +405,11 @@ class UpCommand:
             return ""  # The state is the reason.
         supervisor = self._stack.supervisor
         names = [name for name in _INGESTION if name in supervisor.services]
-        return "; ".join(filter(None, (find_peer_problem(name, supervisor.status(name)) for name in names)))
+        return "; ".join(filter(None, (find_peer_problem(name, supervisor.status(name, Status)) for name in names)))
 
     def _write_status(self) -> None:
         addresses = self._stack.addresses
-        self._status.write(
+        status = UpStatus(
             state=self._state,
             failure=self._failure,
             damage=self._stack.damage,
@@ -431,6 +430,7 @@ class UpCommand:
                 for service in self._stack.supervisor.services.values()
             ],
         )
+        self._status.write(status)
 
     # Output
 

@@ -16,11 +16,11 @@ from typing import Any
 
 from edgewater.errors import EdgewaterError, StopError
 from edgewater.limits import MIB
+from edgewater.status.agent import AgentStatus, FunctionEntry
 from edgewater.system.atomic_files import Sync, open_replacement
 from edgewater.system.last_good_files import copy_path, version_of
 from edgewater.system.own_command import edgewater_command
 from edgewater.text.editor_encodings import decode_edited_file
-from edgewater_server.status.raw_values import as_mappings
 from edgewater_server.supervisor import Supervisor
 
 from .configuration import ALARM_SETTINGS, ALARM_TABLES
@@ -142,19 +142,19 @@ class FunctionFile(WatchedFile):
     def is_loaded(self, version: Version) -> bool:
         functions = self._get_functions()
         expected = version_of(version[self.path] or b"").hex()
-        is_settled = all(function.get("state") not in ("new", "starting") for function in functions)
-        return is_settled and any(function.get("version") == expected for function in functions)
+        is_settled = all(function["state"] not in ("new", "starting") for function in functions)
+        return is_settled and any(function["version"] == expected for function in functions)
 
-    def _get_functions(self) -> Sequence[Mapping[str, Any]]:
-        statuses = [self._supervisor.status(agent) or {} for agent in self.services]
-        return [function for status in statuses for function in as_mappings(status.get("functions"))]
+    def _get_functions(self) -> list[FunctionEntry]:
+        statuses = [self._supervisor.status(agent, AgentStatus) or AgentStatus() for agent in self.services]
+        return [function for status in statuses for function in status.functions]
 
     def _get_load_errors(self) -> frozenset[tuple[str, str]]:
         """Return the name and error of each function that failed to load and may belong to this file."""
         return frozenset(
             (function["name"], function["last_error"])
             for function in self._get_functions()
-            if function.get("last_error") and not function.get("version")
+            if function["last_error"] and not function["version"]
             # Until a file is loaded, the agent lists it under its path.
             if not os.path.isabs(function["name"]) or Path(function["name"]) in self._targets
         )

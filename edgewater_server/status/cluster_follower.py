@@ -21,7 +21,7 @@ from edgewater.protocol.topics import LOG_STATUS
 from edgewater.system.clock import SystemClock
 from stream_jobs.presence.expectations import Expectations
 
-from .raw_values import StackObservation
+from .observation import StackObservation
 from .reader import REMOTE_SOURCES
 from .topic_view import TopicReader, TopicView
 
@@ -57,7 +57,7 @@ class ClusterFollower:
 
     @functools.cached_property
     def _expectations(self) -> ExpectationsCache | None:
-        # This imports pyarrow, which must wait until the process has hidden numpy.
+        # This imports pyarrow, which a reader without the registry does not need.
         from .expectations import ExpectationsCache
 
         return None if self._registry_directory is None else ExpectationsCache(self._registry_directory)

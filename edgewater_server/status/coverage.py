@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 
 from edgewater.errors import SettingsError
 from edgewater.limits import SHARDS
 from edgewater.protocol.topics import LOG_STATUS
+from edgewater.status.base import Status
+from edgewater.status.ingest import BridgeStatus, MappingStatus
+from edgewater.status.jobs import EngineStatus, WorkerStatus
+from edgewater.status.problems import Problem
+from edgewater.status.services import AlarmsStatus
 from stream_jobs.shard_sets import parse_shards
 
-from .problems import StackProblem
-from .raw_values import StackObservation, StatusFields, as_mappings, as_string
+from .observation import StackObservation
 
 __all__ = ["count_missing_shards", "find_missing_services", "is_replaced"]
 
@@ -19,49 +23,49 @@ _DEFAULT_JOB = "readings"
 _ADVICE = f"start one, or see in its log why it cannot publish to {LOG_STATUS}"
 
 
-def find_missing_services(observation: StackObservation) -> list[StackProblem]:
+def find_missing_services(observation: StackObservation) -> list[Problem]:
     """Return a problem for each kind of service without which rows do not reach the lake."""
     problems = []
     if shards := count_missing_shards(observation):
-        problems.append(StackProblem("bridge", "no bridge", f"serves {shards} of the {SHARDS} shards: {_ADVICE}"))
-    if not any(status.get("job") == _DEFAULT_JOB for status in _list_live_statuses(observation)):
-        problems.append(StackProblem("worker", "no worker", f"writes to the lake: {_ADVICE}"))
+        problems.append(
+            Problem("bridge", "no bridge", f"serves {shards} of the {SHARDS} shards: {_ADVICE}", cause="missing")
+        )
+    if not any(worker.job == _DEFAULT_JOB for worker in observation.select_alive(WorkerStatus).values()):
+        problems.append(Problem("worker", "no worker", f"writes to the lake: {_ADVICE}", cause="missing"))
     return problems
 
 
 def count_missing_shards(observation: StackObservation) -> int:
     """Return the number of shards whose devices nobody hears. A cluster that has only mappings needs no bridge."""
-    live = _list_live_statuses(observation)
-    has_bridges = any("shard_ranges" in file for file in observation.files.values())
-    return _count_unserved_shards(live) if has_bridges or not any("mappings" in status for status in live) else 0
+    if observation.select_alive(MappingStatus) and not observation.select(BridgeStatus):
+        return 0
+    return _count_unserved_shards(observation.select_alive(BridgeStatus).values())
 
 
-def _list_live_statuses(observation: StackObservation) -> list[StatusFields]:
-    return [file for name, file in observation.files.items() if observation.alive.get(name)]
-
-
-def _count_unserved_shards(live: Collection[StatusFields]) -> int:
-    """Return the number of shards that none of these services serves."""
+def _count_unserved_shards(bridges: Iterable[BridgeStatus]) -> int:
     served: set[int] = set()
-    for status in live:
-        with contextlib.suppress(SettingsError):  # It is no bridge, or has no shards.
-            served |= parse_shards(as_string(status.get("shard_ranges")))
+    for bridge in bridges:
+        with contextlib.suppress(SettingsError):  # It has no shards.
+            served |= parse_shards(bridge.shard_ranges)
     return SHARDS - len(served)
 
 
-def is_replaced(ended: StatusFields, live: Collection[StatusFields]) -> bool:
+def is_replaced(ended: Status, live: Collection[Status]) -> bool:
     """Return True if the `live` services do all the work of the one that has `ended`."""
-    if "shard_ranges" in ended:
-        return not _count_unserved_shards(live)
-    if "mappings" in ended:
-        return _get_mappings(ended) <= {name for status in live for name in _get_mappings(status)}
-    if "alarms_watched" in ended:
-        return any("alarms_open" in status for status in live)
-    if "slots" in ended:
-        return True  # An engine is started by its worker, which is listed itself.
-    key = "job" if "job" in ended else "name"
-    return any(status.get(key) == ended.get(key) for status in live)
+    match ended:
+        case BridgeStatus():
+            return not _count_unserved_shards(status for status in live if isinstance(status, BridgeStatus))
+        case MappingStatus():
+            return _collect_mapping_names([ended]) <= _collect_mapping_names(live)
+        case AlarmsStatus():
+            return any(isinstance(status, AlarmsStatus) and status.alarms_open is not None for status in live)
+        case WorkerStatus():
+            return any(isinstance(status, WorkerStatus) and status.job == ended.job for status in live)
+        case EngineStatus():
+            return True  # An engine is started by its worker, which is listed itself.
+    return any(status.name == ended.name for status in live)
 
 
-def _get_mappings(status: StatusFields) -> set[str]:
-    return {as_string(mapping.get("mapping")) for mapping in as_mappings(status.get("mappings"))}
+def _collect_mapping_names(statuses: Iterable[Status]) -> set[str]:
+    services = [status for status in statuses if isinstance(status, MappingStatus)]
+    return {entry["mapping"] for service in services for entry in service.mappings}

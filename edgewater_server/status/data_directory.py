@@ -20,13 +20,13 @@ from collections.abc import Callable
 from pathlib import Path
 
 from edgewater.errors import StopError, quote_value
+from edgewater.status.base import Status
+from edgewater.status.decoding import DEVICES_SUFFIX, load_status
 from edgewater.system.atomic_files import Sync, open_replacement
 from edgewater.system.file_locks import try_lock
 from edgewater.system.port_owner import describe_port_owner
 from edgewater.system.process_state import is_alive
-from edgewater.system.status_file import read_status, remove_status
-
-from .raw_values import DEVICES_SUFFIX
+from edgewater.system.status_file import remove_status
 
 __all__ = [
     "DIRECTORY_DEFAULT",
@@ -207,7 +207,7 @@ def clean_up_previous_run(run_dir: Path, report: Callable[[str], None]) -> None:
 def _read_pid_and_time(run_dir: Path, name: str) -> tuple[int, float] | None:
     """Return the pid and timestamp in a status file, or None if it is missing or invalid."""
     try:
-        status = read_status(run_dir, name) or {}
-        return int(status["pid"]), float(status["at"])
-    except (OSError, ValueError, KeyError, TypeError):
+        status = load_status(run_dir, name, Status)
+    except OSError:
         return None
+    return (status.pid, status.at) if status is not None and status.pid > 0 else None

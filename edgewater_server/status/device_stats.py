@@ -5,17 +5,11 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from typing import NotRequired, TypedDict, cast
 
+from edgewater.status.agent import AgentStatus
+from edgewater.status.ingest import DeviceEntry, DevicesStatus
+
+from .observation import CLUSTER_DEVICES, StackObservation
 from .presence_lists import index_entries, merge_entries, read_service_devices
-from .raw_values import (
-    CLUSTER_DEVICES,
-    DEVICES_SUFFIX,
-    StackObservation,
-    StatusFields,
-    as_int,
-    as_mappings,
-    as_number,
-    as_string,
-)
 from .report_types import DeviceCounts, DeviceSection, DeviceStats
 from .service_health import describe_agent_problem
 
@@ -50,7 +44,7 @@ def collect_device_stats(observation: StackObservation) -> DeviceSection:
 
     The complete lists are read only if several services have devices, since two of them may know the same one.
     """
-    files = _get_device_files(observation)
+    files = observation.select(DevicesStatus)
     summaries = [index_entries(name, file) for name, file in files.items()]
     entries = list(merge_entries(summaries).values())
     counts = _sum_counts(files.values())
@@ -68,7 +62,9 @@ def collect_device_stats(observation: StackObservation) -> DeviceSection:
 
 def collect_all_devices(observation: StackObservation) -> dict[str, DeviceStats]:
     """Return every device by name. The cost grows with the fleet, so poll `collect_device_stats()` instead."""
-    merged = merge_entries(read_service_devices(observation, name).entries for name in _get_device_files(observation))
+    merged = merge_entries(
+        read_service_devices(observation, name).entries for name in observation.select(DevicesStatus)
+    )
     return _parse_devices(observation, merged.values())
 
 
@@ -80,29 +76,25 @@ def read_presence_list(observation: StackObservation) -> PresenceList:
     lists = []
     at_s = observation.at_s
     missing = 0
-    for name in filter(observation.alive.get, _get_device_files(observation)):
+    for name in observation.select_alive(DevicesStatus):
         entries, complete_at_s = read_service_devices(observation, name)
         if complete_at_s is None:
             missing += 1
             if name == CLUSTER_DEVICES:
                 continue  # Any of these devices may have been seen since.
         lists.append(entries)
-        at_s = min(at_s, complete_at_s or as_number(observation.files[name].get("at")) or at_s)
+        at_s = min(at_s, complete_at_s or observation.files[name].at or at_s)
     devices = list(filter(None, map(_parse_presence, merge_entries(lists).values())))
     devices.sort(key=lambda device: device["seen_at"])
     return {"at": at_s, "known": len(devices) + missing, "devices": devices}
 
 
-def _get_device_files(observation: StackObservation) -> dict[str, StatusFields]:
-    return {name: file for name, file in observation.files.items() if name.endswith(DEVICES_SUFFIX)}
-
-
-def _sum_counts(files: Collection[StatusFields]) -> DeviceCounts:
-    totals = {key: sum(as_int(file.get(key)) for file in files) for key in DeviceCounts.__annotations__}
+def _sum_counts(files: Collection[DevicesStatus]) -> DeviceCounts:
+    totals = {key: sum(getattr(file, key) for file in files) for key in DeviceCounts.__annotations__}
     return cast("DeviceCounts", totals)
 
 
-def _count_entries(entries: Collection[StatusFields]) -> DeviceCounts:
+def _count_entries(entries: Collection[DeviceEntry]) -> DeviceCounts:
     with_backlog = [entry for entry in entries if entry.get("backlog_batches")]
     return {
         "known": len(entries),
@@ -111,87 +103,87 @@ def _count_entries(entries: Collection[StatusFields]) -> DeviceCounts:
         "with_problem": sum(1 for entry in entries if entry.get("problem") and not entry.get("excused")),
         "with_stuck_call": sum(1 for entry in entries if entry.get("stuck_call")),
         "with_dropped_rows": sum(1 for entry in entries if entry.get("rows_dropped")),
-        "backlog_batches": sum(as_int(entry["backlog_batches"]) for entry in with_backlog),
-        "backlog_bytes": sum(as_int(entry.get("backlog_bytes")) for entry in with_backlog),
+        "backlog_batches": sum(entry["backlog_batches"] for entry in with_backlog),
+        "backlog_bytes": sum(entry.get("backlog_bytes", 0) for entry in with_backlog),
     }
 
 
-def _rank_relevance(entry: StatusFields) -> tuple[float, ...]:
+def _rank_relevance(entry: DeviceEntry) -> tuple[float, ...]:
     return (
         not entry.get("excused"),
         bool(entry.get("silent")),
         bool(entry.get("problem")),
         bool(entry.get("stuck_call")),
-        as_number(entry.get("dropped_at")) or 0.0,
+        entry.get("dropped_at") or 0.0,
         bool(entry.get("backlog_batches")),
     )
 
 
-def _parse_devices(observation: StackObservation, entries: Iterable[StatusFields]) -> dict[str, DeviceStats]:
+def _parse_devices(observation: StackObservation, entries: Iterable[DeviceEntry]) -> dict[str, DeviceStats]:
     """Return the devices by name, updated with the status of local agents."""
     devices = {device["device"]: device for device in map(_parse_device, entries)}
-    for name, file in observation.files.items():
-        if "spool_batches" in file and observation.alive.get(name):
-            _add_agent(devices, name, file)
+    for name, file in observation.select_alive(AgentStatus).items():
+        _add_agent(devices, name, file)
     return devices
 
 
-def _parse_presence(entry: StatusFields) -> DevicePresence | None:
-    seen_at = as_number(entry.get("seen_at"))
+def _parse_presence(entry: DeviceEntry) -> DevicePresence | None:
+    seen_at = entry.get("seen_at")
     if seen_at is None or entry.get("indirect"):
         return None
     presence: DevicePresence = {
-        "device": as_string(entry.get("device")),
+        "device": entry["device"],
         "seen_at": seen_at,
-        "ended": entry.get("ended") is True,
-        "silent": entry.get("silent") is True or _is_excused(entry),
-        "regular": entry.get("regular") is True,
-        "usual_s": as_number(entry.get("usual_s")) or 0,
+        "ended": entry.get("ended", False),
+        "silent": entry.get("silent", False) or _is_excused(entry),
+        "regular": entry.get("regular", False),
+        "usual_s": entry.get("usual_s") or 0,
     }
-    if send_interval_s := as_number(entry.get("send_interval_s")):
+    if send_interval_s := entry.get("send_interval_s"):
         presence["send_interval_s"] = send_interval_s
-    if back_at := as_number(entry.get("back_at")):
+    if back_at := entry.get("back_at"):
         presence["back_at"] = back_at
     return presence
 
 
-def _is_excused(entry: StatusFields) -> bool:
-    return entry.get("excused") is True or entry.get("gateway_away") is True
+def _is_excused(entry: DeviceEntry) -> bool:
+    return entry.get("excused", False) or entry.get("gateway_away", False)
 
 
-def _parse_device(entry: StatusFields) -> DeviceStats:
+def _parse_device(entry: DeviceEntry) -> DeviceStats:
     reported = "reported_at" in entry
     return {
-        "device": as_string(entry.get("device")),
-        "part": as_string(entry.get("part")),
-        "seen_at": as_number(entry.get("seen_at")),
-        "rows": as_int(entry.get("rows")),
-        "reported_at": as_number(entry.get("reported_at")),
-        "backlog_batches": as_int(entry.get("backlog_batches")) if reported else None,
-        "backlog_bytes": as_int(entry.get("backlog_bytes")) if reported else None,
-        "rows_dropped": as_int(entry.get("rows_dropped")) if reported else None,
-        "dropped_at": as_number(entry.get("dropped_at")),
-        "problem": as_string(entry.get("problem")),
-        "stuck_call": as_string(entry.get("stuck_call")),
-        "ended": entry.get("ended") is True or _is_excused(entry),
-        "silent": entry.get("silent") is True,
-        "usual_s": as_number(entry.get("usual_s")),
-        "send_interval_s": as_number(entry.get("send_interval_s")),
-        "agent_version": as_string(entry.get("agent_version")),
-        "reconnects": as_int(entry.get("reconnects")),
+        "device": entry["device"],
+        "part": entry.get("part", ""),
+        "seen_at": entry.get("seen_at"),
+        "rows": entry.get("rows", 0),
+        "reported_at": entry.get("reported_at"),
+        "backlog_batches": entry.get("backlog_batches", 0) if reported else None,
+        "backlog_bytes": entry.get("backlog_bytes", 0) if reported else None,
+        "rows_dropped": entry.get("rows_dropped", 0) if reported else None,
+        "dropped_at": entry.get("dropped_at"),
+        "problem": entry.get("problem", ""),
+        "problem_at": entry.get("problem_at"),
+        "stuck_call": entry.get("stuck_call", ""),
+        "ended": entry.get("ended", False) or _is_excused(entry),
+        "silent": entry.get("silent", False),
+        "usual_s": entry.get("usual_s"),
+        "send_interval_s": entry.get("send_interval_s"),
+        "agent_version": entry.get("agent_version", ""),
+        "reconnects": entry.get("reconnects", 0),
     }
 
 
-def _add_agent(devices: dict[str, DeviceStats], service: str, file: StatusFields) -> None:
+def _add_agent(devices: dict[str, DeviceStats], service: str, file: AgentStatus) -> None:
     """Update a device from its local agent's status file, which is more recent than its last report to a bridge."""
-    name = as_string(file.get("device"))
+    name = file.device
     device = devices.setdefault(name, _parse_device({"device": name, "part": service}))
-    stuck_calls = (as_string(function.get("stuck_call")) for function in as_mappings(file.get("functions")))
+    stuck_calls = (function.get("stuck_call", "") for function in file.functions)
     device |= {
-        "reported_at": as_number(file.get("at")),
-        "backlog_batches": as_int(file.get("spool_batches")),
-        "backlog_bytes": as_int(file.get("spool_bytes")),
-        "rows_dropped": as_int(file.get("rows_dropped")),
+        "reported_at": file.at,
+        "backlog_batches": file.spool_batches,
+        "backlog_bytes": file.spool_bytes,
+        "rows_dropped": file.rows_dropped,
         "problem": device["problem"] or describe_agent_problem(file),
         "stuck_call": "; ".join(filter(None, stuck_calls)),
     }

@@ -6,10 +6,12 @@ from collections import defaultdict
 
 from edgewater.protocol.health_reports import RECENT_DROP_S
 from edgewater.settings.unmatched_names import WARNINGS_MAX
+from edgewater.status.ingest import DevicesStatus
+from edgewater.status.jobs import TableHostStatus
 from edgewater.text.plurals import count_of
 from edgewater.text.units import format_duration
 
-from .raw_values import StackObservation, as_mappings, as_number, as_string
+from .observation import StackObservation
 from .report_types import DeviceSection, DeviceStats, WarningEntry
 from .warnings import make_warning
 
@@ -46,19 +48,19 @@ def list_drop_warnings(section: DeviceSection, now_s: float) -> list[WarningEntr
 
 def list_grace_warnings(observation: StackObservation, section: DeviceSection) -> list[WarningEntry]:
     """Return a warning for each final table whose grace period is no longer than some device's send interval."""
-    files = {service: file for service, file in observation.files.items() if observation.alive.get(service)}
-    longest_s = max((as_number(file.get("longest_send_interval_s")) or 0.0 for file in files.values()), default=0.0)
+    device_lists = observation.select_alive(DevicesStatus).values()
+    longest_s = max((devices.longest_send_interval_s for devices in device_lists), default=0.0)
     if not longest_s:
         return []
     names = [f"device {device['device']}" for device in section["devices"] if device["send_interval_s"] == longest_s]
     warnings = {}
-    for service, file in files.items():
-        for table in as_mappings(file.get("tables")):
-            grace_s = as_number(table.get("final_s"))
+    for service, file in observation.select_alive(TableHostStatus).items():
+        for table in file.tables:
+            grace_s = table.get("final_s")
             if grace_s is None or grace_s > longest_s:
                 continue
-            name = as_string(table.get("table"))
-            job = as_string(table.get("job"))
+            name = table["table"]
+            job = table["job"]
             text = (
                 f"table {name} of job {job} is final after {format_duration(grace_s)}, but "
                 f"{min(names, default='a device')} sends only every {format_duration(longest_s)}, so its rows may come "

@@ -10,19 +10,11 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
+from edgewater.status.decoding import DEVICES_SUFFIX, load_status
+from edgewater.status.ingest import DeviceEntry, DevicesStatus
 from edgewater.system.file_versions import FileVersion, file_version
-from edgewater.system.status_file import read_status
 
-from .raw_values import (
-    CLUSTER_DEVICES,
-    DEVICES_SUFFIX,
-    StackObservation,
-    StatusFields,
-    as_int,
-    as_mappings,
-    as_number,
-    as_string,
-)
+from .observation import CLUSTER_DEVICES, StackObservation
 
 __all__ = ["ServiceDevices", "index_entries", "merge_entries", "read_service_devices"]
 
@@ -30,37 +22,37 @@ __all__ = ["ServiceDevices", "index_entries", "merge_entries", "read_service_dev
 class ServiceDevices(NamedTuple):
     """A service's entries by device. `complete_at_s` is the time up to which none is missing, if there is one."""
 
-    entries: Mapping[str, StatusFields]
+    entries: Mapping[str, DeviceEntry]
     complete_at_s: float | None
 
 
 class _ListFile(NamedTuple):
     version: FileVersion
-    pid: object
+    pid: int | None
     at_s: float | None
-    entries: Mapping[str, StatusFields]
+    entries: Mapping[str, DeviceEntry]
 
 
 _list_files: dict[Path, _ListFile] = {}
 
 
-def index_entries(name: str, file: StatusFields) -> dict[str, StatusFields]:
+def index_entries(name: str, file: DevicesStatus) -> dict[str, DeviceEntry]:
     """Return the entries of the device file `name` by device, each with the `part` that has seen it."""
     service = name.removesuffix(DEVICES_SUFFIX)
-    return {as_string(entry.get("device")): {"part": service, **entry} for entry in as_mappings(file.get("devices"))}
+    return {entry["device"]: {"part": service, **entry} for entry in file.devices}
 
 
 def read_service_devices(observation: StackObservation, name: str) -> ServiceDevices:
     """Return all devices of the service whose summary is the file `name`."""
     if name == CLUSTER_DEVICES and observation.cluster is not None:
         listed, complete_at_s = observation.cluster.list_devices()
-        return ServiceDevices({as_string(entry["device"]): entry for entry in listed}, complete_at_s)
-    summary = observation.files[name]
+        return ServiceDevices({entry["device"]: entry for entry in listed}, complete_at_s)
+    summary = observation.select(DevicesStatus)[name]
     entries = index_entries(name, summary)
-    if as_int(summary.get("known")) <= len(entries):
-        return ServiceDevices(entries, as_number(summary.get("at")) or observation.at_s)
+    if not summary.unreadable and summary.known <= len(entries):
+        return ServiceDevices(entries, summary.at or observation.at_s)
     file = _read_list_file(Path(observation.directory, "run"), name)
-    if file.pid != summary.get("pid"):
+    if file.pid != summary.pid:
         return ServiceDevices(entries, None)
     return ServiceDevices({**file.entries, **entries}, file.at_s)  # The summary is written more often.
 
@@ -76,15 +68,19 @@ def _read_list_file(run_dir: Path, name: str) -> _ListFile:
             path.parent.mkdir()
     file = _list_files.get(path)
     if file is None or file.version != version:
-        fields = read_status(path.parent, name, ALL_BYTES_MAX) or {}
-        file = _ListFile(version, fields.get("pid"), as_number(fields.get("at")), index_entries(name, fields))
+        status = load_status(path.parent, name, DevicesStatus, ALL_BYTES_MAX)
+        if status is None:
+            file = _ListFile(version, None, None, {})
+        else:
+            complete_at_s = None if status.unreadable else status.at
+            file = _ListFile(version, status.pid, complete_at_s, index_entries(name, status))
         _list_files[path] = file
     return file
 
 
-def merge_entries(lists: Iterable[Mapping[str, StatusFields]]) -> dict[str, StatusFields]:
+def merge_entries(lists: Iterable[Mapping[str, DeviceEntry]]) -> dict[str, DeviceEntry]:
     """Return each device's entry from the service that has seen it last. An import is no sighting."""
-    merged: dict[str, StatusFields] = {}
+    merged: dict[str, DeviceEntry] = {}
     for entries in lists:
         shared = merged.keys() & entries.keys()
         winners = {device: max(merged[device], entries[device], key=_rank_sighting) for device in shared}
@@ -93,5 +89,5 @@ def merge_entries(lists: Iterable[Mapping[str, StatusFields]]) -> dict[str, Stat
     return merged
 
 
-def _rank_sighting(entry: StatusFields) -> tuple[bool, float]:
-    return not entry.get("indirect"), as_number(entry.get("seen_at")) or 0.0
+def _rank_sighting(entry: DeviceEntry) -> tuple[bool, float]:
+    return not entry.get("indirect"), entry.get("seen_at") or 0.0

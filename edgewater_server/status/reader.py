@@ -1,24 +1,22 @@
-"""Read the current state of a stack: its status files, the state of their processes, and its lake.
-
-Status files larger than STATUS_BYTES_MAX are ignored.
-"""
+"""Read the current state of a stack: its status files, the state of their processes, and its lake."""
 
 from __future__ import annotations
 
-import json
 import os
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
 from edgewater.errors import EdgewaterError, StopError
+from edgewater.status.base import Status
+from edgewater.status.decoding import decode_status, make_unreadable_status
+from edgewater.status.services import UpStatus
 from edgewater.system.process_state import is_alive, memory_bytes
 from edgewater.system.status_file import STATUS_BYTES_MAX
 from lake.location import locate_lake
 
-from .alarm_summary import find_alarm_service
-from .raw_values import StackObservation, StatusFields
+from .observation import StackObservation
 from .report_types import LakeStats
 
 if TYPE_CHECKING:
@@ -28,9 +26,9 @@ __all__ = [
     "REMOTE_SOURCES",
     "LakeStatsReader",
     "get_lake_location",
+    "observe_services",
     "observe_stack",
     "open_stack_lake",
-    "read_service_status",
     "read_status_files",
 ]
 
@@ -51,26 +49,18 @@ REMOTE_SOURCES: dict[Path, RemoteSource] = {}
 """The cluster that each directory stands for in this process; see `cluster_source.follow_cluster()`."""
 
 
-def _read_status_file(path: Path) -> StatusFields | None:
-    """Return the contents of a status file, or None if it is missing or invalid."""
+def _read_status_file(path: Path) -> Status | None:
+    """Return the status in a file, or None if the file is gone, as the target of a link is after a reboot."""
     try:
         with path.open("rb") as file:
-            status = json.loads(file.read(STATUS_BYTES_MAX + 1))
-    except (OSError, ValueError, RecursionError):
+            return decode_status(path.stem, file.read(STATUS_BYTES_MAX + 1))
+    except FileNotFoundError:
         return None
-    return status if isinstance(status, dict) else None
+    except OSError as error:
+        return make_unreadable_status(path.stem, error.strerror or str(error))
 
 
-def _get_timestamp(file: StatusFields) -> float:
-    at = file.get("at")
-    return at if isinstance(at, float) else 0.0
-
-
-def _get_pids(files: Mapping[str, StatusFields]) -> dict[str, int]:
-    return {name: pid for name, file in files.items() if type(pid := file.get("pid")) is int and pid > 0}
-
-
-def read_status_files(directory: Path) -> tuple[dict[str, StatusFields], dict[str, bool]]:
+def read_status_files(directory: Path) -> tuple[dict[str, Status], dict[str, bool]]:
     """Return the status files and whether each one's process is alive, both keyed by service name.
 
     `directory` is a stack's data directory, or a folder that contains status files itself.
@@ -81,7 +71,7 @@ def read_status_files(directory: Path) -> tuple[dict[str, StatusFields], dict[st
         for path in sorted(run_dir.glob("*.json"))[:_FILES_MAX]
         if (status := _read_status_file(path)) is not None
     }
-    return files, {name: is_alive(pid, _get_timestamp(files[name])) for name, pid in _get_pids(files).items()}
+    return files, {name: is_alive(status.pid, status.at) for name, status in files.items() if status.pid > 0}
 
 
 def observe_stack(directory: Path, read_lake_stats: Callable[[], LakeStats] | None = None) -> StackObservation:
@@ -99,19 +89,13 @@ def observe_stack(directory: Path, read_lake_stats: Callable[[], LakeStats] | No
     return source.merge(StackObservation(str(directory), time.time(), {}, {}, {}, lake))
 
 
-def read_service_status(directory: Path, name: str) -> tuple[StatusFields, bool]:
-    """Return the status of one service, which is empty if there is none, and whether the service is alive."""
-    files: Mapping[str, StatusFields]
-    alive: Mapping[str, bool]
+def observe_services(directory: Path) -> StackObservation:
+    """Like `observe_stack()`, for a caller that needs only the statuses. A directory without a stack has none."""
     if directory in REMOTE_SOURCES:
-        observation = observe_stack(directory)
-        files = observation.files
-        alive = observation.alive
-    else:
-        files, alive = read_status_files(directory)
-    if name == "alarms":
-        name = find_alarm_service(files, alive)
-    return files.get(name, {}), alive.get(name, False)
+        return observe_stack(directory)
+
+    files, alive = read_status_files(directory)
+    return StackObservation(str(directory), time.time(), files, alive, {}, {})
 
 
 def _observe_directory(directory: Path, read_lake_stats: Callable[[], LakeStats] | None = None) -> StackObservation:
@@ -120,13 +104,12 @@ def _observe_directory(directory: Path, read_lake_stats: Callable[[], LakeStats]
         reason = "does not exist" if not directory.exists() else "holds no stack (it has no run/)"
         raise StopError(f"the directory {directory} {reason}; start one: edgewater up --dir {directory}")
     files, alive = read_status_files(directory)
-    pids = _get_pids(files)
     return StackObservation(
         str(directory),
         time.time(),
         files,
         alive,
-        {name: memory_bytes(pids[name]) if is_running else None for name, is_running in alive.items()},
+        {name: memory_bytes(files[name].pid) if is_running else None for name, is_running in alive.items()},
         {} if read_lake_stats is None else read_lake_stats(),
         _free_bytes(run_dir),
     )
@@ -138,11 +121,11 @@ def get_lake_location(directory: Path, observation: StackObservation) -> str:
     Use the location that `up` reported, unless `up` is not running and `directory/lake` exists. Without either, see
     `locate_lake()`.
     """
-    reported = observation.files.get("up", {}).get("lake")
+    up = observation.get_status("up", UpStatus)
     default = directory / "lake"
-    if not isinstance(reported, str):
+    if up is None or not up.lake:
         return locate_lake(directory) or str(default)
-    return str(default) if default.exists() and not observation.alive.get("up") else reported
+    return str(default) if default.exists() and not observation.alive.get("up") else up.lake
 
 
 def open_stack_lake(directory: Path, *, create: bool = False, polls: bool = False) -> Commits:

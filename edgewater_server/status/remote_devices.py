@@ -11,8 +11,9 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
+from edgewater.status.ingest import DeviceEntry, DevicesStatus
 from stream_jobs.presence.expectations import Expectations
 from stream_jobs.presence.tracker import PresenceTracker
 from stream_jobs.shared_status import records
@@ -105,19 +106,19 @@ class RemoteDevices:
             self._tracker.forget(name)
         self._streams = {key: stream for key, stream in self._streams.items() if now_s - stream.heard_s <= UNLISTED_S}
 
-    def summarize(self, expectations: Expectations, local_now_s: float) -> dict[str, Any]:
-        """Return the fields of a `NAME-devices` status file. Each device's `part` names the service that lists it."""
+    def summarize(self, expectations: Expectations, local_now_s: float) -> DevicesStatus:
+        """Return the summary that a bridge would write. Each device's `part` names the service that lists it."""
         self._tracker.expectations = expectations
-        fields = self._tracker.status_fields(round(local_now_s * 1e6))
-        self._add_services(fields["devices"])
-        return fields
+        summary = DevicesStatus(**self._tracker.status_fields(round(local_now_s * 1e6)))
+        self._add_services(summary.devices)
+        return summary
 
-    def list_all(self) -> list[dict[str, Any]]:
+    def list_all(self) -> list[DeviceEntry]:
         entries = self._tracker.list_all()
         self._add_services(entries)
         return entries
 
-    def _add_services(self, entries: list[dict[str, Any]]) -> None:
+    def _add_services(self, entries: Iterable[DeviceEntry]) -> None:
         for entry in entries:
             entry["part"] = self._sources[entry["device"]].service
 

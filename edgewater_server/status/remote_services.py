@@ -9,16 +9,17 @@ All times are the log's, unless a name says otherwise.
 
 from __future__ import annotations
 
-import contextlib
 from collections import defaultdict
 from dataclasses import dataclass
 
 from edgewater.errors import DecodeError
+from edgewater.status.base import Status
+from edgewater.status.decoding import make_unreadable_status, parse_status
 from stream_jobs.shared_status import records
 from stream_jobs.shared_status.records import StatusRecord
 
 from .coverage import is_replaced
-from .raw_values import RemoteService, StatusFields, as_number
+from .observation import RemoteService
 
 __all__ = ["DOWN_AFTER_S", "REPLACED_S", "RemoteServices"]
 
@@ -31,20 +32,21 @@ class _Process:
     record: StatusRecord
     heard_s: float
     started_s: float
-    _status: StatusFields | None = None
+    _status: Status | None = None
 
     @property
-    def status(self) -> StatusFields:
-        """The status, which is decoded only if it is used. It is empty if it is damaged."""
+    def status(self) -> Status:
+        """The status, which is decoded only if it is used."""
         if self._status is None:
-            self._status = {}
-            with contextlib.suppress(DecodeError):
-                self._status = records.decode_status(self.record.body)
+            try:
+                self._status = parse_status(self.record.name, records.decode_status(self.record.body))
+            except DecodeError as error:
+                self._status = make_unreadable_status(self.record.name, str(error))
         return self._status
 
     @property
     def has_stopped(self) -> bool:
-        return self.status.get("state") == "stopped"
+        return self.status.state == "stopped"
 
 
 class RemoteServices:
@@ -95,7 +97,7 @@ class RemoteServices:
                 ):
                     del self._processes[record.instance]
                     continue
-                status = _shift_times(process.status, record.clock_offset_s - offset_s)
+                status = process.status.shift(record.clock_offset_s - offset_s)
                 listed.append(
                     RemoteService(
                         record.instance, record.host, status, record.memory_bytes, is_alive, replaced, unheard_s
@@ -103,21 +105,3 @@ class RemoteServices:
                 )
             services |= {name + (f"~{index + 1}" if index else ""): service for index, service in enumerate(listed)}
         return services
-
-
-def _shift_times(status: StatusFields, shift_s: float) -> StatusFields:
-    """Return the status with `shift_s` added to its own times and to those of its alerts, failures and last drop."""
-
-    def shift(value: object) -> object:
-        if not isinstance(value, dict):
-            return value
-        times = {key: as_number(value.get(key)) for key in ("at", "started_at")}
-        return value | {key: at_s + shift_s for key, at_s in times.items() if at_s is not None}
-
-    if not shift_s:
-        return status
-    shifted = shift(
-        {key: [*map(shift, value)] if isinstance(value, list) else shift(value) for key, value in status.items()}
-    )
-    assert isinstance(shifted, dict)
-    return shifted

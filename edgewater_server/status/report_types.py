@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import TypedDict
 
+from edgewater.status.services import DeploymentProblem, OpenAlarm
+
 __all__ = [
     "AlertEntry",
     "BridgeStats",
@@ -50,6 +52,7 @@ class ProcessStatus(TypedDict):
     """A service's process. `detail` says what prevents it from working, and `wrote` is the time of its last status."""
 
     name: str
+    kind: str
     state: str
     detail: str
     pid: int | None
@@ -189,24 +192,6 @@ class AlertEntry(TypedDict):
     text: str
 
 
-class DeploymentProblem(TypedDict):
-    """A rollout that is paused (`kind` "paused"), or devices that cannot run their revision ("devices")."""
-
-    deployment: str
-    kind: str
-    text: str
-
-
-class OpenAlarm(TypedDict):
-    """An open alarm. `alarm` is its number."""
-
-    alarm: int
-    rule: str
-    severity: str
-    device: str
-    text: str
-
-
 class ReceiverFailure(TypedDict):
     """A receiver that alarms, results or calls do not reach."""
 
@@ -216,13 +201,18 @@ class ReceiverFailure(TypedDict):
 
 
 class ProblemEntry(TypedDict):
-    """A line of `problems`, with the `kind` and `name` of what it is about. A `mild` one affects only some devices."""
+    """A line of `problems`, with the `kind` and `name` of what it is about. A `mild` one affects only some devices.
 
+    `key` stays the same for as long as the problem lasts, and `since` is its start.
+    """
+
+    key: str
     part: str
     kind: str
     name: str
     device: str
     mild: bool
+    since: float | None
     text: str
 
 
@@ -251,6 +241,8 @@ class DeviceStats(TypedDict):
     rows_dropped: int | None
     dropped_at: float | None
     problem: str
+    problem_at: float | None
+    """Since when it has reported a problem without a break."""
     stuck_call: str
     ended: bool
     silent: bool

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from edgewater.errors import RetryError
+from edgewater.status.jobs import WorkerStatus
 
 from .cluster_source import find_cluster, follow_cluster
 
@@ -27,10 +28,7 @@ def read_retention(directory: Path, file: Path | None) -> dict[str, int]:
         raise RetryError(cluster.problem)
     retention_s: dict[str, int] = {}
     for service in cluster.services.values():
-        if service.is_alive and isinstance(reported := service.status.get("retention_s"), dict):
-            retention_s |= {
-                table: min(age_s, retention_s.get(table, age_s))
-                for table, age_s in reported.items()
-                if isinstance(age_s, int)
-            }
+        if service.is_alive and isinstance(service.status, WorkerStatus):
+            for table, age_s in (service.status.retention_s or {}).items():
+                retention_s[table] = min(age_s, retention_s.get(table, age_s))
     return retention_s

@@ -7,12 +7,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from .raw_values import StatusFields
+from edgewater.status.base import Status
 
 __all__ = ["ServiceAlert", "ServiceAlertWatch", "parse_alerts"]
-
-_TIME_MAX_S = 1e11
-"""The largest accepted Unix time. It is beyond any real clock, but can still be formatted as a date."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,17 +21,14 @@ class ServiceAlert:
     at_s: float | None
 
 
-def parse_alerts(service: str, document: StatusFields) -> list[ServiceAlert]:
-    """Return the alerts in a status file, oldest first, skipping malformed entries."""
+def parse_alerts(service: str, status: Status) -> list[ServiceAlert]:
+    """Return the alerts in a status, oldest first."""
     alerts = []
-    entries = document.get("alarms")
-    for entry in entries if isinstance(entries, list) else ():
+    for entry in status.alarms:
         if isinstance(entry, str):
             alerts.append(ServiceAlert(service, entry, None))
-        elif isinstance(entry, dict) and isinstance(entry.get("text"), str):
-            at = entry.get("at")
-            at_s = float(at) if isinstance(at, int | float) and abs(at) < _TIME_MAX_S else None
-            alerts.append(ServiceAlert(service, entry["text"], at_s))
+        else:
+            alerts.append(ServiceAlert(service, entry["text"], entry.get("at")))
     return alerts
 
 
@@ -42,14 +36,13 @@ class ServiceAlertWatch:
     """Tracks how many alerts of each service have been seen."""
 
     def __init__(self) -> None:
-        self._counted: dict[str, tuple[object, int]] = {}
+        self._counted: dict[str, tuple[int, int]] = {}
 
-    def get_new_alerts(self, service: str, document: StatusFields) -> list[ServiceAlert]:
+    def get_new_alerts(self, service: str, status: Status) -> list[ServiceAlert]:
         """Return the alerts that `service` added since the last call. The count starts over when it restarts."""
-        alerts = parse_alerts(service, document)
-        pid = document.get("pid")
-        count = document.get("alarm_count")
-        total = count if isinstance(count, int) else len(alerts)
+        alerts = parse_alerts(service, status)
+        pid = status.pid
+        total = len(alerts) if status.alarm_count is None else status.alarm_count
         previous_pid, previous_total = self._counted.get(service, (pid, 0))
         self._counted[service] = (pid, total)
         new_count = total - (previous_total if previous_pid == pid else 0)

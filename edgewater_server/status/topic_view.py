@@ -16,13 +16,15 @@ from typing import TYPE_CHECKING, Protocol
 
 from edgewater.errors import DecodeError, StopError
 from edgewater.protocol.topics import LOG_STATUS
+from edgewater.status.decoding import DEVICES_SUFFIX
+from edgewater.status.ingest import DeviceEntry, SourceStatus
 from edgewater.system.clock import Clock
 from stream_jobs.presence.expectations import Expectations
 from stream_jobs.shared_status import records
 from stream_jobs.shared_status.log_clock import LogClock
 from stream_jobs.shared_status.records import StatusRecord
 
-from .raw_values import CLUSTER_DEVICES, DEVICES_SUFFIX, ClusterView, StackObservation, StatusFields
+from .observation import CLUSTER_DEVICES, ClusterView, StackObservation
 from .remote_devices import RemoteDevices, skip_outdated_lists
 from .remote_services import DOWN_AFTER_S, RemoteServices
 
@@ -120,9 +122,11 @@ class TopicView:
             name: service for name, service in services.items() if service.is_alive or not local.alive.get(name)
         }
         files = {name: file for name, file in local.files.items() if name.removesuffix(DEVICES_SUFFIX) not in services}
-        sources = [item.instance for item in services.values() if item.is_alive and "durable_rows" in item.status]
+        sources = [
+            item.instance for item in services.values() if item.is_alive and isinstance(item.status, SourceStatus)
+        ]
 
-        def list_devices() -> tuple[list[StatusFields], float | None]:
+        def list_devices() -> tuple[list[DeviceEntry], float | None]:
             with self._lock:
                 complete_at_s = self._devices.get_complete_time(sources, log_now_s)
                 return [*self._devices.list_all()], None if complete_at_s is None else complete_at_s - offset_s

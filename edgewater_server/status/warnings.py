@@ -8,15 +8,20 @@ report, and about a status that cannot be shared. A full disk, a lasting service
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass, replace
 
 from edgewater.errors import quote_value
 from edgewater.settings.unmatched_names import WARNINGS_MAX, UnmatchedName, find_nearest
+from edgewater.status.base import Status
+from edgewater.status.decoding import DEVICES_SUFFIX
+from edgewater.status.ingest import DevicesStatus, SourceStatus, WrongClockEntry
+from edgewater.status.jobs import WorkerStatus
+from edgewater.status.services import UpStatus
 from edgewater.system.notices import NOTICES_MAX
 from edgewater.text.units import format_duration
 from stream_jobs.kafka_connection import format_unreported_warning
 
-from .raw_values import DEVICES_SUFFIX, StackObservation, StatusFields, as_mappings, as_number, as_string, as_strings
+from .observation import StackObservation
 from .report_types import ProcessStatus, StatusReport, TableEntry, WarningEntry
 from .service_alerts import parse_alerts
 from .service_health import is_disk_full
@@ -43,11 +48,11 @@ def make_warning(part: str, kind: str, name: str, text: str, job: str = "") -> W
     return {"part": part, "setting": "", "kind": kind, "name": name, "nearest": "", "job": job, "text": text}
 
 
-def _get_running_files(observation: StackObservation) -> dict[str, StatusFields]:
+def _get_running_files(observation: StackObservation) -> dict[str, Status]:
     return {
         service: file
         for service, file in observation.files.items()
-        if observation.alive.get(service) and file.get("state") != "stopped"
+        if observation.alive.get(service) and file.state != "stopped"
     }
 
 
@@ -55,22 +60,22 @@ def collect_notices(observation: StackObservation, level: str) -> list[WarningEn
     """Return the running services' notices of one level (see `edgewater.system.notices`), each once."""
     entries: dict[tuple[str, str], WarningEntry] = {}
     for service, file in _get_running_files(observation).items():
-        notices = [notice for notice in as_mappings(file.get("notices")) if notice.get("level") == level]
+        notices = [notice for notice in file.notices if notice["level"] == level]
         for notice in notices[:NOTICES_MAX]:
-            kind, name, text, job = (as_string(notice.get(key)) for key in ("kind", "name", "text", "job"))
-            entries.setdefault((kind, name), make_warning(service, kind, name, text, job))
+            entry = make_warning(service, notice["kind"], notice["name"], notice["text"], notice.get("job", ""))
+            entries.setdefault((notice["kind"], notice["name"]), entry)
     return [*entries.values()]
 
 
 def collect_warnings(observation: StackObservation) -> list[WarningEntry]:
     """Return the warnings of the running services for the status document, each once."""
     files = _get_running_files(observation)
-    jobs = {as_string(file.get("job")) for file in files.values()}
-    declared = {table for file in files.values() for table in as_strings(file.get("declared_tables"))}
+    jobs = {file.job for file in files.values() if isinstance(file, WorkerStatus)}
+    declared = {table for file in files.values() for table in file.declared_tables}
     warnings: dict[tuple[str, str, str], WarningEntry] = {}
     for service, file in files.items():
-        for entry in as_mappings(file.get("warnings"))[:WARNINGS_MAX]:
-            warning = UnmatchedName(**{field.name: as_string(entry.get(field.name)) for field in fields(UnmatchedName)})
+        for entry in (file.warnings or ())[:WARNINGS_MAX]:
+            warning = UnmatchedName(**entry)
             if warning.job and warning.job not in jobs:
                 continue  # The views of a job stay in the lake after the job is removed.
             if warning.kind == "table" and warning.is_missing:
@@ -89,21 +94,24 @@ def collect_warnings(observation: StackObservation) -> list[WarningEntry]:
                     "text": str(warning),
                 },
             )
+
     saved_files = [
-        make_warning("up", _SAVED_FILE, as_string(entry.get("path")), as_string(entry.get("warning")))
-        for entry in as_mappings(files.get("up", {}).get("saved_files"))
+        make_warning("up", _SAVED_FILE, entry["path"], entry["warning"])
+        for file in files.values()
+        if isinstance(file, UpStatus)
+        for entry in file.saved_files
     ]
     clocks = {
-        as_string(entry.get("device")): _describe_wrong_clock(service, entry)
-        for service, file in files.items()
-        for entry in as_mappings(file.get("wrong_clocks"))[:WARNINGS_MAX]
+        entry["device"]: _describe_wrong_clock(service, entry)
+        for service, file in observation.select_alive(DevicesStatus).items()
+        for entry in file.wrong_clocks[:WARNINGS_MAX]
     }
     log_warnings = [*_list_unreported_settings(files), *_list_sharing_warnings(observation, files)]
     notices = collect_notices(observation, "warning")
     return [*saved_files, *_list_lasting_alerts(files), *notices, *warnings.values(), *clocks.values(), *log_warnings]
 
 
-def _list_lasting_alerts(files: Mapping[str, StatusFields]) -> list[WarningEntry]:
+def _list_lasting_alerts(files: Mapping[str, Status]) -> list[WarningEntry]:
     """Return a warning for each service with an alert that still holds, such as a certificate that is not renewed."""
     warnings = []
     for service, file in files.items():
@@ -123,9 +131,11 @@ def list_disk_warnings(observation: StackObservation, processes: list[ProcessSta
     return [make_warning("", "disk", "stack", text)]
 
 
-def _list_unreported_settings(files: Mapping[str, StatusFields]) -> list[WarningEntry]:
+def _list_unreported_settings(files: Mapping[str, Status]) -> list[WarningEntry]:
     """Return one warning for all services, if any relies on topic settings that it could not check."""
-    by_service = {service: as_strings(file.get("unreported_topic_settings")) for service, file in files.items()}
+    by_service = {
+        service: file.unreported_topic_settings for service, file in files.items() if isinstance(file, SourceStatus)
+    }
     if not (settings := sorted({name for names in by_service.values() for name in names})):
         return []
     return [
@@ -141,11 +151,11 @@ def _list_unreported_settings(files: Mapping[str, StatusFields]) -> list[Warning
     ]
 
 
-def _list_sharing_warnings(observation: StackObservation, files: Mapping[str, StatusFields]) -> list[WarningEntry]:
+def _list_sharing_warnings(observation: StackObservation, files: Mapping[str, Status]) -> list[WarningEntry]:
     texts = {
         service: f"other machines cannot see the status of {service}: {problem}"
         for service, file in files.items()
-        if (problem := as_string(file.get("sharing_problem"))) and observation.get_remote_service(service) is None
+        if (problem := file.sharing_problem) and observation.get_remote_service(service) is None
     }
     if observation.cluster is not None and observation.cluster.warning:
         texts[""] = observation.cluster.warning
@@ -155,9 +165,9 @@ def _list_sharing_warnings(observation: StackObservation, files: Mapping[str, St
     ]
 
 
-def _describe_wrong_clock(service: str, entry: StatusFields) -> WarningEntry:
-    device = as_string(entry.get("device"))
-    offset_s = as_number(entry.get("offset_s")) or 0.0
+def _describe_wrong_clock(service: str, entry: WrongClockEntry) -> WarningEntry:
+    device = entry["device"]
+    offset_s = entry["offset_s"]
     offset = f"{format_duration(abs(offset_s))} {'ahead of' if offset_s > 0 else 'behind'}"
     return {
         "part": service.removesuffix(DEVICES_SUFFIX),
@@ -230,10 +240,8 @@ class WarningWatch:
 
 def _has_every_service_checked(now: StackObservation, document: StatusReport) -> bool:
     """Return False while a service restarts: its warnings, and the tables that it declares, are unknown then."""
-    services = {as_string(service.get("name")) for service in as_mappings(now.files.get("up", {}).get("services"))}
     return all(
-        process["state"] in ("running", "waiting", "standby")
-        and now.files[process["name"]].get("warnings", []) is not None
+        process["state"] in ("running", "waiting", "standby") and now.files[process["name"]].warnings is not None
         for process in document["processes"]
-        if process["name"] in services
+        if process["restarts"] is not None  # It is a child of `up`.
     )

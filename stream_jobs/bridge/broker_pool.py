@@ -13,8 +13,8 @@ from __future__ import annotations
 
 import select
 from collections.abc import Callable, Collection
-from typing import Any
 
+from edgewater.status.ingest import BrokerEntry
 from stream_jobs.mqtt_client.broker_log import BrokerLog
 from stream_jobs.mqtt_client.connection import MqttConnection, Receiver
 from stream_jobs.mqtt_client.topic_filters import list_topic_filters, split_shards
@@ -71,7 +71,7 @@ class BrokerPool:
         """The total number of successful connects to brokers."""
         return sum(map(_count_connects, self._brokers))
 
-    def status_fields(self) -> list[dict[str, Any]]:
+    def status_fields(self) -> list[BrokerEntry]:
         """Return each broker's entry for the status file."""
         return [
             {"broker": broker[0].name, "state": _get_state(broker), "connects": _count_connects(broker)}

@@ -29,6 +29,7 @@ from edgewater.protocol.acknowledgements import (
 from edgewater.protocol.mqtt_url import parse_broker_urls
 from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import ack_topic
+from edgewater.status.ingest import BridgeStatus
 from edgewater.system.clock import Clock, SystemClock
 from edgewater.system.crash_points import crash_point
 from edgewater.system.status_file import StatusFile
@@ -281,7 +282,7 @@ class BridgeService:
             self._bridge_log.apply_results(self._window.take_results())
 
     def _write_status(self, state: str) -> None:
-        self._status.write(
+        status = BridgeStatus(
             state=state,
             ready=self.ready,
             mqtt=self._mqtt.state,
@@ -300,6 +301,7 @@ class BridgeService:
             moving=self._bridge_log.moving_shard_count,
             **self._counters.status_fields(),
         )
+        self._status.write(status)
 
 
 def _create_broker_pool(settings: BridgeSettings, receiver: Receiver) -> BrokerPool:

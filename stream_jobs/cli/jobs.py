@@ -16,6 +16,8 @@ from typing import TYPE_CHECKING
 from edgewater.errors import RejectError, StopError, quote_value
 from edgewater.protocol.names import check_stream
 from edgewater.settings.loading import add_options, flags_from, get_declared_fields, load_settings
+from edgewater.status.brokers import LogStatus
+from edgewater.status.decoding import load_status
 from edgewater.system.status_file import read_status
 from edgewater.text.tables import align_columns
 from stream_jobs.cli.job_catalog import add_catalog_commands
@@ -269,8 +271,7 @@ def _find_lake(directory: Path, config: Path | None) -> str:
 def _find_log_address(run_dir: Path) -> str:
     """Return host:port of the embedded log whose status file is in `run_dir`, or "" if there is none."""
     try:
-        status = read_status(run_dir, "log") or {}
+        status = load_status(run_dir, "log", LogStatus)
     except (OSError, ValueError):
         return ""
-    host, port = status.get("host"), status.get("port")
-    return f"{host}:{port}" if host and port else ""
+    return f"{status.host}:{status.port}" if status is not None and status.host and status.port else ""

@@ -10,8 +10,8 @@ Limits: a restart forgets the failures, which is right after an edit of the job.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any
 
+from edgewater.status.jobs import FailureEntry
 from edgewater.system.clock import Clock
 
 __all__ = ["FailingSteps"]
@@ -22,7 +22,7 @@ RECOVERY_MAX_S = 3600.0
 
 @dataclass(slots=True)
 class _Failures:
-    entry: dict[str, Any]
+    entry: FailureEntry
     failed_s: float
     recovery_s: float
     has_succeeded: bool = False
@@ -42,7 +42,7 @@ class FailingSteps:
         if earlier is not None and (pause_s := now_s - earlier.failed_s) < RECOVERY_MAX_S:
             recovery_s = min(max(earlier.recovery_s, 2 * pause_s), RECOVERY_MAX_S)
             dead_letters += earlier.entry["batches"]
-        entry = {
+        entry: FailureEntry = {
             "step": step,
             "batches": dead_letters,
             "last_error": error,
@@ -55,7 +55,7 @@ class FailingSteps:
         if (failures := self._steps.get(step)) is not None:
             failures.has_succeeded = True
 
-    def list_entries(self) -> list[dict[str, Any]]:
+    def list_entries(self) -> list[FailureEntry]:
         """Return the entries of `failing` for the status file."""
         now_s = self._clock.monotonic_s()
         return [

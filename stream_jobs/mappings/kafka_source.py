@@ -23,10 +23,10 @@ import select
 import threading
 import time
 from collections.abc import Callable, Sequence
-from typing import Any
 
 from edgewater.errors import RetryError
 from edgewater.limits import MIB
+from edgewater.status.ingest import MappingEntry
 from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock
 from edgewater.text.plurals import count_of
@@ -350,13 +350,11 @@ class KafkaMapping:
             self.durable_batches += 1
             self.durable_rows += entry.rows
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> MappingEntry:
         """Return this mapping's entry for the status file."""
-        return {
-            "mapping": self.mapping.name,
+        return self.counts.to_entry(self.mapping.name) | {
             "topic": self.mapping.topic,
             "kafka": self.mapping.kafka,
             "state": self.state,
             "unacknowledged": self.unacknowledged,
-            **vars(self.counts),
         }

@@ -22,6 +22,7 @@ from dataclasses import dataclass, field
 
 from edgewater.errors import DecodeError, quote_value
 from edgewater.protocol.dead_letter_records import RATE_MAX, TokenBucket, encode_dead_letter
+from edgewater.status.ingest import MappingEntry
 from edgewater.system.clock import Clock
 from edgewater.text.plurals import count_of
 
@@ -70,6 +71,20 @@ class MappingCounters:
     times_of_receipt: int = 0
     """The number of rows that were stamped with the time of receipt, because their payload had no valid time."""
     last_message_at: float | None = None
+
+    def to_entry(self, mapping: str) -> MappingEntry:
+        return {
+            "mapping": mapping,
+            "messages": self.messages,
+            "rows": self.rows,
+            "ignored": self.ignored,
+            "dead_letters": self.dead_letters,
+            "dead_letters_dropped": self.dead_letters_dropped,
+            "values_left_out": self.values_left_out,
+            "redelivered": self.redelivered,
+            "times_of_receipt": self.times_of_receipt,
+            "last_message_at": self.last_message_at,
+        }
 
 
 class DeadLetterEncoder:

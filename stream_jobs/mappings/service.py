@@ -28,9 +28,10 @@ import select
 import threading
 import time
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from edgewater.protocol.mqtt_url import parse_broker_urls
+from edgewater.status.ingest import BrokerEntry, MappingEntry, MappingStatus
 from edgewater.system.clock import Clock, SystemClock
 from edgewater.system.crash_points import crash_point
 from edgewater.system.status_file import StatusFile
@@ -422,7 +423,7 @@ class MappingService:
             mqtt_state = states.pop()
         else:
             mqtt_state = "partly connected"
-        self._status.write(
+        status = MappingStatus(
             state=state,
             ready=self._is_ready(),
             mqtt=mqtt_state,
@@ -442,23 +443,28 @@ class MappingService:
             moves=sum(writer.moves for writer in writers),
             brokers=self._broker_statuses(),
             failed_appends=sum(writer.failed_appends for writer in writers),
-            mappings=[
-                {
-                    "mapping": sessions[0].mapping.name,
-                    "topic": sessions[0].mapping.topic,
-                    "mqtt": _combine_states([session.connection.state for session in sessions]),
-                    "unacknowledged": sum(len(session.acknowledgements) for session in sessions),
-                    **vars(sessions[0].counts),
-                }
-                for sessions in self._sessions_by_mapping
-            ]
-            + [source.status() for source in kafka_mappings]
-            + ([http.get_mapping_status(name) for name in http.handlers] if http else []),
+            mappings=self._describe_mappings(),
             http=http.get_status() if http else None,
             **self._alerts.get_status_fields(),
         )
+        self._status.write(status)
 
-    def _broker_statuses(self) -> list[dict[str, Any]]:
+    def _describe_mappings(self) -> list[MappingEntry]:
+        entries = [
+            sessions[0].counts.to_entry(sessions[0].mapping.name)
+            | {
+                "topic": sessions[0].mapping.topic,
+                "mqtt": _combine_states([session.connection.state for session in sessions]),
+                "unacknowledged": sum(len(session.acknowledgements) for session in sessions),
+            }
+            for sessions in self._sessions_by_mapping
+        ]
+        entries += [source.status() for source in self._kafka_mappings]
+        if self._http is not None:
+            entries += map(self._http.get_mapping_status, self._http.handlers)
+        return entries
+
+    def _broker_statuses(self) -> list[BrokerEntry]:
         """Return a status entry for each broker, combining the sessions of all mappings there."""
         brokers: dict[str, list[_BrokerSession]] = {}
         for session in self._sessions:

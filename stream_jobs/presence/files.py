@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from edgewater.limits import MIB
+from edgewater.status.ingest import DevicesStatus
 from edgewater.system.file_versions import FileVersion, file_version
 from edgewater.system.status_file import StatusFile, get_status_sink, read_status
 
@@ -81,14 +82,14 @@ class PresenceFiles:
         if self._run_dir and (version := file_version(self._run_dir / EXPECTATIONS_FILE)) != self._expectations_version:
             self._expectations_version = version
             self._devices.expectations = read_expectations(self._run_dir)
-        fields = self._devices.status_fields(now_us)
-        self._has_complete_list |= fields["known"] > len(fields["devices"])
+        summary = DevicesStatus(**self._devices.status_fields(now_us))
+        self._has_complete_list |= summary.known > len(summary.devices)
         if self._has_complete_list and self._complete_file is not None and time.monotonic() >= self._all_at_s:
             # By the wall clock, a process that was suspended here would write no list for a long time.
             started_s = time.thread_time()
-            self._complete_file.write(devices=self._devices.list_all())
+            self._complete_file.write(DevicesStatus(devices=self._devices.list_all()))
             self._all_at_s = time.monotonic() + min(50 * (time.thread_time() - started_s), _LIST_AGE_MAX_S)
-        self._summary_file.write(**fields)
+        self._summary_file.write(summary)
         if self._shared is not None:
             self._shared.exchange(now_us)
 

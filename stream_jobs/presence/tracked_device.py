@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass
-from typing import Any
 
 import msgspec
 
+from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.health_reports import RECENT_DROP_S, HealthReport, make_report
+from edgewater.status.base import COUNT_MAX
+from edgewater.status.ingest import DeviceEntry
 
 __all__ = [
     "BURST_US",
@@ -53,6 +55,7 @@ class PresenceRecord(msgspec.Struct, array_like=True, frozen=True, gc=False):
     reported_us: int = 0
     dropped_us: int = 0
     back_us: int = 0
+    problem_us: int = 0
 
     def shift(self, offset_us: int) -> PresenceRecord:
         """Return the record with its times converted to a clock that is `offset_us` ahead."""
@@ -66,6 +69,7 @@ class PresenceRecord(msgspec.Struct, array_like=True, frozen=True, gc=False):
             reported_us=self.reported_us + offset_us,
             dropped_us=dropped_us,
             back_us=back_us,
+            problem_us=self.problem_us + offset_us if self.problem_us else 0,
         )
 
 
@@ -87,6 +91,8 @@ class TrackedDevice:
     """When it was loaded from the previous process's status, or its gateway returned. No silence starts earlier."""
     back_us: int = 0
     """For a gateway, when it last returned after having been away, or 0."""
+    problem_us: int = 0
+    """Since when each of its reports has had a problem, or 0."""
     ended: bool = False
     """Whether its last report was that of a clean shutdown."""
     indirect: bool = False
@@ -175,8 +181,8 @@ class TrackedDevice:
             return False, False, 0
         return bool(self.report.problem), self.has_warning, self.report.backlog_bytes
 
-    def status_fields(self) -> dict[str, Any]:
-        fields: dict[str, Any] = {
+    def status_fields(self) -> DeviceEntry:
+        fields: DeviceEntry = {
             "device": self.name,
             "seen_at": self.seen_us / 1e6,
             "rows": self.rows,
@@ -185,11 +191,12 @@ class TrackedDevice:
             "regular": self.regular,
         }
         if self.report is not None:
+            # A device can report any 64-bit number, which must not make the list invalid.
             fields |= {
                 "reported_at": self.reported_us / 1e6,
-                "backlog_batches": self.report.backlog_batches,
-                "backlog_bytes": self.report.backlog_bytes,
-                "rows_dropped": self.report.rows_dropped,
+                "backlog_batches": min(self.report.backlog_batches, COUNT_MAX),
+                "backlog_bytes": min(self.report.backlog_bytes, COUNT_MAX),
+                "rows_dropped": min(self.report.rows_dropped, COUNT_MAX),
                 "problem": self.report.problem,
             }
             if self.report.stuck_call:
@@ -197,11 +204,13 @@ class TrackedDevice:
             if self.report.agent_version:
                 fields["agent_version"] = self.report.agent_version
             if self.report.reconnects:
-                fields["reconnects"] = self.report.reconnects
+                fields["reconnects"] = min(self.report.reconnects, COUNT_MAX)
             if self.send_interval_us:
                 fields["send_interval_s"] = self.report.interval_s
         if self.back_us:
             fields["back_at"] = self.back_us / 1e6
+        if self.problem_us:
+            fields["problem_at"] = self.problem_us / 1e6
         if self.dropped_us:
             fields["dropped_at"] = self.dropped_us / 1e6
         if self.ended:
@@ -211,27 +220,28 @@ class TrackedDevice:
         return fields
 
 
-def parse_status_entry(entry: Any) -> PresenceRecord | None:
+def parse_status_entry(document: object) -> PresenceRecord | None:
     """Return the device that an entry of a status file describes, or None if the entry is damaged."""
     try:
+        entry = msgspec.convert(document, prepare_type(DeviceEntry))
         report = None
         if "reported_at" in entry:
             report = make_report(
                 time_us=0,
-                backlog_batches=int(entry["backlog_batches"]),
-                backlog_bytes=int(entry["backlog_bytes"]),
-                rows_dropped=int(entry["rows_dropped"]),
-                problem=str(entry.get("own_problem", entry["problem"])),
-                stuck_call=str(entry.get("stuck_call", "")),
-                interval_s=float(entry.get("send_interval_s", 0)),
-                agent_version=str(entry.get("agent_version", "")),
-                reconnects=int(entry.get("reconnects", 0)),
+                backlog_batches=entry["backlog_batches"],
+                backlog_bytes=entry["backlog_bytes"],
+                rows_dropped=entry["rows_dropped"],
+                problem=entry.get("own_problem", entry["problem"]),
+                stuck_call=entry.get("stuck_call", ""),
+                interval_s=entry.get("send_interval_s", 0),
+                agent_version=entry.get("agent_version", ""),
+                reconnects=entry.get("reconnects", 0),
             )
         return PresenceRecord(
-            str(entry["device"]),
+            entry["device"],
             round(entry["seen_at"] * 1e6),
             usual_ms=max(0, round(entry["usual_s"] * 1e3)),
-            regular=bool(entry["regular"]),
+            regular=entry["regular"],
             silent=entry.get("silent") is True or entry.get("excused") is True,
             ended=entry.get("ended") is True,
             indirect=entry.get("indirect") is True,
@@ -239,6 +249,7 @@ def parse_status_entry(entry: Any) -> PresenceRecord | None:
             reported_us=round(entry.get("reported_at", 0) * 1e6),
             dropped_us=round(entry.get("dropped_at", 0) * 1e6),
             back_us=round(entry.get("back_at", 0) * 1e6),
+            problem_us=round(entry.get("problem_at", 0) * 1e6),
         )
-    except (KeyError, TypeError, ValueError, OverflowError, AttributeError):
+    except (KeyError, msgspec.ValidationError, UnicodeError, OverflowError):
         return None

@@ -36,6 +36,8 @@ from edgewater.limits import CHILDREN_MAX
 from edgewater.protocol.health_reports import HealthReport
 from edgewater.protocol.names import get_gateway
 from edgewater.settings.unmatched_names import WARNINGS_MAX
+from edgewater.status.base import COUNT_MAX
+from edgewater.status.ingest import DeviceEntry, WrongClockEntry
 from edgewater.system.status_file import STATUS_BYTES_MAX
 
 from .expectations import Expectations
@@ -123,6 +125,7 @@ class PresenceTracker:
                 device.reported_us,
                 device.dropped_us,
                 device.back_us,
+                device.problem_us,
             )
             for name, device in self._devices.items()
             if not only_changed or name in changed
@@ -159,6 +162,7 @@ class PresenceTracker:
         device.ended = record.ended
         device.indirect = record.indirect
         device.back_us = record.back_us
+        device.problem_us = record.problem_us
         device.copy_interval(record)
         if gateway := get_gateway(name):
             self._children.setdefault(gateway, set()).add(name)
@@ -349,6 +353,7 @@ class PresenceTracker:
         # The count starts again with each start of the agent, so any other number means new losses.
         if report.rows_dropped and (device.report is None or report.rows_dropped != device.report.rows_dropped):
             device.dropped_us = time_us
+        device.problem_us = (device.problem_us or time_us) if report.problem else 0
         device.report = report
         device.reported_us = time_us
         device.ended = report.ended
@@ -386,21 +391,21 @@ class PresenceTracker:
             + sum(name not in self._with_problem for name in self._returned),
             "with_stuck_call": len(self._stuck.difference(self._silent)),
             "with_dropped_rows": self._with_dropped_rows,
-            "backlog_batches": self._backlog_batches,
-            "backlog_bytes": self._backlog_bytes,
+            "backlog_batches": min(self._backlog_batches, COUNT_MAX),
+            "backlog_bytes": min(self._backlog_bytes, COUNT_MAX),
             "longest_send_interval_s": max(self._send_intervals_us, default=0) / 1e6,
             "wrong_clocks": [
-                {"device": name, "offset_s": round(offset_us / 1e6)}
+                WrongClockEntry(device=name, offset_s=round(offset_us / 1e6))
                 for name, offset_us in itertools.islice(self._wrong_clocks_us.items(), WARNINGS_MAX)
             ],
             "devices": self._list_most_relevant(),
         }
 
-    def list_all(self) -> list[dict[str, Any]]:
+    def list_all(self) -> list[DeviceEntry]:
         """Return the status entries of all devices as of the last status, most recently seen first."""
         return [self._describe(device) for device in reversed(self._devices.values())]
 
-    def _describe(self, device: TrackedDevice) -> dict[str, Any]:
+    def _describe(self, device: TrackedDevice) -> DeviceEntry:
         fields = device.status_fields()
         if device.name in self._silent:
             fields["excused" if device.name in self._excused else "silent"] = True
@@ -412,7 +417,7 @@ class PresenceTracker:
             fields["problem"] = _RETIRED_PROBLEM.format(device.name)
         return fields
 
-    def _list_most_relevant(self) -> list[dict[str, Any]]:
+    def _list_most_relevant(self) -> list[DeviceEntry]:
         groups = (self._with_problem, self._with_warning, self._with_backlog)
         unhealthy = (
             device for group in groups for device in reversed(group.values()) if device.name not in self._silent
@@ -424,7 +429,7 @@ class PresenceTracker:
         prioritized = list({device.name: device for device in prioritized}.values())
         names = {device.name for device in prioritized}
         recently_seen = (device for name, device in reversed(self._devices.items()) if name not in names)
-        entries: list[dict[str, Any]] = []
+        entries: list[DeviceEntry] = []
         bytes_left = SHOWN_BYTES_MAX
         for device in itertools.islice(itertools.chain(prioritized, recently_seen), SHOWN_MAX):
             fields = self._describe(device)

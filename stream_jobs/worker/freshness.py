@@ -15,6 +15,8 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from edgewater.status.jobs import FreshnessEntry
+
 __all__ = ["FreshnessTracker"]
 
 WINDOW_TRANSACTIONS = 64
@@ -32,7 +34,7 @@ class FreshnessTracker:
         for ts, received_at in samples:
             self._window.append((now_s, at_us, ts.cast(pa.int64()), received_at.cast(pa.int64())))
 
-    def compute_quantiles(self, now_s: float) -> dict[str, float | None]:
+    def compute_quantiles(self, now_s: float) -> FreshnessEntry:
         """Return p50 and p99 in seconds, measured from `ts` and from the append time. They are None without samples."""
         # Iterate over a copy, because another thread appends concurrently.
         recent = [entry for entry in tuple(self._window) if entry[0] >= now_s - WINDOW_S]

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from edgewater.settings.unmatched_names import RETENTION_SETTING, find_nearest
+from edgewater.status.jobs import CatalogJobs
 from lake.commits import Commits
 from lake.derived.catalog_listing import list_entries
 from lake.internal_snapshot import InternalSnapshot
@@ -56,7 +57,7 @@ class JobNameWatch(NameWatch):
         self._fixed += list_job_query_references(job.name, (query.text for query in job.queries.values()))
         self._fixed += list_step_inputs(job)
         self._views: dict[tuple[str, str], list[Reference]] = {}
-        self._catalog: dict[str, Any] | None = None
+        self._catalog: CatalogJobs | None = None
 
     def fields(self) -> dict[str, Any]:
         """Add the tables that the job writes: other settings may name them before they have rows.

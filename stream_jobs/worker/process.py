@@ -19,10 +19,12 @@ from typing import TYPE_CHECKING, Any
 
 from edgewater.errors import EdgewaterError, RetryError
 from edgewater.protocol.topics import LOG_BATCHES
+from edgewater.status.decoding import load_status
+from edgewater.status.jobs import EngineStatus, WorkerStatus
 from edgewater.system.clock import Clock, SystemClock
 from edgewater.system.gc_tuning import tune_garbage_collector
 from edgewater.system.health import find_peer_problem, process_health
-from edgewater.system.status_file import StatusFile, read_status
+from edgewater.system.status_file import StatusFile
 from edgewater.system.stop_signals import handle_stop_signals, handle_stop_signals_in_loop
 from lake.maintenance.retention_policy import parse_retention
 from stream_jobs.jobs.step_watchdog import describe_blocked_call, start_step_watchdog
@@ -140,10 +142,10 @@ def _run_own_engine(lake: Commits, settings: WorkerSettings, job: Job, job_id: s
     with JobNameWatch(lake, job, parse_retention(settings.retention)) as names:
         while not (stopping.is_set() or deletion.should_exit):
             fields = engine.fields() | names.fields()
-            status.write(job=job.name, **fields | deletion.check([fields]))
+            status.write(WorkerStatus(job=job.name, **fields | deletion.check([fields["catalog"]])))
             stopping.wait(_STATUS_INTERVAL_S)
     engine.close()
-    status.write(job=job.name, **engine.fields() | {"state": "stopped"})
+    status.write(WorkerStatus(job=job.name, **engine.fields() | {"state": "stopped"}))
 
 
 def _start_job_engine(lake: Commits, settings: WorkerSettings, job: Job, job_id: str) -> OwnEngine | SharedEngine:
@@ -227,7 +229,7 @@ class _WorkerProcess:
         handle_stop_signals_in_loop(asyncio.get_running_loop(), self._stop.set)
         if not await self._wait_for_topics():
             return 0
-        process_health.report({"waiting_for": "the lake and its share of the partitions"})
+        process_health.report(WorkerStatus(waiting_for="the lake and its share of the partitions"))
         service, source, sink = self._build_components()
         process_health.add_readiness_check(lambda: service.idle_problem or self._find_engine_problem())
         tune_garbage_collector()
@@ -263,7 +265,7 @@ class _WorkerProcess:
         """Return why this worker's engine process is not ready. It has no status while no table needs it."""
         name = get_engine_name(self._settings.name)
         run_dir = self._settings.run_dir
-        status = read_status(run_dir, name) if run_dir else None
+        status = load_status(run_dir, name, EngineStatus) if run_dir else None
         return find_peer_problem(name, status) if status else ""
 
     async def _watch_unowned_partitions(self, service: WorkerService) -> None:
@@ -291,7 +293,7 @@ class _WorkerProcess:
             try:
                 await asyncio.get_running_loop().run_in_executor(None, check_topics, self._settings)
             except RetryError as error:
-                process_health.report({"waiting_for": f"the log and its topics: {error}"})
+                process_health.report(WorkerStatus(waiting_for=f"the log and its topics: {error}"))
                 if not has_logged:
                     _log.info("waiting for the log and its topics: %s", error)
                     has_logged = True
@@ -350,8 +352,6 @@ class _WorkerProcess:
             )
 
         def report(fields: Mapping[str, Any]) -> None:
-            # `edgewater import` reads this to warn about rows that are older than the retention period.
-            retention = {"retention_s": self._retention_s} if settings.maintenance else {}
             stalled = fields["stalled"] or _describe_stall()
             fields = {**fields, **names.fields(), "job": job.name}
             fields["notices"] = views.list_notices(fields["warnings"] or ())
@@ -359,8 +359,10 @@ class _WorkerProcess:
                 fields = merge_fields(fields, engine.fields())
             if maintenance is not None:
                 fields["notices"] = [*maintenance.list_notices(), *fields["notices"]]
-            upkeep = {"upkeep": maintenance.fields()} if maintenance else {}
-            self._status.write(**{**fields, "stalled": stalled}, **retention, **upkeep)
+                fields["upkeep"] = maintenance.fields()
+                # `edgewater import` reads this to warn about rows that are older than the retention period.
+                fields["retention_s"] = self._retention_s
+            self._status.write(WorkerStatus(**fields | {"stalled": stalled}))
 
         views = ViewWatch(commits)
         maintenance = engine = None

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from edgewater.status.decoding import load_status
+from edgewater.status.services import UpStatus
 from edgewater.system.process_state import is_alive
-from edgewater.system.status_file import read_status
 
 __all__ = ["StackStart"]
 
@@ -13,14 +14,12 @@ class StackStart:
 
     def __init__(self, run_dir: str) -> None:
         self._run_dir = run_dir
-        status = read_status(run_dir, "up") if run_dir else None
-        self._is_starting = (
-            status is not None and status.get("state") == "starting" and is_alive(status["pid"], status["at"])
-        )
+        status = load_status(run_dir, "up", UpStatus) if run_dir else None
+        self._is_starting = status is not None and status.state == "starting" and is_alive(status.pid, status.at)
 
     def is_complete(self) -> bool:
         """Return True if `up` has started, or this worker runs without one. An `up` that fails never completes."""
         if self._is_starting:
-            status = read_status(self._run_dir, "up") or {}
-            self._is_starting = status.get("state") != "running"
+            status = load_status(self._run_dir, "up", UpStatus)
+            self._is_starting = status is None or bool(status.unreadable) or status.state != "running"
         return not self._is_starting

@@ -6,6 +6,8 @@ import time
 from collections.abc import Mapping
 from typing import Any
 
+from edgewater.status.jobs import PartitionEntry
+
 from .lake_writer import LakeWriter
 
 __all__ = ["build_status_fields"]
@@ -43,7 +45,7 @@ def build_status_fields(
     }
 
 
-def _describe_partition(offset: int, end: int | None) -> dict[str, int | None]:
+def _describe_partition(offset: int, end: int | None) -> PartitionEntry:
     return {"offset": offset, "end": end, "lag": None if end is None else max(0, end - offset)}
 
 

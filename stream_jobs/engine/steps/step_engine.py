@@ -9,13 +9,13 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection, Mapping
 from datetime import datetime
-from typing import Any
 
 import pyarrow as pa
 from msgspec.structs import replace
 
 from edgewater.errors import EdgewaterError, FencedError, RejectError, RetryError
 from edgewater.protocol.time_units import datetime_to_us
+from edgewater.status.jobs import FailureEntry, StepsEntry
 from edgewater.system.clock import Clock
 from lake.commits import Commits
 from lake.derived.catalog import find_owners
@@ -87,7 +87,7 @@ class StepEngine:
         self._keys: dict[str, int] = {}
         self._dead_letters = 0
         self._failing = FailingSteps(clock)
-        self._errors: dict[str, dict[str, Any]] = {}
+        self._errors: dict[str, FailureEntry] = {}
         """Why a step is stopped or gets no checkpoints, by its id."""
         self._stopped: set[str] = set()
         self._logged_s = float("-inf")
@@ -130,7 +130,7 @@ class StepEngine:
             except EdgewaterError as error:
                 _log.warning("step %s has no new checkpoint, so some rows will be read again: %s", step.name, error)
 
-    def fields(self) -> dict[str, Any]:
+    def fields(self) -> StepsEntry:
         """Return the fields for the status file."""
         return {
             "rows_landed": self._results,
@@ -220,7 +220,7 @@ class StepEngine:
 
     def _report(self, step: StepDescription, error: str, *, is_stopped: bool = True) -> None:
         """Put an error that concerns no single row in the status and, now and then, in the log."""
-        is_repeated = is_stopped and self._errors.get(step.id, {}).get("last_error") == error
+        is_repeated = is_stopped and step.id in self._errors and self._errors[step.id]["last_error"] == error
         self._stopped = self._stopped | {step.id} if is_stopped else self._stopped - {step.id}
         at = self._clock.time_us() / 1e6
         self._errors[step.id] = {"step": step.name, "batches": 0, "last_error": error, "at": at}

@@ -11,11 +11,11 @@ from __future__ import annotations
 
 import importlib.util
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any
 
 from edgewater.errors import DecodeError, SettingsError
 from edgewater.install_advice import advise_install
 from edgewater.limits import KIB
+from edgewater.status.ingest import HttpPortEntry, MappingEntry
 from edgewater.system.clock import Clock
 from stream_jobs.mappings.collector import BatchCollector
 from stream_jobs.mappings.decode import DecodedItem
@@ -153,7 +153,7 @@ class HttpSource:
         for handler in self.handlers.values():
             handler.report_activity()
 
-    def get_status(self) -> dict[str, Any]:
+    def get_status(self) -> HttpPortEntry:
         """Return the port's entry for the status file, with the requests that have selected no mapping."""
         return {
             "url": self.server.url,
@@ -162,15 +162,13 @@ class HttpSource:
             "last_refusal": self._counters.last_refusals.get("", ""),
         }
 
-    def get_mapping_status(self, name: str) -> dict[str, Any]:
+    def get_mapping_status(self, name: str) -> MappingEntry:
         """Return a mapping's entry for the status file."""
         handler = self.handlers[name]
         writes = [*self.queue.admitted.copy(), *self._unflushed, *self._flushed]
-        return {
-            "mapping": name,
+        return handler.counts.to_entry(name) | {
             "topic": handler.mapping.topic,
             "http": self.server.url,
-            **vars(handler.counts),
             "redelivered": self._counters.retries[name],
             "unacknowledged": sum(write.mapping == name for write in writes),
             "refused": self._counters.refusals[name],

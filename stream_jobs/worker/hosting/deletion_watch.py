@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import Any
+
+from edgewater.status.jobs import CatalogJobs
 
 __all__ = ["DeletionWatch"]
 
@@ -26,11 +28,10 @@ class DeletionWatch:
     def should_exit(self) -> bool:
         return self._is_deleted and not self._stays
 
-    def check(self, statuses: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
-        """Read the `catalog` of these statuses (see `JobNameWatch`), and return fields to override the job's own."""
+    def check(self, catalogs: Iterable[CatalogJobs | None]) -> dict[str, Any]:
+        """Read the newest of these catalogs (see `JobNameWatch`), and return fields to override the job's own."""
         message = f"job {self._name} has been deleted, and starting its file again would create it anew"
-        catalogs = [status["catalog"] for status in statuses if status.get("catalog")]
-        newest = max(catalogs, key=lambda catalog: catalog["transaction"], default=None)
+        newest = max(filter(None, catalogs), key=lambda catalog: catalog["transaction"], default=None)
         if newest is not None and self._transaction is not None and newest["transaction"] > self._transaction:
             was_deleted, self._is_deleted = self._is_deleted, self._job_id not in newest["jobs"]
             self._transaction = newest["transaction"]

@@ -17,11 +17,12 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from edgewater.errors import EdgewaterError
+from edgewater.status.jobs import EngineStatus, RunnerEntry
 from edgewater.system.clock import SystemClock
 from edgewater.system.gc_tuning import tune_garbage_collector
 from edgewater.system.service_environment import apply_log_format
@@ -35,7 +36,7 @@ from stream_jobs.shared_status.sharing import share_status
 from stream_jobs.worker.library_logs import quiet_library_loggers
 from stream_jobs.worker.settings import WorkerSettings
 
-from .status_files import STOP_TIMEOUT_S, get_engine_name, read_runner_statuses
+from .status_files import STOP_TIMEOUT_S, get_engine_name, read_runner_offers
 
 if TYPE_CHECKING:
     from lake.commits import Commits
@@ -47,17 +48,16 @@ _PR_SET_PDEATHSIG = 1
 
 
 class _HostedJob:
-    """The steps of one runner process, from its `status`."""
+    """The steps of one runner process, from its `offer`."""
 
-    def __init__(self, lake: Commits, settings: WorkerSettings, status: dict[str, Any]) -> None:
+    def __init__(self, lake: Commits, settings: WorkerSettings, job: str, offer: RunnerEntry) -> None:
         from lake.names.references import Kind, Reference
 
         from .host import start_steps
         from .runner_socket import RemoteRunner
         from .step_group import StepGroup
 
-        offer = status["runner"]
-        self.references = [Reference(step, Kind.STREAM_TABLE, name, status["job"]) for step, name in offer["inputs"]]
+        self.references = [Reference(step, Kind.STREAM_TABLE, name, job) for step, name in offer["inputs"]]
         self._runner = RemoteRunner(offer)
         self._group = StepGroup(settings, offer["job_id"])
         self.steps = start_steps(lake, settings, self._runner, self._group)
@@ -73,7 +73,7 @@ class _HostedJob:
 class _EngineProcess:
     def __init__(self, settings: WorkerSettings) -> None:
         self._settings = settings
-        self._slots: Collection[int] = ()
+        self._slots: Sequence[int] = ()
         self._jobs: dict[str, _HostedJob] = {}
         """By the address of the runner, which is new for each of its processes."""
         self._closing: list[threading.Thread] = []
@@ -101,13 +101,15 @@ class _EngineProcess:
         while not self._stopping.is_set():
             self._follow_runners(lake)
             status.write(
-                state="waiting" if sql.waiting_for else "running",
-                waiting_for=sql.waiting_for,
-                slots=self._slots,
-                jobs={address: get_step_fields(job.steps) for address, job in self._jobs.items()},
-                tables=tables.tables,
-                notices=tables.notices,
-                **names.fields(),
+                EngineStatus(
+                    state="waiting" if sql.waiting_for else "running",
+                    waiting_for=sql.waiting_for,
+                    slots=self._slots,
+                    jobs={address: get_step_fields(job.steps) for address, job in self._jobs.items()},
+                    tables=tables.tables,
+                    notices=tables.notices,
+                    **names.fields(),
+                )
             )
             self._stopping.wait(INTERVAL_S)
         deadline_s = time.monotonic() + STOP_TIMEOUT_S
@@ -123,10 +125,10 @@ class _EngineProcess:
         self._stopping.set()
 
     def _follow_runners(self, lake: Commits) -> None:
-        offers = {status["runner"]["address"]: status for status in read_runner_statuses(self._settings.run_dir)}
+        offers = {offer["address"]: (job, offer) for job, offer in read_runner_offers(self._settings.run_dir)}
         self._close_jobs(self._jobs.keys() - offers.keys())
         for address in offers.keys() - self._jobs.keys():
-            self._jobs[address] = _HostedJob(lake, self._settings, offers[address])
+            self._jobs[address] = _HostedJob(lake, self._settings, *offers[address])
 
     def _close_jobs(self, addresses: Collection[str]) -> None:
         self._closing = [closer for closer in self._closing if closer.is_alive()]

@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable, Collection
 from typing import Any
 
+from edgewater.status.jobs import StepsEntry
 from edgewater.system.clock import SystemClock
 from lake.commits import Commits
 from lake.maintenance.retention_policy import parse_retention
@@ -103,9 +104,10 @@ def start_steps(
     return EngineThread(f"job {runner.describe().name}", create, group.get_slots, finish)
 
 
-def get_step_fields(steps: EngineThread[StepEngine]) -> dict[str, Any]:
+def get_step_fields(steps: EngineThread[StepEngine]) -> StepsEntry:
     engine = steps.engine
-    return {"waiting_for": steps.waiting_for, **(engine.fields() if engine else {})}
+    fields: StepsEntry = engine.fields() if engine else {}
+    return fields | {"waiting_for": steps.waiting_for}
 
 
 class OwnEngine:

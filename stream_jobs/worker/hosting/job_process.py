@@ -18,6 +18,7 @@ import threading
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from edgewater.errors import EdgewaterError
+from edgewater.status.jobs import WorkerStatus
 from edgewater.system.allocators import get_allocator_variables
 from edgewater.system.gc_tuning import tune_garbage_collector
 from edgewater.system.service_environment import apply_log_format, get_health_variables, start_health_server
@@ -26,7 +27,7 @@ from edgewater.system.stop_signals import handle_stop_signals
 
 from .deletion_watch import DeletionWatch
 from .shared_engine import SharedEngine
-from .status_files import read_catalog_statuses
+from .status_files import read_catalogs
 
 if TYPE_CHECKING:
     from stream_jobs.worker.settings import WorkerSettings
@@ -117,10 +118,10 @@ def _main(
     deletion = DeletionWatch(*watched)
     while not (stopping.is_set() or deletion.should_exit):
         fields |= engine.fields() if engine else {}
-        status.write(**fields | deletion.check(read_catalog_statuses(run_dir)))
+        status.write(WorkerStatus(**fields | deletion.check(read_catalogs(run_dir))))
         stopping.wait(_INTERVAL_S)
     if engine is not None:
-        status.write(**fields | {"state": "stopped"})
+        status.write(WorkerStatus(**fields | {"state": "stopped"}))
         engine.close()
 
 

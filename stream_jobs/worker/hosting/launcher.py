@@ -29,7 +29,7 @@ from edgewater.system.backoff import Backoff
 from edgewater.system.status_file import remove_status
 from stream_jobs.worker.settings import WorkerSettings
 
-from .status_files import get_engine_name, read_runner_statuses
+from .status_files import get_engine_name, read_runner_offers
 
 if TYPE_CHECKING:
     from lake.commits import Commits
@@ -108,7 +108,7 @@ class EngineLauncher:
         kinds = {entry.kind for entry in self._lake.snapshot(held=False).catalog}
         if kinds & {"stored", "final", "paused"}:  # It is the engine that reports a paused table.
             return True
-        return "keyed" in kinds and bool(read_runner_statuses(self._settings.run_dir))
+        return "keyed" in kinds and bool(read_runner_offers(self._settings.run_dir))
 
     def _start_process(self, now_s: float) -> None:
         self._started_s = now_s

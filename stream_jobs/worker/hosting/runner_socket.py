@@ -12,13 +12,13 @@ import secrets
 import socket
 import struct
 import threading
-from typing import Any
 
 import msgspec
 
 from edgewater.errors import RetryError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
+from edgewater.status.jobs import RunnerEntry
 from stream_jobs.engine.steps.protocol import JobDescription, RunReply, RunRequest, StepRunner
 
 __all__ = ["RemoteRunner", "RunnerServer"]
@@ -73,7 +73,7 @@ class RunnerServer:
 class RemoteRunner:
     """The `StepRunner` behind the `fields` of a RunnerServer. It connects on first use and after a failure."""
 
-    def __init__(self, fields: dict[str, Any]) -> None:
+    def __init__(self, fields: RunnerEntry) -> None:
         self._address = fields["address"]
         self._job = msgspec.convert(fields["job"], prepare_type(JobDescription))
         self._connection: socket.socket | None = None

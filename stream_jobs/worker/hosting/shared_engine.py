@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from stream_jobs.jobs.step_watchdog import describe_blocked_call
@@ -42,10 +43,10 @@ class SharedEngine:
     def fields(self) -> dict[str, Any]:
         """Return the fields for the job's status file."""
         address = self._offer["runner"]["address"] if self._offer else ""
-        parts: list[dict[str, Any]] = [self._offer, {"stalled": describe_blocked_call()}]
+        parts: list[Mapping[str, Any]] = [self._offer, {"stalled": describe_blocked_call()}]
         for engine in read_engine_statuses(self._run_dir):
             self._seen_s = time.monotonic()
-            parts += [engine["jobs"].get(address, {}), {"failing": list_table_failures(engine["tables"], self._job_id)}]
+            parts += [engine.jobs.get(address, {}), {"failing": list_table_failures(engine.tables, self._job_id)}]
         if time.monotonic() > self._seen_s + START_GRACE_S:
             parts.append({"waiting_for": "the engine process of the default worker; see the log of that worker"})
         return merge_fields(*parts)

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
+from edgewater.status.base import Status
+from edgewater.status.decoding import load_status
+from edgewater.status.jobs import CatalogJobs, DerivedTableEntry, EngineStatus, FailureEntry, RunnerEntry, WorkerStatus
 from edgewater.system.process_state import is_alive
-from edgewater.system.status_file import read_status
 
 if TYPE_CHECKING:
     from stream_jobs.worker.settings import WorkerSettings
@@ -17,10 +20,12 @@ __all__ = [
     "get_engine_name",
     "list_table_failures",
     "merge_fields",
-    "read_catalog_statuses",
+    "read_catalogs",
     "read_engine_statuses",
-    "read_runner_statuses",
+    "read_runner_offers",
 ]
+
+S = TypeVar("S", bound=Status)
 
 STOP_TIMEOUT_S = 3.0
 """How long an engine may take for its last checkpoints."""
@@ -38,29 +43,30 @@ def get_engine_name(worker: str) -> str:
     return _ENGINE if worker == _WORKER else f"{_ENGINE}-{worker}"
 
 
-def read_engine_statuses(run_dir: str) -> list[dict[str, Any]]:
+def read_engine_statuses(run_dir: str) -> list[EngineStatus]:
     """Return the statuses of the engine processes that are alive."""
-    return _read_live_statuses(run_dir, f"{_ENGINE}*.json", "jobs")
+    return _read_live_statuses(run_dir, _ENGINE, EngineStatus)
 
 
-def read_catalog_statuses(run_dir: str) -> list[dict[str, Any]]:
-    """Return the statuses of the live workers that say which jobs the lake has."""
-    return _read_live_statuses(run_dir, f"{_WORKER}*.json", "catalog")
+def read_catalogs(run_dir: str) -> list[CatalogJobs]:
+    """Return which jobs the lake has, according to each live worker that knows."""
+    return [worker.catalog for worker in _read_live_statuses(run_dir, _WORKER, WorkerStatus) if worker.catalog]
 
 
-def read_runner_statuses(run_dir: str) -> list[dict[str, Any]]:
-    """Return the statuses of the live processes that offer stateful steps to an engine."""
-    return _read_live_statuses(run_dir, f"{_WORKER}*.json", "runner")
+def read_runner_offers(run_dir: str) -> list[tuple[str, RunnerEntry]]:
+    """Return the job's name and the offer of each live process that has stateful steps for an engine."""
+    workers = _read_live_statuses(run_dir, _WORKER, WorkerStatus)
+    return [(worker.job, worker.runner) for worker in workers if worker.runner]
 
 
-def _read_live_statuses(run_dir: str, pattern: str, key: str) -> list[dict[str, Any]]:
-    paths = sorted(Path(run_dir).glob(pattern)) if run_dir else []
-    statuses = [read_status(run_dir, path.stem) or {} for path in paths]
-    running = [status for status in statuses if key in status and status.get("state") != "stopped"]
-    return [status for status in running if is_alive(status["pid"], status["at"])]
+def _read_live_statuses(run_dir: str, prefix: str, status_type: type[S]) -> list[S]:
+    paths = sorted(Path(run_dir).glob(f"{prefix}*.json")) if run_dir else []
+    statuses = [load_status(run_dir, path.stem, status_type) for path in paths]
+    running = [status for status in statuses if status is not None and status.state != "stopped"]
+    return [status for status in running if status.pid > 0 and is_alive(status.pid, status.at)]
 
 
-def list_table_failures(tables: list[dict[str, Any]], job_id: str) -> list[dict[str, Any]]:
+def list_table_failures(tables: Iterable[DerivedTableEntry], job_id: str) -> list[FailureEntry]:
     """Return the entries of `failing` for a job's SQL tables that fail or are paused. Steps report themselves."""
     return [
         {
@@ -74,7 +80,7 @@ def list_table_failures(tables: list[dict[str, Any]], job_id: str) -> list[dict[
     ]
 
 
-def merge_fields(*parts: dict[str, Any]) -> dict[str, Any]:
+def merge_fields(*parts: Mapping[str, Any]) -> dict[str, Any]:
     """Combine the status fields of the parts that run one job: add the counts and failures, and derive the state."""
     merged = {key: value for part in parts for key, value in part.items()}
     waiting_for = next((part["waiting_for"] for part in parts if part.get("waiting_for")), "")

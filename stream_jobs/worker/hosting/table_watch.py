@@ -6,9 +6,9 @@ import logging
 import threading
 import time
 from collections.abc import Iterator
-from typing import Any
 
 from edgewater.errors import EdgewaterError
+from edgewater.status.jobs import DerivedTableEntry
 from edgewater.system.clock import Clock
 from edgewater.system.notices import NOTICES_MAX, Notice
 from edgewater.text.units import format_duration
@@ -47,7 +47,7 @@ class TableWatch:
     """
 
     def __init__(self, lake: Commits, clock: Clock, job: str | None) -> None:
-        self.tables: list[dict[str, Any]] = []
+        self.tables: list[DerivedTableEntry] = []
         self.notices: list[Notice] = []
         self._lake = lake
         self._clock = clock
@@ -81,7 +81,7 @@ class TableWatch:
         ]
         self.tables = sorted(tables, key=lambda table: (not table["problem"], not table["notes"]))[:TABLES_MAX]
 
-    def _describe(self, table: TableDescription, earlier: dict[tuple[str, object], float]) -> dict[str, Any]:
+    def _describe(self, table: TableDescription, earlier: dict[tuple[str, object], float]) -> DerivedTableEntry:
         entry = table.entry
         status = table.status
         now_s = self._clock.monotonic_s()

@@ -59,6 +59,7 @@ def write_samples(commit: str, work: Path) -> Path:
         (FIRST_DAY, samples / "deployments", "write_deployment_sample.py"),
         (FIRST_DAY, samples / "rollouts", "write_rollout_sample.py"),
         (FIRST_DAY, samples / "gateway", "write_gateway_sample.py"),
+        (FIRST_DAY, samples / "status", "write_status_sample.py"),
     ):
         environment = build_shifted_clock(day, work) | {"LOGNAME": "anna"}
         run_script(commit, *script, cwd=cwd, environment=environment)

@@ -25,6 +25,7 @@ import edgewater as public
 from edgewater.cli.main import main
 from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.protocol.wire import batch_body, decode_header
+from edgewater.status.services import UpStatus
 from edgewater.system.status_file import StatusFile
 from lake import Lake
 from lake.commits import open_commits
@@ -216,7 +217,7 @@ def test_import_sends_only_waiting_and_new_rows(plant: Path, embedded_mqtt: Embe
         file.write("2025-01-16T13:00:00,boiler-1,98\n")
     with Acknowledger(embedded_mqtt.port) as bridge:
         # Import records are kept for each destination, so the broker has to pass for the one of this stack.
-        StatusFile(plant / "data" / "run", "up").write(state="running", mqtt_url=embedded_mqtt.url)
+        StatusFile(plant / "data" / "run", "up").write(UpStatus(state="running", mqtt_url=embedded_mqtt.url))
         assert (
             main(["import", str(plant / "plant.csv"), "--device-column", "boiler", "--dir", str(plant / "data")]) == 0
         )
@@ -242,7 +243,7 @@ def test_imports_are_listed_but_cannot_be_undone_or_replaced(
     assert main(["imports", "undo", "1", "--yes", *directory]) == 1
     assert "its rows cannot be identified" in capsys.readouterr().err
     with Acknowledger(embedded_mqtt.port) as bridge:
-        StatusFile(plant / "data" / "run", "up").write(state="running", mqtt_url=embedded_mqtt.url)
+        StatusFile(plant / "data" / "run", "up").write(UpStatus(state="running", mqtt_url=embedded_mqtt.url))
         corrected = ["--device-column", "boiler", "--timezone", "Asia/Tokyo", "--replace"]
         assert main(["import", str(plant / "plant.csv"), *corrected, *directory]) == 1
     assert "its rows cannot be identified" in capsys.readouterr().err

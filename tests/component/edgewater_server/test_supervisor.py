@@ -12,6 +12,8 @@ from pathlib import Path
 import pytest
 
 from edgewater.errors import StopError
+from edgewater.status.base import Status
+from edgewater.status.services import UpStatus
 from edgewater.system.backoff import Backoff
 from edgewater.system.status_file import StatusFile
 from edgewater_server.status.reader import observe_stack
@@ -21,7 +23,8 @@ from tests.support.wait import DEADLINE_S, until
 
 _READY = (
     "import sys, time; from edgewater.system.status_file import StatusFile; print('hello', flush=True); "
-    "{first}; StatusFile({run!r}, {name!r}).write(state='running'); {then}"
+    "from edgewater.status.base import Status; "
+    "{first}; StatusFile({run!r}, {name!r}).write(Status()); {then}"
 )
 _STAY = "time.sleep(3600)"
 
@@ -54,12 +57,12 @@ def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[World]:
 
 def test_killed_child_is_restarted_and_both_events_are_reported(world: World) -> None:
     world.supervisor.start(world.service("part"))
-    first = world.supervisor.wait_ready("part", DEADLINE_S)["pid"]
+    first = world.supervisor.wait_ready("part", DEADLINE_S).pid
     os.kill(first, signal.SIGKILL)
     world.check_until("part is running again")
     assert world.told[0].startswith("part was killed by SIGKILL; restarting in")
     assert "restart 1)" in world.told[1]
-    assert world.supervisor.wait_ready("part", DEADLINE_S)["pid"] != first
+    assert world.supervisor.wait_ready("part", DEADLINE_S).pid != first
     assert world.supervisor.services["part"].restarts == 1
 
 
@@ -121,8 +124,8 @@ def test_an_optional_service_that_keeps_failing_is_retried_and_reported_until_it
     service = world.supervisor.start(world.service("extra", **code, needed=False, first_tries=1))
 
     def problems() -> list[str]:
-        entry = {"name": "extra", "pid": 0, "failure": service.failure}
-        StatusFile(world.run_dir, "up").write(state="running", services=[entry])
+        entry = {"name": "extra", "pid": 0, "restarts": 0, "failure": service.failure}
+        StatusFile(world.run_dir, "up").write(UpStatus(state="running", services=[entry]))
         return list(build_status_report(observe_stack(tmp_path), None)["problems"])
 
     until(lambda: (world.supervisor.check(), service.restarts > 3)[1], what="more retries than a needed one gets")
@@ -132,7 +135,9 @@ def test_an_optional_service_that_keeps_failing_is_retried_and_reported_until_it
 
     fixed.touch()
     restarts = service.restarts
-    until(lambda: (world.supervisor.check(), service.restarts > restarts or world.supervisor.status("extra"))[1])
+    until(
+        lambda: (world.supervisor.check(), service.restarts > restarts or world.supervisor.status("extra", Status))[1]
+    )
     monkeypatch.setattr("edgewater_server.supervisor.STABLE_AFTER_S", 0.0)
     until(lambda: (world.supervisor.check(), not service.failure)[1], what="the recovery")
     assert "extra is running again" in world.told[-1]
@@ -163,7 +168,7 @@ def test_groups_stop_in_parallel_and_in_reverse_start_order(world: World, tmp_pa
 
 def test_second_interrupt_kills_the_remaining_children(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     world.supervisor.start(world.service("deaf", first="import signal; signal.signal(15, signal.SIG_IGN)"))
-    pid = world.supervisor.wait_ready("deaf", DEADLINE_S)["pid"]
+    pid = world.supervisor.wait_ready("deaf", DEADLINE_S).pid
     process = world.supervisor.services["deaf"].process
     assert process is not None
     wait = process.wait

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 import lake
+from edgewater.status.services import UpStatus
 from edgewater.system.status_file import StatusFile
 from edgewater_server.backup.folder import backups_in
 from edgewater_server.console.users import read_users, set_password
@@ -132,7 +133,7 @@ def test_backup_copies_a_lake_from_one_bucket_and_restores_it_to_another(
     with lake.open("s3://here/lake", create=True) as here, here.transaction() as transaction:
         transaction.append("readings", readings(10))
     directory = tmp_path / "data"
-    StatusFile(directory / "run", "up").write(lake="s3://here/lake")
+    StatusFile(directory / "run", "up").write(UpStatus(lake="s3://here/lake"))
     run(edgewater("backup", tmp_path / "copies", "--dir", directory), check=True)
     (copy,) = backups_in(tmp_path / "copies")
     assert landed_rows(copy / "lake") == 10

@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 import pyarrow as pa
 import pytest
 
+from edgewater.status.services import AlarmsStatus
 from edgewater.system.status_file import StatusFile
 from edgewater_server.alarms.table import ALARMS, SCHEMA
 from lake.commits import open_commits
@@ -67,7 +68,7 @@ def stack(tmp_path_factory):
     with open_commits(directory / "lake") as commits:
         row = {**alarm, "state": "raised", "reading": READING, "changed_at": now, "since": now}
         commits.write({ALARMS: pa.Table.from_pylist([row], SCHEMA)})
-    StatusFile(directory / "run", "alarms").write(alarms_open=1, open_alarms=[alarm])
+    StatusFile(directory / "run", "alarms").write(AlarmsStatus(alarms_open=1, open_alarms=[{**alarm, "rule": ""}]))
     with pytest.MonkeyPatch.context() as monkeypatch, FakeStack(directory) as fake_stack:
         install_fake_controller(monkeypatch)
         fake_stack.devices = [fake_stack.device(device, silent=device == "c") for device in VALUES]

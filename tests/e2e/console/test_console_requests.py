@@ -12,6 +12,7 @@ from python_calamine import CalamineWorkbook
 from starlette.responses import JSONResponse
 
 import lake
+from edgewater.status.services import AlarmsStatus
 from edgewater.system.status_file import StatusFile
 from edgewater_server.alarms.table import ALARMS, SCHEMA
 from edgewater_server.console.auth import Authenticator
@@ -198,7 +199,7 @@ def test_overview_counts_a_device_with_an_open_alarm_as_needing_attention(browse
     lake.open(tmp_path / "lake", create=True).close()
     with open_commits(tmp_path / "lake") as commits:
         commits.write({ALARMS: pa.Table.from_pylist([ALARM], SCHEMA)})
-    StatusFile(tmp_path / "run", "alarms").write(alarms_open=1)
+    StatusFile(tmp_path / "run", "alarms").write(AlarmsStatus(alarms_open=1))
     with FakeStack(tmp_path) as fake_stack:
         fake_stack.devices = [fake_stack.device("cellar"), fake_stack.device("attic")]
         fake_stack.write()

@@ -8,6 +8,7 @@ from zoneinfo import ZoneInfo
 import pyarrow as pa
 import pytest
 
+from edgewater.status.services import AlarmsStatus
 from edgewater.system.status_file import StatusFile
 from edgewater_server.alarms.table import ALARMS, SCHEMA
 from edgewater_server.console.dashboards import pacing, panels
@@ -209,7 +210,7 @@ def test_overview_names_alarms_and_dashboards_and_the_device_page_draws_limit_an
     with open_commits(stack.directory / "lake") as commits:
         commits.write({ALARMS: pa.Table.from_pylist([row], SCHEMA)})
     register(stack.directory, {"oven": {"name": "Big oven", "temperature.high": "100"}})
-    StatusFile(stack.directory / "run", "alarms").write(alarms_open=1, open_alarms=[alarm])
+    StatusFile(stack.directory / "run", "alarms").write(AlarmsStatus(alarms_open=1, open_alarms=[alarm]))
     create(stack, CHART, name="Bakery")
     open_page(browser, stack, "")
     for selector, text in (("#open-alarms", alarm["text"]), ("#needs", "Big oven"), ("#dashboards", "Bakery")):

@@ -19,10 +19,11 @@ from edgewater.protocol.mqtt_url import parse_mqtt_endpoints, parse_mqtt_url
 from edgewater.settings.loading import load_settings
 from edgewater.settings.sections import SECTIONS
 from edgewater.text.escaping import escape_lines, escape_text
-from edgewater_server.status.raw_values import StackObservation
+from edgewater_server.status.observation import StackObservation
 from edgewater_server.status.report import build_status_report
 from edgewater_server.status.report_text import StatusRenderer
 from stream_jobs.mappings.config import parse_mappings
+from tests.support.data.statuses import parse_statuses
 
 from .engine import Target
 from .known import assert_safe_for_terminal
@@ -104,7 +105,9 @@ def status(data: bytes) -> object:
     entries = content.items() if isinstance(content, dict) else ()
     files: dict[str, Any] = {name: fields for name, fields in entries if isinstance(fields, dict)}
     alive = dict.fromkeys(files, True)
-    document = build_status_report(StackObservation("data", 1e9, files, alive, dict.fromkeys(files), {}), None)
+    document = build_status_report(
+        StackObservation("data", 1e9, parse_statuses(files), alive, dict.fromkeys(files), {}), None
+    )
     assert_safe_for_terminal(StatusRenderer(document, width=100).render())
     return document["ok"], len(document["problems"]) > 0, len(document["processes"]) > 0
 

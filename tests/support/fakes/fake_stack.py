@@ -16,6 +16,9 @@ from typing import Any, Self
 
 import uvicorn
 
+from edgewater.status.ingest import DevicesStatus
+from edgewater.status.kinds import get_service_kind
+from edgewater.status.services import UpStatus
 from edgewater.system.status_file import StatusFile
 from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.status_poller import StatusPoller
@@ -92,14 +95,19 @@ class FakeStack:
             counts["with_problem"] = sum(bool(device["problem"]) for device in self.devices)
             services = [{"name": name, "pid": 0, "restarts": 0} for name in _PARTS]
             up = {"state": "running", "mqtt_url": "mqtt://127.0.0.1:1883", "services": services}
-            StatusFile(run, "up").write(directory=str(self.directory), lake=str(self.directory / "lake"), **up)
+            StatusFile(run, "up").write(
+                UpStatus(directory=str(self.directory), lake=str(self.directory / "lake"), **up)
+            )
             for name, fields in _PARTS.items():
                 if name in self.hung:
                     continue
                 counted = {_COUNTS[name]: self._rows} if name in _COUNTS else {}
-                StatusFile(run, name).write(**fields, **counted, warnings=self.warnings if name == "worker" else [])
+                status_type = get_service_kind(name).status_type
+                StatusFile(run, name).write(
+                    status_type(**fields, **counted, warnings=self.warnings if name == "worker" else [])
+                )
             listed_devices = sorted(self.devices, key=lambda device: not device.get("silent"))[:500]
-            StatusFile(run, "bridge-devices").write(**counts, devices=listed_devices)
+            StatusFile(run, "bridge-devices").write(DevicesStatus(**counts, devices=listed_devices))
         self.watch.poll()
 
     def _play(self) -> None:

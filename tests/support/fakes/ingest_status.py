@@ -16,7 +16,9 @@ def build_ingest_status(now_s: float, seen_s: Mapping[str, float], *, is_connect
     ]
     return {
         "at": now_s,
-        "processes": [{"name": "bridge", "state": "running" if is_connected else "stopped", "detail": ""}],
+        "processes": [
+            {"name": "bridge", "kind": "bridge", "state": "running" if is_connected else "stopped", "detail": ""}
+        ],
         "bridges": [],
         "devices": {"at": now_s, "known": len(devices), "devices": devices},
         "partitions": {0: {"offset": 0, "end": 0}},

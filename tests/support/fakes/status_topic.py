@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from edgewater.system.clock import ManualClock
-from edgewater_server.status.raw_values import StackObservation
+from edgewater_server.status.observation import StackObservation
 from edgewater_server.status.report import build_status_report
 from edgewater_server.status.report_types import StatusReport
 from edgewater_server.status.topic_view import TopicView
@@ -24,6 +24,7 @@ from stream_jobs.kafka_client import LogRecord
 from stream_jobs.presence.expectations import Expectations
 from stream_jobs.presence.tracker import PresenceRecord
 from stream_jobs.shared_status import records
+from tests.support.data.statuses import parse_statuses
 
 __all__ = ["BRIDGE", "WORKER", "FakeCluster", "FakeReader", "FakeService"]
 
@@ -103,7 +104,7 @@ class FakeReader:
 
     def observe(self, files: dict[str, Any] | None = None, alive: dict[str, bool] | None = None) -> StackObservation:
         local = StackObservation(
-            str(self._cluster.directory), self.clock.time_us() / 1e6, files or {}, alive or {}, {}, {}
+            str(self._cluster.directory), self.clock.time_us() / 1e6, parse_statuses(files or {}), alive or {}, {}, {}
         )
         return self.view.merge(local, self.expectations, "")
 

@@ -14,6 +14,7 @@ import pyarrow as pa
 import pytest
 
 from edgewater.cli.main import main
+from edgewater.status.services import GatewayStatus
 from edgewater.system.clock import ManualClock
 from edgewater.system.status_file import StatusFile
 from edgewater.tls.identity import server_context
@@ -56,7 +57,9 @@ class FakeGateway(ThreadingHTTPServer):
         self.announce("http")
 
     def announce(self, scheme: str) -> None:
-        StatusFile(self.directory / "run", "gateway").write(url=f"{scheme}://127.0.0.1:{self.server_port}")
+        StatusFile(self.directory / "run", "gateway").write(
+            GatewayStatus(url=f"{scheme}://127.0.0.1:{self.server_port}")
+        )
 
     def call(self, expires_s: float = 60, identity: Path | None = None) -> CallResult:
         attempt = CallAttempt(

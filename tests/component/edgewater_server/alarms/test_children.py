@@ -14,9 +14,10 @@ from edgewater_server.alarms.config import AlarmConfig
 from edgewater_server.alarms.no_data_rules import NoDataEvaluator
 from edgewater_server.alarms.timeline import Timeline
 from edgewater_server.status.device_stats import read_presence_list
-from edgewater_server.status.raw_values import StackObservation
+from edgewater_server.status.observation import StackObservation
 from lake.devices.registry import RegistryEntry, make_metadata_lookup
 from stream_jobs.presence.tracker import PresenceTracker
+from tests.support.data.statuses import parse_statuses
 from tests.support.fakes.ingest_status import build_ingest_status
 
 S = 1_000_000
@@ -58,7 +59,7 @@ class Plant:
 
     def _evaluate(self) -> set[str]:
         files = {"bridge-devices": {"at": self._now_s, **self._tracker.status_fields(self._now_s * S)}}
-        observation = StackObservation("data", self._now_s, files, {"bridge-devices": True}, {}, {})
+        observation = StackObservation("data", self._now_s, parse_statuses(files), {"bridge-devices": True}, {}, {})
         status = build_ingest_status(self._now_s, {}) | {"devices": read_presence_list(observation)}
         details = make_metadata_lookup({name: RegistryEntry(values=values) for name, values in self.registry.items()})
         occurrences = self.evaluator.evaluate(status, self._rules, details, self.registry)

@@ -119,7 +119,7 @@ class SynchronousAlarmService(AlarmService):
         devices = {"at": 0.0, "devices": [], "known": 0}
         hearing = {
             "at": 0.0,
-            "processes": [{"name": "bridge", "state": "running", "detail": ""}],
+            "processes": [{"name": "bridge", "kind": "bridge", "state": "running", "detail": ""}],
             "bridges": [],
             "devices": devices,
             "deployment_problems": [],
@@ -244,7 +244,7 @@ class NoDataSetup:
         """Return the device or site of each alarm, and whether the alarm has ended."""
         devices = [{"device": name, "seen_at": seen_at, "ended": False} for name, seen_at in seen.items()]
         document = {
-            "at": at, "processes": [{"name": "bridge", "state": bridge, "detail": ""}], "bridges": [],
+            "at": at, "processes": [{"name": "bridge", "kind": "bridge", "state": bridge, "detail": ""}], "bridges": [],
             "devices": {"at": at, "devices": devices, "known": len(devices) + self.not_listed},
         }  # fmt: skip
         found = self.silences.evaluate(
@@ -298,7 +298,8 @@ class TestNoDataRules:
         self, stack: AlarmSetup, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         document = {
-            "at": 1000.0, "processes": [{"name": "bridge", "state": "running", "detail": ""}], "bridges": [],
+            "at": 1000.0,
+            "processes": [{"name": "bridge", "kind": "bridge", "state": "running", "detail": ""}], "bridges": [],
             "devices": {"at": 1000.0, "devices": [{"device": "pump-7", "seen_at": 1000.0, "ended": False}], "known": 1},
             "deployment_problems": [],
         }  # fmt: skip

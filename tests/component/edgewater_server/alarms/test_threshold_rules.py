@@ -199,7 +199,10 @@ def test_programs_are_notified_once_of_an_acknowledgement_and_of_a_removed_rule(
 def test_disconnected_bridge_raises_one_alarm_for_receivers_of_no_data_rules(tmp_path, monkeypatch) -> None:
     stack = AlarmSetup(tmp_path, SILENT)
     with monkeypatch.context() as patch:
-        document = {**stack.process._read_stack_status(), "processes": [{"name": "bridge", "state": "down"}]}
+        document = {
+            **stack.process._read_stack_status(),
+            "processes": [{"name": "bridge", "kind": "bridge", "state": "down"}],
+        }
         patch.setattr(SynchronousAlarmService, "_read_stack_status", lambda _: document)
         stack.process.run_once()
         assert stack.texts() == []
@@ -226,7 +229,7 @@ def test_no_data_rule_covers_more_devices_than_the_status_lists(tmp_path) -> Non
         every = {**read_presence_list(observe_stack(tmp_path)), "at": at_s}
         document = {
             "at": at_s,
-            "processes": [{"name": "bridge", "state": "running", "detail": ""}],
+            "processes": [{"name": "bridge", "kind": "bridge", "state": "running", "detail": ""}],
             "bridges": [],
             "devices": every,
         }

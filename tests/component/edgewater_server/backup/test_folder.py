@@ -18,6 +18,7 @@ import pytest
 
 import lake
 from edgewater.errors import StopError
+from edgewater.status.services import UpStatus
 from edgewater.system.status_file import StatusFile
 from edgewater_server.backup.folder import StackIdentity, working_folder
 from edgewater_server.status.data_directory import DirectoryLock
@@ -236,7 +237,7 @@ def test_killed_restore_cannot_be_started_and_can_be_repeated(run: Command, monk
     for _ in states_during(lambda: run("restore", backup, "--dir", target), target, monkeypatch):
         if (target / "restore.partial").exists():
             unfinished += 1
-            StatusFile(target / "run", "up").write()  # as `up` does before it takes the lock
+            StatusFile(target / "run", "up").write(UpStatus())  # as `up` does before it takes the lock
             with pytest.raises(StopError, match="has not finished"):
                 DirectoryLock(target)
             with pytest.raises(StopError, match="has not finished"):
@@ -251,7 +252,7 @@ def test_restore_succeeds_although_up_is_started_meanwhile(run: Command, monkeyp
     backup, copy = back_up(run), shutil.copyfileobj
 
     def start_up_then_copy(*arguments: Any) -> None:
-        StatusFile("new/run", "up").write()
+        StatusFile("new/run", "up").write(UpStatus())
         copy(*arguments)
 
     monkeypatch.setattr(shutil, "copyfileobj", start_up_then_copy)

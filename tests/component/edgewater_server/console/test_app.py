@@ -19,13 +19,15 @@ from starlette.testclient import TestClient
 
 import lake
 from edgewater.errors import StopError
+from edgewater.status.ingest import BridgeStatus, DevicesStatus
+from edgewater.status.problems import Problem
 from edgewater.system.status_file import StatusFile
 from edgewater_server.console import device_list, query_api
 from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.overview import list_problems
 from edgewater_server.console.pages import PAGES
 from edgewater_server.console.status_poller import StatusPoller
-from edgewater_server.status.problems import StackProblem
+from edgewater_server.status.problems import describe_problem
 from lake.tables.aggregate import partials_from
 from tests.support.data.lake_rows import START_US, readings, receive_on_time
 from tests.support.data.landed_lake import landed_lake
@@ -62,8 +64,8 @@ def directory(tmp_path: Path, made: Path) -> Path:
         {"device": "cellar", "seen_at": now_s - 3, "rows": 500},
         {"device": "<b>attic", "seen_at": now_s - 400, "rows": 8, "silent": True, "usual_s": 10.0},
     ]
-    StatusFile(tmp_path / "run", "bridge-devices").write(known=2, silent=1, devices=devices)
-    StatusFile(tmp_path / "run", "bridge").write(durable_rows=500, ready=True, state="running")
+    StatusFile(tmp_path / "run", "bridge-devices").write(DevicesStatus(known=2, silent=1, devices=devices))
+    StatusFile(tmp_path / "run", "bridge").write(BridgeStatus(durable_rows=500, ready=True, state="running"))
     return tmp_path
 
 
@@ -122,7 +124,7 @@ def test_overview_lists_the_same_problems_as_status(page: TestClient, directory:
 def test_only_problems_that_appear_after_the_first_poll_have_a_start_time(directory: Path) -> None:
     watch = StatusPoller(directory)
     watch.poll()
-    StatusFile(directory / "run", "bridge").write(durable_rows=500, ready=False, mqtt="away", log="here")
+    StatusFile(directory / "run", "bridge").write(BridgeStatus(durable_rows=500, ready=False, mqtt="away", log="here"))
     watch.poll()
     found = {one["title"]: one["since"] for one in watch.get_overview()["needs"]}
     assert found["device <b>attic is silent"] is None
@@ -140,8 +142,10 @@ def test_problems_list_a_stopped_service_before_a_silent_device() -> None:
     document: dict[str, Any] = {
         "workers": [],
         "problem_details": [
-            StackProblem("bridge", "device a", "is silent: it was last seen 60 s ago", mild=True).to_entry(),
-            StackProblem("worker", "worker", "is down: process 7 is gone").to_entry(),
+            describe_problem(
+                Problem("bridge", "device a", "is silent: it was last seen 60 s ago", mild=True, cause="any")
+            ),
+            describe_problem(Problem("worker", "worker", "is down: process 7 is gone", cause="any")),
         ],
     }
     assert [(one["level"], one["title"]) for one in list_problems(document)] == [

@@ -9,7 +9,6 @@ import sys
 import traceback
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -17,6 +16,7 @@ from edge_agent.functions.http_ports import may_have_app
 from edge_agent.functions.loader import check_syntax, load_file
 from edgewater.errors import SettingsError, StopError
 from edgewater.settings.toml_file import TomlFile
+from edgewater.status.agent import AgentStatus
 from edgewater.system import last_good_files
 from edgewater.system.last_good_files import version_of
 from edgewater_server.alarms.config import AlarmConfig
@@ -30,6 +30,7 @@ from edgewater_server.stack.watched_files import FunctionFile, JobFile, Settings
 from edgewater_server.supervisor import Service, Supervisor
 from stream_jobs.jobs.loader import load_job
 from stream_jobs.mappings.config import load_mappings
+from tests.support.data.statuses import make_function_entry
 from tests.support.wait import until
 
 FUNCTION = "from edgewater import every\n\n\n@every(1)\ndef measure():\n    return {}\n"
@@ -61,8 +62,9 @@ class FakeSupervisor(Supervisor):
     def start_alarms(self) -> None:
         self.services["alarms"] = Service("alarms", [])
 
-    def status(self, name: str) -> dict[str, Any]:
-        return {"functions": self.functions if name == "agent" else []}
+    def status(self, name: str, _status_type: type) -> AgentStatus | None:
+        functions = [make_function_entry(**{"version": "", **function}) for function in self.functions]
+        return AgentStatus(functions=functions) if name == "agent" else None
 
     def is_stable(self, name: str) -> bool:
         return self.runs_well and not self.services[name].failure

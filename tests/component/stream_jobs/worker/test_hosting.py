@@ -15,6 +15,7 @@ import pytest
 
 from edgewater import Job
 from edgewater.errors import RetryError
+from edgewater.status.jobs import EngineStatus, WorkerStatus
 from edgewater.system.clock import ManualClock, SystemClock
 from edgewater.system.process_state import is_alive
 from edgewater.system.status_file import StatusFile, read_status
@@ -107,9 +108,9 @@ def test_engine_process_runs_only_while_the_catalog_has_work_for_it(
 def report_tables(watch: TableWatch, directory: Path) -> tuple[list[str], list[str]]:
     """Return the problems and warnings of `status` for an engine with these tables, and for their job."""
     watch.check()
-    StatusFile(directory / "run", "engine").write(tables=watch.tables)
+    StatusFile(directory / "run", "engine").write(EngineStatus(tables=watch.tables))
     failing = list_table_failures(watch.tables, "house")
-    StatusFile(directory / "run", "worker-house").write(job="house", rows_landed=0, failing=failing)
+    StatusFile(directory / "run", "worker-house").write(WorkerStatus(job="house", rows_landed=0, failing=failing))
     report = build_status_report(observe_stack(directory), None)
     return report["problems"], [warning["text"] for warning in report["warnings"]]
 

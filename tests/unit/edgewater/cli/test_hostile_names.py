@@ -17,6 +17,7 @@ from edge_agent.spool_file import FILE_NAME
 from edgewater.cli.main import main
 from tests.faults.fuzz.known import assert_safe_for_terminal
 from tests.support.data.spooled import append_batches, batch, open_spool
+from tests.support.data.statuses import make_function_entry
 
 EVIL = "\x1b[2J\x1b]0;owned\x07\x9b31m\u202eevil\u2066\r\n2026-01-01 ERROR forged"
 """Clears the screen, sets its title, a C1 sequence, text from right to left, and a line that nobody logged."""
@@ -47,7 +48,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     }))  # fmt: skip
     (run / "agent-a.json").write_text(json.dumps({
         **base, "device": EVIL, "spool_batches": 1, "last_error": EVIL, "state": EVIL,
-        "functions": [{"name": EVIL, "state": EVIL, "last_error": EVIL, "url": EVIL}],
+        "functions": [make_function_entry(name=EVIL, state=EVIL, last_error=EVIL, url=EVIL)],
     }))  # fmt: skip
     spool = open_spool(folder / "spool")
     append_batches(spool, batch(1.0))

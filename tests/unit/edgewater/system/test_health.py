@@ -6,6 +6,9 @@ import time
 
 import pytest
 
+from edgewater.status.base import Status
+from edgewater.status.decoding import parse_status
+from edgewater.status.ingest import BridgeStatus, DevicesStatus
 from edgewater.system import status_file
 from edgewater.system.health import STALE_S, ProcessHealth, find_peer_problem, find_status_problem
 from edgewater.system.status_file import StatusFile
@@ -33,7 +36,7 @@ class Time:
     ],
 )
 def test_readiness_follows_the_status(status: dict[str, object], problem: str) -> None:
-    assert find_status_problem(status) == problem
+    assert find_status_problem(parse_status("bridge" if "mqtt" in status else "worker", status)) == problem
 
 
 def test_a_slow_start_is_alive_but_not_ready() -> None:
@@ -44,7 +47,7 @@ def test_a_slow_start_is_alive_but_not_ready() -> None:
 
 def test_heartbeats_without_a_status_keep_a_process_alive_but_not_ready() -> None:
     health = ProcessHealth(clock := Time())
-    health.report({})
+    health.report(Status())
     clock.now_s = 200
     assert health.find_liveness_problem(TIMEOUT_S) == "the main loop has been stuck for 200 s"
     health.beat()
@@ -54,7 +57,7 @@ def test_heartbeats_without_a_status_keep_a_process_alive_but_not_ready() -> Non
 
 def test_an_outage_keeps_every_loop_alive() -> None:
     health = ProcessHealth(clock := Time())
-    health.report({})
+    health.report(Status())
     health.beat("step thread")
     clock.now_s = 200
     health.note_outage()
@@ -65,7 +68,7 @@ def test_one_stuck_loop_fails_both_probes() -> None:
     health = ProcessHealth(clock := Time())
     health.beat("sender")
     clock.now_s = 121
-    health.report({})
+    health.report(Status())
     problem = "the sender has been stuck for 121 s"
     assert health.find_liveness_problem(TIMEOUT_S) == health.find_readiness_problem(TIMEOUT_S) == problem
 
@@ -74,12 +77,12 @@ def test_only_the_status_of_a_service_is_reported_and_it_needs_no_run_directory(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(status_file, "process_health", health := ProcessHealth())
-    StatusFile(None, "bridge").write(waiting_for="the log")
-    StatusFile(None, "bridge-devices", is_service=False).write(devices=[])
+    StatusFile(None, "bridge").write(BridgeStatus(waiting_for="the log"))
+    StatusFile(None, "bridge-devices", is_service=False).write(DevicesStatus(devices=[]))
     assert health.find_readiness_problem(TIMEOUT_S) == "waiting for the log"
 
 
 def test_a_peer_is_ready_only_with_a_recent_status() -> None:
-    assert find_peer_problem("log", {"at": time.time()}) == ""
+    assert find_peer_problem("log", Status(at=time.time())) == ""
     assert find_peer_problem("log", None) == "log: starting"
-    assert find_peer_problem("log", {"at": time.time() - 2 * STALE_S}).startswith("log: no status for ")
+    assert find_peer_problem("log", Status(at=time.time() - 2 * STALE_S)).startswith("log: no status for ")

@@ -9,12 +9,14 @@ from pathlib import Path
 import pytest
 
 from edgewater.errors import LimitError
+from edgewater.status.base import Status
+from edgewater.status.ingest import BridgeStatus
 from edgewater.system.status_file import STATUS_BYTES_MAX, StatusFile, read_status
 from tests.support.faults.failing_files import Call, watch_files
 
 
 def test_status_is_read_back_with_name_pid_and_times(tmp_path: Path) -> None:
-    StatusFile(tmp_path / "run", "bridge").write(state="running")
+    StatusFile(tmp_path / "run", "bridge").write(BridgeStatus(state="running"))
     found = read_status(tmp_path / "run", "bridge")
     assert found is not None
     assert (found["name"], found["state"]) == ("bridge", "running")
@@ -24,12 +26,12 @@ def test_status_is_read_back_with_name_pid_and_times(tmp_path: Path) -> None:
 
 def test_oversized_status_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(LimitError, match=str(STATUS_BYTES_MAX)):
-        StatusFile(tmp_path, "x").write(text="x" * STATUS_BYTES_MAX)
+        StatusFile(tmp_path, "x").write(Status(stalled="x" * STATUS_BYTES_MAX))
 
 
 def test_full_disk_keeps_the_old_status_and_warns_once(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     status = StatusFile(tmp_path, "x")
-    status.write(number=1)
+    status.write(Status(alarm_count=1))
 
     def full(call: Call) -> bool:
         if call.operation == "write":
@@ -38,12 +40,12 @@ def test_full_disk_keeps_the_old_status_and_warns_once(tmp_path: Path, caplog: p
 
     assert status.path is not None
     with watch_files(status.path.resolve().parent, full):
-        status.write(number=2)
-        status.write(number=3)
-    assert (read_status(tmp_path, "x") or {})["number"] == 1
+        status.write(Status(alarm_count=2))
+        status.write(Status(alarm_count=3))
+    assert (read_status(tmp_path, "x") or {})["alarm_count"] == 1
     assert caplog.text.count("No space left on device") == 1
-    status.write(number=4)
-    assert (read_status(tmp_path, "x") or {})["number"] == 4
+    status.write(Status(alarm_count=4))
+    assert (read_status(tmp_path, "x") or {})["alarm_count"] == 4
 
 
 @pytest.fixture
@@ -62,44 +64,44 @@ def test_status_stays_in_the_run_directory_if_that_is_not_on_a_disk(
     """Containers may share the folder but not their memory."""
     monkeypatch.setattr("edgewater.system.status_file._is_on_disk", lambda path: path != Path("/"))
     monkeypatch.setattr("edgewater.system.status_file._SHARED_MEMORY", tmp_path)
-    StatusFile(tmp_path / "run", "x").write(number=1)
+    StatusFile(tmp_path / "run", "x").write(Status(alarm_count=1))
     assert not (tmp_path / "run" / "x.json").is_symlink()
 
 
 def test_run_directory_on_a_disk_links_to_a_reused_file_in_memory(tmp_path: Path, on_disk: Path) -> None:
-    StatusFile(tmp_path, "x").write(number=1)
+    StatusFile(tmp_path, "x").write(Status(alarm_count=1))
     link = tmp_path / "x.json"
     (file,) = on_disk.glob("*/*.json")
     assert link.is_symlink()
     assert link.readlink() == file
-    StatusFile(tmp_path, "x").write(number=2)
-    assert (read_status(tmp_path, "x") or {})["number"] == 2
+    StatusFile(tmp_path, "x").write(Status(alarm_count=2))
+    assert (read_status(tmp_path, "x") or {})["alarm_count"] == 2
     assert list(on_disk.glob("*/*")) == [file]
 
 
 def test_saved_status_survives_a_reboot(tmp_path: Path, on_disk: Path) -> None:
     status = StatusFile(tmp_path, "devices", kept_every_s=1e-6)
-    status.write(number=1)
-    StatusFile(tmp_path, "x").write(number=1)
+    status.write(Status(alarm_count=1))
+    StatusFile(tmp_path, "x").write(Status(alarm_count=1))
     for file in on_disk.glob("*/*"):
         file.unlink()
-    assert (read_status(tmp_path, "devices") or {})["number"] == 1
+    assert (read_status(tmp_path, "devices") or {})["alarm_count"] == 1
     assert read_status(tmp_path, "x") is None
 
 
 def test_stale_files_in_memory_are_deleted(tmp_path: Path, on_disk: Path) -> None:
-    StatusFile(tmp_path, "x").write(number=1)
+    StatusFile(tmp_path, "x").write(Status(alarm_count=1))
     (old,) = on_disk.glob("*/*")
     os.utime(old, (1, 1))
-    StatusFile(tmp_path, "y").write(number=2)
+    StatusFile(tmp_path, "y").write(Status(alarm_count=2))
     assert not old.exists()
-    assert (read_status(tmp_path, "y") or {})["number"] == 2
+    assert (read_status(tmp_path, "y") or {})["alarm_count"] == 2
 
 
 def test_memory_folder_writable_by_others_is_not_used(tmp_path: Path, on_disk: Path) -> None:
     folder = on_disk / f"edgewater-{os.getuid()}"
     folder.mkdir()
     folder.chmod(0o777)
-    StatusFile(tmp_path, "x").write(number=1)
+    StatusFile(tmp_path, "x").write(Status(alarm_count=1))
     assert not (tmp_path / "x.json").is_symlink()
-    assert (read_status(tmp_path, "x") or {})["number"] == 1
+    assert (read_status(tmp_path, "x") or {})["alarm_count"] == 1

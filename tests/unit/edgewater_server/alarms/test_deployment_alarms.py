@@ -13,6 +13,7 @@ from edgewater_server.alarms import ingest_status
 from edgewater_server.alarms.service import AlarmService
 from edgewater_server.status.reader import StackObservation
 from lake.commits import open_commits
+from tests.support.data.statuses import parse_statuses
 from tests.support.fakes.ingest_status import build_ingest_status
 from tests.support.wait import DEADLINE_S
 
@@ -58,6 +59,8 @@ def test_problems_are_unknown_while_the_controller_is_down_or_starting(
         "up": shared | {"services": [{"name": "controller", "pid": os.getpid(), "restarts": 0}] * is_supervised},
         "controller": shared | {"ready": is_ready, "deployment_problems": [PAUSED]},
     }
-    stack = StackObservation(str(tmp_path), time.time(), files, {"up": True, "controller": is_alive}, {}, {})
+    stack = StackObservation(
+        str(tmp_path), time.time(), parse_statuses(files), {"up": True, "controller": is_alive}, {}, {}
+    )
     monkeypatch.setattr(ingest_status, "observe_stack", lambda _directory: stack)
     assert ingest_status.read_ingest_status(tmp_path, False)["deployment_problems"] == expected

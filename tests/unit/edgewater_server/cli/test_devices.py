@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 import lake
+from edgewater.status.ingest import DevicesStatus
 from edgewater.system.status_file import StatusFile
 from edgewater_server.cli.devices import add_devices_command
 from lake.devices.last_seen import list_seen_devices
@@ -39,7 +40,7 @@ def stack(tmp_path: Path) -> Path:
         {"device": "shed", "seen_at": now_s - 2, "rows": 1, "reported_at": now_s, "problem": "disk full"},
     ]
     devices[2]["agent_version"] = "0.3.1"
-    StatusFile(tmp_path / "run", "bridge-devices").write(known=3, silent=1, devices=devices)
+    StatusFile(tmp_path / "run", "bridge-devices").write(DevicesStatus(known=3, silent=1, devices=devices))
     return tmp_path
 
 

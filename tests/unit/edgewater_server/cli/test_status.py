@@ -11,10 +11,12 @@ import pyarrow as pa  # noqa: F401 - a command that loads it first does so witho
 import pytest
 
 from edgewater.errors import StopError
+from edgewater.status.brokers import LogStatus
 from edgewater.system.status_file import STATUS_BYTES_MAX, StatusFile
 from edgewater_server.cli import status as status_cli
 from edgewater_server.cli.status import add_status_command
 from edgewater_server.status.reader import observe_stack
+from edgewater_server.status.report import build_status_report
 
 
 def _run(*words: str) -> int:
@@ -30,9 +32,9 @@ def _at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(status_cli, "SAMPLE_S", 0.01)
 
 
-def test_status_skips_oversized_truncated_and_foreign_files(tmp_path: Path) -> None:
+def test_status_reports_oversized_truncated_and_foreign_files(tmp_path: Path) -> None:
     run = tmp_path / "run"
-    StatusFile(run, "log").write(port=1)
+    StatusFile(run, "log").write(LogStatus(port=1))
     (run / "large.json").write_text('{"pid": 1, "x": "' + "x" * STATUS_BYTES_MAX + '"}')
     (run / "cut.json").write_text('{"pid": 1')
     (run / "list.json").write_text("[1]")
@@ -40,7 +42,9 @@ def test_status_skips_oversized_truncated_and_foreign_files(tmp_path: Path) -> N
     (run / "odd.json").write_text('{"pid": true, "at": "x"}')
     (run / "minus.json").write_text('{"pid": -1, "at": 1.0}')
     found = observe_stack(tmp_path)
-    assert sorted(found.files) == ["log", "minus", "odd"]
+    problems = build_status_report(found, None)["problem_details"]
+    unreadable = [problem["part"] for problem in problems if problem["key"].endswith(":unreadable")]
+    assert unreadable == ["cut", "deep", "large", "list", "odd"]
     assert found.alive == {"log": True}
     assert (found.memory_bytes["log"] or 0) > 0
 
@@ -48,7 +52,7 @@ def test_status_skips_oversized_truncated_and_foreign_files(tmp_path: Path) -> N
 def test_status_json_has_stable_keys_and_reports_a_missing_lake(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    StatusFile(tmp_path / "run", "log").write(port=1)
+    StatusFile(tmp_path / "run", "log").write(LogStatus(port=1))
     assert _run("--dir", str(tmp_path), "--json") == 0
     document = json.loads(capsys.readouterr().out)
     assert set(document) == {
@@ -76,7 +80,7 @@ def test_status_of_a_missing_directory_suggests_up(tmp_path: Path) -> None:
 def test_watch_prints_one_json_line_per_poll_until_interrupted(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    StatusFile(tmp_path / "run", "log").write(port=1)
+    StatusFile(tmp_path / "run", "log").write(LogStatus(port=1))
     looks = iter([None, None])
 
     def pause(_seconds: float) -> None:

@@ -8,6 +8,7 @@ import pytest
 from starlette.testclient import TestClient
 
 import lake
+from edgewater.status.ingest import BridgeStatus, DevicesStatus
 from edgewater.system.clock import ManualClock
 from edgewater.system.status_file import StatusFile
 from edgewater_server.alarms.table import ALARMS, SCHEMA
@@ -55,8 +56,8 @@ def page(tmp_path_factory):
     with open_commits(directory / "lake") as commits:
         commits.write({ALARMS: pa.Table.from_pylist(alarms, SCHEMA)})
     silent = {"device": "silent", "seen_at": START.timestamp(), "rows": 1, "silent": True}
-    StatusFile(directory / "run", "bridge-devices").write(known=1, silent=1, devices=[silent])
-    StatusFile(directory / "run", "bridge").write(ready=True, state="running")
+    StatusFile(directory / "run", "bridge-devices").write(DevicesStatus(known=1, silent=1, devices=[silent]))
+    StatusFile(directory / "run", "bridge").write(BridgeStatus(ready=True, state="running"))
     with TestClient(ConsoleApp(StatusPoller(directory)).app, base_url="http://127.0.0.1") as client:
         yield client
 

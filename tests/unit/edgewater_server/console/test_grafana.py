@@ -12,6 +12,7 @@ import pytest
 from starlette.testclient import TestClient
 
 import lake
+from edgewater.status.ingest import BridgeStatus, DevicesStatus
 from edgewater.system.status_file import StatusFile
 from edgewater_server.console import grafana
 from edgewater_server.console.app import ConsoleApp
@@ -38,8 +39,8 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
             rows = readings(500, device=device)
             here.commit({"readings": rows, "readings_1m": partials_from(rows)})
     silent = {"device": "attic", "seen_at": time.time() - 400, "rows": 8, "silent": True, "usual_s": 10.0}
-    StatusFile(directory / "run", "bridge-devices").write(known=2, silent=1, devices=[silent])
-    StatusFile(directory / "run", "bridge").write(durable_rows=500, ready=True, state="running")
+    StatusFile(directory / "run", "bridge-devices").write(DevicesStatus(known=2, silent=1, devices=[silent]))
+    StatusFile(directory / "run", "bridge").write(BridgeStatus(durable_rows=500, ready=True, state="running"))
     return directory
 
 

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from edgewater.status.ingest import BridgeStatus
 from edgewater.system.status_file import STATUS_BYTES_MAX, StatusFile
 from edgewater_server.console.overview_history import INTERVAL_S, OverviewHistory
 from edgewater_server.console.status_poller import StatusPoller
@@ -22,7 +23,7 @@ def test_console_continues_the_history_of_up(tmp_path: Path, monkeypatch: pytest
     bridge, started_s = StatusFile(tmp_path / "run", "bridge"), time.time()
     for step, (rows, ready) in enumerate([(0, True), (30, False), (90, False), (90, False)]):
         monkeypatch.setattr(time, "time", lambda step=step: started_s + min(step, 2) * INTERVAL_S)
-        bridge.write(durable_rows=rows, ready=ready, mqtt="away", log="here")
+        bridge.write(BridgeStatus(durable_rows=rows, ready=ready, mqtt="away", log="here"))
         up._status_at_s = up._alerts_at_s = 0.0
         up._on_check()
 

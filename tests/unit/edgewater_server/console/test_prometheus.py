@@ -12,8 +12,9 @@ import pytest
 import yaml
 
 from edgewater_server.console.prometheus import METRICS, DiskUsage, format_metrics
-from edgewater_server.status.raw_values import StackObservation
+from edgewater_server.status.observation import StackObservation
 from edgewater_server.status.report import build_status_report
+from tests.support.data.statuses import make_function_entry, parse_statuses
 from tests.support.wait import DEADLINE_S
 
 RULES = Path(__file__).parents[4] / "edgewater_server" / "console" / "files" / "alerts.yml"
@@ -64,12 +65,14 @@ def document(**bridge: Any) -> dict[str, Any]:
         "worker": {"pid": 2, "at": 100.0, "rows_landed": 90, "freshness": {"p50_s": 0.5, "p99_s": 1e-05}},
         f"agent-{DEVICE}": {
             "pid": 3, "at": 100.0, "device": DEVICE, "spool_batches": 0, "connected": "mqtt://broker",
-            "functions": [{"name": "boiler", "calls": 5, "failed": 1, "rows": 8}],
+            "functions": [make_function_entry(calls=5, failed=1, rows=8)],
         },
         "log": {"pid": 4, "at": 100.0},
     }  # fmt: skip
     alive = {name: name != "log" for name in files if name != "bridge-devices"}
-    return build_status_report(StackObservation("data", 101.0, files, alive, dict.fromkeys(alive, 1000), {}), None)
+    return build_status_report(
+        StackObservation("data", 101.0, parse_statuses(files), alive, dict.fromkeys(alive, 1000), {}), None
+    )
 
 
 def test_metrics_match_the_status_document() -> None:

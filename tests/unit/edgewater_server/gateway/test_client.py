@@ -5,13 +5,14 @@ from __future__ import annotations
 import pytest
 
 from edgewater.errors import StopError
+from edgewater.status.services import GatewayStatus
 from edgewater.system.status_file import StatusFile
 from edgewater_server.gateway.client import create_connection, find_gateway_url
 
 
 def test_url_in_the_environment_wins_over_the_gateway_in_the_directory(tmp_path, monkeypatch):
     (tmp_path / "run").mkdir()
-    StatusFile(tmp_path / "run", "gateway").write(url="http://127.0.0.1:8090")
+    StatusFile(tmp_path / "run", "gateway").write(GatewayStatus(url="http://127.0.0.1:8090"))
     assert find_gateway_url(tmp_path) == "http://127.0.0.1:8090"
     monkeypatch.setenv("EDGEWATER_GATEWAY__URL", "https://gateway.test:8090")
     assert find_gateway_url(tmp_path) == find_gateway_url(tmp_path / "missing") == "https://gateway.test:8090"

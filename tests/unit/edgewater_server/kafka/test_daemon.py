@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import json
 import os
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
 
 from edgewater.errors import SettingsError, StopError
+from edgewater.status.brokers import KafkaStatus
 from edgewater.system.status_file import StatusFile
 from edgewater_server.cli.brokers import add_kafka_commands
 from edgewater_server.kafka.cluster import KafkaSettings
@@ -21,6 +24,7 @@ FAKE_DAEMON = """
 import signal, sys, time
 from edgewater_server.status.data_directory import DirectoryLock
 from edgewater.system.status_file import StatusFile
+from edgewater.status.brokers import KafkaStatus
 from pathlib import Path
 lock = DirectoryLock(Path(sys.argv[1]).parent)
 time.sleep(float(sys.argv[2]))
@@ -29,19 +33,21 @@ signal.signal(signal.SIGTERM, lambda *_: ending.append(1))
 status = StatusFile(sys.argv[1], "kafka")
 while not ending:
     settings = {"nodes": 1, "heap_mib": 384}
-    status.write(
+    status.write(KafkaStatus(
         host="h", port=9, bootstrap_servers="h:9", settings=settings, ports={"1": 9}, pids={"1": 1}, ends={}
-    )
+    ))
     time.sleep(0.02)
 """
 
 
 def test_status_file_with_missing_and_unknown_keys_is_read(tmp_path: Path) -> None:
-    StatusFile(tmp_path / "run", "kafka").write(bootstrap_servers="h:9", ports={"1": 9}, added_later=[1])
+    (tmp_path / "run").mkdir()
+    document = {"pid": os.getpid(), "at": time.time(), "bootstrap_servers": "h:9", "ports": {"1": 9}, "later": [1]}
+    (tmp_path / "run" / "kafka.json").write_text(json.dumps(document))
     status = read_cluster_status(tmp_path)
     assert status is not None
-    assert (status["pid"], status["bootstrap_servers"], status["ports"]) == (os.getpid(), "h:9", {"1": 9})
-    assert status["settings"] == status["pids"] == status["ends"] == {}
+    assert (status.pid, status.bootstrap_servers, status.ports) == (os.getpid(), "h:9", {"1": 9})
+    assert status.settings == status.pids == status.ends == {}
 
 
 def test_up_reuses_a_running_cluster_rejects_other_settings_and_down_stops_it(tmp_path: Path) -> None:
@@ -51,16 +57,16 @@ def test_up_reuses_a_running_cluster_rejects_other_settings_and_down_stops_it(tm
     found, started = start_cluster(tmp_path, KafkaSettings(), command, {})
     try:
         assert started
-        assert found["bootstrap_servers"] == "h:9"
+        assert found.bootstrap_servers == "h:9"
         again, started = start_cluster(tmp_path, KafkaSettings(), ["false"], {"nodes": "1", "port": "0"})
-        assert (again["pid"], started) == (found["pid"], False)
+        assert (again.pid, started) == (found.pid, False)
         with pytest.raises(
             SettingsError, match=r"nodes 1 \(requested: 3\), heap_mib 384 \(requested: 512\).* edgewater kafka down"
         ):
             start_cluster(tmp_path, KafkaSettings(nodes=3), command, {"nodes": 3, "heap_mib": "512"})
     finally:
         assert stop_cluster(tmp_path) is True
-        os.waitpid(found["pid"], 0)
+        os.waitpid(found.pid, 0)
     assert read_cluster_status(tmp_path) is None
 
 
@@ -70,7 +76,7 @@ def test_starting_cluster_is_awaited_by_up_and_stopped_by_down(tmp_path: Path) -
         until(lambda: find_lock_holder(tmp_path) == process.pid, what="the lock")
         assert read_cluster_status(tmp_path) is None
         found, started = start_cluster(tmp_path, KafkaSettings(), ["false"], {})
-        assert (found["pid"], started) == (process.pid, False)
+        assert (found.pid, started) == (process.pid, False)
         assert stop_cluster(tmp_path) is True
         assert process.wait(DEADLINE_S) == 0
     command[-1] = "3600"
@@ -88,7 +94,7 @@ def test_failed_start_reports_the_end_of_the_log(tmp_path: Path) -> None:
 
 def test_stale_status_file_does_not_count_as_a_running_cluster(tmp_path: Path) -> None:
     """A power cut leaves the status file behind."""
-    StatusFile(tmp_path / "run", "kafka").write(ports={}, port=9)
+    StatusFile(tmp_path / "run", "kafka").write(KafkaStatus(ports={}, port=9))
     path = tmp_path / "run" / "kafka.json"
     process = subprocess.Popen([sys.executable, "-c", ""])
     process.wait()

@@ -6,13 +6,16 @@ import io
 import os
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from edgewater.errors import StopError
 from edgewater.settings.loading import load_settings
 from edgewater.settings.sections import import_settings_class
+from edgewater.status.decoding import parse_status
 from edgewater_server.stack.up import UpCommand, UpOptions
 from edgewater_server.supervisor import Service
+from tests.support.data.statuses import make_function_entry
 
 URL = "mqtt://plant:Sesame4711@127.0.0.1:2"
 OTHER_SERVICES = """
@@ -38,8 +41,12 @@ def services_of_up(folder: Path, settings: str, monkeypatch: pytest.MonkeyPatch)
     up = UpCommand(options, io.StringIO())
     supervisor = up._stack.supervisor
     monkeypatch.setattr(supervisor, "_spawn", lambda _service: None)
-    monkeypatch.setattr(supervisor, "wait_ready", lambda *_: {"host": "127.0.0.1", "port": 1})
-    monkeypatch.setattr(supervisor, "status", lambda _name: {"functions": [{"version": "00"}]})
+    monkeypatch.setattr(supervisor, "wait_ready", lambda name, *_: parse_status(name, {"host": "127.0.0.1", "port": 1}))
+    monkeypatch.setattr(
+        supervisor,
+        "status",
+        lambda _name, status_type: msgspec.convert({"functions": [make_function_entry()]}, status_type),
+    )
     with up._stack:
         up._start()
     return supervisor.services

@@ -5,31 +5,31 @@ from __future__ import annotations
 from typing import Any
 
 from edgewater_server.stack.live_alerts import QUIET_S, ProblemWatch
-from edgewater_server.status.raw_values import StackObservation
+from edgewater_server.status.observation import StackObservation
 from edgewater_server.status.report import build_status_report
+from tests.support.data.statuses import make_function_entry, parse_statuses
 
 NOW_S = 1_700_000_000.0
 
 
-def _document(
+def _observe(
     error: str = "", *, failed: int = 0, calls: int = 0, pid: int = 5, version: str = "1", waiting_for: str = ""
-) -> dict[str, Any]:
-    function = {
-        "name": "boiler", "state": "running", "last_error": error, "failed": failed, "calls": calls, "version": version
-    }  # fmt: skip
+) -> tuple[StackObservation, Any]:
+    function = make_function_entry(last_error=error, failed=failed, calls=calls, version=version)
     files = {
         "agent-a": {"pid": pid, "at": NOW_S, "spool_batches": 0, "connected": "x", "functions": [function]},
         "worker": {"pid": 6, "at": NOW_S, "waiting_for": waiting_for, "state": "running"},
     }
-    return build_status_report(StackObservation("data", NOW_S, files, dict.fromkeys(files, True), {}, {}), None)
+    observation = StackObservation("data", NOW_S, parse_statuses(files), dict.fromkeys(files, True), {}, {})
+    return observation, build_status_report(observation, None)
 
 
 def test_function_error_is_printed_immediately_and_repeated_with_backoff() -> None:
     watch = ProblemWatch()
     printed: list[tuple[int, str]] = []
     for second in range(3600):
-        document = _document("ZeroDivisionError (boiler.py:6)", failed=second + 1, calls=second + 1)
-        printed += [(second, line) for line in watch.update(document, second)]
+        observed = _observe("ZeroDivisionError (boiler.py:6)", failed=second + 1, calls=second + 1)
+        printed += [(second, line) for line in watch.update(*observed, second)]
     assert printed[0] == (0, "function boiler fails: ZeroDivisionError (boiler.py:6)")
     assert printed[1] == (
         60, "function boiler still fails: ZeroDivisionError (boiler.py:6) (61 of 61 calls failed)"
@@ -39,32 +39,32 @@ def test_function_error_is_printed_immediately_and_repeated_with_backoff() -> No
 
 def test_recovery_is_printed_after_the_quiet_period() -> None:
     watch = ProblemWatch()
-    watch.update(_document("no", failed=1, calls=1), 0)
-    assert watch.update(_document(failed=1, calls=2), 1) == []
-    assert watch.update(_document(failed=1, calls=9), QUIET_S) == ["function boiler has recovered"]
-    assert watch.update(_document(failed=1, calls=99), 100) == []
-    assert watch.update(_document("no", failed=2, calls=100), 101) == ["function boiler fails: no"]
+    watch.update(*_observe("no", failed=1, calls=1), 0)
+    assert watch.update(*_observe(failed=1, calls=2), 1) == []
+    assert watch.update(*_observe(failed=1, calls=9), QUIET_S) == ["function boiler has recovered"]
+    assert watch.update(*_observe(failed=1, calls=99), 100) == []
+    assert watch.update(*_observe("no", failed=2, calls=100), 101) == ["function boiler fails: no"]
 
 
 def test_flapping_problem_prints_few_lines() -> None:
     watch = ProblemWatch()
     printed = [
-        watch.update(_document("no" if second % 10 == 0 else "", failed=1, calls=9), second) for second in range(3600)
+        watch.update(*_observe("no" if second % 10 == 0 else "", failed=1, calls=9), second) for second in range(3600)
     ]
     assert 3 < sum(map(len, printed)) < 15
 
 
 def test_restart_is_not_reported_as_recovery_and_new_errors_print_immediately() -> None:
     watch = ProblemWatch()
-    watch.update(_document("no", failed=1, calls=1), 0)
-    assert watch.update(_document(pid=7), 30) == []
-    assert watch.update(_document("no", failed=1, calls=1, pid=7), 31) == ["function boiler fails: no"]
-    assert watch.update(_document("hm", failed=1, calls=1, pid=7, version="2"), 32) == ["function boiler fails: hm"]
+    watch.update(*_observe("no", failed=1, calls=1), 0)
+    assert watch.update(*_observe(pid=7), 30) == []
+    assert watch.update(*_observe("no", failed=1, calls=1, pid=7), 31) == ["function boiler fails: no"]
+    assert watch.update(*_observe("hm", failed=1, calls=1, pid=7, version="2"), 32) == ["function boiler fails: hm"]
 
 
 def test_transient_problem_is_printed_only_after_the_grace_period() -> None:
     watch = ProblemWatch()
-    assert watch.update(_document(waiting_for="the lake"), 0) == []
-    assert watch.update(_document(), 1) == []
-    assert watch.update(_document(waiting_for="the lake"), 2) == []
-    assert watch.update(_document(waiting_for="the lake"), 8) == ["worker does not work: waits for the lake"]
+    assert watch.update(*_observe(waiting_for="the lake"), 0) == []
+    assert watch.update(*_observe(), 1) == []
+    assert watch.update(*_observe(waiting_for="the lake"), 2) == []
+    assert watch.update(*_observe(waiting_for="the lake"), 8) == ["worker does not work: waits for the lake"]

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from edgewater.status.services import ConsoleStatus
 from edgewater_server.listener import open_listener
 from edgewater_server.stack.on_demand import start_on_demand
 from edgewater_server.status.data_directory import find_free_ports
@@ -40,14 +41,14 @@ def supervisor(tmp_path: Path) -> Iterator[Supervisor]:
 
 def start_echo(supervisor: Supervisor, port: int) -> Service:
     service = Service("echo", (sys.executable, "-c", ECHO, str(port)), needed=False)
-    start_on_demand(supervisor, service, HOST, port, port=port)
+    start_on_demand(supervisor, service, HOST, port, ConsoleStatus(port=port))
     return service
 
 
 def test_waiting_service_is_listed_as_running_and_answers_its_first_clients(supervisor: Supervisor) -> None:
     port = find_free_ports(HOST, 1)
     service = start_echo(supervisor, port)
-    assert supervisor.wait_ready("echo", DEADLINE_S)["port"] == port
+    assert supervisor.wait_ready("echo", DEADLINE_S).port == port
     report = build_status_report(observe_stack(supervisor.run_dir.parent), None)
     assert [(process["name"], process["state"]) for process in report["processes"]] == [("echo", "running")]
     assert supervisor.tail("echo") == "(no output)"
@@ -65,7 +66,7 @@ def test_waiting_service_is_listed_as_running_and_answers_its_first_clients(supe
 
 def test_service_is_restarted_without_waiting_for_a_client(supervisor: Supervisor) -> None:
     start_echo(supervisor, find_free_ports(HOST, 1))
-    os.kill(supervisor.wait_ready("echo", DEADLINE_S)["pid"], signal.SIGKILL)
+    os.kill(supervisor.wait_ready("echo", DEADLINE_S).pid, signal.SIGKILL)
     until(lambda: not supervisor.check() and supervisor.tail("echo") == "started", what="the restart")
 
 

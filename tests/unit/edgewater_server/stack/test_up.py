@@ -16,6 +16,10 @@ from typing import Any
 import pytest
 
 from edgewater.errors import RejectError, SettingsError, StopError
+from edgewater.status.agent import AgentStatus
+from edgewater.status.base import Status
+from edgewater.status.decoding import parse_status
+from edgewater.status.ingest import BridgeStatus
 from edgewater.system.allocators import get_allocator_variables
 from edgewater.system.listen_addresses import client_host
 from edgewater.system.status_file import StatusFile, read_status
@@ -91,14 +95,16 @@ def test_up_rejects_an_unknown_setting_before_starting_services(tmp_path: Path, 
 def test_function_error_is_a_load_failure_only_before_it_has_a_version() -> None:
     running = {"name": "a", "version": "00ff", "last_error": ""}
     broken = {"name": "b.py", "version": "", "last_error": "SyntaxError (b.py:3)"}
-    assert check_functions_loaded({}) == (False, "")
-    assert check_functions_loaded({"functions": [running]}) == (True, "")
-    assert check_functions_loaded({"functions": [{**running, "last_error": "raised"}]}) == (True, "")
-    assert check_functions_loaded({"functions": [running, {"name": "c.py", "version": "", "last_error": ""}]}) == (
+    assert check_functions_loaded(AgentStatus()) == (False, "")
+    assert check_functions_loaded(AgentStatus(functions=[running])) == (True, "")
+    assert check_functions_loaded(AgentStatus(functions=[{**running, "last_error": "raised"}])) == (True, "")
+    assert check_functions_loaded(
+        AgentStatus(functions=[running, {"name": "c.py", "version": "", "last_error": ""}])
+    ) == (
         False,
         "",
     )
-    assert check_functions_loaded({"functions": [running, broken]}) == (False, "b.py: SyntaxError (b.py:3)")
+    assert check_functions_loaded(AgentStatus(functions=[running, broken])) == (False, "b.py: SyntaxError (b.py:3)")
 
 
 def test_settings_file_and_environment_override_the_stacks_defaults(
@@ -157,7 +163,9 @@ def test_service_alerts_are_printed_once_and_escaped(tmp_path: Path) -> None:
         process.wait()
     process.pid = os.getpid()
     supervisor.services["bridge"] = Service("bridge", [], process=process)
-    StatusFile(supervisor.run_dir, "bridge").write(alarms=[{"at": 1.0, "text": "lost \x1b[2J"}], alarm_count=1)
+    StatusFile(supervisor.run_dir, "bridge").write(
+        BridgeStatus(alarms=[{"at": 1.0, "text": "lost \x1b[2J"}], alarm_count=1)
+    )
     for _ in range(2):
         up._status_at_s = 0.0
         up._on_check()
@@ -173,25 +181,28 @@ def test_second_stack_in_a_directory_is_rejected(tmp_path: Path) -> None:
 
 def test_alerts_are_parsed_with_or_without_time_and_malformed_ones_skipped() -> None:
     document = {"alarms": ["plain", {"at": 5, "text": "timed"}, {"at": "x", "text": "odd"}, {"text": 3}, 7, None]}
-    assert parse_alerts("p", document) == [
+    assert parse_alerts("p", parse_status("p", document)) == [
         ServiceAlert("p", "plain", None),
         ServiceAlert("p", "timed", 5.0),
         ServiceAlert("p", "odd", None),
     ]
-    assert parse_alerts("p", {}) == []
-    assert parse_alerts("p", {"alarms": "text"}) == []
+    assert parse_alerts("p", parse_status("p", {})) == []
+    assert parse_alerts("p", parse_status("p", {"alarms": "text"})) == []
 
 
 def test_each_alert_is_new_once_and_the_count_resets_on_restart() -> None:
     watch = ServiceAlertWatch()
-    assert watch.get_new_alerts("p", {}) == []
+    assert watch.get_new_alerts("p", parse_status("p", {})) == []
     first = {"pid": 1, "alarms": ["a"], "alarm_count": 1}
-    assert [alarm.text for alarm in watch.get_new_alerts("p", first)] == ["a"]
-    assert watch.get_new_alerts("p", first) == []
+    assert [alarm.text for alarm in watch.get_new_alerts("p", parse_status("p", first))] == ["a"]
+    assert watch.get_new_alerts("p", parse_status("p", first)) == []
     more = {"pid": 1, "alarms": ["b", "c"], "alarm_count": 9}
-    assert [alarm.text for alarm in watch.get_new_alerts("p", more)] == ["b", "c"]
-    assert watch.get_new_alerts("p", {"pid": 2, "alarms": [], "alarm_count": 0}) == []
-    assert [alarm.text for alarm in watch.get_new_alerts("p", {"pid": 2, "alarms": ["d"], "alarm_count": 1})] == ["d"]
+    assert [alarm.text for alarm in watch.get_new_alerts("p", parse_status("p", more))] == ["b", "c"]
+    assert watch.get_new_alerts("p", parse_status("p", {"pid": 2, "alarms": [], "alarm_count": 0})) == []
+    assert [
+        alarm.text
+        for alarm in watch.get_new_alerts("p", parse_status("p", {"pid": 2, "alarms": ["d"], "alarm_count": 1}))
+    ] == ["d"]
 
 
 @pytest.mark.parametrize(
@@ -237,7 +248,9 @@ def test_services_start_with_the_locations_and_brokers_of_the_settings_file(
         stack.supervisor.services[service.name] = service
 
     monkeypatch.setattr(stack.supervisor, "start", start)
-    monkeypatch.setattr(stack.supervisor, "wait_ready", lambda *_: {"host": "127.0.0.1", "port": 1})
+    monkeypatch.setattr(
+        stack.supervisor, "wait_ready", lambda name, *_: parse_status(name, {"host": "127.0.0.1", "port": 1})
+    )
     addresses = stack.start()
     stack.start_agent("pi")
     stack.start_job("worker-a", tmp_path / "a.py")
@@ -276,11 +289,11 @@ def test_up_waits_until_the_agent_is_connected(tmp_path: Path, monkeypatch: pyte
     up = UpCommand(UpOptions(directory=tmp_path), io.StringIO())
     waited: list[tuple[object, object]] = []
 
-    def wait_ready(_name: str, _timeout_s: float, ready: Callable[[dict[str, object]], object]) -> None:
-        waited.append((ready({"ready": True, "connected": ""}), ready({"ready": True, "connected": "mqtt://h"})))
+    def wait_ready(_name: str, _timeout_s: float, ready: Callable[[Status], object]) -> None:
+        waited.append((ready(AgentStatus(connected="")), ready(AgentStatus(connected="mqtt://h"))))
 
     monkeypatch.setattr(up._stack, "start_agent", lambda *_, **__: "agent-pi")
-    monkeypatch.setattr(up._stack.supervisor, "status", lambda _: {})
+    monkeypatch.setattr(up._stack.supervisor, "status", lambda *_: None)
     monkeypatch.setattr(up._stack.supervisor, "wait_ready", wait_ready)
     monkeypatch.setattr("edgewater_server.stack.loaded_items.check_functions_loaded", lambda _: (True, ""))
     up._start_agents(0)

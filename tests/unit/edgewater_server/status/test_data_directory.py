@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 
 from edgewater.errors import StopError
+from edgewater.status.base import Status
 from edgewater.system.process_state import is_alive, memory_bytes
 from edgewater.system.status_file import StatusFile
 from edgewater_server.status import data_directory as directory_module
@@ -110,7 +111,7 @@ def test_free_port_range_is_consecutive() -> None:
 def test_cleanup_waits_for_old_processes_and_removes_their_status_files(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    StatusFile(tmp_path, "old").write()
+    StatusFile(tmp_path, "old").write(Status())
     document = json.loads((tmp_path / "old.json").read_text())
     with subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE) as child:
         (tmp_path / "old.json").write_text(json.dumps({**document, "pid": child.pid}))

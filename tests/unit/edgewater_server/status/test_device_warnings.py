@@ -12,6 +12,8 @@ from edge_agent.agent import Agent
 from edge_agent.functions.ipc_messages import CounterReport
 from edge_agent.settings import AgentSettings
 from edgewater.protocol.health_reports import decode_report, make_report
+from edgewater.status.ingest import DevicesStatus
+from edgewater.status.jobs import DerivedTableEntry
 from edgewater_server.status.report import build_status_report
 from edgewater_server.status.report_text import StatusRenderer
 from edgewater_server.status.report_types import StatusReport
@@ -24,7 +26,7 @@ NOW_US = round(NOW_S * 1e6)
 
 def build_report(tracker: PresenceTracker) -> StatusReport:
     observation: Any = observed()
-    observation.files["bridge-devices"] = tracker.status_fields(NOW_US)
+    observation.files["bridge-devices"] = DevicesStatus(**tracker.status_fields(NOW_US))
     return build_status_report(observation, None)
 
 
@@ -127,8 +129,9 @@ def report_metered_device(interval_s: float) -> PresenceTracker:
 
 @pytest.mark.parametrize(("interval_s", "warnings"), [(10, 0), (599, 0), (600, 1)])
 def test_send_interval_that_reaches_a_final_tables_grace_is_a_warning(interval_s: float, warnings: int) -> None:
-    observation: Any = observed(worker={"tables": [{"table": "hourly", "job": "plant", "final_s": 600}]})
-    observation.files["bridge-devices"] = report_metered_device(interval_s).status_fields(NOW_US)
+    table = dict.fromkeys(DerivedTableEntry.__annotations__, "") | {"table": "hourly", "job": "plant", "final_s": 600}
+    observation: Any = observed(worker={"tables": [table]})
+    observation.files["bridge-devices"] = DevicesStatus(**report_metered_device(interval_s).status_fields(NOW_US))
     observation.alive["bridge-devices"] = True
     texts = [warning["text"] for warning in build_status_report(observation, None)["warnings"]]
     start = "table hourly of job plant is final after 10 min, but device logger sends only every 10 min"

@@ -11,12 +11,13 @@ from unittest.mock import Mock
 import pytest
 
 from edgewater.errors import RetryError
+from edgewater.status.jobs import WorkerStatus
 from edgewater.system.clock import SystemClock
 from edgewater.system.status_file import StatusFile
 from edgewater_server.console import status_poller
 from edgewater_server.console.overview import build_overview
 from edgewater_server.console.prometheus import format_metrics
-from edgewater_server.status.raw_values import StackObservation
+from edgewater_server.status.observation import StackObservation
 from edgewater_server.status.report import build_status_report
 from edgewater_server.status.report_text import StatusRenderer
 from lake.maintenance.report import MaintenanceReport
@@ -59,7 +60,7 @@ def test_warning_is_on_every_surface_and_is_no_problem(observation: StackObserva
 
 def test_note_is_shown_while_all_is_well() -> None:
     document = report(worker={"notices": [WAIT | {"level": "note"}]})
-    assert render(document)[:2] == ["data      all is well", "note: retention waits"]
+    assert render(document)[:2] == ["data   running   all is well", "note: retention waits"]
     assert build_overview(document)["notes"][0]["text"] == "retention waits"
 
 
@@ -115,7 +116,7 @@ def test_overview_follows_the_services_while_the_lake_hangs(tmp_path: Path, monk
     read_lake = Mock(return_value={"dead_letters": 3})
     monkeypatch.setattr(status_poller, "LakeStatsReader", lambda _: read_lake)
     status = StatusFile(tmp_path / "run", "worker")
-    status.write()
+    status.write(WorkerStatus())
     poller = status_poller.StatusPoller(tmp_path)
     assert not poller.get_overview()["needs"]
     answered = threading.Event()
@@ -124,7 +125,7 @@ def test_overview_follows_the_services_while_the_lake_hangs(tmp_path: Path, monk
     reader.start()
     try:
         until(lambda: read_lake.call_count == 2, what="the read of the lake")
-        status.write(waiting_for="the lake")
+        status.write(WorkerStatus(waiting_for="the lake"))
         monkeypatch.setattr(status_poller, "LAKE_STATS_AGE_MAX_S", 0.0)
         poller.poll_services()
         assert poller.get_overview()["lake"]["dead_letters"] is None

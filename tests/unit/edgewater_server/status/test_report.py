@@ -10,10 +10,11 @@ from typing import Any
 import pytest
 
 from edgewater.text.units import format_duration, format_size
+from edgewater_server.status.observation import StackObservation
 from edgewater_server.status.problems import NAMED_MAX
-from edgewater_server.status.raw_values import StackObservation
 from edgewater_server.status.report import ALERTS_MAX, build_status_report
 from edgewater_server.status.report_text import DEVICE_ROWS_MAX, StatusRenderer
+from tests.support.data.statuses import make_function_entry, parse_statuses
 
 NOW_S = 1_700_000_000.0
 
@@ -50,7 +51,7 @@ def _observed(
 ) -> StackObservation:
     alive = {name: name not in dead for name in files}
     lake = {"directory": "lake", "transaction": 8, "transaction_at": NOW_S - 1.5, "dead_letters": 2}
-    return StackObservation("data", at_s, files, alive, dict.fromkeys(files, 12345678), lake)
+    return StackObservation("data", at_s, parse_statuses(files), alive, dict.fromkeys(files, 12345678), lake)
 
 
 def _document(files: Mapping[str, Mapping[str, Any]], dead: tuple[str, ...] = ()) -> dict[str, Any]:
@@ -200,7 +201,7 @@ def test_services_started_without_up_are_listed() -> None:
 
 def test_local_agent_status_provides_the_devices_backlog_and_problem() -> None:
     files = _files()
-    functions = [{"name": "boiler", "last_error": "ZeroDivisionError (boiler.py:7)", "calls": 57, "failed": 57}]
+    functions = [make_function_entry(last_error="ZeroDivisionError (boiler.py:7)", calls=57, failed=57)]
     files["agent-pi4"] = _file(
         "agent-pi4", 5, state="running", device="pi4", connected="mqtt://127.0.0.1:1883", spool_batches=2,
         spool_bytes=300, rows_dropped=0, functions=functions,

@@ -11,13 +11,15 @@ import pytest
 
 from edgewater.cli.main import main
 from edgewater.settings.unmatched_names import DOES_NOT_EXIST, UnmatchedName
+from edgewater.status.jobs import WorkerStatus
 from edgewater.system.status_file import StatusFile
 from edgewater_server.doctor.evidence import SecurityEvidence
 from edgewater_server.doctor.owasp_grades import WEAK, grade_deployment
-from edgewater_server.status.raw_values import StackObservation
+from edgewater_server.status.observation import StackObservation
 from edgewater_server.status.report import build_status_report
 from edgewater_server.status.report_text import StatusRenderer
 from edgewater_server.status.warnings import DELAY_S, WarningWatch
+from tests.support.data.statuses import parse_statuses
 
 NOW_S = 1_700_000_000.0
 RETENTION = UnmatchedName("[worker] retention", "table", "reading", DOES_NOT_EXIST, "readings")
@@ -29,9 +31,9 @@ def warns(*warnings: UnmatchedName, **fields: Any) -> dict[str, Any]:
 
 
 def observed(dead: str = "", **services: dict[str, Any]) -> StackObservation:
-    files = {"up": {"services": [{"name": name} for name in services]}, **services}
+    files = {"up": {"services": [{"name": name, "pid": 0, "restarts": 0} for name in services]}, **services}
     files = {name: {"pid": 1, "at": NOW_S, **fields} for name, fields in files.items()}
-    return StackObservation("data", NOW_S, files, {name: name != dead for name in files}, {}, {})
+    return StackObservation("data", NOW_S, parse_statuses(files), {name: name != dead for name in files}, {}, {})
 
 
 def warnings_in(now: StackObservation) -> list[tuple[str, str]]:
@@ -45,11 +47,14 @@ def lines_for(watch: WarningWatch, now: StackObservation, now_s: float = 0.0) ->
 def test_warning_of_two_workers_is_shown_once_and_is_no_problem() -> None:
     document = build_status_report(observed(worker=warns(RETENTION), other=warns(RETENTION)), None)
     assert (document["ok"], document["problems"]) == (True, [])
-    assert StatusRenderer(document).render().splitlines()[:3] == ["data      1 warning", LINE, ""]
+    assert StatusRenderer(document).render().splitlines()[:3] == ["data   running   1 warning", LINE, ""]
 
 
 def test_accepted_unreported_topic_settings_are_one_warning_and_no_problem() -> None:
-    services = {name: {"unreported_topic_settings": [key]} for name, key in {"a": "retention.ms", "b": "x.y"}.items()}
+    services = {
+        name: {"kind": "bridge", "unreported_topic_settings": [key]}
+        for name, key in {"a": "retention.ms", "b": "x.y"}.items()
+    }
     document = build_status_report(observed(**services), None)
     assert document["ok"]
     (warning,) = document["warnings"]
@@ -57,7 +62,7 @@ def test_accepted_unreported_topic_settings_are_one_warning_and_no_problem() -> 
 
 
 def test_doctor_without_up_prints_the_warning_and_exits_0(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    StatusFile(tmp_path / "run", "worker").write(**warns(RETENTION))
+    StatusFile(tmp_path / "run", "worker").write(WorkerStatus(**warns(RETENTION)))
     assert main(["doctor", "--dir", str(tmp_path)]) == 0
     assert LINE in capsys.readouterr().out
     assert main(["doctor", "--dir", str(tmp_path), "--json"]) == 0
@@ -73,7 +78,7 @@ def test_warnings_of_a_dead_service_or_a_removed_job_are_dropped() -> None:
     of_job = warns(replace(RETENTION, job="house"))
     assert warnings_in(observed(dead="worker", worker=warns(RETENTION))) == []
     assert warnings_in(observed(worker=of_job)) == []
-    assert warnings_in(observed(worker=of_job, house={"job": "house"})) == [("reading", "readings")]
+    assert warnings_in(observed(worker=of_job, house={"kind": "worker", "job": "house"})) == [("reading", "readings")]
 
 
 def test_table_that_a_job_declares_counts_as_existing_and_is_suggested() -> None:

@@ -9,6 +9,7 @@ from pathlib import Path
 from edgewater.protocol.health_reports import PROBLEM_CHARACTERS_MAX, HealthReport, encode_report, make_report
 from edgewater.protocol.topics import batch_topic, report_topic
 from edgewater.protocol.wire import parse_message_header
+from edgewater.status.ingest import DevicesStatus
 from edgewater.system.status_file import STATUS_BYTES_MAX, StatusFile, read_status
 from stream_jobs.presence.tracker import SHOWN_MAX, PresenceTracker
 from tests.support.fakes.bridge_harness import BridgeHarness
@@ -52,7 +53,7 @@ def test_status_of_a_thousand_devices_with_long_problems_fits_the_file(tmp_path:
         problem = "\N{GRINNING FACE}" * PROBLEM_CHARACTERS_MAX
         devices.record_report(f"{number:0128d}", number, _report(batches=1, size=number, problem=problem))
     status = StatusFile(tmp_path, "bridge-devices")
-    status.write(**devices.status_fields())
+    status.write(DevicesStatus(**devices.status_fields()))
     found = read_status(tmp_path, "bridge-devices")
     assert found is not None
     assert found["with_problem"] == 1000
@@ -60,7 +61,7 @@ def test_status_of_a_thousand_devices_with_long_problems_fits_the_file(tmp_path:
     assert len(json.dumps(found)) <= STATUS_BYTES_MAX
     for number in range(1000):
         devices.record_report(f"{number:0128d}", number, _report())
-    status.write(**devices.status_fields())
+    status.write(DevicesStatus(**devices.status_fields()))
     found = read_status(tmp_path, "bridge-devices")
     assert found is not None
     assert len(found["devices"]) == SHOWN_MAX

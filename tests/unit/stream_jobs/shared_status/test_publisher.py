@@ -10,14 +10,17 @@ from pathlib import Path
 import pytest
 
 from edgewater.errors import RetryError, StopError
+from edgewater.status.ingest import BridgeStatus, DevicesStatus
+from edgewater.status.services import GatewayStatus
 from edgewater.system.clock import ManualClock
 from edgewater.system.status_file import StatusFile, read_status, set_status_sink
-from edgewater_server.status.raw_values import StackObservation
+from edgewater_server.status.observation import StackObservation
 from edgewater_server.status.warnings import collect_warnings
 from stream_jobs.kafka_connection import KafkaConnection
 from stream_jobs.shared_status import publisher as publisher_module
 from stream_jobs.shared_status import records
 from stream_jobs.shared_status.publisher import DeviceList, StatusPublisher
+from tests.support.data.statuses import parse_statuses
 from tests.support.wait import until
 
 
@@ -64,16 +67,18 @@ def topic(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeWriter]:
 
 def test_status_without_a_run_directory_is_repeated_with_the_offset_of_the_logs_clock(topic: FakeWriter) -> None:
     topic.ahead_s = 3600
-    StatusFile(None, "bridge").write(rows=3)
-    StatusFile(None, "bridge-devices", is_service=False).write(known=1)
+    StatusFile(None, "bridge").write(BridgeStatus(durable_rows=3))
+    StatusFile(None, "bridge-devices", is_service=False).write(DevicesStatus(known=1))
     until(lambda: len(topic.select(records.STATUS)) > 2)
     assert {(record.name, record.clock_offset_s) for record in topic.select(records.STATUS)} == {("bridge", 3600)}
-    assert [records.decode_status(item.body)["rows"] for item in topic.select(records.STATUS, records.ROSTER)] == [3]
+    assert [
+        records.decode_status(item.body)["durable_rows"] for item in topic.select(records.STATUS, records.ROSTER)
+    ] == [3]
 
 
 @pytest.mark.parametrize(("has_stopped", "state"), [(True, "stopped"), (False, "running")])
 def test_last_status_reaches_the_roster(topic: FakeWriter, has_stopped: bool, state: str) -> None:
-    StatusFile(None, "gateway").write(state="running")
+    StatusFile(None, "gateway").write(GatewayStatus(state="running"))
     until(lambda: topic.select(records.STATUS))
     topic.publisher.close(has_stopped=has_stopped)
     states = [records.decode_status(record.body)["state"] for record in topic.select(records.STATUS, records.ROSTER)]
@@ -84,9 +89,9 @@ def test_log_that_does_not_answer_blocks_neither_writes_nor_the_stop(topic: Fake
     topic.is_open.clear()
     status = StatusFile(tmp_path, "bridge")
     for rows in range(3):
-        status.write(rows=rows)
+        status.write(BridgeStatus(durable_rows=rows))
     topic.publisher.close(has_stopped=True)
-    assert (read_status(tmp_path, "bridge") or {})["rows"] == 2
+    assert (read_status(tmp_path, "bridge") or {})["durable_rows"] == 2
     assert not topic.records
 
 
@@ -94,13 +99,16 @@ def test_refusal_is_logged_once_and_is_a_warning_in_the_status_until_it_ends(
     topic: FakeWriter, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     def list_warnings() -> list[str]:
-        status.write()
+        status.write(BridgeStatus())
         files = {"bridge": read_status(tmp_path, "bridge") or {}}
-        return [entry["text"] for entry in collect_warnings(StackObservation("", 0, files, {"bridge": True}, {}, {}))]
+        return [
+            entry["text"]
+            for entry in collect_warnings(StackObservation("", 0, parse_statuses(files), {"bridge": True}, {}, {}))
+        ]
 
     topic.error = StopError("not authorized")
     status = StatusFile(tmp_path, "bridge")
-    status.write()
+    status.write(BridgeStatus())
     until(lambda: topic.failures > 3)
     assert list_warnings() == ["other machines cannot see the status of bridge: not authorized"]
     assert [record.levelno for record in caplog.records] == [logging.WARNING]
@@ -110,7 +118,7 @@ def test_refusal_is_logged_once_and_is_a_warning_in_the_status_until_it_ends(
 
 def test_unavailable_log_is_reported_only_if_it_lasts(topic: FakeWriter) -> None:
     topic.error = RetryError("connection refused")
-    StatusFile(None, "bridge").write()
+    StatusFile(None, "bridge").write(BridgeStatus())
     until(lambda: topic.failures > 3)
     assert not topic.publisher.problem
     topic.clock.advance(20)
@@ -119,7 +127,7 @@ def test_unavailable_log_is_reported_only_if_it_lasts(topic: FakeWriter) -> None
 
 def test_failure_makes_the_next_device_list_a_complete_one(topic: FakeWriter) -> None:
     publisher = topic.publisher
-    StatusFile(None, "bridge").write()
+    StatusFile(None, "bridge").write(BridgeStatus())
     until(lambda: publisher.accepts_devices)
     publisher.put_devices(DeviceList([], 0.0, is_complete=True))
     until(lambda: topic.select(records.DEVICES))

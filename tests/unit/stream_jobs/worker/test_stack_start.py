@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from edgewater.status.services import UpStatus
 from edgewater.system.status_file import StatusFile
 from stream_jobs.worker.stack_start import StackStart
 
@@ -11,8 +12,8 @@ from stream_jobs.worker.stack_start import StackStart
 def test_start_is_complete_without_up_or_once_it_runs_but_not_if_it_fails(tmp_path: Path) -> None:
     assert StackStart(str(tmp_path)).is_complete()
     status = StatusFile(tmp_path, "up")
-    status.write(state="starting")
+    status.write(UpStatus(state="starting"))
     start = StackStart(str(tmp_path))
     for state, is_complete in (("starting", False), ("stopped", False), ("running", True), ("stopping", True)):
-        status.write(state=state)
+        status.write(UpStatus(state=state))
         assert start.is_complete() == is_complete

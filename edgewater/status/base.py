@@ -1,0 +1,123 @@
+"""The fields that the status of every service has."""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Iterator, Sequence
+from typing import Annotated, Any, ClassVar, NotRequired, Self, TypedDict
+
+import msgspec
+
+from edgewater.system.notices import Notice
+
+from .problems import Problem
+
+__all__ = ["COUNT_MAX", "Alert", "Count", "Number", "Status", "Time", "UnmatchedNameEntry"]
+
+# JSON can hold NaN, infinity and huge integers. Within these bounds a number can be computed with and displayed.
+COUNT_MAX = 10**18
+Count = Annotated[int, msgspec.Meta(ge=-COUNT_MAX, le=COUNT_MAX)]
+Number = Annotated[float, msgspec.Meta(ge=-1e18, le=1e18)]
+Time = Annotated[float, msgspec.Meta(ge=-1e10, le=1e11)]
+"""Unix seconds."""
+
+_WRITTEN_AS_NULL = ("last_drop", "warnings")
+"""Earlier releases go by which keys are present, so a field that is None is left out, except for these."""
+
+
+class Alert(TypedDict):
+    at: NotRequired[Time]
+    text: str
+
+
+class UnmatchedNameEntry(TypedDict):
+    """The fields of an `UnmatchedName`."""
+
+    setting: str
+    kind: str
+    name: str
+    reason: str
+    nearest: str
+    examples: str
+    job: str
+
+
+class Status(msgspec.Struct):
+    """A service's status. Every field has a default, because another release may not write it.
+
+    `StatusFile` fills in `name`, `pid`, `started_at`, `at`, `sharing_problem` and `problem_starts`.
+
+    Attributes:
+        ready: Whether the service can work. If it is None, that follows from `waiting_for`.
+        alarms: The latest service alerts. A plain string is a condition that still holds.
+        warnings: The settings that match nothing, or None until the first check is complete.
+        declared_tables: The tables that the service writes. Settings may name them before they have rows.
+        problem_starts: When each current problem started, by its `local_key`.
+        unreadable: Why the reader has had to leave out all or part of the status.
+    """
+
+    kind: ClassVar[str] = "unknown"
+
+    name: str = ""
+    pid: Count = 0
+    started_at: Time | None = None
+    at: Time = 0.0
+    state: str = "running"
+    ready: bool | None = None
+    waiting_for: str = ""
+    stalled: str = ""
+    damage: Sequence[str] = ()
+    alarms: Sequence[Alert | str] = ()
+    alarm_count: Count | None = None
+    notices: Sequence[Notice] = ()
+    warnings: Sequence[UnmatchedNameEntry] | None = ()
+    declared_tables: Sequence[str] = ()
+    sharing_problem: str | None = None
+    problem_starts: dict[str, Time] = msgspec.field(default_factory=dict)
+    unreadable: str | None = None
+
+    def to_document(self) -> dict[str, Any]:
+        """Return the JSON object that is written to the status file."""
+        document: dict[str, Any] = {"kind": self.kind}
+        for key, value in msgspec.structs.asdict(self).items():
+            if value is not None or key in _WRITTEN_AS_NULL:
+                document[key] = list(value) if isinstance(value, tuple) else value
+        return document
+
+    def describe_blocker(self) -> str:
+        """Return what prevents the service from working, or ""."""
+        return f"waits for {self.waiting_for}" if self.waiting_for else self.stalled
+
+    def describe_connections(self) -> str:
+        """Return the state of the connections that the service needs in order to be ready, or ""."""
+        return ""
+
+    def find_problems(self, part: str) -> Iterator[Problem]:
+        """Yield the problems that the fields show, for a service called `part`. Each kind adds its own."""
+        if blocker := self.describe_blocker():
+            yield Problem(part, part, f"does not work: {blocker}", cause="blocked")
+
+    def find_damage(self, part: str) -> Iterator[Problem]:
+        """Yield the problems of the service's files. Unlike the others, these outlast its process."""
+        for message in self.damage:
+            checksum = zlib.crc32(message.encode(errors="replace"))
+            yield Problem(part, part, f"reports that {message}", cause=f"damage-{checksum:08x}")
+
+    def add_start(self, problem: Problem) -> Problem:
+        """Return one of this status's problems with the start that its writer has recorded."""
+        return msgspec.structs.replace(problem, since=self.problem_starts.get(problem.local_key))
+
+    def shift(self, offset_s: float) -> Self:
+        """Return the status with its times converted to a clock that is `offset_s` ahead."""
+        alerts = [alert if isinstance(alert, str) else alert.copy() for alert in self.alarms]
+        for alert in alerts:
+            if not isinstance(alert, str) and "at" in alert:
+                alert["at"] += offset_s
+
+        return msgspec.structs.replace(
+            self,
+            at=self.at + offset_s,
+            started_at=None if self.started_at is None else self.started_at + offset_s,
+            alarms=alerts,
+            problem_starts={key: start + offset_s for key, start in self.problem_starts.items()},
+        )

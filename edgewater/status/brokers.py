@@ -1,0 +1,107 @@
+"""The status of the embedded MQTT broker, the embedded log, and a local Kafka cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any, Self, TypedDict
+
+import msgspec
+
+from edgewater.text.plurals import count_of
+
+from .base import Count, Status, Time
+from .problems import Problem
+
+__all__ = ["DropEntry", "KafkaStatus", "LogStatus", "MqttStatus"]
+
+_RECENT_DROP_S = 60.0
+"""A broker is reported as dropping messages for this long after its last drop."""
+
+
+class DropEntry(TypedDict):
+    at: Time
+    text: str
+
+
+class MqttStatus(Status):
+    kind = "mqtt"
+
+    host: str = ""
+    port: Count = 0
+    local_port: Count = 0
+    connections: Count = 0
+    messages_received: Count = 0
+    bytes_received: Count = 0
+    messages_sent: Count = 0
+    bytes_waiting: Count = 0
+    connections_refused: Count = 0
+    subscribers_cut_off: Count = 0
+    refused: Count = 0
+    refused_names: Sequence[dict[str, Any]] = ()
+    dropped: Count = 0
+    last_drop: DropEntry | None = None
+
+    def find_problems(self, part: str) -> Iterator[Problem]:
+        yield from super().find_problems(part)
+
+        if self.last_drop is not None and self.at - self.last_drop["at"] < _RECENT_DROP_S:
+            text = f"drops messages: {self.last_drop['text']}"
+            yield Problem(part, part, text, cause="drops", count=count_of(self.dropped, "time"))
+
+    def shift(self, offset_s: float) -> Self:
+        last_drop = None if self.last_drop is None else {**self.last_drop, "at": self.last_drop["at"] + offset_s}
+        return msgspec.structs.replace(super().shift(offset_s), last_drop=last_drop)
+
+
+class LogStatus(Status):
+    kind = "log"
+
+    host: str = ""
+    port: Count = 0
+    start_s: float = 0.0
+    topics: Count = 0
+    partitions: Count = 0
+    bytes: Count = 0
+    bytes_max: int = 0
+    appends: Count = 0
+    bytes_cut: Count = 0
+    bytes_scanned: Count = 0
+    files_set_aside: Count = 0
+    records_expired: Count = 0
+    bytes_expired: Count = 0
+    compaction_passes: Count = 0
+    compaction_records_removed: Count = 0
+    compaction_bytes_removed: Count = 0
+    compaction_batches_undecodable: Count = 0
+    groups: Count = 0
+    connections: Count = 0
+    connections_max: Count = 0
+    connections_idle: Count = 0
+    connections_refused: Count = 0
+    connections_stalled: Count = 0
+    connections_unidentified: Count = 0
+    requests: Count = 0
+    requests_malformed: Count = 0
+    requests_unsupported: Count = 0
+    requests_failed: Count = 0
+    bytes_incoming: Count = 0
+    bytes_unsent: Count = 0
+    sync_rounds: Count = 0
+    sync_files: Count = 0
+    sync_failures: Count = 0
+    sync_seconds_total: float = 0.0
+    sync_seconds_max: float = 0.0
+
+
+class KafkaStatus(Status):
+    """The status of `edgewater kafka run`. `ports`, `pids` and `ends` (exit counts) are keyed by node number."""
+
+    kind = "kafka"
+
+    host: str = ""
+    port: Count = 0
+    bootstrap_servers: str = ""
+    settings: dict[str, Any] = msgspec.field(default_factory=dict)
+    ports: dict[str, Count] = msgspec.field(default_factory=dict)
+    pids: dict[str, Count] = msgspec.field(default_factory=dict)
+    ends: dict[str, Count] = msgspec.field(default_factory=dict)

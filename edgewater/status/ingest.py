@@ -1,0 +1,190 @@
+"""The status of the services that move rows from devices to the log, and their lists of devices."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import NotRequired, Required, TypedDict
+
+from .base import Count, Number, Status, Time
+from .problems import Problem
+
+__all__ = [
+    "BridgeStatus",
+    "BrokerEntry",
+    "DeviceEntry",
+    "DevicesStatus",
+    "HttpPortEntry",
+    "MappingEntry",
+    "MappingStatus",
+    "SourceStatus",
+    "WrongClockEntry",
+]
+
+
+class BrokerEntry(TypedDict):
+    broker: str
+    state: str
+    connects: NotRequired[Count]
+
+
+class SourceStatus(Status):
+    """The fields that bridges and mappings share. `mqtt` and `log` are the states of their connections."""
+
+    mqtt: str = ""
+    mqtt_connects: Count = 0
+    brokers: Sequence[BrokerEntry] = ()
+    log: str = ""
+    log_error: str = ""
+    unreported_topic_settings: Sequence[str] = ()
+    in_flight_bytes: Count = 0
+    in_flight_records: Count = 0
+    devices: Count = 0
+    received: Count = 0
+    durable_batches: Count = 0
+    durable_rows: Count = 0
+    duplicates: Count = 0
+    refused: Count = 0
+    dead_letters: Count = 0
+    dead_letters_dropped: Count = 0
+    failed_appends: Count = 0
+
+    def describe_blocker(self) -> str:
+        if self.ready is False and not self.waiting_for:
+            return f"MQTT {self.mqtt}, log {self.log}"
+        return super().describe_blocker()
+
+    def describe_connections(self) -> str:
+        states = f"MQTT: {self.mqtt}; log: {self.log}"
+        return f"{states}; {self.log_error}" if self.log_error else states
+
+    def find_problems(self, part: str) -> Iterator[Problem]:
+        if self.describe_blocker():
+            yield from super().find_problems(part)
+            return
+
+        for broker in self.brokers:
+            if broker["state"] != "connected":
+                subject = f"{part}: MQTT broker {broker['broker']}"
+                yield Problem(part, subject, f"is {broker['state']}", cause=f"broker-{broker['broker']}")
+
+
+class BridgeStatus(SourceStatus):
+    """`BridgeCounters` explains the counters. Only a member of a group has `group` and `generation`."""
+
+    kind = "bridge"
+
+    partitions: Sequence[dict[str, int]] = ()
+    shards: Count = 0
+    shard_ranges: str = ""
+    group: str | None = None
+    generation: Count | None = None
+    table: Count = 0
+    moving: Count = 0
+    devices_heard: Count = 0
+    hellos: Count = 0
+    reports: Count = 0
+    reports_refused: Count = 0
+    appended: Count = 0
+    gaps: Count = 0
+    void: Count = 0
+    crossed: Count = 0
+    lost_records: Count = 0
+    read_back: Count = 0
+    acknowledgements: Count = 0
+    invitations: Count = 0
+    checkpoints: Count = 0
+    reloads: Count = 0
+
+
+class MappingEntry(TypedDict, total=False):
+    """A mapping, with the fields of its `MappingCounters`. It has one of `mqtt`, `kafka` and `http`."""
+
+    mapping: Required[str]
+    topic: str
+    mqtt: str
+    kafka: str
+    http: str
+    state: str
+    unacknowledged: Count
+    messages: Count
+    rows: Count
+    ignored: Count
+    dead_letters: Count
+    dead_letters_dropped: Count
+    values_left_out: Count
+    redelivered: Count
+    times_of_receipt: Count
+    last_message_at: Time | None
+    refused: Count
+    last_refusal: str
+
+
+class HttpPortEntry(TypedDict):
+    """The port of the HTTP mappings. `refused` counts the requests that have selected no mapping."""
+
+    url: str
+    buffered_bytes: Count
+    refused: Count
+    last_refusal: str
+
+
+class MappingStatus(SourceStatus):
+    kind = "mapping"
+
+    rows: Count = 0
+    moves: Count = 0
+    mappings: Sequence[MappingEntry] = ()
+    http: HttpPortEntry | None = None
+
+
+class DeviceEntry(TypedDict, total=False):
+    """A device. Keys without a value are left out, since a list may hold 100,000 of these. Readers add `part`."""
+
+    device: Required[str]
+    part: str
+    seen_at: Number
+    rows: Count
+    last_seq: int
+    usual_s: Number
+    regular: bool
+    reported_at: Number
+    backlog_batches: Count
+    backlog_bytes: Count
+    rows_dropped: Count
+    problem: str
+    problem_at: Number
+    own_problem: str
+    stuck_call: str
+    agent_version: str
+    reconnects: Count
+    send_interval_s: Number
+    back_at: Number
+    dropped_at: Number
+    ended: bool
+    indirect: bool
+    silent: bool
+    excused: bool
+    gateway_away: bool
+
+
+class WrongClockEntry(TypedDict):
+    device: str
+    offset_s: Number
+
+
+class DevicesStatus(Status):
+    """The devices that a bridge or mapping has seen: the totals, and all or the most relevant of them."""
+
+    kind = "devices"
+
+    known: Count = 0
+    silent: Count = 0
+    with_backlog: Count = 0
+    with_problem: Count = 0
+    with_stuck_call: Count = 0
+    with_dropped_rows: Count = 0
+    backlog_batches: Count = 0
+    backlog_bytes: Count = 0
+    longest_send_interval_s: Number = 0.0
+    wrong_clocks: Sequence[WrongClockEntry] = ()
+    devices: Sequence[DeviceEntry] = ()

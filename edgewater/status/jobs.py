@@ -1,0 +1,181 @@
+"""The status of workers and engines, which also find each other by it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Annotated, Any, NotRequired, Self, TypedDict
+
+import msgspec
+
+from edgewater.text.plurals import count_of
+
+from .base import Count, Number, Status, Time
+from .problems import Problem
+
+__all__ = [
+    "CatalogJobs",
+    "DerivedTableEntry",
+    "EngineStatus",
+    "FailureEntry",
+    "FreshnessEntry",
+    "MaintenanceEntry",
+    "PartitionEntry",
+    "RunnerEntry",
+    "StepsEntry",
+    "TableHostStatus",
+    "WorkerStatus",
+]
+
+_PartitionNumber = Annotated[str, msgspec.Meta(pattern=r"^[0-9]{1,9}\Z")]
+
+
+class DerivedTableEntry(TypedDict):
+    """A derived table or a broken view. `problem` says why it has stopped, `notes` how it is behind or incomplete."""
+
+    table: str
+    job: str
+    job_id: str
+    kind: str
+    final_s: NotRequired[Number | None]
+    refresh: str
+    queries_see: str
+    problem: str
+    notes: str
+
+
+class FailureEntry(TypedDict):
+    """A failing step or SQL table, and the number of batches that it has sent to the dead letters."""
+
+    step: str
+    batches: Count
+    last_error: str
+    at: NotRequired[Time]
+    table: NotRequired[str]
+
+
+class StepsEntry(TypedDict, total=False):
+    """The stateful steps of one job. Its worker adds these fields to its own."""
+
+    waiting_for: str
+    rows_landed: Count
+    dead_letters: Count
+    keys: Count
+    failing: list[FailureEntry]
+
+
+class RunnerEntry(TypedDict):
+    """A job's offer to run its stateful steps for an engine. `inputs` are pairs of a step and a table."""
+
+    address: str
+    job: dict[str, Any]
+    job_id: str
+    inputs: list[tuple[str, str]]
+
+
+class CatalogJobs(TypedDict):
+    """The ids of the jobs that the lake has as of a transaction."""
+
+    transaction: Count
+    jobs: list[str]
+
+
+class PartitionEntry(TypedDict):
+    offset: Count | None
+    end: Count | None
+    lag: Count | None
+
+
+class FreshnessEntry(TypedDict, total=False):
+    """The age of new rows, measured from their `ts` and from their append time."""
+
+    p50_s: Number | None
+    p99_s: Number | None
+    since_log_p50_s: Number | None
+    since_log_p99_s: Number | None
+
+
+class MaintenanceEntry(TypedDict, total=False):
+    """The keys of `upkeep` that readers use. It also has the counters of a `MaintenanceReport`."""
+
+    elected: bool
+    log_kept_from: dict[str, tuple[Count, str]]
+
+
+class TableHostStatus(Status):
+    """The fields of a process that may refresh derived tables."""
+
+    slots: Sequence[int] | None = None
+    tables: Sequence[DerivedTableEntry] = ()
+
+    def find_problems(self, part: str) -> Iterator[Problem]:
+        yield from super().find_problems(part)
+
+        for table in self.tables:
+            if problem := table["problem"]:
+                subject = f"table {table['table']} of job {table['job']}"
+                text = f"is {problem}" if problem.startswith("paused") else f"fails: {problem}"
+                yield Problem(part, subject, text, cause="fails", kind="table", name=table["table"], at_once=True)
+
+
+class EngineStatus(TableHostStatus):
+    """`jobs` is keyed by the address of each job's runner."""
+
+    kind = "engine"
+
+    jobs: dict[str, StepsEntry] = msgspec.field(default_factory=dict)
+
+
+class WorkerStatus(TableHostStatus):
+    """The process of a job. One without batch steps consumes no partitions, and leaves most counters at 0."""
+
+    kind = "worker"
+
+    job: str = ""
+    partitions: dict[_PartitionNumber, PartitionEntry] = msgspec.field(default_factory=dict)
+    moving: Sequence[str] = ()
+    rows_landed: Count = 0
+    batches_landed: Count = 0
+    transactions: Count = 0
+    last_transaction: Count = 0
+    applied_transaction: Count = 0
+    dead_letters: Count = 0
+    skipped_rows: Count = 0
+    rows_past_retention: Count = 0
+    fenced: Count = 0
+    buffer_bytes: Count = 0
+    keys: Count = 0
+    queries: Count = 0
+    failing: Sequence[FailureEntry] = ()
+    outcomes: dict[str, int] = msgspec.field(default_factory=dict)
+    freshness: FreshnessEntry = msgspec.field(default_factory=FreshnessEntry)
+    cpu_s: dict[str, float] = msgspec.field(default_factory=dict)
+    elapsed_s: dict[str, float] = msgspec.field(default_factory=dict)
+    process_cpu_s: float | None = None
+    rss_bytes: Count | None = None
+    retention_s: dict[str, int] | None = None
+    upkeep: MaintenanceEntry | None = None
+    catalog: CatalogJobs | None = None
+    runner: RunnerEntry | None = None
+
+    def find_problems(self, part: str) -> Iterator[Problem]:
+        yield from super().find_problems(part)
+
+        for failure in self.failing:
+            dead_letters = failure["batches"]
+            yield Problem(
+                part,
+                f"step {failure['step']} of job {self.job or part}",
+                f"fails: {failure['last_error']}",
+                cause="dead-letters" if dead_letters else "fails",
+                kind="step",
+                name=failure["step"],
+                count=count_of(dead_letters, "dead letter") if dead_letters else "",
+                at_once=True,
+            )
+
+    def shift(self, offset_s: float) -> Self:
+        failing = [failure.copy() for failure in self.failing]
+        for failure in failing:
+            if "at" in failure:
+                failure["at"] += offset_s
+        return msgspec.structs.replace(super().shift(offset_s), failing=failing)

@@ -1,0 +1,164 @@
+"""The status of `edgewater up` and of the services through which no rows pass."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from typing import Any, NotRequired, TypedDict
+
+import msgspec
+
+from .base import Count, Number, Status, Time
+from .problems import Problem
+
+__all__ = [
+    "AlarmsStatus",
+    "CaStatus",
+    "ConsoleStatus",
+    "ControllerStatus",
+    "DeploymentProblem",
+    "GatewayStatus",
+    "HistoryEntry",
+    "OpenAlarm",
+    "RowRates",
+    "SavedFileEntry",
+    "SupervisedService",
+    "UpStatus",
+]
+
+_RECEIVER_FAILURE = re.compile(r"\[to\.(?P<name>.*?)\]: (?P<reason>.*)", re.DOTALL)
+
+
+class SupervisedService(TypedDict):
+    """A child of `up`. `pid` is 0 between its processes, and `failure` says why it keeps exiting."""
+
+    name: str
+    pid: Count
+    restarts: Count
+    failure: NotRequired[str]
+
+
+class SavedFileEntry(TypedDict):
+    """A file that has been saved, but is not in effect."""
+
+    path: str
+    warning: str
+
+
+class RowRates(TypedDict):
+    log: Number | None
+    lake: Number | None
+
+
+class HistoryEntry(TypedDict):
+    """The contents of an `OverviewHistory`."""
+
+    rates: list[RowRates]
+    since: dict[str, Time | None]
+
+
+class UpStatus(Status):
+    kind = "up"
+
+    failure: str = ""
+    directory: str = ""
+    lake: str = ""
+    mqtt_url: str = ""
+    bootstrap_servers: str = ""
+    http_urls: Sequence[str] = ()
+    saved_files: Sequence[SavedFileEntry] = ()
+    history: HistoryEntry | None = None
+    services: Sequence[SupervisedService] = ()
+
+
+class OpenAlarm(TypedDict):
+    """An open alarm. `alarm` is its number."""
+
+    alarm: Count
+    rule: str
+    severity: str
+    device: str
+    text: str
+
+
+class AlarmsStatus(Status):
+    """`alarms_watched` counts the rules. `alarms_open` is None unless this service is the one that runs them."""
+
+    kind = "alarms"
+
+    alarms_watched: Count = 0
+    alarms_open: Count | None = None
+    open_alarms: Sequence[OpenAlarm] = ()
+    messages_waiting: Count | None = None
+    failing_receivers: Sequence[str] = ()
+    rules: Sequence[Sequence[str]] = ()
+
+    def list_receiver_failures(self) -> list[tuple[str, str]]:
+        """Return the name of each failing receiver, with the reason."""
+        matches = map(_RECEIVER_FAILURE.fullmatch, self.failing_receivers)
+        return [(match["name"], match["reason"]) for match in matches if match]
+
+    def find_problems(self, part: str) -> Iterator[Problem]:
+        for name, reason in self.list_receiver_failures():
+            yield Problem(part, f"receiver [to.{name}]", f"fails: {reason}", cause="fails", kind="receiver", name=name)
+
+        # `waiting_for` repeats the failing receivers. The service itself has a problem only if there is more.
+        if self.waiting_for != "; ".join(self.failing_receivers):
+            yield from super().find_problems(part)
+
+
+class DeploymentProblem(TypedDict):
+    """A rollout that is paused (`kind` "paused"), or devices that cannot run their revision ("devices")."""
+
+    deployment: str
+    kind: str
+    text: str
+
+
+class ControllerStatus(Status):
+    kind = "controller"
+
+    url: str = ""
+    deployments: Count = 0
+    accepting_devices: Count = 0
+    online_devices: Count = 0
+    sent_file_bytes: Count = 0
+    deployment_problems: Sequence[DeploymentProblem] = ()
+
+    def find_problems(self, part: str) -> Iterator[Problem]:
+        yield from super().find_problems(part)
+
+        for entry in self.deployment_problems:
+            name = entry["deployment"]
+            is_about_devices = entry["kind"] == "devices"
+            subject = f"deployment {name}" if is_about_devices else f"the rollout of {name}"
+            yield Problem(
+                part, subject, entry["text"], cause=entry["kind"], kind="deployment", name=name, mild=is_about_devices
+            )
+
+
+class GatewayStatus(Status):
+    """The console passes `outcomes`, `served` and `last_calls` on to its page of calls."""
+
+    kind = "gateway"
+
+    url: str = ""
+    outcomes: dict[str, Count] = msgspec.field(default_factory=dict)
+    served: Sequence[dict[str, Any]] = ()
+    last_calls: Sequence[dict[str, Any]] = ()
+
+
+class ConsoleStatus(Status):
+    """`landlock_problem` says why queries are not confined. It is None if the console's release does not check."""
+
+    kind = "console"
+
+    host: str = ""
+    port: Count = 0
+    landlock_problem: str | None = None
+
+
+class CaStatus(Status):
+    kind = "ca"
+
+    url: str = ""

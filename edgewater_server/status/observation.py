@@ -1,0 +1,80 @@
+"""The statuses of all services of a stack at one point in time."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import NamedTuple, TypeVar
+
+from edgewater.status.base import Status
+from edgewater.status.decoding import DEVICES_SUFFIX
+from edgewater.status.ingest import DeviceEntry
+
+from .report_types import LakeStats
+
+__all__ = ["CLUSTER_DEVICES", "ClusterView", "RemoteService", "StackObservation"]
+
+S = TypeVar("S", bound=Status)
+
+CLUSTER_DEVICES = f"cluster{DEVICES_SUFFIX}"
+"""The name under which an observation has the devices of all services in the topic `edgewater.status`."""
+
+
+class RemoteService(NamedTuple):
+    """A process that publishes its status to the log. The times in `status` are by the reader's clock.
+
+    `is_replaced` says that it has ended and that other services do its work.
+    """
+
+    instance: str
+    host: str
+    status: Status
+    memory_bytes: int | None
+    is_alive: bool
+    is_replaced: bool
+    unheard_s: float
+
+
+class ClusterView(NamedTuple):
+    """The part of an observation that comes from the log.
+
+    Attributes:
+        problem: Why the topic cannot be read, or "".
+        warning: Why a recent record was skipped, or "".
+        services: The services whose status comes from the log, by name.
+        list_devices: Returns all devices, and the time up to which the list is complete, if there is one.
+    """
+
+    problem: str
+    warning: str
+    services: Mapping[str, RemoteService]
+    list_devices: Callable[[], tuple[list[DeviceEntry], float | None]]
+
+
+@dataclass(frozen=True, slots=True)
+class StackObservation:
+    """A stack at one point in time. `files`, `alive` and `memory_bytes` are keyed by the name of the status file."""
+
+    directory: str
+    at_s: float
+    files: Mapping[str, Status]
+    alive: Mapping[str, bool]
+    memory_bytes: Mapping[str, int | None]
+    lake: LakeStats
+    free_bytes: int | None = None
+    """The free space on the disk that holds the status files."""
+    cluster: ClusterView | None = None
+
+    def get_remote_service(self, name: str) -> RemoteService | None:
+        return None if self.cluster is None else self.cluster.services.get(name)
+
+    def get_status(self, name: str, status_type: type[S]) -> S | None:
+        status = self.files.get(name)
+        return status if isinstance(status, status_type) else None
+
+    def select(self, status_type: type[S]) -> dict[str, S]:
+        """Return the statuses of one type by name, including those of processes that have ended."""
+        return {name: status for name, status in self.files.items() if isinstance(status, status_type)}
+
+    def select_alive(self, status_type: type[S]) -> dict[str, S]:
+        return {name: status for name, status in self.select(status_type).items() if self.alive.get(name)}

@@ -1,0 +1,88 @@
+"""The status files that each release wrote show today as that release's own `status --json` showed them."""
+
+from __future__ import annotations
+
+import json
+import tarfile
+from pathlib import PurePosixPath
+from typing import Any
+
+import pytest
+
+from edgewater.status.decoding import parse_status
+from edgewater_server.status.observation import StackObservation
+from edgewater_server.status.report import build_status_report
+from tests.support.data.statuses import parse_statuses
+from tests.support.services.released_wheels import LATEST_RELEASE, RELEASES, RELEASES_FOLDER
+
+NAMEABLE_KINDS = ("agent", "alarms", "bridge", "engine", "gateway", "mapping", "worker")
+
+
+def read_sample(release: str, folder: str) -> dict[str, Any]:
+    """Return the JSON files in a folder of the sample, by name."""
+    documents = {}
+    with tarfile.open(RELEASES_FOLDER / release / "status.tar.xz") as archive:
+        for member in archive:
+            path = PurePosixPath(member.name)
+            if member.isfile() and path.parent.name == folder:
+                documents[path.stem] = json.load(archive.extractfile(member))
+    return documents
+
+
+def read_all_statuses(release: str) -> dict[str, Any]:
+    return read_sample(release, "remote") | read_sample(release, "files")
+
+
+def build_report(release: str) -> Any:
+    statuses = parse_statuses(read_sample(release, "files"))
+    at_s = min(status.at for status in statuses.values())
+    return build_status_report(StackObservation("data", at_s, statuses, dict.fromkeys(statuses, True), {}, {}), None)
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_every_status_is_valid_and_recognized_under_any_name_that_it_can_have(release: str) -> None:
+    for name, document in read_all_statuses(release).items():
+        kind = "devices" if name.endswith("-devices") else name.partition("-")[0]
+        status = parse_status("log" if kind in NAMEABLE_KINDS else name, document)
+        assert (name, status.kind, status.unreadable) == (name, kind, None)
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_report_has_the_services_and_keys_of_the_releases_own_report(release: str) -> None:
+    released = read_sample(release, "status")["report"]
+    report = build_report(release)
+
+    assert released.keys() <= report.keys()
+    assert report["stack"] == released["stack"]
+    assert report["alarms_open"] == released.get("alarms_open", 0)
+    assert report["devices"]["known"] == released["devices"]["known"] == 1
+    for section in released.keys() & {"processes", "brokers", "bridges", "workers", "functions", "tables", "warnings"}:
+        for old, new in zip(released[section], report[section], strict=True):
+            assert old.keys() <= new.keys()
+            # The counters have advanced between the report and the copy of the files.
+            for key in old.keys() & {"name", "pid", "state", "since", "job", "table", "version", "last_error"}:
+                assert new[key] == old[key]
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_failing_function_of_a_release_is_a_problem_with_a_key(release: str) -> None:
+    keys = [problem["key"] for problem in build_report(release)["problem_details"]]
+    assert "agent-pi:function:pump:fails" in keys
+
+
+def test_problems_of_the_latest_release_read_as_they_did() -> None:
+    def strip_counts(report: Any) -> list[str]:
+        return [problem.rsplit(" (", 1)[0] for problem in report["problems"]]
+
+    assert strip_counts(build_report(LATEST_RELEASE)) == strip_counts(read_sample(LATEST_RELEASE, "status")["report"])
+
+
+def test_todays_statuses_keep_the_keys_that_the_latest_release_reads() -> None:
+    # Release 0.3 draws conclusions from the mere presence of these.
+    marks = {"alarms_open", "alarms_watched", "deployments", "durable_rows", "job", "jobs", "last_drop", "mappings"}
+    marks |= {"ready", "rows_landed", "runner", "shard_ranges", "slots", "spool_batches"}
+
+    for name, released in read_all_statuses(LATEST_RELEASE).items():
+        written = parse_status(name, released).to_document()
+        assert {key for key, value in released.items() if value is not None} <= written.keys()
+        assert written.keys() & marks == released.keys() & marks

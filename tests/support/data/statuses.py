@@ -1,0 +1,21 @@
+"""Build statuses from JSON objects, as a reader gets them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from edgewater.status.base import Status
+from edgewater.status.decoding import parse_status
+
+__all__ = ["make_function_entry", "parse_statuses"]
+
+
+def parse_statuses(documents: Mapping[str, Mapping[str, Any]]) -> dict[str, Status]:
+    return {name: parse_status(name, document) for name, document in documents.items()}
+
+
+def make_function_entry(**fields: Any) -> Any:
+    """Return an agent's entry for a loaded function that has not been called yet, changed by `fields`."""
+    counters = {"calls": 0, "failed": 0, "rows": 0}
+    return {"name": "boiler", "state": "running", "version": "1", "trigger": "", "last_error": "", **counters, **fields}
