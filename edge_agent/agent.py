@@ -102,6 +102,7 @@ def resolve_sources(files: Sequence[str], builtins: str, *, accepts_deployments:
     for name in names:
         if name not in BUILTINS:
             raise SettingsError(f"there is no built-in function {name}; known: {', '.join(BUILTINS)}")
+
     for file in files:
         try:
             check_syntax(Path(file))
@@ -109,15 +110,17 @@ def resolve_sources(files: Sequence[str], builtins: str, *, accepts_deployments:
             if not accepts_deployments:
                 raise
             log.warning("%s", error)
+
     if not (accepts_deployments or files or names):
         names = [BUILTINS[0]]
         log.warning(
             "no function file is given, so the built-in function `host` sends this machine's metrics, five times a "
             "second; give a file, or --accept-deployments"
         )
-    return [FunctionSource(str(Path(file).resolve())) for file in files] + [
-        FunctionSource(name, builtin=True) for name in names
-    ]
+
+    file_sources = [FunctionSource(str(Path(file).resolve())) for file in files]
+    builtin_sources = [FunctionSource(name, builtin=True) for name in names]
+    return file_sources + builtin_sources
 
 
 def _hash_source(source: FunctionSource) -> int | None:
@@ -143,6 +146,7 @@ class Agent:
         self._clock = SystemClock()
         self._connect = AgentConnectionFactory(settings, self.device)
         sources = resolve_sources(files, settings.functions, accepts_deployments=settings.accept_deployments)
+
         rng = random.SystemRandom()
         self._identity = None
         if settings.identity:
@@ -151,17 +155,20 @@ class Agent:
         reconnect = ReconnectPolicy(
             endpoints, settings.balancing, rng, settings.broker_failback_s, settings.send_interval_s
         )
+
         spool_settings = SpoolSettings(
             settings.spool_bytes_max, settings.spool_policy, settings.compress, settings.ledger
         )
         self._spool = Spool(
             settings.dir, self.device, spool_settings, self._clock, random_32=lambda: secrets.randbits(32)
         )
-        uplink = SendWindow(
+
+        send_window = SendWindow(
             SendWindowSettings(settings.unacked_bytes_max, settings.stall_s),
             rng,
             lambda: secrets.token_bytes(acknowledgements.NONCE_BYTES),
         )
+
         self._fork_server = ForkServerClient()
         self._supervisor = FunctionSupervisor(
             sources,
@@ -180,9 +187,10 @@ class Agent:
             state_folder=settings.dir / STATE_FOLDER,
             device=self.device,
         )
+
         self.sender = Sender(
             self._spool,
-            uplink,
+            send_window,
             reconnect,
             connect=self._connect,
             clock=self._clock,
@@ -193,13 +201,15 @@ class Agent:
             clock_keeper=create_clock_corrector(self._spool, LinuxClocks(), settings.clock_wait_s),
         )
         self.sender.health_reporter.will_wake_again = once and settings.send_interval_s > 0
+
         self._single_run = SingleRun(self._supervisor, self._clock) if once else None
         self._calls = CallHandler(settings, self._supervisor, self.sender, lambda: self.get_status_fields("running"))
         self._connect.on_message = self._on_message
         self._topic_filters: dict[str, tuple[str, ...]] = {}
         self._deployments = self._create_deployment_service(launch) if settings.accept_deployments else None
         self._source_hashes = {source: _hash_source(source) for source in sources if not source.builtin}
-        self._renew = False
+        self._reload_requested = False
+
         self._status = StatusFile(settings.run_dir or None, f"agent-{self.device}")
         self._status_at_s = 0.0
         self._stuck_functions: set[str] = set()
@@ -241,15 +251,8 @@ class Agent:
             self._supervisor.on_subscription_result(topic_filter, refused)
 
     def _submit(self, token: BatchToken, function: str, version: bytes, batch: FunctionBatch) -> None:
-        new_batch = NewBatch(
-            batch.stream,
-            batch.rows,
-            batch.body,
-            function,
-            version,
-            self._priorities.get(batch.stream, PRIORITY_DEFAULT),
-            batch.trace,
-        )
+        priority = self._priorities.get(batch.stream, PRIORITY_DEFAULT)
+        new_batch = NewBatch(batch.stream, batch.rows, batch.body, function, version, priority, batch.trace)
         self.sender.submit(SubmittedBatch(token, new_batch))
 
     # -- running -----------------------------------------------------------------------------------------------
@@ -262,8 +265,10 @@ class Agent:
             self.sender.disable_commit_delay()
         self.sender.start()
         log.info("agent %s runs, spool in %s", self.device, self._settings.dir)
+
         try:
             self._poll_while(self._should_run, "running")
+
             self._notifier.notify_stopping()
             if self._deployments is not None:
                 self._deployments.report_stop()
@@ -292,10 +297,13 @@ class Agent:
     def _install_signal_handlers(self) -> None:
         signal.set_wakeup_fd(self._supervisor.wake_descriptor, warn_on_full_buffer=False)
         handle_stop_signals(self._stop)
-        signal.signal(signal.SIGUSR1, lambda *_: setattr(self, "_renew", True))
+        signal.signal(signal.SIGUSR1, lambda *_: self._request_reload())
+
+    def _request_reload(self) -> None:
+        self._reload_requested = True
 
     def _reload_changed_files(self) -> None:
-        self._renew = False
+        self._reload_requested = False
         for source, previous_hash in self._source_hashes.items():
             try:
                 check_syntax(Path(source.path))
@@ -307,18 +315,21 @@ class Agent:
 
     def _poll_while(self, condition: Callable[[], bool], state: str) -> None:
         while condition() and self.sender.failure is None:
-            if self._renew:
+            if self._reload_requested:
                 self._reload_changed_files()
-            self._supervisor.poll(
-                max(0.0, min(self._status_at_s - self._clock.monotonic_s(), self._calls.time_to_next_deadline_s))
-            )
+
+            until_status_s = self._status_at_s - self._clock.monotonic_s()
+            timeout_s = min(until_status_s, self._calls.time_to_next_deadline_s)
+            self._supervisor.poll(max(0.0, timeout_s))
             self._calls.dispatch()
             if self._deployments is not None and state == "running":
                 self._deployments.poll()
+
             if self._supervisor.all_functions_stopped:
                 self._fork_server.close()
             if self._supervisor.fatal_load_error:
                 raise StopError(f"no function could be loaded: {self._supervisor.fatal_load_error}")
+
             now_s = self._clock.monotonic_s()
             if now_s >= self._status_at_s:
                 self._status_at_s = now_s + _STATUS_INTERVAL_S
@@ -370,6 +381,7 @@ class Agent:
             self._drain_while(lambda: not self.sender.idle, self._settings.drain_timeout_s, self._stop_signal_count)
         else:
             return EXIT_OK
+
         if self.sender.idle:
             log.info("drained: everything accepted is durable in the log")
             return EXIT_OK
@@ -393,12 +405,14 @@ class Agent:
         sender = self.sender
         signals = self._stop_signal_count
         self._write_status("draining")  # The last report must have the outcome of the calls.
+
         # After the device is switched off, nothing can correct the rows that it measured with a wrong clock.
         self._drain_while(lambda: sender.is_waiting_for_clock, settings.clock_wait_s, signals)
         # The sender counts that wait from a bridge's first answer.
         self._drain_while(
             lambda: sender.is_waiting_for_clock and sender.status.session_answered, settings.clock_wait_s, signals
         )
+
         timeout_s = settings.drain_timeout_s or ONCE_DRAIN_TIMEOUT_S
         self._drain_while(lambda: not (sender.idle and sender.status.session_answered), timeout_s, signals)
         if not sender.status.session_answered:

@@ -164,11 +164,16 @@ def accepts_gateway_calls(settings: AgentSettings) -> bool:
     With `calls = "auto"`, calls are rejected if any broker might let a stranger pose as a gateway.
     """
     brokers = [parse_mqtt_url(endpoint.url) for endpoint in parse_mqtt_endpoints(settings.mqtt, "mqtt")]
-    # Through a proxy, a loopback address means the proxy's machine.
-    trusted = all(
-        (is_loopback(broker.host) and not settings.proxy) or (broker.tls and settings.identity) for broker in brokers
-    )
-    return trusted if settings.calls == "auto" else settings.calls == "on"
+    if settings.calls != "auto":
+        return settings.calls == "on"
+
+    for broker in brokers:
+        # Through a proxy, a loopback address means the proxy's machine.
+        is_local = is_loopback(broker.host) and not settings.proxy
+        uses_certificate = broker.tls and settings.identity
+        if not (is_local or uses_certificate):
+            return False
+    return True
 
 
 def default_device_name(directory: Path | None = None) -> str:
@@ -238,12 +243,14 @@ def validate_agent_settings(settings: AgentSettings, *, is_device: bool = True) 
             f"mqtt is {quote_value(settings.mqtt)}, which cannot present a certificate; "
             "use mqtts:// when identity is set"
         )
+
     try:
         name = resolve_device_name(settings)
         if is_device:
             check_device(name)
     except RejectError as error:
         raise SettingsError(f"device: {error}") from None
+
     if settings.accept_deployments and not (settings.identity or settings.deployments_identity):
         raise SettingsError(
             "accept_deployments needs a certificate, with which the device checks who deploys; use --join, or run "
@@ -256,6 +263,7 @@ def validate_agent_settings(settings: AgentSettings, *, is_device: bool = True) 
         )
     if 0 < settings.send_interval_s < 1:
         raise SettingsError(f"send_interval_s is {settings.send_interval_s:g}; use at least 1, or 0 to turn it off")
+
     parse_proxy(settings.proxy)
     parse_function_config(settings.function_config)
     return parse_priorities(settings.stream_priorities)
