@@ -46,8 +46,7 @@ def list_uv_options(pip_settings: Mapping[str, str]) -> list[str]:
     if pip_settings.get("no-index", "").lower() in ("1", "true", "yes", "on"):
         options.append("--no-index")
 
-    for link in pip_settings.get("find-links", "").split():
-        # pip ignores a folder that does not exist, whereas uv fails.
-        if "://" in link or os.path.exists(link):
-            options.append(f"--find-links={link}")
+    # pip ignores a folder that does not exist, whereas uv fails.
+    links = pip_settings.get("find-links", "").split()
+    options += [f"--find-links={link}" for link in links if "://" in link or os.path.exists(link)]
     return options
