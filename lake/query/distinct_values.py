@@ -61,8 +61,13 @@ def distinct_values(
         if len(_cache) + len(read) > FILES_CACHED:
             _cache.clear()
         _cache.update({(file, column): values for file, values in read.items()})
-    result = {value for values in (cached | read).values() for value in values or ()}
-    return sorted(result if held is None else result.union(pc.unique(held).drop_null().to_pylist()))
+
+    distinct: set[str] = set()
+    for values in (cached | read).values():
+        distinct.update(values or ())
+    if held is not None:
+        distinct.update(pc.unique(held).drop_null().to_pylist())
+    return sorted(distinct)
 
 
 def _forget_other_files(files: Collection[str], column: str) -> None:
@@ -77,7 +82,8 @@ def _read_values(file: str, filesystem: FileSystem | None, column: str) -> tuple
     location = file if filesystem is None else file.partition("://")[2]
     values: set[str] = set()
     with pq.ParquetFile(location, read_dictionary=[column], filesystem=filesystem) as parquet:
-        is_exact = column in json.loads((parquet.metadata.metadata or {}).get(EXACT_DICTIONARIES.encode(), "[]"))
+        footer = parquet.metadata.metadata or {}
+        is_exact = column in json.loads(footer.get(EXACT_DICTIONARIES.encode(), "[]"))
         for group in range(parquet.num_row_groups):
             if is_exact:
                 # The first row brings the dictionary of its whole row group.

@@ -73,6 +73,7 @@ def update_views(instance: BorrowedDatabase, relations: Sequence[Relation], limi
     if instance.is_new:
         _allow_table_roots(connection, relations)
         create_views_and_lock_down(connection, [], str(instance.spill), limits, windows=needs_macros(sql, relations))
+
     views = {relation.name: describe_view(relation) for relation in relations}
     changed = [relation for relation in relations if instance.views.get(relation.name) != views[relation.name]]
     # The query binds the views that it reads, so binding them here would be done twice.
@@ -120,16 +121,20 @@ def configure_instance(connection: duckdb.DuckDBPyConnection, spill: str, limits
     connection.execute("SET GLOBAL TimeZone = 'UTC'")
     # Queries that take over 2 s would draw a progress bar into workers' logs and between the rows of a result.
     connection.execute("SET enable_progress_bar = false")
+
+    # A query must not reach extensions, stored secrets or this process's Python variables.
     connection.execute("SET autoinstall_known_extensions = false")
     connection.execute("SET autoload_known_extensions = false")
     connection.execute("SET allow_persistent_secrets = false")
     connection.execute("SET GLOBAL python_enable_replacements = false")
+
     if limits.memory_bytes is not None:
         connection.execute(f"SET memory_limit = '{limits.memory_bytes // MIB}MiB'")
     if limits.threads is not None:
         connection.execute(f"SET threads = {limits.threads}")
     connection.execute(f"SET temp_directory = {quote_literal(spill)}")
     connection.execute(f"SET max_temp_directory_size = {quote_literal(SPILL_MAX)}")
+
     # DuckDB estimates a table's size from one file. If that is tiny, an ASOF join would compare all pairs of rows.
     connection.execute("SET GLOBAL asof_loop_join_threshold = 0")
     # A lake's files never change.
@@ -149,18 +154,25 @@ def create_views_and_lock_down(
     `windows` says whether to create Edgewater's macros.
     """
     configure_instance(connection, spill, limits)
-    files = [file for relation in relations if relation.filesystem is None for file in relation.files or []]
+
+    files: list[str] = []
+    for relation in relations:
+        if relation.files and relation.filesystem is None:
+            files += relation.files
     # DuckDB checks both the glob pattern and the file that it matches.
     allowed = dict.fromkeys([*files, *map(escape_glob, files)])
     connection.execute(f"SET allowed_paths = [{', '.join(map(quote_literal, allowed))}]")
+
     builtin = [relation for relation in relations if not relation.job]
     create_views(connection, builtin, "VIEW")
     if windows:
         for macro in MACROS:
             connection.execute(macro)
+
     connection.execute("SET enable_external_access = false")
     connection.execute("SET allowed_configs = ['TimeZone', 'search_path']")  # See set_timezone().
     connection.execute("SET lock_configuration = true")
+
     # Users' SQL runs only now, so it has no more rights than the query that reads it.
     _create_saved_views(connection, [relation for relation in relations if relation.job])
 

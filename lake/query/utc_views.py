@@ -45,14 +45,16 @@ def keep_views_in_utc(relations: list[Relation], views: Collection[str], sql: st
     """
     if not views:
         return relations
-    definitions = tuple(
-        (item.name, item.columns, None, "")
-        if item.is_materialized
-        else (item.name, item.columns, item.select, item.job)
-        for item in relations
-    )
+
+    definitions = tuple(map(_to_definition, relations))
     names = {name for name in _find_read_views(sql, views) if _view_depends_on_zone(definitions, name, timezone)}
     return [replace(item, is_materialized=True) if item.name in names else item for item in relations]
+
+
+def _to_definition(relation: Relation) -> _Definition:
+    if relation.is_materialized:
+        return relation.name, relation.columns, None, ""  # It is computed in UTC already, so it counts as a table.
+    return relation.name, relation.columns, relation.select, relation.job
 
 
 def _find_read_views(sql: str, views: Collection[str]) -> set[str]:
@@ -60,6 +62,7 @@ def _find_read_views(sql: str, views: Collection[str]) -> set[str]:
     tree = json.loads(parse_sql_to_json(sql))
     if tree["error"]:
         return {*views}
+
     names: list[str] = []
     for node in walk_syntax_tree(tree):
         names.append(node.get("table_name", ""))
@@ -97,6 +100,7 @@ def _depends_on_zone(node: Node) -> bool:
         return True  # A table function, whose arguments have been evaluated already.
     if node.get("expression_class") != "BOUND_FUNCTION" or node["type"].startswith("COMPARE_"):
         return False
+
     name = node["qname"]["path"][-1]
     arguments = node["children"]
     if name in _SAME_IN_EVERY_ZONE or not any(map(_has_zone, [node, *arguments])):

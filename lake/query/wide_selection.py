@@ -70,11 +70,17 @@ def _select_all(snapshot: InternalSnapshot, columns: Sequence[WideColumn], reade
 
 
 def _select_by_device(snapshot: InternalSnapshot, columns: Sequence[WideColumn], text: str) -> list[WideColumn]:
+    # A reading that has both numbers and texts takes two columns.
     sizes = Counter(column.reading for column in columns)
     shown = {column.reading for column in columns if is_named(column, text)}
     room = NAMES_MAX - sum(sizes[name] for name in shown)
     names = _list_names_by_device(snapshot)
-    for device in sorted(names, key=lambda device: (f"'{device.lower()}'" not in text, len(names[device]), device)):
+
+    def rank_device(device: str) -> tuple[bool, int, str]:
+        is_in_query = f"'{device.lower()}'" in text
+        return not is_in_query, len(names[device]), device
+
+    for device in sorted(names, key=rank_device):
         needed = sum(sizes[name] for name in names[device] - shown)
         if needed <= room:
             shown |= names[device]
