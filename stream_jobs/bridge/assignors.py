@@ -61,6 +61,7 @@ def assign_whole_partitions(member_metadata: Mapping[str, bytes]) -> dict[str, b
     newest = max(members.values(), key=lambda member: member.table_number)
     partitions = _list_partition_blocks(newest.partitions)
     previous = _find_previous_owners(members)
+
     owners = balance_blocks(weights, partitions, previous)
     details = AssignmentDetails(newest.table_number)
     if owners is None:
@@ -69,7 +70,9 @@ def assign_whole_partitions(member_metadata: Mapping[str, bytes]) -> dict[str, b
         owners = balance_blocks(weights, shards, previous) or dict(enumerate(shard_table(weights)))
         recommended = _recommend_partition_count(weights, max(newest.partitions, default=0) + 1)
         details = AssignmentDetails(newest.table_number, is_shared=True, recommended_partitions=recommended)
-    return {name: bitmap + msgspec.json.encode(details) for name, bitmap in _encode_bitmaps(weights, owners).items()}
+
+    encoded_details = msgspec.json.encode(details)
+    return {name: bitmap + encoded_details for name, bitmap in _encode_bitmaps(weights, owners).items()}
 
 
 def decode_details(assignment: bytes) -> AssignmentDetails | None:
@@ -109,9 +112,11 @@ def _recommend_partition_count(weights: Mapping[str, float], count: int) -> int:
 
 
 def _encode_bitmaps(names: Iterable[str], owners: Mapping[int, str]) -> dict[str, bytes]:
-    return {
-        name: encode_assignment(frozenset(shard for shard, owner in owners.items() if owner == name)) for name in names
-    }
+    bitmaps = {}
+    for name in names:
+        shards = frozenset(shard for shard, owner in owners.items() if owner == name)
+        bitmaps[name] = encode_assignment(shards)
+    return bitmaps
 
 
 def _parse_announcement(data: bytes) -> Announcement:

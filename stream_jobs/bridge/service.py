@@ -81,10 +81,12 @@ class BridgeService:
         self._settings = settings
         self._clock = clock or SystemClock()
         self._counters = BridgeCounters(self._clock)
+
         self._window = InFlightWindow(settings.in_flight_bytes_max, settings.in_flight_records_max)
         self._bridge_log = bridge_log(settings, self._window, self._counters, self._clock)
         self._assignment = serving(settings, self._window.wake)
         self._bridge_log.serves = lambda shard: shard in self._assignment.shards
+
         self._acknowledgements = AcknowledgementQueue(settings.devices_max, settings.repeat_interval_s)
         self._hellos = HelloQueue(self._bridge_log, self._acknowledgements, self._counters)
         self._hello_requests = HelloRequests()
@@ -106,6 +108,7 @@ class BridgeService:
         self._device_files = PresenceFiles(
             settings.run_dir, settings.name, self._devices, self._clock.time_us(), lambda: self._assignment.shards
         )
+
         self._stopping = self._ready = self._has_io_since_tick = self._has_io_since_status = False
         self._flush_at_s = self._status_at_s = self._tick_at_s = self._devices_at_s = 0.0
         self._last_accepting_at_s = self._clock.monotonic_s()
@@ -141,16 +144,20 @@ class BridgeService:
             self._tick_at_s = now_s + _TICK_INTERVAL_S
             self._has_io_since_tick = False
             self._tick(now_s)
+
         accepting = self._bridge_log.ready and self._window.has_capacity
         if accepting:
             self._last_accepting_at_s = now_s
         self._poll_sockets(accepting, now_s)
         self._bridge_log.set_backlogged(self._mqtt.unread)
         self._process_results()
+
+        # Polling may have slept, so read the clock again.
         now_s = self._clock.monotonic_s()
         if now_s >= self._flush_at_s and self._acknowledgements.pending_count:
             self._flush()
             self._flush_at_s = now_s + self._settings.flush_interval_s
+
         ready = self.ready
         if now_s >= self._status_at_s or ready != self._ready:
             self._status_at_s = now_s + _STATUS_INTERVAL_S
@@ -171,6 +178,7 @@ class BridgeService:
         """Apply changes to the shard assignment. Raise StopError if another bridge uses the same name."""
         if self._bridge_log.ready:
             self._assignment.follow_table(self._bridge_log.table, is_moving=self._bridge_log.moving_shard_count > 0)
+
         gained, lost = self._assignment.poll_changes()
         if gained or lost:
             _log.info(
@@ -184,6 +192,7 @@ class BridgeService:
             self._hellos.remove_shards(lost)
             self._hello_requests.remove_shards(lost)
             self._hello_requests.add_shards(gained)
+
         if self._bridge_log.ready and self._mqtt.connected:
             self._counters.invitations += self._hello_requests.send(self._devices_in_shard, self._request_hello)
 
@@ -206,15 +215,21 @@ class BridgeService:
 
     def _poll_sockets(self, accepting: bool, now_s: float) -> None:
         """Wait for I/O or for the next timer, then read from and write to the brokers."""
-        due_s = min(self._tick_at_s, self._flush_at_s if self._acknowledgements.pending_count else self._tick_at_s)
+        due_s = self._tick_at_s
+        if self._acknowledgements.pending_count:
+            due_s = min(due_s, self._flush_at_s)
         if self._is_at_rest():
             # A tick would have nothing to do, so sleep until a file is due. Any I/O ends the sleep.
             due_s = self._status_at_s if self._has_io_since_status else self._devices_at_s
+
         poll = select.poll()
         poll.register(self._window.fileno(), select.POLLIN)
         self._mqtt.register(poll, reading=accepting)
+        # Messages that are already buffered would not wake up `poll`, so it must not wait.
         unread = accepting and self._mqtt.unread
-        ready = dict(poll.poll(0 if unread else max(0.0, due_s - now_s) * 1000))
+        timeout_ms = 0 if unread else max(0.0, due_s - now_s) * 1000
+        ready = dict(poll.poll(timeout_ms))
+
         self._has_io_since_tick |= bool(unread or ready)
         self._has_io_since_status |= self._has_io_since_tick
         if unread or ready.keys() - {self._window.fileno()}:

@@ -34,10 +34,13 @@ def balance_blocks(
     # A block that several bridges share is the cheapest to give away, because some of its shards move anyway.
     order = sorted(blocks, key=lambda block: (len(set(map(previous.get, block))), len(block)), reverse=True)
     balance = _Balance(active, order)
+
+    # Each block starts with the bridge that already has most of its shards.
     for block in blocks:
         shard_counts = Counter(previous[shard] for shard in block if previous.get(shard) in active)
         if shard_counts:
             balance.assign(block, max(shard_counts, key=shard_counts.__getitem__))
+
     balance.place_unowned()
     balance.fill_underloaded()
     while not balance.is_even():

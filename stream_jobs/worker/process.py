@@ -83,6 +83,7 @@ def run_worker(
     if not job.is_default and settings.name == WorkerSettings.name:
         settings = dataclasses.replace(settings, name=f"{WorkerSettings.name}-{job.name}")
     begins(job, settings)
+
     if not job.is_default and (job.steps or job.stateful_steps):
         start_step_watchdog(settings.step_timeout_s, settings.step_memory_bytes_max)
     if job.steps or job.is_default:
@@ -229,10 +230,13 @@ class _WorkerProcess:
         handle_stop_signals_in_loop(asyncio.get_running_loop(), self._stop.set)
         if not await self._wait_for_topics():
             return 0
+
         process_health.report(WorkerStatus(waiting_for="the lake and its share of the partitions"))
         service, source, sink = self._build_components()
         process_health.add_readiness_check(lambda: service.idle_problem or self._find_engine_problem())
         tune_garbage_collector()
+
+        # The first task to end, by a signal or a failure, stops the worker.
         tasks = {
             asyncio.create_task(source.run(), name="log"),
             asyncio.create_task(service.run(), name="steps"),
@@ -245,11 +249,13 @@ class _WorkerProcess:
         if failures:
             failures += sink.internal_errors[-1:]
         _log_failures(failures)
+
         for close in self._closers:
             close()
         if not failures:
             await service.stop()
         await asyncio.gather(source.close(_CLOSE_TIMEOUT_S), *map(asyncio.to_thread, self._last_closers))
+
         if any(map(_is_internal_error, failures)):
             return EXIT_INTERNAL_ERROR
         return EXIT_FAILED if failures or not self._stop.is_set() else 0
@@ -370,11 +376,13 @@ class _WorkerProcess:
         source = FaustSource(settings, self._job_id)
         thresholds = ThresholdWatch(Path(settings.run_dir)) if settings.run_dir and job.is_default else None
         service = WorkerService(settings, make_writer, source, report, thresholds=thresholds)
+
         names = JobNameWatch(commits, job, self._retention_s, lambda: service.writer.counts.streams)
         names.start()
         self._closers.append(names.close)
         sink = _ErrorRecordingSink(service)
         source.attach(sink)
+
         if settings.maintenance:
             trimmer = LogTrimmer(
                 open_log,
@@ -393,6 +401,7 @@ class _WorkerProcess:
             )
             maintenance.start()
             self._closers.append(maintenance.close)
+
         if job.is_default:
             views.start()
             self._closers.append(views.close)
