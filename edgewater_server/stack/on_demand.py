@@ -36,7 +36,10 @@ def start_on_demand(supervisor: Supervisor, service: Service, host: str, port: i
         supervisor.start(service)
         return
     status_path = os.path.realpath(str(StatusFile(supervisor.run_dir, service.name).path))
-    fields = json.dumps(status.to_document() | {"name": service.name})
+    document = status.to_document() | {"name": service.name}
+    del document["pid"], document["at"]  # The standby process adds its own.
+    fields = json.dumps(document)
+
     command = service.command
     environment = service.environment
     with listener:

@@ -15,10 +15,10 @@ _STATUS_INTERVAL_S = 2.0
 
 
 def _write_status(path: str, fields: str, started_at: float) -> None:
-    """Write what `StatusFile` would. `fields` is a JSON object. Of two equal keys, the later one counts."""
+    """Write what `StatusFile` would. `fields` is a JSON object that is not empty."""
     try:
         with open(f"{path}.tmp", "wb") as file:
-            file.write(f'{fields[:-1]},"pid":{os.getpid()},"started_at":{started_at},"at":{time.time()}}}'.encode())
+            file.write(f'{{"pid":{os.getpid()},"started_at":{started_at},"at":{time.time()},{fields[1:]}'.encode())
         os.replace(f"{path}.tmp", path)
     except OSError:
         return  # The status becomes stale, which `edgewater status` reports.
