@@ -2,7 +2,9 @@
 
 import pytest
 
+from edgewater.system.status_file import StatusFile
 from edgewater_server.demo.run import Demo
+from tests.support.data.statuses import parse_statuses
 
 
 @pytest.mark.parametrize(
@@ -15,13 +17,14 @@ from edgewater_server.demo.run import Demo
     ],
     ids=["the agent trims late", "the agent reports late", "rows are resent", "a second run"],
 )
-def test_counters_are_consistent(tmp_path, monkeypatch, earlier, agent, landed, expected) -> None:
+def test_counters_are_consistent(tmp_path, earlier, agent, landed, expected) -> None:
     statuses = {
         "agent": dict(zip(("rows_accepted", "rows_sent", "rows_durable"), agent, strict=True)),
         "worker": {"rows_landed": landed},
     }
     demo = Demo(tmp_path, 5)
     demo._earlier_rows = earlier
-    monkeypatch.setattr(demo, "_read_status", statuses.get)
+    for name, status in parse_statuses(statuses).items():
+        StatusFile(demo._stack.supervisor.run_dir, name).write(status)
     progress = demo._read_progress("agent", "")
     assert (progress.accepted, progress.sent, progress.durable, progress.landed) == expected
