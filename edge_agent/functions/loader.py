@@ -186,6 +186,8 @@ def load_file(path: Path, overrides: Mapping[str, Any] | None = None, state_dir:
 
     module = types.ModuleType(path.stem)
     module.__file__ = str(path)
+    # With a spec, Flask would move its instance folder beside the file. With None, Python 3.15 warns in tracebacks.
+    del module.__spec__
     sys.modules[module.__name__] = module
     config.active = file_config = FileConfig(str(path), source, overrides, state_dir)
 

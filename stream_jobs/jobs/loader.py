@@ -12,6 +12,7 @@ Limits: a file has at most FILE_BYTES_MAX bytes. What it does on import is not r
 from __future__ import annotations
 
 import ast
+import importlib.util
 import sys
 import traceback
 import types
@@ -112,6 +113,7 @@ def _execute_module(file: Path, source: bytes) -> types.ModuleType:
         sys.path.insert(0, folder)
     module = types.ModuleType(file.stem)
     module.__file__ = str(file)
+    module.__spec__ = importlib.util.spec_from_file_location(file.stem, file)
     sys.modules[module.__name__] = module
     try:
         exec(compile_source(source, file), vars(module))  # noqa: S102 - the user's file
