@@ -10,7 +10,6 @@ is recognized only in errors, and only if its first _HEAD_CHARACTERS remain.
 from __future__ import annotations
 
 import json
-import os
 import re
 from collections.abc import Iterable
 from urllib.parse import quote, quote_plus
@@ -69,7 +68,7 @@ class SecretMasker:
         for spelling in self._long_spellings:
             start = -1
             while (start := text.find(spelling[:_HEAD_CHARACTERS], start + 1)) >= 0:
-                length = len(os.path.commonprefix([spelling, text[start:]]))  # noqa: RUF071 - these are not paths
+                length = _count_common_characters(spelling, text[start:])
                 spans.append((start, start + length))
 
         masked = ""
@@ -79,3 +78,11 @@ class SecretMasker:
                 masked += text[position:start] + _MASK
             position = max(position, end)
         return masked + text[position:]
+
+
+def _count_common_characters(first: str, second: str) -> int:
+    """Return the length of the longest prefix that both texts have."""
+    for index, (left, right) in enumerate(zip(first, second, strict=False)):
+        if left != right:
+            return index
+    return min(len(first), len(second))

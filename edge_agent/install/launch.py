@@ -90,6 +90,8 @@ REPLACED_PREFIX = ".old-"
 """While `boiler.d` is being replaced, the previous folder is `.old-boiler.d`."""
 _JSON_MODE = 0o644
 """`prepare` runs as root with the unit's umask, and `run` must read its trial. `upgrade` looks for this name."""
+_SYS_PIDFD_SEND_SIGNAL = 424
+_SYS_PIDFD_OPEN = 434
 _POLL_S = 0.25
 _BYTES_MAX = 64 * 1024
 _STATUS_BYTES_MAX = 256 * 1024
@@ -290,6 +292,30 @@ def _check_agent(run: Path, pid: int, trial: Mapping[str, Any], is_over: bool) -
         return f"the launcher cannot read its status ({error!r})"
 
 
+def open_pidfd(pid: int) -> int:
+    """Return a descriptor that becomes readable when the process exits, and never refers to a later process."""
+    if hasattr(os, "pidfd_open"):
+        return os.pidfd_open(pid)
+    return _call_kernel(_SYS_PIDFD_OPEN, pid, 0)
+
+
+def _send_signal(pidfd: int, number: int) -> None:
+    if hasattr(signal, "pidfd_send_signal"):
+        signal.pidfd_send_signal(pidfd, number)
+    else:
+        _call_kernel(_SYS_PIDFD_SEND_SIGNAL, pidfd, number, 0, 0)
+
+
+def _call_kernel(*arguments: int) -> int:
+    """Make a system call that this Python lacks because it was built for old kernels, as conda's is."""
+    import ctypes
+
+    result: int = ctypes.CDLL(None, use_errno=True).syscall(*map(ctypes.c_long, arguments))
+    if result < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return result
+
+
 def watch_trial(
     agent_pidfd: int, pid: int, run: Path, trial: Mapping[str, Any], record_verdict: Callable[[str], None]
 ) -> None:
@@ -311,14 +337,14 @@ def watch_trial(
         reason = f"its verdict cannot be saved: {error}"
     if reason:
         print(f"version {trial['new']}: {reason}; stopping it", file=sys.stderr)
-        signal.pidfd_send_signal(agent_pidfd, signal.SIGTERM)
+        _send_signal(agent_pidfd, signal.SIGTERM)
         if not select.select([agent_pidfd], [], [], _TERMINATE_TIMEOUT_S)[0]:
-            signal.pidfd_send_signal(agent_pidfd, signal.SIGKILL)
+            _send_signal(agent_pidfd, signal.SIGKILL)
 
 
 def _fork_watcher(run: Path, trial: Mapping[str, Any], record_verdict: Callable[[str], None]) -> None:
     pid = os.getpid()
-    agent_pidfd = os.pidfd_open(pid)
+    agent_pidfd = open_pidfd(pid)
     child = os.fork()
     if child:
         os.close(agent_pidfd)

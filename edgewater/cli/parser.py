@@ -170,14 +170,12 @@ class Parser(argparse.ArgumentParser):
 
     # Help
 
-    def _get_formatter(self) -> argparse.HelpFormatter:
+    def format_help(self) -> str:
+        """Format the help as argparse does, but shorten the usage to one line if the command has many options."""
         # This also applies if a command has set argparse's own class for raw epilogs.
         if self.formatter_class in (argparse.HelpFormatter, argparse.RawDescriptionHelpFormatter):
             self.formatter_class = _Formatter
-        return super()._get_formatter()
 
-    def format_help(self) -> str:
-        """Format the help as argparse does, but shorten the usage to one line if the command has many options."""
         if self.usage is None and len(self.options) > _OPTIONS_SHOWN_MAX:
             required = [
                 f"{action.option_strings[0]} {_display_name(action)}" for action in self.options if action.required

@@ -27,7 +27,8 @@ S = TypeVar("S", bound=Status)
 DEVICES_SUFFIX = "-devices"
 """The name suffix of the status files that list devices."""
 
-_INVALID = (msgspec.ValidationError, UnicodeError, OverflowError)
+_INVALID = (msgspec.ValidationError, UnicodeError, OverflowError, SystemError)
+"""msgspec before 0.22 raises SystemError for an integer that is too large for a float."""
 _ENTRY_KEYS_MAX = 50
 _LEGACY_KEYS = {
     "spool_batches": "agent",

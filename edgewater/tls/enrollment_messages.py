@@ -43,6 +43,7 @@ __all__ = [
     "authorities_digest",
     "certificate_fingerprint",
     "decode",
+    "decode_token_bytes",
     "encode",
     "parse_ca_url",
 ]
@@ -122,7 +123,7 @@ class EnrollmentToken:
         if encoded == text or len(text) > 2 * URL_CHARACTERS_MAX:
             raise DecodeError(message)
         try:
-            data = base64.b64decode(encoded + "=" * (-len(encoded) % 4), altchars=b"-_", validate=True)
+            data = decode_token_bytes(encoded)
             body = data[_CHECKSUM_BYTES:]
             secret_end = _FINGERPRINT_BYTES + SECRET_BYTES
             url = body[secret_end:].decode()
@@ -175,3 +176,9 @@ def decode(data: bytes, kind: type[T]) -> T:
         return msgspec.json.decode(data, type=prepare_type(kind))
     except DECODE_ERRORS:
         raise DecodeError(f"invalid {kind.__name__} message") from None
+
+
+def decode_token_bytes(encoded: str) -> bytes:
+    """Decode URL-safe Base64 without padding. Raise ValueError for a character that is not Base64."""
+    standard = encoded.replace("-", "+").replace("_", "/")
+    return base64.b64decode(standard + "=" * (-len(standard) % 4), validate=True)

@@ -18,7 +18,7 @@ from edgewater.errors import DecodeError, SettingsError
 from edgewater.protocol.mqtt_url import MqttAddress, parse_mqtt_url
 from edgewater.system.listen_addresses import format_host_port
 
-from .enrollment_messages import SECRET_BYTES, EnrollmentToken, parse_ca_url
+from .enrollment_messages import SECRET_BYTES, EnrollmentToken, decode_token_bytes, parse_ca_url
 
 __all__ = ["FINGERPRINT_BYTES", "JoinToken"]
 
@@ -52,7 +52,7 @@ class JoinToken:
         )
         address, _, encoded = "".join(text.removeprefix("\N{BYTE ORDER MARK}").split())[:CHARACTERS_MAX].rpartition("#")
         try:
-            data = base64.b64decode(encoded + "=" * (-len(encoded) % 4), altchars=b"-_", validate=True)
+            data = decode_token_bytes(encoded)
             broker = parse_mqtt_url(f"mqtts://{address}")
         except (ValueError, SettingsError):
             raise DecodeError(message) from None

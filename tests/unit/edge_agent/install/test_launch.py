@@ -215,7 +215,7 @@ def test_watcher_stops_the_agent_unless_a_pass_is_saved(tmp_path: Path, fault: s
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as agent:
         pid = agent.pid + (fault == "the status of another process")
         write_json(tmp_path / "agent-a.json", STATUS | {"pid": pid, "at": time.time(), "functions": []})
-        pidfd = os.pidfd_open(agent.pid)
+        pidfd = launch.open_pidfd(agent.pid)
         launch.watch_trial(pidfd, agent.pid, tmp_path, TRIAL | {"trial_s": 0}, record_verdict)
         os.close(pidfd)
     assert agent.returncode == (-signal.SIGTERM if fault else 0)
@@ -241,3 +241,14 @@ def test_trial_is_readable_by_the_agents_user_despite_the_units_umask(tmp_path: 
 def test_trial_that_cannot_be_opened_does_not_prevent_the_start(tmp_path: Path) -> None:
     (tmp_path / launch.TRIAL).mkdir()
     assert read_trial(tmp_path) == {}
+
+
+def test_watcher_stops_the_agent_on_a_python_without_pidfds(tmp_path, monkeypatch):
+    monkeypatch.delattr(os, "pidfd_open", raising=False)
+    monkeypatch.delattr(signal, "pidfd_send_signal", raising=False)
+
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as agent:
+        pidfd = launch.open_pidfd(agent.pid)
+        launch.watch_trial(pidfd, agent.pid, tmp_path, TRIAL | {"trial_s": 0}, print)
+        os.close(pidfd)
+    assert agent.returncode == -signal.SIGTERM

@@ -164,7 +164,7 @@ def test_device_with_a_slow_clock_is_told_how_to_set_it(tmp_path: Path, monkeypa
         try:
             place.authority.store.set_settings(url=f"https://127.0.0.1:{server.port}", mqtt="127.0.0.1:8883")
             line = JoinToken.read(create_join_command(place.authority, HOUR_S, place.now_s).rpartition(" ")[2])
-            with pytest.raises(RetryError, match=r"not yet valid; this machine's clock says .*timedatectl set-"):
+            with pytest.raises(RetryError, match=r"not yet valid[^;]*; this machine's clock says .*timedatectl set-"):
                 join(line, tmp_path / "identity", "pump-7")
         finally:
             server.shutdown()

@@ -202,7 +202,8 @@ def test_invalid_certificate_is_logged_and_gets_a_tls_alert(
     identity = signer.identity(tmp_path / who, "service:bridge", expired=who == "expired", trusts=ca)
     context = client_context(identity)
     if who == "nobody":
-        context = ssl.create_default_context(cafile=str(identity / "authorities.pem"))
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.load_verify_locations(identity / "authorities.pem")
     if who == "revoked":
         ca.revoke(tmp_path / "log", identity)
         gate.refresh()

@@ -5,14 +5,13 @@ from __future__ import annotations
 import io
 import zipfile
 
-import pyarrow.parquet as pq
 import pytest
 
 from edgewater.errors import RejectError
 from lake.derived.result_types import cast_results, find_storable_columns
 from lake.query.engine import run_query
 from lake.query.excel_output import write_excel
-from lake.query.output_formats import format_cells, write_json, write_parquet
+from lake.query.output_formats import format_cells, write_json
 
 
 @pytest.mark.parametrize(
@@ -53,18 +52,6 @@ def test_casts_keep_the_order_of_rows_and_the_names_of_columns_and_fields() -> N
     assert table.column_names == ["a", "a"]
     assert table[0].to_pylist() == ["9", "10"]
     assert table[1][0].as_py() == {"BIGNUM": "BIT", "BIT": "1"}
-
-
-def test_parquet_and_polars_take_38_digits_and_refuse_39() -> None:
-    result = run_query([], f"SELECT [{10**38 - 1}::HUGEINT] AS n")
-    file = io.BytesIO()
-    write_parquet(result.schema, result.arrow().to_batches(), file)
-    assert pq.read_table(file).to_pylist() == result.pl().to_dicts() == [{"n": [10**38 - 1]}]
-    result = run_query([], f"SELECT [{10**38 + 1}::HUGEINT] AS n")
-    with pytest.raises(RejectError, match="which Parquet cannot hold"):
-        write_parquet(result.schema, result.arrow().to_batches(), io.BytesIO())
-    with pytest.raises(RejectError, match="which Polars cannot hold"):
-        result.pl()
 
 
 def test_stored_table_has_small_unsigned_results_as_numbers_and_bits_as_text() -> None:

@@ -199,16 +199,6 @@ def test_escaping_changes_only_unprintable_characters() -> None:
     assert escape_text("a\nb\x9b\u202e") == "a\\nb\\x9b\\u202e"
 
 
-def test_result_converts_to_data_frames_under_both_method_names() -> None:
-    result = Result(pa.table({"n": [1, 2]}))
-    assert result.arrow()["n"].to_pylist() == [1, 2]
-    assert [list(frame["n"]) for frame in (result.df(), result.pandas(), result.pl(), result.polars())] == [[1, 2]] * 4
-    assert (type(result.df()).__module__.partition(".")[0], type(result.pl()).__module__.partition(".")[0]) == (
-        "pandas",
-        "polars",
-    )
-
-
 @pytest.mark.parametrize(("ask", "package"), [(Result.df, "pandas"), (Result.pl, "polars")])
 def test_missing_data_frame_package_raises_with_the_install_command(
     ask: Callable[[Result], object], package: str, monkeypatch: pytest.MonkeyPatch

@@ -89,6 +89,7 @@ def _wait_alone(root: Path, here: Connection) -> None:
         here.recv()
 
 
+@pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")  # pyarrow has idle threads.
 def test_exclusive_lock_blocks_others_until_its_holder_is_killed(tmp_path: Path) -> None:
     storage = DirectoryStorage(tmp_path)
     storage.make_folders()

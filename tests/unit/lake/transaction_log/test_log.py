@@ -126,6 +126,7 @@ def _contend(root: Path, name: str, count: int, gate: multiprocessing.synchroniz
         assert _decide(log, f"{name}{index}") is not None
 
 
+@pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")  # pyarrow has idle threads.
 def test_competing_processes_get_distinct_numbers_without_gaps(tmp_path: Path) -> None:
     open_log(tmp_path)
     context = multiprocessing.get_context("fork")
@@ -352,6 +353,7 @@ def test_holder_liveness_check_is_rate_limited_per_lease(monkeypatch: pytest.Mon
     assert looks == ["1 1", "1 1", "2 2"]
 
 
+@pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")  # pyarrow has idle threads.
 def test_killed_holder_is_detected_only_in_the_same_namespace() -> None:
     assert not process_is_gone(get_process_namespace(), get_process_identity())
     assert not process_is_gone("elsewhere", "1 1")

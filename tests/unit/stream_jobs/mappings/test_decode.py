@@ -159,7 +159,7 @@ def test_custom_stream_preserves_column_types_exactly() -> None:
         (b'{"a":1e999}', "beyond what float64"),
         (b'{"a":1,"a":2}', "'a' is there twice"),
         (b'{"a":' + b"9" * 5000 + b"}", "neither JSON"),
-        (b"[" * 50_000, "nested deeper"),
+        (b"[" * 30_000 + b"]" * 30_000, "nested deeper"),
         (b'{"a":' * 17 + b"1" + b"}" * 17, "nested deeper"),
         (b'{"a.b":1,"a":{"b":2}}', "two fields"),
         (b'{"' + b"n" * 129 + b'":1}', "name of 129 bytes"),
