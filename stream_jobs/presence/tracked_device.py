@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 import msgspec
 
+from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.health_reports import RECENT_DROP_S, HealthReport, make_report
 from edgewater.status.base import COUNT_MAX
@@ -251,5 +252,5 @@ def parse_status_entry(document: object) -> PresenceRecord | None:
             back_us=round(entry.get("back_at", 0) * 1e6),
             problem_us=round(entry.get("problem_at", 0) * 1e6),
         )
-    except (KeyError, msgspec.ValidationError, UnicodeError, OverflowError):
+    except (*DECODE_ERRORS, KeyError, UnicodeError, OverflowError):
         return None
