@@ -33,6 +33,7 @@ WorkloadFactory = Callable[[random.Random], Workload]
 
 _NOT_PROMISED = "commits of consumer groups may be lost with the power, and the records are read again (catalog.py)"
 _BETWEEN = "needed only if a kill between two calls precedes the power loss; the workload is killed between steps"
+_DAMAGE_ONLY = "an older synced offset matters only if the disk damages synced records, which this one never does"
 HARMLESS = {
     "sqlite spool.sqlite-journal (folder)": "the journal is needed for one sector of a file that is being made",
     "sqlite offsets.sqlite-journal (file)": _NOT_PROMISED,
@@ -48,6 +49,8 @@ HARMLESS = {
     "edgewater_server.log_server.recovery:_set_aside (folder)": _BETWEEN,
     "edgewater_server.log_server.store:LogStore.__init__ (folder)": _BETWEEN,
     "edgewater_server.log_server.store:LogStore.remove_doomed (folder)": _BETWEEN,
+    "edgewater_server.log_server.synced_offset:store_synced_offset (file)": _DAMAGE_ONLY,
+    "edgewater_server.log_server.synced_offset:store_synced_offset (folder)": _DAMAGE_ONLY,
 }
 """The syncs that can be removed without breaking a guarantee that the workloads check, each with the reason."""
 
