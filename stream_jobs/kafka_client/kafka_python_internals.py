@@ -1,6 +1,7 @@
 """Speed-ups and workarounds for kafka-python. This is the only module that uses its private names.
 
-tests/repository/test_private_names.py fails if one of them moves.
+A speed-up belongs here only if it gains over a tenth end to end; benchmarks/README.md has the figures.
+tests/repository/test_private_names.py fails if one of the names moves.
 """
 
 # ruff: noqa: SLF001 - each function says why no public name serves
@@ -10,7 +11,6 @@ from __future__ import annotations
 import itertools
 import threading
 from collections.abc import Callable, Iterator
-from functools import lru_cache
 from typing import Any
 
 import msgspec
@@ -78,49 +78,17 @@ def append_to_open_batch(
         return False
     # A batch is closed under this lock before it is sent or failed, and a closed batch accepts no records.
     with accumulator._tp_lock(topic_partition):
-        batch = batches[-1] if batches else None
-        if batch is None or (index := _write_record(batch.records, key, value)) is None:
+        if not batches:
             return False
-        callback = _RecordCallback(topic_partition, done, index, translate_error)
+        batch = batches[-1]
+        record = batch.records.append(timestamp=0, key=key, value=value, headers=[])
+        if record is None:
+            return False
+
+        callback = _RecordCallback(topic_partition, done, record.offset, translate_error)
         batch._record_futures.append(callback)
         batch.produce_future.add_callback(callback.on_result)
     return True
-
-
-def _write_record(records: Any, key: bytes | None, value: bytes | bytearray) -> int | None:
-    """Add a record to a batch whose timestamps are all 0. Return its index, or None if the batch is closed or full.
-
-    This writes the same bytes as `records.append(0, key, value)` in a third of the time, because that encodes each
-    number byte by byte.
-    """
-    builder = records._builder
-    index: int = records._next_offset
-    if builder is None:
-        return None
-    key_field = _encode_varint(-1) if key is None else _encode_varint(len(key)) + key
-    # A record has attributes, a timestamp delta, an offset delta, a key, a value and the number of headers.
-    record = b"".join((b"\0\0", _encode_varint(index), key_field, _encode_varint(len(value)), value, b"\0"))
-    size_field = _encode_varint(len(record))
-    buffer = builder._buffer
-    if len(buffer) + len(size_field) + len(record) > builder._batch_size:
-        return None
-    buffer += size_field
-    buffer += record
-    builder._last_offset = index
-    builder._num_records = records._next_offset = index + 1
-    return index
-
-
-@lru_cache(4096)
-def _encode_varint(number: int) -> bytes:
-    """Encode a signed number as Kafka's records do: zigzag, and then seven bits to a byte."""
-    rest = (number << 1) ^ (number >> 63)
-    encoded = bytearray()
-    while rest > 0x7F:
-        encoded.append(rest & 0x7F | 0x80)
-        rest >>= 7
-    encoded.append(rest)
-    return bytes(encoded)
 
 
 def set_linger(producer: Any, linger_s: float) -> None:

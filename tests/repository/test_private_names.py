@@ -80,13 +80,6 @@ KAFKA_PYTHON_NAMES = {
     "kafka.producer.record_accumulator:RecordAccumulator": {"_batches", "_tp_lock", "config"},
     "kafka.producer.sender:Sender": {"force_close", "wakeup"},
     "kafka.record.default_records:DefaultRecordBatch": {"_buffer"},
-    "kafka.record.default_records:DefaultRecordBatchBuilder": {
-        "_batch_size",
-        "_buffer",
-        "_last_offset",
-        "_num_records",
-    },
-    "kafka.record.memory_records:MemoryRecordsBuilder": {"_builder", "_next_offset"},
 }
 """The members that the adapter uses, by class. It reaches them through objects instead of inheriting them."""
 

@@ -16,6 +16,7 @@ from kafka.admin import NewTopic
 from kafka.protocol.consumer import FetchResponse
 from kafka.protocol.metadata import MetadataRequest
 
+from edgewater.status.base import Status
 from tests.support.processes import ROOT
 from tests.support.services.log_server import LogServer
 from tests.support.services.log_wire import Wire, cpu_s, fetch, frame, hello, open_sockets, produce, rss_bytes
@@ -180,7 +181,7 @@ def test_pipelined_requests_get_responses_in_request_order(log: LogServer) -> No
 
 def test_every_log_status_field_is_documented(log: LogServer) -> None:
     page = (ROOT / "docs" / "internals" / "log.md").read_text("utf-8")
-    own = log.fresh_status().keys() - {"name", "pid", "started_at", "at"}
+    own = log.fresh_status().keys() - {"kind", *Status.__struct_fields__}
     assert [name for name in sorted(own) if f"`{name}`" not in page] == []
 
 
