@@ -324,15 +324,7 @@ class Coordinator:
             current_lease = log_state.lease.number if log_state.lease else 0
             return lease if current_lease == replaces else None
 
-        return self._add_record(body, "lake.lease")
-
-    def _add_record(self, body: Callable[[LogState], RecordBody | None], point: str) -> int | None:
-        """Append a record and return its number, or None if `body` returns None or the record is rejected."""
-        added = self._log.add(body, point)
-        if added is None:
-            return None
-        number, rejection = added
-        return number if rejection is None else None
+        return _get_accepted_number(self._log.add(body, "lake.lease"))
 
     def _apply_tables(self, group: _ApplyRound) -> dict[str, int]:
         """Commit to each table's Delta log and return the new versions.
@@ -365,7 +357,7 @@ class Coordinator:
             return publication if log_state.lease and log_state.lease.number == self._held else None
 
         with self._log_lock:
-            number = self._add_record(body, "lake.publish")
+            number = _get_accepted_number(self._log.add(body, "lake.publish"))
             self._log.announce()
         return number is not None
 
@@ -412,3 +404,11 @@ class Coordinator:
         state = self._log.state.lease
         if state is not None and self._is_ours(state):
             self._add_lease(state.number, 0, if_idle=if_idle)
+
+
+def _get_accepted_number(added: tuple[int, object] | None) -> int | None:
+    """Return the number of an added record, or None if none was added or it was rejected."""
+    if added is None:
+        return None
+    number, rejection = added
+    return number if rejection is None else None
