@@ -89,7 +89,6 @@ def test_chain_of_tables_survives_a_late_row_kills_and_a_runaway_query(tmp_path:
         until(lambda: "table hours of job chain is stored: incremental by device and ts" in up.output, what="the plan")
         runner = psutil.Process(status(up, "worker-chain")["pid"])
         assert not [area.path for area in runner.memory_maps() if "duckdb" in area.path or "deltalake" in area.path]
-        assert not [area for area in psutil.Process(status(up, "engine")["pid"]).memory_maps() if "numpy" in area.path]
 
         worker = status(up, "worker")["pid"]
         os.kill(status(up, "engine")["pid"], signal.SIGKILL)

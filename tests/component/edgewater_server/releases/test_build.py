@@ -112,7 +112,10 @@ def test_new_platform_or_requirement_is_resolved_with_the_previous_pins(project:
     first = project.build('dependencies = ["probe"]', PI)
     assert len(project.build('dependencies = ["probe"]', PI, PC, previous=first).manifest.builds) == 2
     project.build('dependencies = ["probe"]', PI, code="app = None", previous=first)
-    assert resolutions[1:] == [(("probe",), PC, ["probe==1.0"]), (("probe", "waitress<4,>=3.0.2"), PI, ["probe==1.0"])]
+    assert resolutions[1:] == [
+        (("probe",), PC, ["probe==1.0"]),
+        (("probe", "waitress<3.1,>=3.0.2"), PI, ["probe==1.0"]),
+    ]
 
 
 @pytest.mark.parametrize(
