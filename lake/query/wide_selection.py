@@ -72,8 +72,8 @@ def _select_all(snapshot: InternalSnapshot, columns: Sequence[WideColumn], reade
 def _select_by_device(snapshot: InternalSnapshot, columns: Sequence[WideColumn], text: str) -> list[WideColumn]:
     # A reading that has both numbers and texts takes two columns.
     sizes = Counter(column.reading for column in columns)
-    shown = {column.reading for column in columns if is_named(column, text)}
-    room = NAMES_MAX - sum(sizes[name] for name in shown)
+    selected_names = {column.reading for column in columns if is_named(column, text)}
+    room = NAMES_MAX - sum(sizes[name] for name in selected_names)
     names = _list_names_by_device(snapshot)
 
     def rank_device(device: str) -> tuple[bool, int, str]:
@@ -81,11 +81,11 @@ def _select_by_device(snapshot: InternalSnapshot, columns: Sequence[WideColumn],
         return not is_in_query, len(names[device]), device
 
     for device in sorted(names, key=rank_device):
-        needed = sum(sizes[name] for name in names[device] - shown)
+        needed = sum(sizes[name] for name in names[device] - selected_names)
         if needed <= room:
-            shown |= names[device]
+            selected_names |= names[device]
             room -= needed
-    return [*(column for column in columns if column.reading in shown), count_column(columns)]
+    return [*(column for column in columns if column.reading in selected_names), count_column(columns)]
 
 
 def _list_names_by_device(snapshot: InternalSnapshot) -> dict[str, set[str]]:

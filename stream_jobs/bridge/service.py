@@ -263,11 +263,11 @@ class BridgeService:
     def _flush(self) -> None:
         crash_point("bridge.watermark.before")
         self._counters.acknowledgements += self._acknowledgements.flush(
-            self._acknowledged, self._clock.time_us(), self._send_acknowledgement
+            self._get_acknowledged_seq, self._clock.time_us(), self._send_acknowledgement
         )
         crash_point("bridge.watermark.after")
 
-    def _acknowledged(self, device: str, epoch: int) -> int | None:
+    def _get_acknowledged_seq(self, device: str, epoch: int) -> int | None:
         shard = shard_of(device)
         bridge = self._bridge_log.get_partition_state(self._bridge_log.partition_for_shard(shard))
         if shard not in self._assignment.shards or bridge is None or not bridge.dedup.owns(device):

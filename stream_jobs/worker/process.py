@@ -118,7 +118,7 @@ def _run_without_consumer(settings: WorkerSettings, job: Job, *, stays: bool) ->
             settings,
             fields | {"queries": 0 if job.stateful_steps else len(job.queries)},
             job_id if job.reads_from_lake else None,
-            [(one.setting, one.name) for one in list_step_inputs(job)] if job.stateful_steps else None,
+            [(source.setting, source.name) for source in list_step_inputs(job)] if job.stateful_steps else None,
             watched,
             {step.tables[0]: step.key for step in job.stateful_steps},
         )

@@ -262,7 +262,7 @@ SABOTAGES = (
         "the bridge acknowledges what deduplication has accepted, not what is under way",
         (
             Edit(
-                "stream_jobs.bridge.service:BridgeService._acknowledged",
+                "stream_jobs.bridge.service:BridgeService._get_acknowledged_seq",
                 "return bridge.acknowledged_seq(device, epoch)",
                 "ahead = bridge._ahead.get((device, epoch))\n"
                 "    return bridge.acknowledged_seq(device, epoch) if ahead is None else ahead.position",
