@@ -15,7 +15,7 @@ from edgewater.protocol.columns import Column, build_column, dictionary_column, 
 from edgewater.protocol.streams import DEVICE, READINGS
 from edgewater.protocol.wire import encode_columns
 
-from .decode import ITEM_BYTES_MAX, ITEM_READINGS_MAX, DecodedItem, UniformItems
+from .decoded_items import ITEM_BYTES_MAX, ITEM_READINGS_MAX, DecodedItem, UniformItems
 from .rules import READINGS_TEXT, Mapping
 
 __all__ = ["BatchColumns"]

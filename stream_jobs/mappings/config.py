@@ -37,8 +37,8 @@ from edgewater.system.time_zones import resolve_timezone
 from edgewater.text.suggestions import find_closest_name
 from stream_jobs.kafka_connection import KafkaConnection
 
-from .formats.line_protocol import add_series_names
 from .formats.parsers import FORMATS
+from .line_decoder import adapt_to_line_protocol
 from .payload_times import check_time_format
 from .presets import PRESETS, Preset
 from .rules import ColumnRule, Mapping, MappingRule
@@ -195,7 +195,7 @@ def _parse_mapping(table: TomlTable) -> Mapping:
     if http_token and preset is not None and preset.has_webhook:
         rules = tuple(dataclasses.replace(rule, topic="#") for rule in rules)
     if payload_format == "influx" and preset is None:
-        rules = (_adapt_to_line_protocol(rules[0], has_reading="reading" in table),)
+        rules = (adapt_to_line_protocol(rules[0], has_reading="reading" in table),)
     return Mapping(
         name=name,
         topic=topic,
@@ -238,23 +238,6 @@ def _parse_format(table: TomlTable) -> str:
             if key in table:
                 table.fail(f"format {name} defines where times and values are; remove {key}", key)
     return name
-
-
-def _adapt_to_line_protocol(rule: MappingRule, *, has_reading: bool) -> MappingRule:
-    """Name the readings after the measurement and every tag that the rule does not use otherwise, or ignore."""
-    used_fields = {
-        *rule.device.fields,
-        *rule.reading.fields,
-        *(rule.prefix.fields if rule.prefix else ()),
-        *rule.ignore,
-    }
-    return dataclasses.replace(
-        rule,
-        time="timestamp",
-        value="fields",
-        reading=rule.reading if has_reading else NameTemplate("{field:series}"),
-        unpack=lambda _topic, points, _received_us: add_series_names(points, used_fields),
-    )
 
 
 def _format_unknown(kind: str, name: str, choices: list[str]) -> str:

@@ -116,7 +116,7 @@ def test_sparkplug_gives_the_right_name_or_a_reason_when_births_reassign_aliases
 def test_lines_give_the_same_items_with_and_without_the_cache_of_series(lines, seed):
     generator = random.Random(seed)
     cached, general = (make_decoder(f'topic = "#"\nformat = "influx"\n{lines}') for _ in range(2))
-    general._series = None
+    general.lines._series = None
     values = ("1.5", "-2i", "3i", "7u", "t", "9007199254740993i", "1e300", '"007"')
 
     def decode(decoder, *arguments):
@@ -133,7 +133,7 @@ def test_lines_give_the_same_items_with_and_without_the_cache_of_series(lines, s
         line = f"m{tags} {fields} {generator.choice(('', 5, AT_S, AT_S * 1000))}".strip().encode()
         arguments = (generator.choice("st"), line, generator.choice(("", "s", "ms")))
         assert decode(cached, *arguments) == decode(general, *arguments)
-    assert cached._series is None or any(cached._series._layouts.values())
+    assert cached.lines._series is None or any(cached.lines._series._layouts.values())
 
 
 @pytest.mark.parametrize("births", [0, 0.1])

@@ -22,9 +22,10 @@ from stream_jobs.jobs.arrow_columns import DecodedBatch, build_arrow_table
 from stream_jobs.mappings import batch_rows, kafka_source
 from stream_jobs.mappings.collector import BatchCollector, BatchNumbering
 from stream_jobs.mappings.config import parse_mappings
-from stream_jobs.mappings.decode import READINGS_MAX, DecodedItem, MessageDecoder
+from stream_jobs.mappings.decode import DecodedItem, MessageDecoder
 from stream_jobs.mappings.message_handler import DeadLetterEncoder, MappingMessageHandler
 from stream_jobs.mappings.pubacks import PendingMessage
+from stream_jobs.mappings.reading_collector import READINGS_MAX
 from stream_jobs.mappings.settings import MappingSettings
 from tests.faults.fuzz.known import MAPPINGS
 

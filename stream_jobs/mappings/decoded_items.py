@@ -1,0 +1,91 @@
+"""The result of decoding a third-party message.
+
+Limits: an item has at most ITEM_READINGS_MAX readings and ITEM_BYTES_MAX, so that it fits into a batch.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from collections.abc import Mapping as Map
+from types import MappingProxyType
+from typing import NamedTuple
+
+import msgspec
+
+from .column_values import CellValue
+
+__all__ = ["ITEM_BYTES_MAX", "ITEM_READINGS_MAX", "READING_BYTES", "DecodedItem", "UniformItems"]
+
+ITEM_READINGS_MAX = 1000
+ITEM_BYTES_MAX = 256 * 1024
+READING_BYTES = 20
+"""The approximate size of a reading in a batch, without its name."""
+
+
+class DecodedItem(msgspec.Struct, frozen=True, gc=False):
+    """The result of decoding one object or plain value of a message: readings, or one row of the mapping's columns."""
+
+    device: str
+    time_us: int
+    time_received: bool
+    """Whether `time_us` is the time of receipt, because the payload has no valid time."""
+    readings: dict[str, float]
+    row: tuple[CellValue, ...]
+    bytes: int
+    """The approximate size in a batch."""
+    texts: Map[str, str] = MappingProxyType({})
+    """Readings that are not numbers."""
+    left_out: tuple[str, ...] = ()
+    """The reasons why fields of the message were skipped. Only the message's first item has them."""
+
+    @property
+    def rows(self) -> int:
+        """The number of rows that the item becomes."""
+        return len(self.readings) + len(self.texts) or 1
+
+    def count_values(self) -> int:
+        """Like `rows`, but a value that is stored as both a number and a text counts once."""
+        return len(self.readings.keys() | self.texts.keys()) if self.texts else self.rows
+
+    def split(self) -> Iterator[DecodedItem]:
+        """Yield items that have the same readings together, and that each fit into a batch."""
+        readings: dict[str, float] = {}
+        texts: dict[str, str] = {}
+        size = 0
+        values: list[tuple[str, float | str]] = [*self.readings.items(), *self.texts.items()]
+        for name, value in values:
+            value_size = READING_BYTES + len(name.encode()) + (len(value.encode()) if isinstance(value, str) else 0)
+            if len(readings) + len(texts) == ITEM_READINGS_MAX or size + value_size > ITEM_BYTES_MAX:
+                yield msgspec.structs.replace(self, readings=readings, texts=texts, bytes=size)
+                readings = {}
+                texts = {}
+                size = 0
+            if isinstance(value, str):
+                texts[name] = value
+            else:
+                readings[name] = value
+            size += value_size
+        yield msgspec.structs.replace(self, readings=readings, texts=texts, bytes=size)
+
+
+class UniformItems(NamedTuple):
+    """Items that have the same reading names and nothing but numbers, as columns."""
+
+    devices: list[str]
+    times_us: list[int]
+    untimed: list[int]
+    """The indexes of the items whose time is the time of receipt."""
+    readings: dict[str, list[float]]
+    bytes: int
+    """The approximate size of one item in a batch."""
+
+    def select(self, indexes: Sequence[int]) -> UniformItems:
+        """Return the items at these indexes."""
+        untimed = {*self.untimed}
+        return UniformItems(
+            [self.devices[index] for index in indexes],
+            [self.times_us[index] for index in indexes],
+            [position for position, index in enumerate(indexes) if index in untimed],
+            {name: [column[index] for index in indexes] for name, column in self.readings.items()},
+            self.bytes,
+        )
