@@ -186,12 +186,9 @@ class DeadLetterConverter:
         if mapping is None:
             raise RejectError(f"mapping {match[1]} rejected it; name the file that has it with --config")
         decoder = MessageDecoder(mapping, self._payload_bytes_max)
-        precision = find_line_precision(letter.reason[match.end() :]) if mapping.format == "influx" else None
+        precision = find_line_precision(letter.reason[match.end() :])
         try:
-            if precision is None:
-                items = decoder.decode(letter.topic, letter.payload, letter.received_at_us)
-            else:
-                items = decoder.decode_line(letter.topic, letter.payload, precision, letter.received_at_us)
+            items = decoder.decode(letter.topic, letter.payload, letter.received_at_us, precision)
         except DecodeError as error:
             raise RejectError(f"mapping {mapping.name}: {error}") from None
         if not items:

@@ -38,11 +38,12 @@ from edgewater.text.suggestions import find_closest_name
 from stream_jobs.kafka_connection import KafkaConnection
 
 from .formats.parsers import FORMATS
-from .line_decoder import adapt_to_line_protocol
+from .line_decoder import adapt_to_line_protocol, adapt_to_telegraf
 from .payload_times import check_time_format
 from .presets import PRESETS, Preset
 from .rules import ColumnRule, Mapping, MappingRule
 from .scaling import ReadingScales
+from .series_names import SeriesNaming
 from .topic_patterns import NameTemplate, compile_pattern
 
 __all__ = ["COLUMN_TYPES", "KEYS", "load_mappings", "parse_mappings"]
@@ -111,6 +112,8 @@ KEYS: Map[str, tuple[str, str]] = {
     "items": ("text", "field that holds a list of nested messages; in devices.*.tags, * is each object or list"),
     "fields": ("list", "fields that become readings (default: all)"),
     "ignore": ("list", "fields to skip, including their nested fields"),
+    "tags": ("list", "for line protocol and Telegraf: the tags that are part of a reading's name (default: all)"),
+    "tag_keys": ("boolean", "for line protocol and Telegraf: write a tag as key=value in a name (default: false)"),
     "ignore_topics": ("list", "topics to skip; a leading # matches any levels, as in #/set"),
     "names": ("table", "field = name of its reading"),
     "values": ("table", "text = the number it stands for, such as ON = 1"),
@@ -194,8 +197,12 @@ def _parse_mapping(table: TomlTable) -> Mapping:
     rules = tuple(_apply_overrides(rule, table, columns) for rule in rules)
     if http_token and preset is not None and preset.has_webhook:
         rules = tuple(dataclasses.replace(rule, topic="#") for rule in rules)
-    if payload_format == "influx" and preset is None:
-        rules = (adapt_to_line_protocol(rules[0], has_reading="reading" in table),)
+    if preset_name == "telegraf":
+        rules = (adapt_to_telegraf(rules[0], _parse_series_naming(table)),)
+    elif payload_format == "influx":
+        rules = (adapt_to_line_protocol(rules[0], _parse_series_naming(table), has_reading="reading" in table),)
+    elif key := next((key for key in ("tags", "tag_keys") if key in table), ""):
+        table.fail(f'{key} is for a mapping with format = "influx" or preset = "telegraf"', key)
     return Mapping(
         name=name,
         topic=topic,
@@ -238,6 +245,14 @@ def _parse_format(table: TomlTable) -> str:
             if key in table:
                 table.fail(f"format {name} defines where times and values are; remove {key}", key)
     return name
+
+
+def _parse_series_naming(table: TomlTable) -> SeriesNaming:
+    kept_tags = None
+    if "tags" in table:
+        # `ignore` and templates write a tag as `tags.host`, so that spelling works here too.
+        kept_tags = frozenset(key for tag in table.values["tags"] for key in (tag, tag.removeprefix("tags.")))
+    return SeriesNaming(kept_tags, table.flag("tag_keys"))
 
 
 def _format_unknown(kind: str, name: str, choices: list[str]) -> str:

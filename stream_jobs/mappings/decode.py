@@ -34,7 +34,7 @@ from .formats.parsers import PARSERS
 from .formats.sparkplug_nodes import SparkplugNodes
 from .items import Item, split_items
 from .json_fast_path import FlatJsonReader, ObjectColumns
-from .line_decoder import LineDecoder
+from .line_decoder import DecodedLines, LineDecoder
 from .payload_times import parse_formatted_time_us, parse_time_us, parse_times_us
 from .payloads import BinaryPayloadError, check_payload_size, find_field
 from .reading_collector import READINGS_MAX, TopicRoute, collect_readings, describe_too_many_readings
@@ -98,11 +98,11 @@ class MessageDecoder:
             and not (rule.prefix or rule.time_parts or rule.time_format or rule.keeps_old_times)
         }
 
-    def decode(self, topic: str, payload: bytes, received_us: int) -> list[DecodedItem]:
+    def decode(self, topic: str, payload: bytes, received_us: int, precision: str = "") -> list[DecodedItem]:
         """Return the items of one message, which are none if nothing in it is mapped.
 
         `received_us` is the time of receipt in microseconds since 1970 UTC. Raise DecodeError with the reason if the
-        message is invalid.
+        message is invalid, or any of its lines. `precision` is the unit of line protocol's timestamps, if it is known.
         """
         try:
             if self.sparkplug is not None:
@@ -118,7 +118,7 @@ class MessageDecoder:
                 at_us = parse_time_us(fields.get(rule.time), rule.timezone, received_us) if rule.time else None
                 return [DecodedItem(device, at_us or received_us, at_us is None, readings, (), size)]
             if self.mapping.format == "influx":
-                return self.lines.decode(topic, payload, received_us)
+                return self.lines.decode(topic, payload, received_us, precision)
             value = PARSERS[self.mapping.format](payload)
         except BinaryPayloadError as error:
             raise BinaryPayloadError(f"{error}; {describe_binary(topic, payload)}") from None
@@ -128,9 +128,14 @@ class MessageDecoder:
             raise DecodeError(str(error)) from None
         return self.decode_value(topic, value, received_us)
 
-    def decode_line(self, topic: str, line: bytes, precision: str, received_us: int) -> list[DecodedItem]:
-        """Like `decode()`, for one line of line protocol whose sender is told of errors."""
-        return self.lines.decode_line(topic, line, precision, received_us)
+    def decode_lines(self, topic: str, payload: bytes, received_us: int) -> DecodedLines:
+        """Like `decode()`, for a message of line protocol whose good lines are used even if it has bad ones."""
+        if self.mapping.rule_for(topic) is None:
+            return DecodedLines([], [])
+        try:
+            return self.lines.decode_message(topic, payload, received_us)
+        except BinaryPayloadError as error:
+            raise BinaryPayloadError(f"{error}; {describe_binary(topic, payload)}") from None
 
     def _decode_sparkplug(
         self, nodes: SparkplugNodes, topic: str, payload: bytes, received_us: int

@@ -300,9 +300,9 @@ class KafkaMapping:
                 if session and (array := self._handler.handle_array(topic, payload, at_us)) is not None:
                     collector.add_uniform(self.mapping, session, array)
                     continue
-                items, dead_letter = self._handler.handle(topic, payload, at_us)
-                if dead_letter is not None:
-                    dead_letters.append(EncodedRecord("", topic, dead_letter, None))
+                items, letters = self._handler.handle(topic, payload, at_us)
+                if letters:
+                    dead_letters += [EncodedRecord("", topic, letter, None) for letter in letters]
                 for item in items:
                     collector.add(self.mapping, item, PendingMessage(0, 0))
                     devices.add(item.device)

@@ -1,82 +1,264 @@
-"""Decode line protocol into rows, either a whole message or one line of a request. No I/O."""
+"""Decode line protocol into rows, for MQTT, Kafka, HTTP, imports and replays alike. No I/O.
+
+Each line is a message of its own, so a bad line costs no other.
+
+The sources differ only in what they do about a timestamp that is not valid. An HTTP client is told of errors, so its
+line is rejected. Over MQTT and Kafka, the line gets the time of receipt. An import keeps old times.
+
+Limits: the rejected lines of one call share a few dead letters, so that they do not use up the quota of those.
+"""
 
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable
-from typing import Any
+import functools
+from collections.abc import Callable, Iterable
+from typing import Any, NamedTuple
+
+import msgspec
 
 from edgewater.errors import DecodeError, quote_value
+from edgewater.limits import TIME_US_MAX, TIME_US_MIN
+from edgewater.protocol.time_units import guess_time_unit
 
 from .decoded_items import DecodedItem
-from .formats.line_protocol import add_series_names, parse_line_protocol, parse_point
+from .formats.line_protocol import PRECISIONS_NS, BadLineError, describe_line, parse_point, split_lines
 from .line_fast_path import SeriesCache, can_cache_series
-from .payload_times import parse_time_us
-from .payloads import check_payload_size
-from .rules import Mapping, MappingRule
+from .payload_times import VALID_FROM_US, VALID_UNTIL_US
+from .payloads import BinaryPayloadError, check_payload_size, find_field
+from .rules import ColumnRule, Mapping, MappingRule
+from .series_names import SeriesCollisions, SeriesNaming
 from .topic_patterns import NameTemplate
+from .vendor_formats import unpack_telegraf
 
-__all__ = ["LineDecoder", "adapt_to_line_protocol"]
+__all__ = ["UNTIMED", "DecodedLines", "LineDecoder", "RejectedLines", "adapt_to_line_protocol", "adapt_to_telegraf"]
+
+UNTIMED = "it has no time that can be read, and an import never uses the time of receipt"
+SEPARATE_LETTERS_MAX = 10
+"""The number of dead letters after which further lines that no mapping can read share one."""
 
 DecodeValue = Callable[[str, Any, int], list[DecodedItem]]
 """Applies the mapping to a parsed payload. It takes (topic, payload, time of receipt in microseconds)."""
 
 
+@dataclasses.dataclass(slots=True)
+class RejectedLines:
+    """The lines of one dead letter. `number` and `error` are those of the first."""
+
+    number: int
+    precision: str
+    error: DecodeError
+    lines: list[bytes] = dataclasses.field(default_factory=list)
+    size: int = 0
+
+    @property
+    def payload(self) -> bytes:
+        return b"\n".join(self.lines)
+
+    @property
+    def reason(self) -> str:
+        return f"{describe_line(self.number, self.precision, len(self.lines) - 1)}{self.error}"
+
+
+class DecodedLines(NamedTuple):
+    items: list[DecodedItem]
+    rejected: list[RejectedLines]
+
+
+class _RejectedLineGroups:
+    """Collects rejected lines. Those with the same reason share a dead letter, since one correction replays them."""
+
+    def __init__(self, precision: str, payload_bytes_max: int) -> None:
+        self.groups: list[RejectedLines] = []
+        self._precision = precision
+        self._payload_bytes_max = payload_bytes_max
+        self._open_groups: dict[str, RejectedLines] = {}
+
+    def add(self, number: int, line: bytes, error: DecodeError) -> None:
+        key = str(error)
+        if isinstance(error, (BadLineError, BinaryPayloadError)):
+            key = f"line {number}" if len(self.groups) < SEPARATE_LETTERS_MAX else "other lines"
+
+        group = self._open_groups.get(key)
+        if group is None or group.size + len(line) > self._payload_bytes_max:
+            group = self._open_groups[key] = RejectedLines(number, self._precision, error)
+            self.groups.append(group)
+        group.lines.append(line)
+        group.size += len(line) + 1
+
+
 class LineDecoder:
-    """Decodes the line protocol of one mapping."""
+    """Decodes the line protocol of one mapping.
+
+    Attributes:
+        warnings: The latest warning of each kind. The caller reports and clears them.
+    """
 
     def __init__(self, mapping: Mapping, payload_bytes_max: int, decode_value: DecodeValue) -> None:
+        self.warnings: dict[str, str] = {}
         self._payload_bytes_max = payload_bytes_max
         self._decode_value = decode_value
-        self._series = SeriesCache(self._extract_series) if can_cache_series(mapping) else None
+        self._series = SeriesCache(self._try_point) if can_cache_series(mapping) else None
 
-    def decode(self, topic: str, payload: bytes, received_us: int) -> list[DecodedItem]:
-        """Return the items of a message whose topic and size the caller has checked."""
-        return self._decode_value(topic, parse_line_protocol(payload), received_us)
+        rule = mapping.rules[0]
+        self._is_import = rule.keeps_old_times
+        self._sender_gets_errors = bool(mapping.http_token)
+        has_series_names = ("name" if mapping.preset else "series") in rule.reading.fields
+        self._collisions = SeriesCollisions(rule.series) if has_series_names and not rule.series.has_tag_keys else None
 
-    def decode_line(self, topic: str, line: bytes, precision: str, received_us: int) -> list[DecodedItem]:
-        """Like `decode()`, for one line whose sender is told of errors.
-
-        A timestamp that is not valid is therefore an error, and is not replaced with the time of receipt.
-        """
-        check_payload_size(line, self._payload_bytes_max)
-        point = parse_point(line, precision)
-        timestamp = point["timestamp"]
-        if self._series is not None and (series := self._series.read(topic, point, len(line))) is not None:
-            layout, readings = series
-            at_us = parse_time_us(timestamp, "UTC")
-            items = [DecodedItem(layout.device, at_us or received_us, at_us is None, readings, (), layout.bytes)]
-        else:
-            items = self._decode_value(topic, [point], received_us)
-        if items and timestamp is not None:
-            is_other_unit = bool(precision) and items[0].time_us != timestamp // 1000
-            if items[0].time_received or is_other_unit:
-                text = quote_value(line.decode())
-                raise DecodeError(f"{text} has a time outside the years 2000 to 2099; check the precision")
+    def decode(self, topic: str, payload: bytes, received_us: int, precision: str) -> list[DecodedItem]:
+        """Return the items of a message, or raise DecodeError if any line is rejected."""
+        items, rejected = self.decode_message(topic, payload, received_us, precision)
+        if rejected:
+            raise rejected[0].error
+        left_out = tuple(reason for item in items for reason in item.left_out)
+        if left_out:
+            items = [
+                msgspec.structs.replace(item, left_out=() if index else left_out) for index, item in enumerate(items)
+            ]
         return items
 
-    def _extract_series(self, topic: str, point: dict[str, Any]) -> tuple[str, dict[str, float], int] | None:
+    def decode_message(self, topic: str, payload: bytes, received_us: int, precision: str = "") -> DecodedLines:
+        """Like `decode_lines()`, for a whole message. Raise DecodeError if it is too large or not line protocol.
+
+        A message in another format thus stays whole, and can be replayed once the mapping's `format` is corrected.
+        """
+        check_payload_size(payload, self._payload_bytes_max)
+        decoded = self.decode_lines(topic, split_lines(payload), received_us, precision)
+        if decoded.rejected and not decoded.items and not _has_point(payload):
+            raise decoded.rejected[0].error
+        return decoded
+
+    def decode_lines(
+        self, topic: str, lines: Iterable[tuple[int, bytes]], received_us: int, precision: str = ""
+    ) -> DecodedLines:
+        """Return the items of the numbered lines from `split_lines()`, and the lines that are rejected."""
+        items: list[DecodedItem] = []
+        rejected = _RejectedLineGroups(precision, self._payload_bytes_max)
+        for number, line in lines:
+            try:
+                items += self.decode_line(topic, line, precision, received_us)
+            except DecodeError as error:
+                rejected.add(number, line, error)
+        return DecodedLines(items, rejected.groups)
+
+    def decode_line(self, topic: str, line: bytes, precision: str, received_us: int) -> list[DecodedItem]:
+        """Return the items of one line, or raise DecodeError. Without a `precision`, the timestamp's size gives it."""
+        if len(line) > self._payload_bytes_max and not self._is_import:
+            check_payload_size(line, self._payload_bytes_max)
+        known = None if self._series is None else self._series.read_line(topic, line)
+        if known is None:
+            point = parse_point(line)
+            timestamp = point["timestamp"]
+            time_us = self._to_time_us(timestamp, precision)
+            if precision and timestamp is not None:
+                point["timestamp"] = timestamp * PRECISIONS_NS[precision]  # A column or a name may use it.
+            items = self._decode_point(topic, point, len(line), line, time_us, received_us)
+        else:
+            layout, readings, timestamp = known
+            time_us = self._to_time_us(timestamp, precision)
+            at_us = received_us if time_us is None else time_us
+            items = [DecodedItem(layout.device, at_us, time_us is None, readings, (), layout.bytes)]
+
+        if time_us is None and items:
+            self._check_time_of_receipt(timestamp, precision, line)
+        return items
+
+    def decode_point(self, topic: str, point: dict[str, Any], size: int, time_us: int) -> list[DecodedItem]:
+        """Return the items of a point that was read from `size` bytes of another format, such as InfluxDB's CSV."""
+        return self._decode_point(topic, point, size, None, time_us, time_us)
+
+    def _decode_point(
+        self, topic: str, point: dict[str, Any], size: int, line: bytes | None, time_us: int | None, received_us: int
+    ) -> list[DecodedItem]:
+        at_us = received_us if time_us is None else time_us
+        cached = None if self._series is None else self._series.read_point(topic, point, size, line)
+        if cached is not None:
+            layout, readings = cached
+            return [DecodedItem(layout.device, at_us, time_us is None, readings, (), layout.bytes)]
+        items = self._apply_mapping(topic, point, received_us)
+        return [msgspec.structs.replace(item, time_us=at_us, time_received=time_us is None) for item in items]
+
+    def _apply_mapping(self, topic: str, point: dict[str, Any], received_us: int) -> list[DecodedItem]:
+        items = self._decode_value(topic, [point], received_us)
+        if self._collisions is not None:
+            for item in items:
+                if warning := self._collisions.add(item.device, (*item.readings, *item.texts), point):
+                    self.warnings["collision"] = warning
+        return items
+
+    def _try_point(self, topic: str, point: dict[str, Any]) -> list[DecodedItem]:
         try:
-            items = self._decode_value(topic, [point], 0)
+            return self._apply_mapping(topic, point, 0)
         except DecodeError:
+            return []  # The caller decodes the point again, and so gets the error.
+
+    def _to_time_us(self, timestamp: int | None, precision: str) -> int | None:
+        """Return the line's time, or None if it has no valid one."""
+        if timestamp is None:
             return None
-        if len(items) != 1 or items[0].left_out:
-            return None
-        return items[0].device, items[0].readings, items[0].bytes
+        time_us = timestamp * PRECISIONS_NS[precision or guess_time_unit(timestamp)] // 1000
+        if VALID_FROM_US <= time_us < VALID_UNTIL_US:
+            return time_us
+        if self._is_import and TIME_US_MIN <= time_us <= (TIME_US_MAX if precision else VALID_FROM_US):
+            return time_us
+        return None
+
+    def _check_time_of_receipt(self, timestamp: int | None, precision: str, line: bytes) -> None:
+        """Raise DecodeError if a line without a valid time must not get the time of receipt."""
+        if self._is_import:
+            is_out_of_range = precision and timestamp is not None
+            raise DecodeError(f"time {timestamp} is outside the years 1 to 9999" if is_out_of_range else UNTIMED)
+        if timestamp is None:
+            return
+        problem = f"{quote_value(line.decode())} has a time outside the years 2000 to 2099"
+        if self._sender_gets_errors:
+            raise BadLineError(f"{problem}; check the precision")
+        self.warnings["time"] = f"{problem}, so it got the time of receipt; check the sender's clock"
 
 
-def adapt_to_line_protocol(rule: MappingRule, *, has_reading: bool) -> MappingRule:
-    """Name the readings after the measurement and every tag that the rule does not use otherwise, or ignore."""
-    used_fields = {
-        *rule.device.fields,
-        *rule.reading.fields,
-        *(rule.prefix.fields if rule.prefix else ()),
-        *rule.ignore,
-    }
+def _has_point(payload: bytes) -> bool:
+    for _, line in split_lines(payload):
+        try:
+            parse_point(line)
+        except DecodeError:
+            continue
+        return True
+    return False
+
+
+def adapt_to_line_protocol(rule: MappingRule, naming: SeriesNaming, *, has_reading: bool) -> MappingRule:
+    """Name the readings after the measurement and the tags that the rule keeps and does not use otherwise."""
+    used_paths = (*rule.device.fields, *rule.reading.fields, *(rule.prefix.fields if rule.prefix else ()), *rule.ignore)
+    used_tags = frozenset(path.removeprefix("tags.") for path in used_paths if path.startswith("tags."))
+    naming = dataclasses.replace(naming, skipped_tags=used_tags)
+
+    def unpack(_topic: str, points: list[dict[str, Any]] | None, _received_us: int) -> list[Any]:
+        messages = [{**point, "series": naming.format_name(point["name"], point["tags"])} for point in points or ()]
+        for message in messages if rule.columns else ():
+            _add_column_values(message, rule.columns)
+        return messages
+
     return dataclasses.replace(
         rule,
         time="timestamp",
         value="fields",
         reading=rule.reading if has_reading else NameTemplate("{field:series}"),
-        unpack=lambda _topic, points, _received_us: add_series_names(points, used_fields),
+        series=naming,
+        unpack=unpack,
     )
+
+
+def adapt_to_telegraf(rule: MappingRule, naming: SeriesNaming) -> MappingRule:
+    """Apply `tags` and `tag_keys` to the rule of the preset `telegraf`, whose device is the tag `host`."""
+    naming = dataclasses.replace(naming, skipped_tags=frozenset({"host"}))
+    return dataclasses.replace(rule, series=naming, unpack=functools.partial(unpack_telegraf, naming=naming))
+
+
+def _add_column_values(point: dict[str, Any], columns: Iterable[ColumnRule]) -> None:
+    """Let a column name a field or a tag by its key, alone or after the measurement. A path in the point wins."""
+    values = point["tags"] | point["fields"]
+    for column in columns:
+        if find_field(point, column.path) is None:
+            key = column.path if column.path in values else column.path.removeprefix(f"{point['name']}.")
+            point[column.path] = values.get(key)

@@ -135,20 +135,33 @@ class MappingMessageHandler:
         self._left_out_alarm_at_s = 0.0
         self._reported_times_of_receipt = 0
         self._time_alarm_at_s = 0.0
+        self._line_alarms_at_s: dict[str, float] = {}
 
     def handle(
         self, topic: str, payload: bytes, received_us: int, *, retained: bool = False
-    ) -> tuple[list[DecodedItem], bytes | None]:
-        """Return the message's items and, if it is undecodable, its dead letter. Call `report_activity()` regularly."""
+    ) -> tuple[list[DecodedItem], list[bytes]]:
+        """Return the message's items, and dead letters for what is undecodable. Call `report_activity()` regularly."""
         self.counts.messages += 1
+        rejected: list[tuple[bytes, str]] = []
         try:
-            items = self.decoder.decode(topic, payload, received_us)
+            if self.mapping.format == "influx":
+                items, bad_lines = self.decoder.decode_lines(topic, payload, received_us)
+                rejected = [(lines.payload, lines.reason) for lines in bad_lines]
+            else:
+                items = self.decoder.decode(topic, payload, received_us)
         except DecodeError as error:
-            return [], self.reject(topic, payload, str(error), received_us)
-        if not items:
+            items = []
+            rejected = [(payload, str(error))]
+
+        dead_letters = []
+        for part, reason in rejected:
+            if (dead_letter := self.reject(topic, part, reason, received_us)) is not None:
+                dead_letters.append(dead_letter)
+        if items:
+            self.count_items(topic, payload, items, received_us, retained=retained)
+        elif not rejected:
             self.counts.ignored += 1
-        self.count_items(topic, payload, items, received_us, retained=retained)
-        return items, None
+        return items, dead_letters
 
     def reject(self, topic: str, payload: bytes, reason: str, received_us: int) -> bytes | None:
         """Count an undecodable message. Return its dead letter, or None if there are too many."""
@@ -240,12 +253,23 @@ class MappingMessageHandler:
             self._on_devices_seen(self._activity)
             self._activity = DeviceActivity()
             self._report_unread_times()
+            self._report_line_warnings()
+
+    def _report_line_warnings(self) -> None:
+        """Raise an alert for each kind of problem in line protocol, at most once an hour."""
+        warnings = self.decoder.lines.warnings
+        now_s = self._clock.monotonic_s()
+        for kind, warning in warnings.items():
+            if now_s >= self._line_alarms_at_s.get(kind, 0.0):
+                self._line_alarms_at_s[kind] = now_s + _TIME_ALARM_INTERVAL_S
+                self._alarm(f"mapping {self.mapping.name}: {warning}")
+        warnings.clear()
 
     def _report_unread_times(self) -> None:
         """Raise an alert, at most once an hour, if the user has named a time field and rows did not get its time."""
         rows = self.counts.times_of_receipt - self._reported_times_of_receipt
         now_s = self._clock.monotonic_s()
-        if not rows or now_s < self._time_alarm_at_s or self.mapping.preset:
+        if not rows or now_s < self._time_alarm_at_s or self.mapping.preset or self.mapping.format == "influx":
             return
         if all(rule.time for rule in self.mapping.rules):
             self._reported_times_of_receipt = self.counts.times_of_receipt

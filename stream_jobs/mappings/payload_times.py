@@ -20,10 +20,17 @@ from edgewater.limits import TIME_US_MIN
 from edgewater.protocol.time_units import datetime_to_us, guess_time_unit, microseconds_since_1970, us_to_datetime
 from edgewater.text.date_formats import parse_unambiguous_datetime
 
-__all__ = ["check_time_format", "parse_formatted_time_us", "parse_time_us", "parse_times_us"]
+__all__ = [
+    "VALID_FROM_US",
+    "VALID_UNTIL_US",
+    "check_time_format",
+    "parse_formatted_time_us",
+    "parse_time_us",
+    "parse_times_us",
+]
 
-_FROM_US = 946_684_800_000_000
-_UNTIL_US = 4_102_444_800_000_000
+VALID_FROM_US = 946_684_800_000_000
+VALID_UNTIL_US = 4_102_444_800_000_000
 _TEXT_CHARACTERS_MAX = 120
 _CLOCK_AHEAD_US = 300_000_000
 """How far a device's clock may be ahead of the server's."""
@@ -84,7 +91,7 @@ def parse_time_us(value: object, timezone: str, received_us: int = 0, keeps_old_
     A string without an offset is interpreted in `timezone`. In the hour that repeats when daylight saving time ends,
     the result is the latest occurrence that had started when the message was received.
     """
-    if type(value) is int and _FROM_US <= value * 1000 < _UNTIL_US:
+    if type(value) is int and VALID_FROM_US <= value * 1000 < VALID_UNTIL_US:
         return value * 1000  # most devices count milliseconds
     parsed_us = None
     if isinstance(value, str):
@@ -93,8 +100,8 @@ def parse_time_us(value: object, timezone: str, received_us: int = 0, keeps_old_
         parsed_us = _parse_number(float(value)) if is_digits else _parse_text(value, timezone, received_us)
     elif isinstance(value, (int, float)) and not isinstance(value, bool):
         parsed_us = _parse_number(value)
-    earliest_us = TIME_US_MIN if keeps_old_times else _FROM_US
-    return parsed_us if parsed_us is not None and earliest_us <= parsed_us < _UNTIL_US else None
+    earliest_us = TIME_US_MIN if keeps_old_times else VALID_FROM_US
+    return parsed_us if parsed_us is not None and earliest_us <= parsed_us < VALID_UNTIL_US else None
 
 
 def check_time_format(time_format: str) -> str:

@@ -15,6 +15,7 @@ from edgewater.protocol.streams import READINGS
 from stream_jobs.kafka_connection import KafkaConnection
 
 from .scaling import ReadingScales
+from .series_names import SeriesNaming
 from .topic_patterns import NameTemplate, compile_pattern, topic_matches
 
 __all__ = ["READINGS_TEXT", "ColumnRule", "Mapping", "MappingRule", "Unpack"]
@@ -55,6 +56,8 @@ class MappingRule:
     """The field whose reading is named by `reading`. If it is "" or not in the payload, fields use their own names."""
     prefix: NameTemplate | None = None
     """Comes before the name of each reading, with a dot."""
+    series: SeriesNaming = field(default_factory=SeriesNaming)
+    """How the tags of line protocol and of Telegraf's JSON become part of a name."""
     items: str = ""
     """The field that holds nested messages. A field that a nested message lacks is looked up in the outer payload."""
     unpack: Unpack | None = None

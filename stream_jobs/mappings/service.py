@@ -307,8 +307,8 @@ class MappingService:
         if array is not None:
             self._collector.add_array(session.mapping, array, pending)
             return True
-        items, dead_letter = session.handler.handle(message.topic, message.payload, time_us, retained=message.retained)
-        if dead_letter is not None:
+        items, dead_letters = session.handler.handle(message.topic, message.payload, time_us, retained=message.retained)
+        for dead_letter in dead_letters:
             pending.left += 1
             self._log_writer.put(EncodedRecord("", message.topic, dead_letter, pending))
         if not items and session.connection.connected and (request := session.handler.take_rebirth_request()):

@@ -11,6 +11,8 @@ from typing import Any
 
 from edgewater.errors import DecodeError, quote_value
 
+from .series_names import SeriesNaming
+
 __all__ = [
     "unpack_chirpstack",
     "unpack_cloudevents",
@@ -87,7 +89,10 @@ def unpack_thingsboard(topic: str, value: Any, _received_us: int) -> list[Any]:
     return messages
 
 
-def unpack_telegraf(topic: str, value: Any, _received_us: int) -> list[Any]:
+_ALL_TAGS = SeriesNaming()
+
+
+def unpack_telegraf(topic: str, value: Any, _received_us: int, naming: SeriesNaming = _ALL_TAGS) -> list[Any]:
     """Unpack Telegraf's {"name", "tags", "fields", "timestamp"}, alone or as a list in `metrics`.
 
     The tag `host` is the device. The other tags become part of the reading's name, to keep the series apart.
@@ -96,7 +101,7 @@ def unpack_telegraf(topic: str, value: Any, _received_us: int) -> list[Any]:
     for metric in _require_objects(value.get("metrics", value) if isinstance(value, dict) else value, "metric"):
         tags = dict(_require_object(metric.get("tags", {}), "tags"))
         device = tags.pop("host", "") or topic.rpartition("/")[2]
-        name = ".".join(str(part) for part in (metric.get("name"), *(tags[key] for key in sorted(tags))) if part)
+        name = naming.format_name(metric.get("name"), tags)
         messages.append(_make_message(device, metric.get("fields"), name=name, time=metric.get("timestamp")))
     return messages
 

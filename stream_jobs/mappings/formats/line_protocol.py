@@ -1,16 +1,14 @@
 """Parse InfluxDB's line protocol into the objects that Telegraf writes as JSON. No I/O.
 
-    air,room=lab temp=20.5,fan=2i 1773475200000000000
-    {"name": "air", "tags": {"room": "lab"}, "fields": {"fan": 2, "temp": 20.5}, "timestamp": 1773475200000000000}
-
-Unless a precision is given, it follows from the timestamp's magnitude, as for any other time of a mapping.
+air,room=lab temp=20.5,fan=2i 1773475200000000000
+{"name": "air", "tags": {"room": "lab"}, "fields": {"fan": 2, "temp": 20.5}, "timestamp": 1773475200000000000}
 """
 
 from __future__ import annotations
 
 import io
 import re
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 from edgewater.errors import DecodeError, quote_value
@@ -18,7 +16,7 @@ from stream_jobs.mappings.payloads import decode_text
 
 __all__ = [
     "PRECISIONS_NS",
-    "add_series_names",
+    "BadLineError",
     "describe_line",
     "find_line_precision",
     "parse_line_protocol",
@@ -45,13 +43,17 @@ _FIELDS = re.compile(_FIELD, re.DOTALL)
 _LINE = re.compile(
     rb"\s*+(?:#[^\n]*|(?P<line>(?:\\ |[^ \n])++(?: ++(?P<fields>%b(?:,%b)*+))?[^\n]*)|\Z)" % (_FIELD, _FIELD), re.DOTALL
 )
-_LINE_DESCRIPTION = re.compile(rf"line \d+(?:, precision ({'|'.join(PRECISIONS_NS)}))?: ")
+_LINE_DESCRIPTION = re.compile(rf"line \d+(?: and \d+ more)?(?:, precision ({'|'.join(PRECISIONS_NS)}))?: ")
 _BYTE_ORDER_MARK = b"\xef\xbb\xbf"
+
+
+class BadLineError(DecodeError):
+    """A line that is wrong in itself, whatever the mapping."""
 
 
 def split_lines(payload: bytes) -> Iterator[tuple[int, bytes]]:
     """Yield each line with its number, counted from 1. Comments and empty lines are skipped."""
-    payload = payload.removeprefix(_BYTE_ORDER_MARK).rstrip(b"\0")
+    payload = payload.removeprefix(_BYTE_ORDER_MARK).rstrip(b" \t\r\n\0")
     if b'"' not in payload:
         for number, padded_line in enumerate(io.BytesIO(payload), 1):
             line = padded_line.strip()
@@ -67,32 +69,26 @@ def split_lines(payload: bytes) -> Iterator[tuple[int, bytes]]:
             yield number, match["line"].rstrip()
 
 
-def parse_point(line: bytes, precision: str = "") -> dict[str, Any]:
-    """Parse a line from `split_lines()`. With a `precision`, the timestamp is converted to nanoseconds.
-
-    Raise DecodeError if the line is malformed.
-    """
+def parse_point(line: bytes) -> dict[str, Any]:
+    """Parse a line from `split_lines()`. Raise DecodeError if it is malformed."""
     import line_protocol_parser
 
-    text = decode_text(line)
+    text = decode_text(line)  # The library takes bytes too, but crashes on a string that is not UTF-8.
     if "\0" in text:  # The library would ignore the rest of the line.
-        raise DecodeError(f"{quote_value(text)} is not line protocol: it has a zero byte")
+        raise BadLineError(f"{quote_value(text)} is not line protocol: it has a zero byte")
     try:
         point = line_protocol_parser.parse_line(text)
     except line_protocol_parser.LineFormatError as error:
-        raise DecodeError(f"{quote_value(text)} is not line protocol: {str(error).rstrip('.')}") from None
+        raise BadLineError(f"{quote_value(text)} is not line protocol: {str(error).rstrip('.')}") from None
     if point is None:
-        raise DecodeError(f"{quote_value(text)} is not line protocol")
+        raise BadLineError(f"{quote_value(text)} is not line protocol")
     if _has_repeated_field(line, point):
-        raise DecodeError(f"{quote_value(text)} has a field twice")
-    timestamp = point["time"]
-    if precision and timestamp is not None:
-        timestamp *= PRECISIONS_NS[precision]
+        raise BadLineError(f"{quote_value(text)} has a field twice")
     return {
         "name": point["measurement"],
         "tags": dict(sorted(point["tags"].items())),
         "fields": dict(sorted(point["fields"].items())),
-        "timestamp": timestamp,
+        "timestamp": point["time"],
     }
 
 
@@ -108,25 +104,13 @@ def parse_line_protocol(payload: bytes) -> list[dict[str, Any]] | None:
     return [parse_point(line) for _, line in split_lines(decode_text(payload).encode())] or None
 
 
-def describe_line(number: int, precision: str) -> str:
+def describe_line(number: int, precision: str, more_lines: int = 0) -> str:
     """Return the start of the reason why a line is rejected. A dead letter keeps its precision there."""
-    return f"line {number}, precision {precision}: " if precision else f"line {number}: "
+    lines = f"line {number} and {more_lines} more" if more_lines else f"line {number}"
+    return f"{lines}, precision {precision}: " if precision else f"{lines}: "
 
 
-def find_line_precision(reason: str) -> str | None:
-    """Return the precision that `describe_line()` was given, or None if the reason is not about a single line."""
+def find_line_precision(reason: str) -> str:
+    """Return the precision that `describe_line()` was given, or "" if the reason has none."""
     match = _LINE_DESCRIPTION.match(reason)
-    return None if match is None else match[1] or ""
-
-
-def add_series_names(points: list[dict[str, Any]] | None, used_fields: Collection[str]) -> list[Any]:
-    """Add the field `series`: the measurement and the values of the tags, except for those in `used_fields`."""
-    return [
-        {
-            **point,
-            "series": ".".join(
-                [point["name"], *(value for tag, value in point["tags"].items() if f"tags.{tag}" not in used_fields)]
-            ),
-        }
-        for point in points or ()
-    ]
+    return match[1] if match and match[1] else ""

@@ -12,7 +12,6 @@ import json
 import re
 from collections.abc import Iterator
 from pathlib import Path
-from typing import cast
 
 import msgspec
 
@@ -30,11 +29,12 @@ from edgewater.settings.toml_file import TomlFile
 from edgewater.text.plurals import count_of
 from stream_jobs.mappings.config import load_mappings, parse_mappings
 from stream_jobs.mappings.decode import DecodedItem, MessageDecoder
+from stream_jobs.mappings.line_decoder import UNTIMED
 from stream_jobs.mappings.rules import Mapping
 from stream_jobs.mappings.settings import MappingSettings
 
 from .annotated_csv import is_annotated_header, read_annotated_csv
-from .messages import UNTIMED, Message, find_timestamps, read_line_protocol, read_recording
+from .messages import Message, find_timestamps, read_line_protocol, read_recording
 
 __all__ = ["MappedFile", "open_line_protocol", "open_mapped_file"]
 
@@ -96,6 +96,8 @@ class MappedFile:
         rules = tuple(dataclasses.replace(rule, keeps_old_times=True) for rule in mapping.rules)
         self._mapping = dataclasses.replace(mapping, rules=rules)
         self._payload_bytes_max = payload_bytes_max
+        self._precision = ""
+        """The unit of the timestamps if the file is line protocol, and otherwise empty."""
         self._start_reading()
 
     def _start_reading(self) -> None:
@@ -188,13 +190,14 @@ class MappedFile:
         table = plan.table
         lines = read_lines(self._path, FileType("text", table.packed, table.member, table.extent))
         if table.format == _LINE_PROTOCOL:
-            return read_line_protocol(lines, cast("TimeUnit", plan.time.unit))
+            return read_line_protocol(lines)
         if table.format == _ANNOTATED_CSV:
             return read_annotated_csv(lines)
         return read_recording(lines, is_hex=self._mapping.format in _BINARY_FORMATS)
 
     def _build_batches(self, plan: Plan, after_line: int) -> Iterator[FileBatch]:
         self._start_reading()
+        self._precision = plan.time.unit if plan.table.format == _LINE_PROTOCOL else ""
         builder = BatchBuilder()
         line = after_line
         for message in self._read_messages(plan):
@@ -213,7 +216,7 @@ class MappedFile:
 
     def _add_message(self, message: Message, builder: BatchBuilder) -> None:
         try:
-            items = self._decode(message)
+            items = self._decode(message, builder)
         except DecodeError as error:
             builder.reject(message.line, message.text, str(error))
             return
@@ -228,15 +231,28 @@ class MappedFile:
                 builder.add(device, item.time_us, name, number)
             for name, text in item.texts.items():
                 builder.add(device, item.time_us, name, text)
-        if items[0].left_out:
-            builder.reject(message.line, message.text, f"a value is left out: {items[0].left_out[0]}")
+            if item.left_out:
+                builder.reject(message.line, message.text, f"a value is left out: {item.left_out[0]}")
 
-    def _decode(self, message: Message) -> list[DecodedItem]:
+    def _decode(self, message: Message, builder: BatchBuilder) -> list[DecodedItem]:
+        """Return the message's items, or raise DecodeError. Single bad lines of a message go to `builder`."""
         if message.error:
             raise DecodeError(message.error)
+        lines = self._decoder.lines
         if message.point is not None:
-            # The point has no timestamp, so it gets the given time, and no unit is guessed.
-            return self._decoder.decode_value(self._topic, [message.point], message.time_us)
+            return lines.decode_point(self._topic, message.point, len(message.text), message.time_us)
+        if self._precision:
+            return lines.decode_line(self._topic, message.payload, self._precision, _NEVER_RECEIVED_US)
+        if self._mapping.format == "influx":
+            items, rejected = self._decoder.decode_lines(message.topic, message.payload, _NEVER_RECEIVED_US)
+            if rejected and not items:
+                raise rejected[0].error
+            for bad in rejected:
+                builder.reject(
+                    message.line, f"{message.topic} {bad.payload.decode('utf-8', 'surrogateescape')}", bad.reason
+                )
+            return items
+
         items = self._decoder.decode(message.topic, message.payload, _NEVER_RECEIVED_US)
         if any(item.time_received for item in items):
             raise DecodeError(UNTIMED)
@@ -260,6 +276,7 @@ class MappedFile:
             f"{quote_value(first)} and {quote_value(second)} are both the device {device}"
             for device, (first, second) in collisions
         ]
+        notes += self._decoder.lines.warnings.values()
         if self._unmapped:
             count = count_of(self._unmapped, "message")
             notes.append(f"nothing is mapped in {count}; the first is at line {self._first_unmapped}")

@@ -8,21 +8,22 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 
-from edgewater.errors import DecodeError, SettingsError
+from edgewater.errors import SettingsError
 from edgewater.file_formats.reading.text_lines import INFLUX_DDL
 from edgewater.limits import MIB
-from edgewater.protocol.time_units import TimeUnit, microseconds_since_1970
-from stream_jobs.mappings.formats.line_protocol import parse_point, split_lines
+from stream_jobs.mappings.formats.line_protocol import split_lines
 from stream_jobs.mappings.recorded_messages import parse_recorded_message
 
-__all__ = ["UNTIMED", "Message", "find_timestamps", "read_line_protocol", "read_recording"]
+__all__ = ["Message", "find_timestamps", "read_line_protocol", "read_recording"]
 
-UNTIMED = "it has no time that can be read, and an import never uses the time of receipt"
 WINDOW_BYTES = MIB
 
 
 class Message(NamedTuple):
-    """A point with its time, a recorded topic and payload, or else an error. `line` is the number of its first line."""
+    """A line of line protocol, a point with its time, a recorded topic and payload, or else an error.
+
+    `line` is the number of its first line.
+    """
 
     line: int
     text: str
@@ -78,20 +79,10 @@ def find_timestamps(lines: Iterable[str]) -> Iterator[tuple[int, int]]:
             yield number, int(digits)
 
 
-def read_line_protocol(lines: Iterable[str], unit: TimeUnit) -> Iterator[Message]:
-    """Yield a message for each point. `unit` is the precision of the timestamps."""
+def read_line_protocol(lines: Iterable[str]) -> Iterator[Message]:
+    """Yield a message for each point, with its line as the payload."""
     for number, line in _split_points(lines):
-        text = line.decode("utf-8", "surrogateescape")
-        try:
-            point = parse_point(line)
-            timestamp = point.pop("timestamp")
-            if timestamp is None:
-                raise DecodeError(UNTIMED)
-            time_us = microseconds_since_1970(timestamp, unit)
-        except (DecodeError, ValueError) as error:
-            yield Message(number, text, error=str(error))
-        else:
-            yield Message(number, text, point, time_us)
+        yield Message(number, line.decode("utf-8", "surrogateescape"), payload=line)
 
 
 def read_recording(lines: Iterable[str], *, is_hex: bool) -> Iterator[Message]:

@@ -109,7 +109,7 @@ class HttpSource:
         size = 0
         for number, line in self._lines:
             try:
-                items += handler.decoder.decode_line(write.topic, line, write.precision, write.received_us)
+                items += handler.decoder.lines.decode_line(write.topic, line, write.precision, write.received_us)
             except DecodeError as error:
                 self._reject(handler, write, line, f"{describe_line(number, write.precision)}{error}")
             size += len(line)

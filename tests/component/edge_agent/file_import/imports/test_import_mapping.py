@@ -94,8 +94,8 @@ def test_string_with_line_breaks_stays_whole_at_any_border_of_the_windows(monkey
     lines = ["m f=1 1\n", 'm s="a\n', "b\n", 'c" 2\n'] * 10
     for size in range(14, 60):
         monkeypatch.setattr(messages, "WINDOW_BYTES", size)
-        read = [(message.line % 4, message.point["fields"]) for message in messages.read_line_protocol(lines, "s")]
-        assert read == [(1, {"f": 1}), (2, {"s": "a\nb\nc"})] * 10
+        read = [(message.line % 4, message.payload) for message in messages.read_line_protocol(lines)]
+        assert read == [(1, b"m f=1 1"), (2, b'm s="a\nb\nc" 2')] * 10
 
 
 def test_bad_and_untimed_lines_become_dead_letters_and_old_times_stay(harness):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from edgewater.errors import DecodeError
-from stream_jobs.mappings.formats.line_protocol import parse_point, split_lines
+from stream_jobs.mappings.formats.line_protocol import split_lines
 from tests.support.data.mapped_rows import RECEIVED_US, list_rows, make_decoder, read_values
 
 INFLUX = 'topic = "#"\nformat = "influx"\n'
@@ -49,7 +49,7 @@ def test_telegraf_preset_gives_the_same_rows_for_json_and_line_protocol():
     ("payload", "reason"),
     [(b"m f=1\nm f=abc", "'m f=abc' is not line"), (b"m f=1,f=2", "field twice"), (b'm f="a\nm f=1', "not line")],
 )
-def test_one_malformed_line_rejects_the_message(payload, reason):
+def test_malformed_line_is_named(payload, reason):
     with pytest.raises(DecodeError, match=reason):
         read_values(make_decoder(BY_TOPIC), "t", payload)
 
@@ -71,11 +71,3 @@ def test_lines_are_numbered_and_an_unclosed_quote_does_not_swallow_the_next_ones
     payload = b'# note\r\nm s="a\nb"\r\n\nm s="open\nm f=1\nm s="c" 5\n'
     assert [*split_lines(payload)] == [(2, b'm s="a\nb"'), (5, b'm s="open'), (6, b"m f=1"), (7, b'm s="c" 5')]
     assert [*split_lines(b"# note\r\n\n m f=1\r\nm f=2")] == [(3, b"m f=1"), (4, b"m f=2")]
-
-
-@pytest.mark.parametrize(
-    ("precision", "timestamp"), [("", 7), ("ns", 7), ("u", 7000), ("ms", 7 * 10**6), ("h", 7 * 3600 * 10**9)]
-)
-def test_precision_converts_the_timestamp_to_nanoseconds(precision, timestamp):
-    assert parse_point(b"m f=1 7", precision)["timestamp"] == timestamp
-    assert parse_point(b"m f=1", precision)["timestamp"] is None

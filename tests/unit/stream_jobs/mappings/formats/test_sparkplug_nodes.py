@@ -187,7 +187,7 @@ def test_reconnect_forgets_aliases_and_births_are_requested_with_backoff_if_allo
     session.connection.close()
     requests = []
     for second in range(40):
-        items, dead_letter = handler.handle(NDATA, encode_payload(second + 1, MINUS_TWO), RECEIVED_US)
+        items, (dead_letter,) = handler.handle(NDATA, encode_payload(second + 1, MINUS_TWO), RECEIVED_US)
         assert not items
         assert b"connection was down" in dead_letter
         if request := handler.take_rebirth_request():
