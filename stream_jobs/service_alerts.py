@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections import deque
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from edgewater.status.base import Alert
@@ -40,6 +41,8 @@ class ServiceAlertLog:
         logger.error("ALARM %s", text)
         self.record(text, at_s)
 
-    def get_status_fields(self) -> dict[str, Any]:
+    def get_status_fields(self, conditions: Sequence[str] = ()) -> dict[str, Any]:
+        """`conditions` are problems that still hold. They are shown as warnings for as long as they are passed."""
         alerts = list(self.latest)  # Another thread may add one during a loop over the deque itself.
-        return {"alarm_count": self.count, "alarms": [Alert(at=alert.at_s, text=alert.text) for alert in alerts]}
+        entries = [Alert(at=alert.at_s, text=alert.text) for alert in alerts]
+        return {"alarm_count": self.count, "alarms": [*conditions, *entries]}

@@ -15,8 +15,8 @@ have QoS 0. After SIGTERM the process flushes and acknowledges its rows, closes 
 `stop_timeout_s`.
 
 Limits: at most `in_flight_bytes_max` are not yet durable. Beyond that the brokers get backpressure, and after
-PAUSE_AFTER_S the process disconnects until it has capacity again. One iteration reads at most MESSAGES_PER_ITERATION
-messages per session. Dead letters are rate-limited as in the bridge.
+PAUSE_AFTER_S the process disconnects until it has capacity again. The mappings are served in turn, and a session's turn
+ends after MESSAGES_PER_TURN messages or TURN_BYTES. Dead letters are rate-limited as in the bridge.
 """
 
 from __future__ import annotations
@@ -30,23 +30,23 @@ import time
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
+from edgewater.limits import KIB
 from edgewater.protocol.mqtt_url import parse_broker_urls
 from edgewater.status.ingest import BrokerEntry, MappingEntry, MappingStatus
 from edgewater.system.clock import Clock, SystemClock
-from edgewater.system.crash_points import crash_point
 from edgewater.system.status_file import StatusFile
 from edgewater.text.plurals import count_of
-from stream_jobs.mqtt_client.persistent_session import PersistentConnection, SessionMessage
+from stream_jobs.mqtt_client.persistent_session import SessionMessage
 from stream_jobs.presence.files import PresenceFiles
 from stream_jobs.presence.tracker import PresenceTracker
 from stream_jobs.service_alerts import ServiceAlertLog
 
+from .broker_session import BrokerSession
 from .collector import BatchCollector, BatchNumbering, MappedBatch
-from .flush_schedule import FlushSchedule
 from .kafka_source import KafkaMapping
 from .log_writer import EncodedRecord, LogEntry, MappingLogWriter
 from .message_handler import DeadLetterEncoder, DeviceActivity, MappingMessageHandler
-from .pubacks import PendingMessage, PubackQueue
+from .pubacks import PendingMessage
 from .rules import Mapping
 from .settings import MappingSettings
 
@@ -57,7 +57,8 @@ __all__ = ["MappingService"]
 
 _log = logging.getLogger(__name__)
 
-MESSAGES_PER_ITERATION = 512
+MESSAGES_PER_TURN = 512
+TURN_BYTES = 256 * KIB
 PAUSE_AFTER_S = 20.0
 _FLOOD_MESSAGES = 200
 _GATHER_S = 0.004
@@ -69,46 +70,6 @@ does.
 _STATUS_INTERVAL_S = 0.5
 _DEVICES_INTERVAL_S = 2.0
 _TICK_INTERVAL_S = 0.1
-
-
-class _BrokerSession:
-    """The MQTT session of one mapping at one broker."""
-
-    def __init__(
-        self,
-        handler: MappingMessageHandler,
-        url: str,
-        settings: MappingSettings,
-        on_message: Callable[[_BrokerSession, SessionMessage], bool],
-    ) -> None:
-        self.handler = handler
-        self.mapping = mapping = handler.mapping
-        self.counts = handler.counts
-        self.acknowledgements = PubackQueue()
-        self.flush_schedule = FlushSchedule(settings.flush_interval_s)
-        self.refused = False
-        self.connection = PersistentConnection(
-            url,
-            mapping.consumer_name,
-            [mapping.topic],
-            lambda message: on_message(self, message),
-            self._on_connect,
-            version=settings.mqtt_version,
-            identity=settings.identity,
-        )
-
-    def _on_connect(self, session_present: bool) -> None:
-        self.acknowledgements.on_connect(session_present)
-        self.handler.on_connect()
-
-    def acknowledge(self) -> None:
-        """Acknowledge the messages whose rows are durable, in order of arrival."""
-        if not self.connection.connected:
-            return
-        packet_ids = list(self.acknowledgements.take_ready())
-        if packet_ids:
-            self.connection.acknowledge(packet_ids)
-            crash_point("mapping.puback.after")
 
 
 class MappingService:
@@ -137,7 +98,7 @@ class MappingService:
         ]
         self._sessions_by_mapping = [
             [
-                _BrokerSession(handler, url, settings, self._on_message)
+                BrokerSession(handler, url, settings, self._on_message, self._alert)
                 for url in parse_broker_urls(handler.mapping.mqtt or settings.mqtt)
             ]
             for handler in handlers
@@ -157,6 +118,9 @@ class MappingService:
             self._http = source.HttpSource(
                 http_handlers, settings, self._clock, self._alert, self._collector, self._log_writer
             )
+        self._turns: list[BrokerSession | str] = [*self._sessions, *(self._http.handlers if self._http else ())]
+        """The MQTT sessions and the names of the HTTP mappings, in the order in which they are served next."""
+        self._turn_bytes = 0
         self._uses_log_writer = bool(self._sessions or http_handlers)
         self._status = StatusFile(settings.run_dir or None, settings.name)
         self._device_files = PresenceFiles(settings.run_dir, settings.name, self._devices, self._clock.time_us())
@@ -222,9 +186,9 @@ class MappingService:
             if self._uses_log_writer:
                 self._log_writer.tick(now_s)
                 self._tick_mqtt(now_s)
-        self._poll_sockets(now_s)
-        if self._http is not None and self._has_capacity:
-            self._http.decode_step()
+            if self._http is not None:
+                self._http.tick(now_s)
+        self._serve_turns(self._poll_sockets(now_s))
         self._flush_if_due(self._clock.monotonic_s())
         self._append_and_acknowledge()
         now_s = self._clock.monotonic_s()
@@ -264,9 +228,10 @@ class MappingService:
                     f"{session.mapping.topic}; allow it to client {session.mapping.consumer_name}"
                 )
             session.refused = session.connection.subscription_refused
+            session.forget_removed_filters()
 
-    def _poll_sockets(self, now_s: float) -> None:
-        """Wait for I/O or for the next timer, then read from and write to the brokers."""
+    def _poll_sockets(self, now_s: float) -> dict[int, int]:
+        """Wait for I/O or for the next timer, and return the events by file descriptor."""
         due_s = min(self._tick_at_s, self._flush_due_s())
         poll = select.poll()
         poll.register(self._log_writer.fileno(), select.POLLIN)
@@ -276,17 +241,30 @@ class MappingService:
             connection.register(poll, reading=has_capacity)
         unread = has_capacity and any(connection.unread for connection in connections)
         if self._http is not None:
-            unread |= (has_capacity and bool(self._http.queue.admitted)) or self._http.is_flush_due(now_s)
+            unread |= (has_capacity and self._http.queue.has_admitted) or self._http.is_flush_due(now_s)
         if not unread and any(len(session.acknowledgements) >= _FLOOD_MESSAGES for session in self._sessions):
             time.sleep(_GATHER_S)
             now_s += _GATHER_S
-        ready = dict(poll.poll(0 if unread else max(0.0, due_s - now_s) * 1000))
-        for connection in connections:
-            connection.exchange(ready, MESSAGES_PER_ITERATION, lambda: self._has_capacity)
+        return dict(poll.poll(0 if unread else max(0.0, due_s - now_s) * 1000))
+
+    def _serve_turns(self, ready: dict[int, int]) -> None:
+        """Give each mapping a turn. Those that find no capacity left go first the next time."""
+        served_count = 0
+        for source in self._turns:
+            has_capacity = self._has_capacity
+            served_count += has_capacity
+            if isinstance(source, BrokerSession):
+                self._turn_bytes = 0
+                source.connection.exchange(ready, MESSAGES_PER_TURN, lambda: self._has_capacity)
+            elif has_capacity and self._http is not None:
+                self._http.decode_turn(source)
+        self._turns = self._turns[served_count:] + self._turns[:served_count]
 
     # Messages
 
-    def _on_message(self, session: _BrokerSession, message: SessionMessage) -> bool:
+    def _on_message(self, session: BrokerSession, message: SessionMessage) -> bool:
+        """Queue the message's rows, and return True if the session's turn goes on."""
+        self._turn_bytes += len(message.payload)
         pending = session.acknowledgements.on_message(
             message.packet_id, message.qos, message.duplicate, message.topic, message.payload
         )
@@ -298,9 +276,9 @@ class MappingService:
         session.flush_schedule.on_message(
             self._clock.monotonic_s(), len(session.acknowledgements), qos=message.qos, has_rows=has_rows
         )
-        return self._has_capacity
+        return self._has_capacity and self._turn_bytes < TURN_BYTES
 
-    def _collect(self, session: _BrokerSession, message: SessionMessage, pending: PendingMessage) -> bool:
+    def _collect(self, session: BrokerSession, message: SessionMessage, pending: PendingMessage) -> bool:
         """Decode the message, and queue its rows or its dead letter. Return True if it has rows."""
         time_us = self._clock.time_us()
         array = None if message.retained else session.handler.handle_array(message.topic, message.payload, time_us)
@@ -374,8 +352,9 @@ class MappingService:
             kafka_mapping.stop()
         if self._http is not None:
             self._http.queue.is_closed = True
-            while self._http.queue.admitted and self._log_writer.ready and time.monotonic() < deadline_s:
-                self._http.decode_step()
+            while self._http.queue.has_admitted and self._log_writer.ready and time.monotonic() < deadline_s:
+                for name in self._http.handlers:
+                    self._http.decode_turn(name)
                 self._append_and_acknowledge()
         self._flush()
         self._drain(deadline_s)
@@ -445,7 +424,7 @@ class MappingService:
             failed_appends=sum(writer.failed_appends for writer in writers),
             mappings=self._describe_mappings(),
             http=http.get_status() if http else None,
-            **self._alerts.get_status_fields(),
+            **self._alerts.get_status_fields(http.list_problems() if http else ()),
         )
         self._status.write(status)
 
@@ -466,7 +445,7 @@ class MappingService:
 
     def _broker_statuses(self) -> list[BrokerEntry]:
         """Return a status entry for each broker, combining the sessions of all mappings there."""
-        brokers: dict[str, list[_BrokerSession]] = {}
+        brokers: dict[str, list[BrokerSession]] = {}
         for session in self._sessions:
             brokers.setdefault(session.connection.name, []).append(session)
         return [

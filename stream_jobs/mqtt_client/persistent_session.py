@@ -26,7 +26,11 @@ class PersistentConnection(MqttConnection):
     had the session. `identity` is the folder with the client certificate for an mqtts broker, or empty for none.
 
     Retained messages are passed on only if the broker had no session. If it had one, they are skipped, because they
-    were already received, either when they were published or when the session started.
+    were already received, either when they were published or when the session started. The exceptions are the
+    topics for which `is_new_topic` returns True.
+
+    `stale_filters` are those that the session may still have from an earlier process. They are unsubscribed from, and
+    the attribute of that name is empty once the broker has confirmed it.
     """
 
     persistent = True
@@ -41,32 +45,53 @@ class PersistentConnection(MqttConnection):
         *,
         version: str = "3.1.1",
         identity: str = "",
+        stale_filters: Sequence[str] = (),
+        is_new_topic: Callable[[str], bool] = lambda _topic: False,
     ) -> None:
         super().__init__(url, client_id, filters, lambda _topic, _payload: True, version=version, identity=identity)
         self._handler = handler
         self._on_session = on_session
         self._was_subscribed = False
         self._session_present = False
+        self._is_new_topic = is_new_topic
+        self.stale_filters = list(stale_filters)
+        self._client.on_unsubscribe = self._on_unsubscribe
 
     def _on_connect(self, client: Any, userdata: Any, flags: Any, code: Any, properties: Any) -> None:
-        if not code.is_failure:
-            self._session_present = bool(flags.session_present)
-            self._on_session(self._session_present)
-            if self._session_present and self._was_subscribed:
-                # A second SUBSCRIBE would bring every retained message again.
-                self._subscribed.update(self._filters)
-                self._mark_connected()
-                return
+        if code.is_failure:
+            super()._on_connect(client, userdata, flags, code, properties)
+            return
+        self._session_present = bool(flags.session_present)
+        if not self._session_present:
+            self.stale_filters = []
+        self._on_session(self._session_present)
+
+        if self._session_present and self._was_subscribed:
+            # A second SUBSCRIBE would bring every retained message again.
+            self._subscribed.update(self._filters)
+            self._mark_connected()
+        else:
             # If this connection ends before the SUBACK, the next one finds a session without the subscription.
             self._was_subscribed = False
-        super()._on_connect(client, userdata, flags, code, properties)
+            super()._on_connect(client, userdata, flags, code, properties)
+        if self.stale_filters:  # This follows the SUBSCRIBE, so that no message falls between the two.
+            self._client.unsubscribe(self.stale_filters)
+
+    def _on_unsubscribe(self, _client: Any, _userdata: Any, _mid: int, codes: list[Any], _properties: Any) -> None:
+        # MQTT 3.1.1 has no codes, and cannot refuse.
+        refused = [name for name, code in zip(self.stale_filters, codes, strict=False) if code.is_failure]
+        if refused:
+            self._log.warn(
+                f"MQTT broker {self.name} refuses to unsubscribe from {refused[0]}; messages may arrive twice"
+            )
+        self.stale_filters = refused
 
     def _on_subscribe(self, client: Any, userdata: Any, mid: int, codes: list[Any], properties: Any) -> None:
         super()._on_subscribe(client, userdata, mid, codes, properties)
         self._was_subscribed = self.connected
 
     def _on_publish_received(self, message: Publish) -> None:
-        if message.retained and self._session_present:
+        if message.retained and self._session_present and not self._is_new_topic(message.topic):
             if message.qos:
                 self.acknowledge([message.packet_id])
             return

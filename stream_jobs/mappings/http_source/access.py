@@ -1,6 +1,7 @@
 """Decide who may send over HTTP: the tokens of the mappings, TLS, and the trusted proxies.
 
 Guarantees: no error message contains a token, and the time of a check does not depend on how much of a token is right.
+While a mapping's token file is not valid, no token selects that mapping.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import ssl
 from collections.abc import Iterator, Sequence
 from collections.abc import Mapping as Map
 from pathlib import Path
+from typing import NamedTuple
 
 from edgewater.errors import SettingsError, StopError
 from edgewater.settings.secret_references import resolve_secret
@@ -30,6 +32,11 @@ _TOKEN_PARAMETERS = ("p", "token")
 """InfluxDB 1 has the password in `p`. `token` is for webhooks that cannot send a header."""
 
 
+class _Token(NamedTuple):
+    text: str
+    mapping: Mapping
+
+
 class HttpAccess:
     """The rules for the clients of one process."""
 
@@ -44,14 +51,39 @@ class HttpAccess:
                 f"[mapping] http_host is {settings.http_host}, so tokens would cross the network in plain text; set "
                 "http_certificate_dir for TLS, http_trusted_proxies for a proxy with TLS, or http_allow_plain = true"
             )
-        self._mappings: dict[bytes, Mapping] = {}
+
+        self._tokens: dict[bytes, _Token] = {}
+        """The tokens by their digests. The table is replaced as a whole, because the HTTP thread reads it."""
         for mapping in mappings:
-            other = self._mappings.setdefault(_hash_token(_read_token(mapping)), mapping)
-            if other is not mapping:
+            self._tokens |= self._load_tokens(mapping)
+        self._reloaded_mappings = [mapping for mapping in mappings if _has_token_file(mapping)]
+        self.problems: dict[str, str] = {}
+        """The reasons why mappings are closed, by their names."""
+
+    def reload_tokens(self) -> None:
+        """Read the token files again. A mapping whose file is not valid is closed until it is."""
+        for mapping in self._reloaded_mappings:
+            try:
+                own_tokens = self._load_tokens(mapping)
+            except SettingsError as error:
+                self.problems[mapping.name] = f"{error}; meanwhile the mapping refuses all requests"
+                continue
+            other_tokens = {digest: token for digest, token in self._tokens.items() if token.mapping is not mapping}
+            self._tokens = other_tokens | own_tokens
+            self.problems.pop(mapping.name, None)
+
+    def _load_tokens(self, mapping: Mapping) -> dict[bytes, _Token]:
+        tokens = {_hash_token(text): _Token(text, mapping) for text in _read_tokens(mapping)}
+        for digest, other in self._tokens.items():
+            if digest in tokens and other.mapping is not mapping:
                 raise SettingsError(
-                    f"{mapping.place}: the mappings {other.name} and {mapping.name} have the same token; the token "
-                    "selects the mapping, so give each its own"
+                    f"{mapping.place}: the mappings {other.mapping.name} and {mapping.name} have the same token; the "
+                    "token selects the mapping, so give each its own"
                 )
+        return tokens
+
+    def get_tokens(self, mapping: Mapping) -> list[str]:
+        return [token.text for token in self._tokens.values() if token.mapping is mapping]
 
     def check_peer(self, host: str) -> None:
         """Raise RefusedRequestError if the client at `host` has bypassed the trusted proxies."""
@@ -67,28 +99,44 @@ class HttpAccess:
         if not digests:
             raise RefusedRequestError(401, "the request has no token; send the header Authorization: Bearer TOKEN")
         matches = [
-            mapping
+            token.mapping
             for digest in digests
-            for expected, mapping in self._mappings.items()
+            for expected, token in self._tokens.items()
             if hmac.compare_digest(digest, expected)
         ]
         if not matches:
             raise RefusedRequestError(401, "authorization failed: no mapping has this token")
+        if matches[0].name in self.problems:
+            # Senders keep their data after 503, whereas Telegraf drops it after 401.
+            raise RefusedRequestError(503, "the server's token file is not valid; send the request again")
         return matches[0]
 
 
-def _read_token(mapping: Mapping) -> str:
+def _has_token_file(mapping: Mapping) -> bool:
+    """Return False for a variable, which cannot change, and for a pipe, which can be read only once."""
+    kind, _, location = mapping.http_token.partition(":")
+    return kind == "file" and Path(location).expanduser().is_file()
+
+
+def _read_tokens(mapping: Mapping) -> list[str]:
+    """Return one token for each line, so that senders can change to a new one while the old one still works."""
     subject = f"{mapping.place}: the http_token of mapping {mapping.name}"
     try:
-        token = resolve_secret(mapping.http_token, "mapping").strip()
+        text = resolve_secret(mapping.http_token, "mapping")
     except StopError as error:
         raise SettingsError(f"{subject}: {error}") from None
-    if len(token) < TOKEN_CHARACTERS_MIN or not (token.isascii() and token.isprintable()) or " " in token:
+
+    tokens = [line.strip() for line in text.split("\n") if line.strip()]
+    if not tokens or not all(map(_is_valid_token, tokens)):
         raise SettingsError(
             f"{subject} needs at least {TOKEN_CHARACTERS_MIN} ASCII characters and no space; "
             "`openssl rand -hex 24` prints one"
         )
-    return token
+    return tokens
+
+
+def _is_valid_token(token: str) -> bool:
+    return len(token) >= TOKEN_CHARACTERS_MIN and token.isascii() and token.isprintable() and " " not in token
 
 
 def _hash_token(token: str) -> bytes:

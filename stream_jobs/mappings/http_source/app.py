@@ -1,8 +1,10 @@
 """The ASGI app that answers webhooks and InfluxDB's clients.
 
-    GET  /ping    204 while the log can be reached; it needs no token
-    POST /query   accepts CREATE DATABASE, which clients of InfluxDB 1 send before they write
-    POST /PATH    a message with the topic PATH, for the mapping that the token selects
+    GET  /ping, /health, /ready   succeed while the log can be reached; they need no token
+    GET or POST /query            answers what clients of InfluxDB 1 ask before they write
+    POST /PATH, GET /PATH?VALUES  a message with the topic PATH, for the mapping that the token selects
+
+Whatever may succeed later gets 503, because Telegraf's outputs for InfluxDB drop a batch after most statuses of 4xx.
 
 Guarantees: the answer is 204, or 400 with "partial write", only once the log has the rows. The token is checked before
 the body is read. Neither the query string nor the path of a request without a valid token is recorded anywhere.
@@ -14,7 +16,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import re
 from collections.abc import Awaitable, Callable
 from collections.abc import Mapping as Map
 from typing import Any, NamedTuple
@@ -28,6 +29,8 @@ from stream_jobs.mappings.settings import MappingSettings
 from .access import HttpAccess
 from .bodies import RequestBody
 from .counters import RequestCounters
+from .handshakes import PROBE_ROUTES, VERSION, DatabaseCatalog, answer_probe
+from .query_values import encode_query_values
 from .refusals import RefusedRequestError
 from .writes import Write, WriteQueue
 
@@ -41,6 +44,8 @@ RETRY_AFTER_S = 5
 _LOG_CHECK_INTERVAL_S = 0.25
 _QUERY_BYTES_MAX = 4096
 _WRITE_ROUTES = ("write", "api/v2/write", "api/v3/write_lp")
+_PRESETS_WITHOUT_RETRIES = ("chirpstack", "things-network")
+"""Their senders drop a message after any error. So it is admitted even while the log is down, and waits in memory."""
 _PRECISION_ALIASES = {"auto": "", "nanosecond": "ns", "microsecond": "us", "millisecond": "ms", "second": "s"}
 """The names that InfluxDB 3 has."""
 _ERROR_CODES = {401: "unauthorized", 403: "forbidden", 404: "not found", 413: "request too large", 503: "unavailable"}
@@ -58,6 +63,10 @@ class Response(NamedTuple):
     body: bytes = b""
 
     @classmethod
+    def for_document(cls, document: Map[str, Any] | None) -> Response:
+        return cls(204) if document is None else cls(200, json.dumps(document).encode())
+
+    @classmethod
     def for_error(cls, status: int, message: str) -> Response:
         """InfluxDB 1's clients read `error`, and those of InfluxDB 2 `code` and `message`."""
         document = {"code": _ERROR_CODES.get(status, "invalid"), "message": message, "error": message}
@@ -65,7 +74,7 @@ class Response(NamedTuple):
 
     def list_headers(self) -> list[tuple[bytes, bytes]]:
         # Clients take a ping without a version for a failure.
-        headers = [(b"x-influxdb-version", b"1.8-edgewater")]
+        headers = [(b"x-influxdb-version", VERSION.encode())]
         if self.body:
             headers += [(b"content-type", b"application/json"), (b"content-length", b"%d" % len(self.body))]
         if self.status in _STATUS_HEADERS:
@@ -83,6 +92,7 @@ class HttpApp:
         self._access = access
         self._writes = writes
         self._counters = counters
+        self._databases = DatabaseCatalog()
 
     async def respond(self, scope: Map[str, Any], receive: Receive, *, is_overloaded: bool) -> Response | None:
         """Return the response, or None if the client has disconnected."""
@@ -95,34 +105,40 @@ class HttpApp:
             if is_overloaded:
                 raise RefusedRequestError(503, "there are too many connections; send the request again")
             self._access.check_peer(client)
-            if topic == "ping" and scope["method"] in ("GET", "HEAD"):
+            if topic in PROBE_ROUTES and scope["method"] in ("GET", "HEAD"):
                 self._writes.check_log()
-                return Response(204)
+                return Response.for_document(answer_probe(topic, parameters))
+
             mapping = self._access.find_mapping(headers.get(b"authorization", ""), parameters)
             if topic == "query" and mapping.format == "influx":
-                return await self._answer_query(headers, parameters, receive)
-            _check_route(mapping, scope["method"], topic)
+                form = await self._read_body(mapping, headers, receive, _QUERY_BYTES_MAX)
+                parameters = dict(parse_qsl(form.decode("latin-1"))) | parameters
+                return Response.for_document(self._databases.answer_query(mapping.name, parameters))
+
+            query = self._encode_query(mapping, topic, scope["query_string"])
+            _check_route(mapping, scope["method"], topic, has_query_values=bool(query))
             precision = _parse_precision(parameters) if mapping.format == "influx" else ""
-            body = await self._read_body(headers, receive, self._settings.http_body_bytes_max)
-            write, is_retry = self._writes.admit(mapping.name, topic, precision, body)
-            self._counters.retries[mapping.name] += is_retry
+            body = await self._read_body(mapping, headers, receive, self._settings.http_body_bytes_max)
+            if mapping.preset not in _PRESETS_WITHOUT_RETRIES:
+                self._writes.check_log()
+            write = self._writes.admit(mapping.name, topic, precision, body, query)
             await self._wait_until_durable(write, receive)
         except RefusedRequestError as error:
             self._counters.record_refusal(mapping.name if mapping else "", client, error)
             return Response.for_error(error.status, str(error))
         except ConnectionAbortedError:
             return None
-        self._writes.mark_answered(write)
-        return _report_result(write, mapping)
 
-    async def _answer_query(self, headers: Map[bytes, str], parameters: Map[str, str], receive: Receive) -> Response:
-        form = await self._read_body(headers, receive, _QUERY_BYTES_MAX)
-        query = parameters.get("q") or dict(parse_qsl(form.decode("latin-1"))).get("q", "")
-        if not re.fullmatch(r"\s*CREATE\s+DATABASE\s[^;]*;?\s*", query, re.IGNORECASE):
-            raise RefusedRequestError(404, "this port only accepts writes; query the rows with `edgewater query`")
-        return Response(200, b'{"results":[{"statement_id":0}]}')
+        response = _report_result(write, mapping, headers.get(b"user-agent", ""))
+        self._writes.mark_answered(write, response.status)
+        return response
 
-    async def _read_body(self, headers: Map[bytes, str], receive: Receive, bytes_max: int) -> bytes:
+    def _encode_query(self, mapping: Mapping, topic: str, query_string: bytes) -> bytes:
+        if not query_string or topic in _WRITE_ROUTES:
+            return b""
+        return encode_query_values(query_string, mapping, self._access.get_tokens(mapping))
+
+    async def _read_body(self, mapping: Mapping, headers: Map[bytes, str], receive: Receive, bytes_max: int) -> bytes:
         """Return the unpacked body. Raise ConnectionAbortedError if the client disconnects."""
         body = RequestBody(headers.get(b"content-encoding", ""), int(headers.get(b"content-length", 0)), bytes_max)
         loop = asyncio.get_running_loop()
@@ -137,14 +153,14 @@ class HttpApp:
                 body.add(event["body"])
                 growth = len(body) - reserved
                 reserved = len(body)
-                self._writes.reserve(growth)
+                self._writes.reserve(mapping.name, growth)
                 if not event["more_body"]:
                     return body.finish()
         except TimeoutError:
-            message = f"the body paused for {BODY_PAUSE_S:g} s, or took more than {BODY_TIMEOUT_S:g} s"
-            raise RefusedRequestError(408, message) from None
+            message = f"the body paused for {BODY_PAUSE_S:g} s, or took more than {BODY_TIMEOUT_S:g} s; send it again"
+            raise RefusedRequestError(503, message) from None
         finally:
-            self._writes.release(reserved)
+            self._writes.release(mapping.name, reserved)
 
     async def _wait_until_durable(self, write: Write, receive: Receive) -> None:
         """Raise ConnectionAbortedError if the client gives up, because it will then retry the write."""
@@ -166,8 +182,8 @@ class HttpApp:
             disconnect.cancel()
 
 
-def _check_route(mapping: Mapping, method: str, topic: str) -> None:
-    if method not in ("POST", "PUT"):
+def _check_route(mapping: Mapping, method: str, topic: str, *, has_query_values: bool) -> None:
+    if method not in ("POST", "PUT") and not (method == "GET" and has_query_values):
         raise RefusedRequestError(405, "send the message with POST")
     if len(topic) > PATH_CHARACTERS_MAX:
         raise RefusedRequestError(414, f"the path has {len(topic)} characters; use at most {PATH_CHARACTERS_MAX}")
@@ -190,9 +206,13 @@ def _parse_precision(parameters: Map[str, str]) -> str:
     return precision
 
 
-def _report_result(write: Write, mapping: Mapping) -> Response:
+def _report_result(write: Write, mapping: Mapping, user_agent: str) -> Response:
     if not write.rejected:
         return Response(204)
+    if write.is_retry and user_agent.startswith("Telegraf"):
+        # Its `outputs.http` repeats a batch until that succeeds, so one bad line would hold back all later points.
+        return Response(204)
+
     reasons = "; ".join(write.reasons)
     if mapping.format == "influx":
         # Telegraf looks for these words, and then does not send the batch again.

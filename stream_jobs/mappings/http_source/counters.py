@@ -28,7 +28,6 @@ class RequestCounters:
         self._clock = clock
         self._alert = alert
         self._report_at_s: dict[str, float] = {}
-        self.retries: Counter[str] = Counter()
         self.refusals: Counter[str] = Counter()
         self.last_refusals: dict[str, str] = {}
 

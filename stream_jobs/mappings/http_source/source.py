@@ -4,12 +4,13 @@ In line protocol, each line is a message of its own, so a bad line costs no othe
 
 A client waits for its answer, so its rows are flushed at once. Rows that arrive during that flush share the next one.
 
-Limits: one step decodes about STEP_BYTES, so that a large request does not hold up the MQTT sessions.
+Limits: a mapping's turn decodes about TURN_BYTES, so that a large request does not hold up the other mappings.
 """
 
 from __future__ import annotations
 
 import importlib.util
+import logging
 from collections.abc import Callable, Iterator, Sequence
 
 from edgewater.errors import DecodeError, SettingsError
@@ -27,11 +28,16 @@ from stream_jobs.mappings.settings import MappingSettings
 from .access import HttpAccess
 from .app import HttpApp
 from .counters import RequestCounters
+from .query_values import merge_query_values, reads_query_values
+from .retries import NumberedLine, RetryMemory
 from .writes import Write, WriteQueue
 
 __all__ = ["HttpSource"]
 
-STEP_BYTES = 64 * KIB
+_log = logging.getLogger(__name__)
+
+TURN_BYTES = 64 * KIB
+TOKEN_RELOAD_INTERVAL_S = 1.0
 _REASONS_MAX = 5
 """The number of bad lines that a response names."""
 
@@ -59,66 +65,148 @@ class HttpSource:
         self._log_writer = log_writer
         self._counters = RequestCounters(clock, alert)
         self.queue = WriteQueue(
+            self.handlers,
             settings.in_flight_bytes_max + settings.http_body_bytes_max,
             settings.log_timeout_s,
             clock,
             lambda: log_writer.ready,
             log_writer.wake,
         )
-        access = HttpAccess(settings, [handler.mapping for handler in handlers])
-        app = HttpApp(settings, access, self.queue, self._counters)
-        self.server = HttpServer(app, settings.http_host, settings.http_port, access.tls)
-        self._lines: Iterator[tuple[int, bytes]] | None = None
-        """The lines that remain of the first admitted write, if it was started."""
+        self._access = HttpAccess(settings, [handler.mapping for handler in handlers])
+        app = HttpApp(settings, self._access, self.queue, self._counters)
+        self.server = HttpServer(app, settings.http_host, settings.http_port, self._access.tls)
+        self._retries = {name: RetryMemory(clock) for name in self.handlers}
+        self._remaining_lines: dict[Write, Iterator[NumberedLine]] = {}
+        self._reload_at_s = 0.0
         self._unflushed: list[Write] = []
         self._flushed: list[Write] = []
         self._flushed_at_s = 0.0
 
-    def decode_step(self) -> None:
-        """Decode the next part of the admitted writes, and queue their rows and dead letters."""
-        admitted = self.queue.admitted
-        budget = STEP_BYTES
+    def tick(self, now_s: float) -> None:
+        """Reload the tokens and forget old attempts, if that is due."""
+        if now_s < self._reload_at_s:
+            return
+        self._reload_at_s = now_s + TOKEN_RELOAD_INTERVAL_S
+        for retries in self._retries.values():
+            retries.forget_oldest()
+
+        earlier_problems = self.list_problems()
+        self._access.reload_tokens()
+        for problem in self.list_problems():
+            if problem not in earlier_problems:
+                _log.error("%s", problem)
+
+    def list_problems(self) -> list[str]:
+        """Return the reasons why mappings refuse all requests."""
+        return [*self._access.problems.values()]
+
+    def decode_turn(self, name: str) -> None:
+        """Decode the next part of a mapping's admitted writes, and queue their rows and dead letters."""
+        while self.queue.succeeded:
+            succeeded = self.queue.succeeded.popleft()
+            self._retries[succeeded.mapping].forget(succeeded)
+
+        handler = self.handlers[name]
+        admitted = self.queue.admitted[name]
+        budget = TURN_BYTES
         while admitted and budget > 0:
             write = admitted[0]
-            handler = self.handlers[write.mapping]
-            if handler.mapping.format == "influx":
-                budget -= self._decode_lines(handler, write, budget)
-            else:
-                self._decode_message(handler, write)
-                budget -= len(write.body)
-            if self._lines is None:
-                handler.counts.messages += 1
-                write.pending.left -= 1
-                self._unflushed.append(admitted.popleft())
+            if write not in self._remaining_lines:
+                budget -= self._start_write(handler, write)
+            if write in self._remaining_lines:
+                budget -= self._decode_next_lines(handler, write)
+            if write not in self._remaining_lines:
+                self._complete(handler, admitted.popleft())
             self.queue.note_progress()
 
-    def _decode_message(self, handler: MappingMessageHandler, write: Write) -> None:
+    def _start_write(self, handler: MappingMessageHandler, write: Write) -> int:
+        """Decode the write except for its lines, and return the number of bytes that this took."""
+        if self._retries[write.mapping].is_repeated(write):
+            return 0
+        if handler.mapping.format != "influx":
+            self._decode_webhook(handler, write)
+            return write.size
+
+        if write.query:
+            self._decode_query(handler, write)
+        self._remaining_lines[write] = split_lines(write.body)
+        return len(write.query)
+
+    def _complete(self, handler: MappingMessageHandler, write: Write) -> None:
+        handler.counts.messages += 1
+        handler.counts.redelivered += write.is_retry
+        self._retries[write.mapping].remember(write)
+        write.pending.left -= 1
+        self._unflushed.append(write)
+
+    def _decode_webhook(self, handler: MappingMessageHandler, write: Write) -> None:
+        """Decode the body, with the values of the query string as further fields if that is possible."""
+        if not write.query:
+            self._decode_message(handler, write, write.body)
+        elif reads_query_values(handler.mapping) and (merged := merge_query_values(write.body, write.query)):
+            self._decode_message(handler, write, merged)
+        else:
+            if write.body:
+                self._decode_message(handler, write, write.body)
+            self._decode_query(handler, write)
+
+    def _decode_message(self, handler: MappingMessageHandler, write: Write, payload: bytes) -> None:
         try:
-            items = handler.decoder.decode(write.topic, write.body, write.received_us)
+            items = handler.decoder.decode(write.topic, payload, write.received_us)
         except DecodeError as error:
-            self._reject(handler, write, write.body, str(error))
+            self._reject(handler, write, payload, str(error))
         else:
             handler.counts.ignored += not items
             self._collect(handler, write, items)
 
-    def _decode_lines(self, handler: MappingMessageHandler, write: Write, bytes_max: int) -> int:
-        """Decode lines until they have `bytes_max`, and return their size."""
-        if self._lines is None:
-            self._lines = split_lines(write.body)
-        items: list[DecodedItem] = []
+    def _decode_query(self, handler: MappingMessageHandler, write: Write) -> None:
+        """Store the values of the query string as a message of their own, or keep them as a dead letter."""
+        reason = "only a mapping of JSON without a preset reads it; list the parameters in `ignore` to skip them"
+        if reads_query_values(handler.mapping):
+            try:
+                self._collect(handler, write, handler.decoder.decode(write.topic, write.query, write.received_us))
+                return
+            except DecodeError as error:
+                reason = str(error)
+
+        reason = f"the query string is not stored: {reason}"
+        if not write.body:  # Otherwise the body decides the answer, or its sender might repeat it.
+            _note_rejection(write, reason)
+        self._keep(write, handler.reject(write.topic, write.query, reason, write.received_us))
+
+    def _decode_next_lines(self, handler: MappingMessageHandler, write: Write) -> int:
+        """Decode lines until they have TURN_BYTES, and return their size."""
+        lines = []
         size = 0
-        for number, line in self._lines:
+        for numbered_line in self._remaining_lines[write]:
+            lines.append(numbered_line)
+            size += len(numbered_line[1])
+            if size >= TURN_BYTES:
+                break
+        else:
+            del self._remaining_lines[write]
+
+        new_lines, repeated_lines = self._retries[write.mapping].split_repeated(write, lines)
+        self._find_errors(handler, write, repeated_lines)
+        self._decode_lines(handler, write, new_lines)
+        return size
+
+    def _decode_lines(self, handler: MappingMessageHandler, write: Write, lines: list[NumberedLine]) -> None:
+        items: list[DecodedItem] = []
+        for number, line in lines:
             try:
                 items += handler.decoder.lines.decode_line(write.topic, line, write.precision, write.received_us)
             except DecodeError as error:
                 self._reject(handler, write, line, f"{describe_line(number, write.precision)}{error}")
-            size += len(line)
-            if size >= bytes_max:
-                break
-        else:
-            self._lines = None
         self._collect(handler, write, items)
-        return size
+
+    def _find_errors(self, handler: MappingMessageHandler, write: Write, lines: list[NumberedLine]) -> None:
+        """Name the bad lines among repeated ones in the answer. An earlier attempt has their dead letters."""
+        for number, line in lines:
+            try:
+                handler.decoder.decode_line(write.topic, line, write.precision, write.received_us)
+            except DecodeError as error:
+                _note_rejection(write, f"{describe_line(number, write.precision)}{error}")
 
     def _collect(self, handler: MappingMessageHandler, write: Write, items: list[DecodedItem]) -> None:
         handler.count_items(write.topic, write.body, items, write.received_us)
@@ -127,10 +215,10 @@ class HttpSource:
             self._collector.add(handler.mapping, item, write.pending)
 
     def _reject(self, handler: MappingMessageHandler, write: Write, payload: bytes, reason: str) -> None:
-        write.rejected += 1
-        if len(write.reasons) < _REASONS_MAX:
-            write.reasons.append(reason)
-        dead_letter = handler.reject(write.topic, payload, reason, write.received_us)
+        _note_rejection(write, reason)
+        self._keep(write, handler.reject(write.topic, payload, reason, write.received_us))
+
+    def _keep(self, write: Write, dead_letter: bytes | None) -> None:
         if dead_letter is not None:
             write.pending.left += 1
             self._log_writer.put(EncodedRecord("", write.topic, dead_letter, write.pending))
@@ -146,9 +234,14 @@ class HttpSource:
 
     def acknowledge(self) -> None:
         """Let the clients whose rows are durable have their answers."""
-        durable = [write for write in self._flushed if write.pending.left <= 0]
+        for write in self._flushed:  # An attempt comes before its retries.
+            if write.pending.left <= 0 and all(attempt.is_durable for attempt in write.awaited):
+                write.is_durable = True
+                write.awaited.clear()
+
+        durable = [write for write in self._flushed if write.is_durable]
         if durable:
-            self._flushed = [write for write in self._flushed if write.pending.left > 0]
+            self._flushed = [write for write in self._flushed if not write.is_durable]
             self.server.call_soon(self.queue.finish, durable)
         for handler in self.handlers.values():
             handler.report_activity()
@@ -157,7 +250,7 @@ class HttpSource:
         """Return the port's entry for the status file, with the requests that have selected no mapping."""
         return {
             "url": self.server.url,
-            "buffered_bytes": self.queue.bytes,
+            "buffered_bytes": self.queue.buffered_bytes,
             "refused": self._counters.refusals[""],
             "last_refusal": self._counters.last_refusals.get("", ""),
         }
@@ -165,12 +258,17 @@ class HttpSource:
     def get_mapping_status(self, name: str) -> MappingEntry:
         """Return a mapping's entry for the status file."""
         handler = self.handlers[name]
-        writes = [*self.queue.admitted.copy(), *self._unflushed, *self._flushed]
+        writes = [*self.queue.admitted[name].copy(), *self._unflushed, *self._flushed]
         return handler.counts.to_entry(name) | {
             "topic": handler.mapping.topic,
             "http": self.server.url,
-            "redelivered": self._counters.retries[name],
             "unacknowledged": sum(write.mapping == name for write in writes),
             "refused": self._counters.refusals[name],
             "last_refusal": self._counters.last_refusals.get(name, ""),
         }
+
+
+def _note_rejection(write: Write, reason: str) -> None:
+    write.rejected += 1
+    if len(write.reasons) < _REASONS_MAX:
+        write.reasons.append(reason)

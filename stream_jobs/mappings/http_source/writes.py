@@ -1,24 +1,19 @@
-"""Admit or refuse write requests, and recognize their retries. A write is a request with all its identical retries.
+"""Admit or refuse write requests, and hand them from the HTTP thread to the main loop and back.
 
-A client that gets no success sends its request again, but the rows of the first attempt may still reach the log. So a
-write is remembered until a client has been told its result, and an identical request joins it, as a redelivered MQTT
-message does in `pubacks.py`.
-
-Guarantees: at least once. Rows are written twice only if the process exits before the answer, if the answer is lost on
-its way, or if a retry differs from the first attempt or comes after that was forgotten.
-
-Limits: bodies take at most `bytes_max` from their first byte until their rows are durable. Durable writes are
-remembered for REMEMBERED_S, and at most REMEMBERED_MAX of them.
+Limits: bodies take at most `bytes_max` from their first byte until their rows are durable. Beyond that, each mapping
+may still use RESERVED_BYTES, so that one sender's flood does not lock out the others.
 """
 
 from __future__ import annotations
 
 import asyncio
-import hashlib
-from collections import OrderedDict, deque
-from collections.abc import Callable, Sequence
+from array import array
+from collections import deque
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
+from http import HTTPStatus
 
+from edgewater.limits import MIB
 from edgewater.system.clock import Clock
 from stream_jobs.mappings.pubacks import PendingMessage
 
@@ -26,10 +21,16 @@ from .refusals import RefusedRequestError
 
 __all__ = ["Write", "WriteQueue"]
 
-REMEMBERED_S = 3600.0
-REMEMBERED_MAX = 10_000
+RESERVED_BYTES = MIB
 _WRITE_BYTES = 2000
 """The approximate memory that a write takes in addition to its body."""
+
+
+@dataclass(slots=True)
+class Answer:
+    """The status with which a client was last given the result of a request or its identical retries, or 0."""
+
+    status: int = 0
 
 
 @dataclass(slots=True, eq=False)
@@ -40,38 +41,73 @@ class Write:
     topic: str
     precision: str
     body: bytes
-    digest: bytes
-    bytes: int
+    query: bytes
+    """The values of the query string as a JSON object, or nothing."""
     received_us: int
     durable: asyncio.Future[None]
-    durable_at_s: float = 0.0
+    digest: int = field(init=False)
+    size: int = field(init=False)
     pending: PendingMessage = field(default_factory=lambda: PendingMessage(0, 0))
     rejected: int = 0
     """The number of lines, or of whole messages, that cannot be read."""
     reasons: list[str] = field(default_factory=list)
     """The reasons for the first of them."""
     has_times_of_receipt: bool = False
+    keys: array[int] = field(default_factory=lambda: array("q"))
+    """The digest and the hashes of the lines, by which `retries.py` remembers it."""
+    is_retry: bool = False
+    awaited: set[Write] = field(default_factory=set)
+    """The earlier attempts that have rows of this write, and were not durable when those were skipped."""
+    is_durable: bool = False
+    """Whether the main loop has seen that the log has everything, including what was skipped."""
+    answer: Answer = field(default_factory=Answer)
+
+    def __post_init__(self) -> None:
+        self.digest = hash((self.body, self.query))
+        self.size = len(self.body) + len(self.query) + _WRITE_BYTES
+
+    @property
+    def has_succeeded(self) -> bool:
+        return self.answer.status == HTTPStatus.NO_CONTENT
 
 
 class WriteQueue:
-    """The writes of one process. The main loop uses `admitted` and `note_progress()`, and the HTTP thread the rest."""
+    """The writes of one process.
+
+    The main loop takes from `admitted` and `succeeded`, and calls `note_progress()`. The HTTP thread does the rest.
+    """
 
     def __init__(
-        self, bytes_max: int, stall_s: float, clock: Clock, is_log_ready: Callable[[], bool], wake: Callable[[], None]
+        self,
+        mappings: Iterable[str],
+        bytes_max: int,
+        stall_s: float,
+        clock: Clock,
+        is_log_ready: Callable[[], bool],
+        wake: Callable[[], None],
     ) -> None:
-        """New writes are refused once the pending ones have not advanced for `stall_s`. `wake` wakes the main loop."""
-        self.admitted: deque[Write] = deque()
-        """The writes that the main loop has yet to decode."""
+        """The log counts as stalled once pending writes have not advanced for `stall_s`. `wake` wakes the main loop."""
+        self.admitted: dict[str, deque[Write]] = {mapping: deque() for mapping in mappings}
+        """For each mapping, the writes that the main loop has yet to decode."""
+        self.succeeded: deque[Write] = deque()
+        """The writes whose clients were told of a success, and will therefore not retry."""
         self.is_closed = False
-        self.bytes = 0
+        self._bytes = dict.fromkeys(self.admitted, 0)
         self._bytes_max = bytes_max
         self._stall_s = stall_s
         self._clock = clock
         self._is_log_ready = is_log_ready
         self._wake = wake
-        self._pending: dict[bytes, Write] = {}
-        self._unanswered: OrderedDict[bytes, Write] = OrderedDict()
+        self._pending_count = 0
         self._progress_at_s = 0.0
+
+    @property
+    def buffered_bytes(self) -> int:
+        return sum(self._bytes.values())
+
+    @property
+    def has_admitted(self) -> bool:
+        return any(self.admitted.values())
 
     def note_progress(self) -> None:
         self._progress_at_s = self._clock.monotonic_s()
@@ -80,59 +116,43 @@ class WriteQueue:
         """Raise RefusedRequestError if rows cannot become durable now."""
         if not self._is_log_ready():
             raise RefusedRequestError(503, "the message log cannot be reached; send the request again")
-        if self._pending and self._clock.monotonic_s() - self._progress_at_s > self._stall_s:
+        if self._pending_count and self._clock.monotonic_s() - self._progress_at_s > self._stall_s:
             raise RefusedRequestError(503, "the message log does not answer; send the request again")
 
-    def reserve(self, size: int) -> None:
+    def reserve(self, mapping: str, size: int) -> None:
         """Count a part of a body. Raise RefusedRequestError if it is too much; `release()` it in either case."""
-        self.bytes += size
-        if self.bytes > self._bytes_max:
+        self._bytes[mapping] += size
+        if self._bytes[mapping] > RESERVED_BYTES and self.buffered_bytes > self._bytes_max:
             raise RefusedRequestError(503, "more data arrives than can be written; send the request again")
 
-    def release(self, size: int) -> None:
-        self.bytes -= size
+    def release(self, mapping: str, size: int) -> None:
+        self._bytes[mapping] -= size
 
-    def admit(self, mapping: str, topic: str, precision: str, body: bytes) -> tuple[Write, bool]:
-        """Return the request's write, and whether the request is a retry. Raise RefusedRequestError to refuse it."""
-        content_hash = hashlib.sha256(repr((mapping, topic, precision)).encode())
-        content_hash.update(body)
-        digest = content_hash.digest()
-        self._forget_old_writes()
-        if (write := self._pending.get(digest) or self._unanswered.get(digest)) is not None:
-            return write, True
+    def admit(self, mapping: str, topic: str, precision: str, body: bytes, query: bytes = b"") -> Write:
+        """Queue a request for the main loop. Raise RefusedRequestError if the service is stopping."""
         if self.is_closed:
             raise RefusedRequestError(503, "the service is stopping; send the request again")
-        self.check_log()
-        if not self._pending:
+        if not self._pending_count:
             self.note_progress()
+
         durable = asyncio.get_running_loop().create_future()
-        write = Write(mapping, topic, precision, body, digest, len(body) + _WRITE_BYTES, self._clock.time_us(), durable)
-        self.bytes += write.bytes
-        self._pending[digest] = write
-        self.admitted.append(write)
+        write = Write(mapping, topic, precision, body, query, self._clock.time_us(), durable)
+        self._bytes[mapping] += write.size
+        self._pending_count += 1
+        self.admitted[mapping].append(write)
         self._wake()
-        return write, False
+        return write
 
     def finish(self, writes: Sequence[Write]) -> None:
         """Record that the rows and dead letters of these writes are durable."""
         for write in writes:
-            self.bytes -= write.bytes
-            write.body = b""
-            write.durable_at_s = self._clock.monotonic_s()
-            self._unanswered[write.digest] = self._pending.pop(write.digest)
+            self.release(write.mapping, write.size)
+            self._pending_count -= 1
+            write.body = write.query = b""
             write.durable.set_result(None)
 
-    def mark_answered(self, write: Write) -> None:
-        """Record that a client gets the write's result, after which an identical request is a new write."""
-        # Some clients retry after a partial write too. But rows without a time of their own are new in every request.
-        is_retry_likely = write.rejected and not write.has_times_of_receipt
-        if not is_retry_likely and self._unanswered.get(write.digest) is write:
-            del self._unanswered[write.digest]
-
-    def _forget_old_writes(self) -> None:
-        cutoff_s = self._clock.monotonic_s() - REMEMBERED_S
-        while self._unanswered:
-            oldest = next(iter(self._unanswered.values()))
-            if len(self._unanswered) <= REMEMBERED_MAX and oldest.durable_at_s > cutoff_s:
-                return
-            del self._unanswered[oldest.digest]
+    def mark_answered(self, write: Write, status: int) -> None:
+        """Record that the client gets the write's result."""
+        write.answer.status = status
+        if write.has_succeeded:
+            self.succeeded.append(write)
