@@ -204,7 +204,7 @@ class HttpSource:
         """Name the bad lines among repeated ones in the answer. An earlier attempt has their dead letters."""
         for number, line in lines:
             try:
-                handler.decoder.decode_line(write.topic, line, write.precision, write.received_us)
+                handler.decoder.lines.decode_line(write.topic, line, write.precision, write.received_us)
             except DecodeError as error:
                 _note_rejection(write, f"{describe_line(number, write.precision)}{error}")
 
