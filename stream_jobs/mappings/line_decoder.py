@@ -98,7 +98,7 @@ class LineDecoder:
         self.warnings: dict[str, str] = {}
         self._payload_bytes_max = payload_bytes_max
         self._decode_value = decode_value
-        self._series = SeriesCache(self._try_point) if can_cache_series(mapping) else None
+        self._series = SeriesCache(mapping.rules[0], self._try_point) if can_cache_series(mapping) else None
 
         rule = mapping.rules[0]
         self._is_import = rule.keeps_old_times
@@ -146,20 +146,16 @@ class LineDecoder:
         """Return the items of one line, or raise DecodeError. Without a `precision`, the timestamp's size gives it."""
         if len(line) > self._payload_bytes_max and not self._is_import:
             check_payload_size(line, self._payload_bytes_max)
-        known = None if self._series is None else self._series.read_line(topic, line)
-        if known is None:
-            point = parse_point(line)
-            timestamp = point["timestamp"]
-            time_us = self._to_time_us(timestamp, precision)
-            if precision and timestamp is not None:
-                point["timestamp"] = timestamp * PRECISIONS_NS[precision]  # A column or a name may use it.
-            items = self._decode_point(topic, point, len(line), line, time_us, received_us)
-        else:
-            layout, readings, timestamp = known
-            time_us = self._to_time_us(timestamp, precision)
-            at_us = received_us if time_us is None else time_us
-            items = [DecodedItem(layout.device, at_us, time_us is None, readings, (), layout.bytes)]
+        item = None if self._series is None else self._series.read_line(topic, line, precision, received_us)
+        if item is not None and not (self._is_import and item.time_received):
+            return [item]
 
+        point = parse_point(line)
+        timestamp = point["timestamp"]
+        time_us = self._to_time_us(timestamp, precision)
+        if precision and timestamp is not None:
+            point["timestamp"] = timestamp * PRECISIONS_NS[precision]  # A column or a name may use it.
+        items = self._decode_point(topic, point, len(line), line, time_us, received_us)
         if time_us is None and items:
             self._check_time_of_receipt(timestamp, precision, line)
         return items
@@ -171,11 +167,11 @@ class LineDecoder:
     def _decode_point(
         self, topic: str, point: dict[str, Any], size: int, line: bytes | None, time_us: int | None, received_us: int
     ) -> list[DecodedItem]:
+        if self._series is not None and (
+            item := self._series.read_point(topic, point, size, line, time_us, received_us)
+        ):
+            return [item]
         at_us = received_us if time_us is None else time_us
-        cached = None if self._series is None else self._series.read_point(topic, point, size, line)
-        if cached is not None:
-            layout, readings = cached
-            return [DecodedItem(layout.device, at_us, time_us is None, readings, (), layout.bytes)]
         items = self._apply_mapping(topic, point, received_us)
         return [msgspec.structs.replace(item, time_us=at_us, time_received=time_us is None) for item in items]
 
@@ -229,9 +225,8 @@ def _has_point(payload: bytes) -> bool:
 
 def adapt_to_line_protocol(rule: MappingRule, naming: SeriesNaming, *, has_reading: bool) -> MappingRule:
     """Name the readings after the measurement and the tags that the rule keeps and does not use otherwise."""
-    used_paths = (*rule.device.fields, *rule.reading.fields, *(rule.prefix.fields if rule.prefix else ()), *rule.ignore)
-    used_tags = frozenset(path.removeprefix("tags.") for path in used_paths if path.startswith("tags."))
-    naming = dataclasses.replace(naming, skipped_tags=used_tags)
+    used_paths = (*rule.device.fields, *rule.reading.fields, *(rule.prefix.fields if rule.prefix else ()))
+    naming = _skip_tags(naming, (*used_paths, *rule.ignore))
 
     def unpack(_topic: str, points: list[dict[str, Any]] | None, _received_us: int) -> list[Any]:
         messages = [{**point, "series": naming.format_name(point["name"], point["tags"])} for point in points or ()]
@@ -250,9 +245,14 @@ def adapt_to_line_protocol(rule: MappingRule, naming: SeriesNaming, *, has_readi
 
 
 def adapt_to_telegraf(rule: MappingRule, naming: SeriesNaming) -> MappingRule:
-    """Apply `tags` and `tag_keys` to the rule of the preset `telegraf`, whose device is the tag `host`."""
-    naming = dataclasses.replace(naming, skipped_tags=frozenset({"host"}))
+    """Apply `tags`, `tag_keys` and ignored tags to the preset `telegraf`, whose device is the tag `host`."""
+    naming = _skip_tags(naming, ("tags.host", *rule.ignore))
     return dataclasses.replace(rule, series=naming, unpack=functools.partial(unpack_telegraf, naming=naming))
+
+
+def _skip_tags(naming: SeriesNaming, paths: Iterable[str]) -> SeriesNaming:
+    tags = frozenset(path.removeprefix("tags.") for path in paths if path.startswith("tags."))
+    return dataclasses.replace(naming, skipped_tags=tags)
 
 
 def _add_column_values(point: dict[str, Any], columns: Iterable[ColumnRule]) -> None:

@@ -1,7 +1,7 @@
-"""A cache of what a mapping makes of each series of line protocol whose fields are all numbers. No I/O.
+"""A cache of what a mapping makes of each series of line protocol. No I/O.
 
 A series has the same tags and fields in every line, so its device and the names of its readings are computed once. A
-line with one field, as InfluxDB exports them, is then not even parsed: all of it but the number and the time is known.
+line with one number, as InfluxDB exports them, is then not even parsed: all of it but the number and the time is known.
 
 Guarantees: the result is either exactly what the general path in `decode.py` would produce, or None, in which case that
 path is used.
@@ -15,18 +15,24 @@ import re
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from edgewater.limits import MIB
+from edgewater.limits import MIB, STRING_BYTES_MAX
+from edgewater.protocol.reading_values import convert_declared_string
 from edgewater.protocol.streams import READINGS
+from edgewater.protocol.time_units import guess_time_unit
 
-from .decoded_items import DecodedItem
-from .rules import Mapping
+from .decoded_items import ITEM_BYTES_MAX, ITEM_READINGS_MAX, READING_BYTES, DecodedItem
+from .formats.line_protocol import PRECISIONS_NS
+from .payload_times import VALID_FROM_US, VALID_UNTIL_US
+from .rules import Mapping, MappingRule
 
-__all__ = ["SeriesCache", "SeriesLayout", "can_cache_series"]
+__all__ = ["SeriesCache", "can_cache_series"]
 
 CACHED_BYTES_MAX = 2 * MIB
 _MISSED_BYTES_MAX = 10 * CACHED_BYTES_MAX
 """A full cache starts anew after this much, because series come and go, as those of containers do."""
 _EXACT_FLOAT_LIMIT = 1 << 53
+_STRING_CHARACTERS_MAX = STRING_BYTES_MAX // 4
+_UNIT_NS_BY_DIGITS = [PRECISIONS_NS[guess_time_unit(10**digits // 10)] for digits in range(20)]
 _LINE_END = re.compile(
     rb"""
     ( -?\d{1,15}+ (?:\.\d{1,30}+)?+ (?![iu])  # a float
@@ -64,45 +70,79 @@ def can_cache_series(mapping: Mapping) -> bool:
 class SeriesCache:
     """The fast path for one mapping."""
 
-    def __init__(self, decode_point: DecodePoint) -> None:
+    def __init__(self, rule: MappingRule, decode_point: DecodePoint) -> None:
+        self._converts_strings = bool(rule.values or rule.units)
         self._decode_point = decode_point
         self._layouts: dict[tuple[object, ...], SeriesLayout | None] = {}
-        self._layouts_by_line_start: dict[tuple[str, bytes], SeriesLayout] = {}
+        self._known_lines: dict[tuple[str, bytes], tuple[str, str, int]] = {}
+        """Maps a topic and a line up to its number to the device, the reading's name and its size in a batch."""
         self._bytes = 0
 
-    def read_line(self, topic: str, line: bytes) -> tuple[SeriesLayout, dict[str, float], int | None] | None:
-        """Return the layout, reading and timestamp of a line with one number, if `read_point()` has seen its like."""
+    def read_line(self, topic: str, line: bytes, precision: str, received_us: int) -> DecodedItem | None:
+        """Return the item of a line with one number and a valid time or none, if `read_point()` has seen its like."""
         start, _, end = line.rpartition(b"=")
-        layout = self._layouts_by_line_start.get((topic, start))
-        if layout is None or (match := _LINE_END.fullmatch(end)) is None:
+        known = self._known_lines.get((topic, start))
+        if known is None or (match := _LINE_END.fullmatch(end)) is None:
             return None
-        number, timestamp = match.groups()
-        return layout, {layout.fields[0][0]: float(number)}, None if timestamp is None else int(timestamp)
+        device, name, size = known
+        number, digits = match.groups()
+        if digits is None:
+            return DecodedItem(device, received_us, True, {name: float(number)}, (), size)
+
+        unit_ns = PRECISIONS_NS[precision] if precision else _UNIT_NS_BY_DIGITS[len(digits)]
+        time_us = int(digits) * unit_ns // 1000
+        if VALID_FROM_US <= time_us < VALID_UNTIL_US:
+            return DecodedItem(device, time_us, False, {name: float(number)}, (), size)
+        return None
 
     def read_point(
-        self, topic: str, point: dict[str, Any], size: int, line: bytes | None
-    ) -> tuple[SeriesLayout, dict[str, float]] | None:
-        """Return the layout and readings of a point. `line` is its text, unless it comes from another format."""
+        self, topic: str, point: dict[str, Any], size: int, line: bytes | None, time_us: int | None, received_us: int
+    ) -> DecodedItem | None:
+        """Return the item of a point that took `size` bytes. `line` is its text, unless it has another format."""
         fields = point["fields"]
-        for value in fields.values():
-            if type(value) is str or not -_EXACT_FLOAT_LIMIT < value < _EXACT_FLOAT_LIMIT:
-                return None
-
         key = (topic, point["name"], *point["tags"].items(), *fields)
         layout = self._layouts.get(key)
         if layout is None and key not in self._layouts and self._reserve(len(topic) + size):
             layout = self._layouts[key] = self._compute_layout(topic, point)
-            if layout is not None and line is not None and len(fields) == 1:
-                self._layouts_by_line_start[topic, line.rpartition(b"=")[0]] = layout
+            # In a line with one field that is not a string, the value follows the last `=`.
+            if layout is not None and line is not None and [*map(type, fields.values())] in ([float], [int]):
+                self._known_lines[topic, line.rpartition(b"=")[0]] = (layout.device, layout.fields[0][0], layout.bytes)
         if layout is None:
             return None
-        return layout, {name: float(fields[field]) for name, field in layout.fields}
+        at_us = received_us if time_us is None else time_us
+        return self._fill_layout(layout, fields, at_us, time_received=time_us is None)
+
+    def _fill_layout(
+        self, layout: SeriesLayout, fields: dict[str, Any], time_us: int, *, time_received: bool
+    ) -> DecodedItem | None:
+        numbers: dict[str, float] = {}
+        texts: dict[str, str] = {}
+        size = layout.bytes
+        for name, field in layout.fields:
+            value = fields[field]
+            if type(value) is not str:
+                if not -_EXACT_FLOAT_LIMIT < value < _EXACT_FLOAT_LIMIT:
+                    return None
+                numbers[name] = float(value)
+                continue
+            if self._converts_strings or len(value) > _STRING_CHARACTERS_MAX:
+                return None
+            number, text = convert_declared_string(value)
+            if number is not None:
+                numbers[name] = number
+            if text is not None:
+                texts[name] = text
+                size += READING_BYTES + len(name.encode()) + len(text.encode())
+
+        if size > ITEM_BYTES_MAX or not 0 < len(numbers) + len(texts) <= ITEM_READINGS_MAX:
+            return None
+        return DecodedItem(layout.device, time_us, time_received, numbers, (), size, texts)
 
     def _reserve(self, size: int) -> bool:
         """Return True if the cache has room for another series."""
         if self._bytes >= _MISSED_BYTES_MAX:
             self._layouts.clear()
-            self._layouts_by_line_start.clear()
+            self._known_lines.clear()
             self._bytes = 0
         self._bytes += size
         return self._bytes <= CACHED_BYTES_MAX

@@ -53,9 +53,10 @@ class SeriesCollisions:
         """Remember the series of these readings. Return a warning if another series has one of them, or else ""."""
         if len(self._series_by_reading) >= READINGS_MAX:
             self._series_by_reading.clear()
+        measurement = point["name"]
         tags = self._naming.select_tags(point["tags"])
-        name = ".".join([point["name"], *(value for _, value in tags)])
-        text = ",".join([point["name"], *map("=".join, tags)])
+        name = ".".join([measurement, *[value for _, value in tags]])
+        text = ",".join([measurement, *map("=".join, tags)])
 
         # A series may be as long as a line, so only hashes and the start of its text are kept.
         series = (hash(text), text[:100])

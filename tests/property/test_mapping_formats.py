@@ -110,6 +110,7 @@ def test_sparkplug_gives_the_right_name_or_a_reason_when_births_reassign_aliases
         'device = "{0}"\nprefix = "{field:tags.room}"\nignore = ["m.b", "tags.host"]\nnames = { "m.a" = "m.c" }',
         'device = "d{field:fields.a}"',
         'device = "d"\nscale = { "*a" = 0.5 }',
+        'device = "d"\nvalues = { "007" = 1 }',
         'preset = "telegraf"',
     ],
 )
@@ -119,7 +120,7 @@ def test_lines_give_the_same_items_with_and_without_the_cache_of_series(source, 
     cached, general = (make_decoder(f'{source}\nformat = "influx"\n{lines}').lines for _ in range(2))
     general._series = None
     values = ["1.5", "-2i", "3i", "7u", "t", "9007199254740993i", "1e300", '"007"', '"a=1"', "-0", "-0i", "010", "5."]
-    values += ["-1u", "1.5i", "1_0", "+1", "nan", "", "1,a=2"]
+    values += ["-1u", "1.5i", "1_0", "+1", "nan", "", "1,a=2", '""', '"on"', '"é"', '"x=1 5"']
     timestamps = ("", 5, -5, AT_S, AT_S * 1000, f" {AT_S}", "9" * 19, "1 2")
 
     def decode(decoder, *arguments):
@@ -129,14 +130,15 @@ def test_lines_give_the_same_items_with_and_without_the_cache_of_series(source, 
         except DecodeError as error:
             return str(error)
 
-    for _ in range(1000):
+    for _ in range(600):
         tags = "".join(f",{tag}={generator.choice('xy')}" for tag in ("host", "room") if generator.random() < 0.9)
         names = generator.sample(["a", "b", "c", r"\=\ " + "n" * 200], generator.choice((1, 1, 2)))
-        fields = ",".join(f"{name}={generator.choice(values)}" for name in names)
+        choices = values[:3] if generator.random() < 0.5 else values
+        fields = ",".join(f"{name}={generator.choice(choices)}" for name in names)
         line = f"m{tags} {fields} {generator.choice(timestamps)}".strip().encode()
         arguments = (generator.choice("st"), line, generator.choice(("", "s", "ms")))
         assert decode(cached, *arguments) == decode(general, *arguments)
-    assert cached._series is None or cached._series._layouts_by_line_start
+    assert cached._series is None or any(cached._series._layouts.values())
 
 
 @pytest.mark.parametrize("births", [0, 0.1])

@@ -20,7 +20,7 @@ from edgewater.status.ingest import HttpPortEntry, MappingEntry
 from edgewater.system.clock import Clock
 from stream_jobs.mappings.collector import BatchCollector
 from stream_jobs.mappings.decode import DecodedItem
-from stream_jobs.mappings.formats.line_protocol import describe_line, split_lines
+from stream_jobs.mappings.formats.line_protocol import split_lines
 from stream_jobs.mappings.log_writer import EncodedRecord, MappingLogWriter
 from stream_jobs.mappings.message_handler import MappingMessageHandler
 from stream_jobs.mappings.settings import MappingSettings
@@ -192,21 +192,16 @@ class HttpSource:
         return size
 
     def _decode_lines(self, handler: MappingMessageHandler, write: Write, lines: list[NumberedLine]) -> None:
-        items: list[DecodedItem] = []
-        for number, line in lines:
-            try:
-                items += handler.decoder.lines.decode_line(write.topic, line, write.precision, write.received_us)
-            except DecodeError as error:
-                self._reject(handler, write, line, f"{describe_line(number, write.precision)}{error}")
+        items, rejected = handler.decoder.lines.decode_lines(write.topic, lines, write.received_us, write.precision)
+        for bad in rejected:
+            self._reject(handler, write, bad.payload, bad.reason, len(bad.lines))
         self._collect(handler, write, items)
 
     def _find_errors(self, handler: MappingMessageHandler, write: Write, lines: list[NumberedLine]) -> None:
         """Name the bad lines among repeated ones in the answer. An earlier attempt has their dead letters."""
-        for number, line in lines:
-            try:
-                handler.decoder.lines.decode_line(write.topic, line, write.precision, write.received_us)
-            except DecodeError as error:
-                _note_rejection(write, f"{describe_line(number, write.precision)}{error}")
+        decoded = handler.decoder.lines.decode_lines(write.topic, lines, write.received_us, write.precision)
+        for bad in decoded.rejected:
+            _note_rejection(write, bad.reason, len(bad.lines))
 
     def _collect(self, handler: MappingMessageHandler, write: Write, items: list[DecodedItem]) -> None:
         handler.count_items(write.topic, write.body, items, write.received_us)
@@ -214,8 +209,10 @@ class HttpSource:
             write.has_times_of_receipt |= item.time_received
             self._collector.add(handler.mapping, item, write.pending)
 
-    def _reject(self, handler: MappingMessageHandler, write: Write, payload: bytes, reason: str) -> None:
-        _note_rejection(write, reason)
+    def _reject(
+        self, handler: MappingMessageHandler, write: Write, payload: bytes, reason: str, count: int = 1
+    ) -> None:
+        _note_rejection(write, reason, count)
         self._keep(write, handler.reject(write.topic, payload, reason, write.received_us))
 
     def _keep(self, write: Write, dead_letter: bytes | None) -> None:
@@ -268,7 +265,7 @@ class HttpSource:
         }
 
 
-def _note_rejection(write: Write, reason: str) -> None:
-    write.rejected += 1
+def _note_rejection(write: Write, reason: str, count: int = 1) -> None:
+    write.rejected += count
     if len(write.reasons) < _REASONS_MAX:
         write.reasons.append(reason)

@@ -97,6 +97,7 @@ def test_http_client_is_told_of_an_invalid_time_unless_the_series_is_ignored():
     [
         ("", "disk.sda.ext4./.used"),
         ('tags = ["path", "tags.device", "host", "absent"]', "disk.sda./.used"),
+        ('ignore = ["tags.fstype"]', "disk.sda./.used"),
         ("tags = []", "disk.used"),
         ('tags = ["device"]\ntag_keys = true', "disk.device=sda.used"),
     ],
@@ -151,7 +152,7 @@ def test_full_cache_stays_bounded_and_takes_new_series_later(monkeypatch):
     lines = [b"m,host=a,id=%d f=1" % number for number in range(100, 150)]
     decoder.decode("t", b"\n".join(lines), RECEIVED_US)
     cache = decoder.lines._series
-    assert sum(cache.read_line("t", line) is not None for line in lines) == 10
+    assert sum(cache.read_line("t", line, "", 0) is not None for line in lines) == 10
 
     decoder.decode("t", b"\n".join([lines[-1]] * 100), RECEIVED_US)
-    assert cache.read_line("t", lines[-1]) is not None
+    assert cache.read_line("t", lines[-1], "", 0) is not None
