@@ -27,6 +27,7 @@ from .engine.recomputation import check_jobs, recompute_tables
 from .jobs import default_job
 from .jobs.arrow_columns import PROVENANCE, StreamColumns, get_arrow_type
 from .jobs.job import Job, run_steps
+from .jobs.step_inputs import check_step_streams
 
 __all__ = ["DeadLetter", "JobKit"]
 
@@ -155,7 +156,9 @@ class _Run:
         """Return the tables in a form that can be compared. Raise AssertionError if a step has failed."""
         tables, letters = self.compute_output()
         assert not letters, letters[0].reason
-        return {name: sorted(map(repr, table.to_pylist())) for name, table in tables.items()}
+        # A column is added with its first value, so the order of the columns may depend on the cut.
+        ordered = {name: table.select(sorted(table.column_names)) for name, table in tables.items()}
+        return {name: sorted(map(repr, table.to_pylist())) for name, table in ordered.items()}
 
 
 class JobKit:
@@ -194,6 +197,7 @@ class JobKit:
         self._seqs = itertools.count(1)
         if self._run.needs_lake or others:
             check_jobs(self._jobs)
+        check_step_streams(self._jobs)
 
     @property
     def tables(self) -> dict[str, Any]:

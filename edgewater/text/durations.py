@@ -42,7 +42,7 @@ def match_duration(text: str) -> float | None:
 
 def parse_duration_seconds(duration: str | timedelta) -> float:
     """Convert a timedelta or a string like "90 days" to seconds. Raise RejectError if the string is invalid."""
-    seconds = duration.total_seconds() if isinstance(duration, timedelta) else match_duration(duration)
+    seconds = duration.total_seconds() if isinstance(duration, timedelta) else match_duration(str(duration))
     if seconds is None:
         raise RejectError(f"{quote_value(duration)} is not a duration; write it like '90 days' or '10 min'")
     return seconds

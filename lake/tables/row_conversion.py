@@ -24,7 +24,17 @@ from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.reading_values import ABSENT_TYPES
 from lake.tables.large_values import is_list_type
 
-__all__ = ["PLAIN_TYPES", "Record", "Rows", "build_column", "convert_rows", "convert_to_records", "is_frame"]
+__all__ = [
+    "PLAIN_TYPES",
+    "Record",
+    "Rows",
+    "build_column",
+    "convert_rows",
+    "convert_to_records",
+    "decode_dictionaries",
+    "is_frame",
+    "is_pandas_frame",
+]
 
 Rows = Any
 """Rows in any of the forms that this module accepts."""
@@ -48,14 +58,15 @@ _ARROW_ERRORS = (pa.ArrowException, OverflowError, TypeError, UnicodeError)
 _ADVICE = "give a pandas, Polars or Arrow table, a dict or dataclass for one row, or a list or generator of those"
 
 
-def convert_rows(rows: Rows, *, naive_is_utc: bool = False) -> pa.Table:
+def convert_rows(rows: Rows, *, naive_is_utc: bool = False, drops_guesses: bool = False) -> pa.Table:
     """Return `rows` as an Arrow table, in types that a lake stores where there are such. Raise RejectError otherwise.
 
     A column that has neither a type nor a value is left out. Times without a zone are refused, unless they are in a
-    frame and `naive_is_utc`.
+    frame and `naive_is_utc`. `drops_guesses` also leaves out what a library may have typed without seeing a value:
+    frames without rows, and the columns of pandas that have only NaN or NaT.
     """
     if is_frame(rows):
-        return _convert_frame(rows, naive_is_utc)
+        return _convert_frame(rows, naive_is_utc, drops_guesses)
     if isinstance(rows, Mapping) and rows and all(map(_is_array, rows.values())):
         raise RejectError(
             f"the dict of {quote_value(list(rows))} could be columns or one row of arrays; "
@@ -64,21 +75,23 @@ def convert_rows(rows: Rows, *, naive_is_utc: bool = False) -> pa.Table:
     parts = []
     for are_frames, items in groupby(_iter_items(rows), is_frame):
         if are_frames:
-            parts += [_convert_frame(frame, naive_is_utc) for frame in items]
+            parts += [_convert_frame(frame, naive_is_utc, drops_guesses) for frame in items]
         else:
             parts.append(_build_table([*map(_convert_record, items)]))
+    if len(parts) > 1:
+        parts = [*map(decode_dictionaries, parts)]
     try:
         return pa.concat_tables(parts, promote_options="permissive") if parts else pa.table({})
     except pa.ArrowException as error:
         raise RejectError(f"the parts of the rows have different types: {error}; give each column one type") from None
 
 
-def convert_to_records(rows: Rows) -> list[Record]:
+def convert_to_records(rows: Rows, *, drops_guesses: bool = False) -> list[Record]:
     """Return `rows` as new dicts that share no mutable value with `rows`. Raise RejectError if they are not rows."""
     records = []
     for item in _iter_items(rows):
         if is_frame(item):
-            records += _convert_frame(item, naive_is_utc=False).to_pylist()
+            records += _convert_frame(item, naive_is_utc=False, drops_guesses=drops_guesses).to_pylist()
         else:
             records.append(_convert_record(item))
     return records
@@ -112,6 +125,20 @@ def build_column(name: str, values: Sequence[Any]) -> pa.Array:
 def is_frame(rows: Any) -> bool:
     """Return True for rows that come as columns: a table of any library, or a structured numpy array."""
     return hasattr(type(rows), "__arrow_c_stream__") or (_is_numpy(rows) and bool(rows.dtype.names))
+
+
+def is_pandas_frame(rows: Any) -> bool:
+    pandas = sys.modules.get("pandas")
+    return pandas is not None and isinstance(rows, pandas.DataFrame)
+
+
+def decode_dictionaries(table: pa.Table) -> pa.Table:
+    """Return `table` with plain values in place of its dictionary columns."""
+    for index, field in enumerate(table.schema):
+        if pa.types.is_dictionary(field.type):
+            kind = field.type.value_type
+            table = table.set_column(index, field.with_type(kind), table.column(index).cast(kind))
+    return table
 
 
 def _is_numpy(value: Any) -> bool:
@@ -191,21 +218,42 @@ def _build_table(records: Sequence[Record]) -> pa.Table:
 # Frames
 
 
-def _convert_frame(frame: Any, naive_is_utc: bool) -> pa.Table:
+def _convert_frame(frame: Any, naive_is_utc: bool, drops_guesses: bool) -> pa.Table:
     try:
         table = _read_frame(frame)
     except (*_ARROW_ERRORS, ValueError) as error:
         reason = "; ".join(map(str, error.args))
         raise RejectError(f"the {type(frame).__name__} is not a table that Arrow can read: {reason}") from None
+    if drops_guesses and not table.num_rows:
+        return pa.table({})
     if table is not frame and table.schema.pandas_metadata:
         table = _convert_pandas_index(table)
+    if drops_guesses and is_pandas_frame(frame):
+        table = _drop_guessed_columns(table)
+
     for index, field in reversed([*enumerate(table.schema)]):
-        if pa.types.is_null(field.type):
+        kind = _find_stored_type(field.type)
+        if isinstance(kind, pa.BaseExtensionType):  # In a record, a pandas Period would pass for an integer.
+            raise RejectError(
+                f"column {quote_value(field.name)} has type {kind.extension_name}, which a lake does not store; "
+                "convert it, as with pandas' .astype(str)"
+            )
+        if pa.types.is_null(kind):
             table = table.remove_column(index)
-        elif (kind := _find_stored_type(field.type)) != field.type or kind == pa.timestamp("us"):
+        elif kind != field.type or kind == pa.timestamp("us"):
             column = _convert_column(field.name, table.column(index), naive_is_utc)
             table = table.set_column(index, field.with_type(column.type), column)
     return table
+
+
+def _drop_guessed_columns(table: pa.Table) -> pa.Table:
+    """Whatever a column is meant to hold, pandas makes it floats or times without a zone if all values are missing."""
+    kept = []
+    for index, column in enumerate(table.columns):
+        may_be_guess = _find_stored_type(column.type) in (pa.float64(), pa.timestamp("us"))
+        if not may_be_guess or column.null_count < table.num_rows:
+            kept.append(index)
+    return table.select(kept) if kept else table
 
 
 def _read_frame(frame: Any) -> pa.Table:

@@ -127,9 +127,11 @@ def _run_new(arguments: argparse.Namespace) -> int:
 
 def _run_check(arguments: argparse.Namespace) -> int:
     from stream_jobs.jobs.loader import load_job
+    from stream_jobs.jobs.step_inputs import check_step_streams
 
     job = load_job(arguments.file)
     snapshot, warnings = (None, []) if arguments.dir is None else _check_against_lake(job, arguments.dir)
+    check_step_streams([job])
     print("\n".join([*_describe_job(job, snapshot), *(f"warning: {warning}" for warning in warnings)]))
     return 0
 

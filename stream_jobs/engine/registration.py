@@ -46,6 +46,7 @@ from lake.transaction_log.regions import BEFORE_ALL
 from lake.user_transactions.commit import commit_pending_rows
 from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.queries import LATE_SUFFIX, CheckedQuery, QueryChecker
+from stream_jobs.jobs.step_inputs import describe_steps_without_rows
 
 from .final_definitions import final_options, find_final_refusal, get_final_s, late_view
 from .frozen_edits import FrozenEdits
@@ -159,6 +160,7 @@ class _Registration:
         for name in self._previous.keys() - {entry.name for entry in entries}:
             if self._previous[name].kind not in ("view", "paused"):
                 release_table(self._change, self._previous[name])
+        self._change.warnings += describe_steps_without_rows(self._job)
         edits.record()
         self._change.entries = [*self._others, *entries]
 

@@ -19,6 +19,7 @@ import traceback
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
+from functools import partial
 from itertools import chain
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
@@ -32,11 +33,13 @@ from edgewater.text.durations import parse_duration_seconds
 from edgewater.text.editor_encodings import decode_edited_file
 from lake.query.wide_view import WIDE
 from lake.stores.paths import check_table_name
+from lake.tables.row_conversion import decode_dictionaries
 from lake.tables.schema import BUILTIN_TABLES, JOB_CATALOG, JOB_MEMORY, JOB_TABLES, STORED_HOURS
 
 from .append_buffer import AppendBuffer, Rows, SchemaCheck
 from .arrow_columns import PROVENANCE, StreamColumns, check_stream_columns
 from .keyed_state import Codec, StatefulStep
+from .outages import OutageWait
 from .step_results import collect_tables
 from .step_watchdog import call_with_watchdog
 from .tracebacks import format_step_traceback
@@ -89,15 +92,17 @@ class Step:
     stream: str
     tables: tuple[str, ...]
     function: StepFunction
+    wait: OutageWait | None = None
 
     def run(self, rows: Rows) -> dict[str, Rows]:
         """Call the function and return its rows by table. Raise RejectError if it returns anything undeclared."""
-        tables: dict[str, Rows] = call_with_watchdog(self._call, rows)
+        attempt = partial(call_with_watchdog, self._call, rows)
+        tables: dict[str, Rows] = attempt() if self.wait is None else self.wait.call(attempt)
         return tables
 
     def _call(self, rows: Rows) -> dict[str, Rows]:
         result = self.function(rows)
-        return {} if result is None else collect_tables(result, self.tables)
+        return {} if result is None else collect_tables(result, self.tables, rows)
 
 
 class JobQuery(NamedTuple):
@@ -177,6 +182,7 @@ class Job:
         idle: str | timedelta | None = None,
         on_idle: StepFunction | None = None,
         codec: Codec | None = None,
+        wait: str | timedelta | None = None,
     ) -> Callable[[F], F]:
         """Return a decorator that registers a function as a step. The function is unchanged and names the step.
 
@@ -206,6 +212,8 @@ class Job:
                 watermark or the key's next row has passed that time. A late row takes its results back.
             codec: Two functions, `(dump, load)`, that convert a state to at most 4 MiB of bytes and back. `state` can
                 then be or contain any object. It is converted only for checkpoints.
+            wait: How long to repeat a call that fails because a service is down, such as "1 hour". That covers
+                connection errors, timeouts and the HTTP statuses 429, 502, 503 and 504. Only a running job waits.
 
         Raises:
             RejectError: A name or duration is invalid, no table is given, a table or step name is taken, `state` is
@@ -262,20 +270,25 @@ class Job:
                 raise RejectError(f"job {self.name} has two steps {name}; rename one")
             if len(self.steps) == STEPS_MAX:
                 raise RejectError(f"job {self.name} has more than {STEPS_MAX} steps; make it several jobs")
+            outage_wait = None if wait is None else OutageWait(name, parse_duration_seconds(wait))
             if keys:
                 forget_s = None if forget is None else parse_duration_seconds(forget)
                 idle_us = None if idle is None else max(1, round(parse_duration_seconds(idle) * 1e6))
                 initial = dict(state or {}) if state is None or isinstance(state, Mapping) else state
                 self.stateful_steps.append(
-                    StatefulStep(name, stream, targets, function, keys, initial, forget_s, idle_us, on_idle, codec)
+                    StatefulStep(
+                        name, stream, targets, function, keys, initial, forget_s, idle_us, on_idle, codec, outage_wait
+                    )
                 )
                 return function
-            step = Step(name, stream, targets, function)
-            self.steps.append(step)
-            self._steps_by_stream.setdefault(stream, []).append(step)
+            self._add_step(Step(name, stream, targets, function, outage_wait))
             return function
 
         return register
+
+    def _add_step(self, step: Step) -> None:
+        self.steps.append(step)
+        self._steps_by_stream.setdefault(step.stream, []).append(step)
 
     def sql(self, table: str, query: str | Path, *, final: str | timedelta | None = None, stored: bool = False) -> None:
         """Define a table as the result of a SQL query over all rows that have arrived.
@@ -339,7 +352,7 @@ class Job:
         if match is None:
             return self if self.is_default and name == _PASSTHROUGH_STEP else None
         job = Job(self.name, {stream: self.streams[stream] for stream in self.streams if stream not in KNOWN_STREAMS})
-        job.step(stream=match.stream, tables=match.tables)(match.function)
+        job._add_step(match)
         return job
 
     @property
@@ -447,6 +460,9 @@ def run_steps(
     `check` conforms results to their table or rejects them. If `into` is given, results are added to that buffer, and
     the output's `appends` include what it already contained.
     """
+    if not job.is_default:
+        # pandas and Polars would make categoricals, whose behavior depends on the values in the batch.
+        rows = decode_dictionaries(rows)
     starts = [0]
     for count in batch_rows:
         starts.append(starts[-1] + count)
@@ -474,11 +490,12 @@ def _run_with_bisection(step: Step, batches: _MicroBatch, first: int, after: int
             failure = error
         else:
             return
-    if after - first == 1:
+    if after - first == 1 or (step.wait is not None and step.wait.is_hopeless):
         reason = _format_failure_reason(step, failure)
         lines = reason.rstrip().split("\n")
         text = lines[0] if isinstance(failure, EdgewaterError) else lines[-1]
-        output.failures.append(StepFailure(step.name, first, reason, text + _format_error_location(step, failure)))
+        text += _format_error_location(step, failure)
+        output.failures += [StepFailure(step.name, batch, reason, text) for batch in range(first, after)]
         return
     middle = (first + after) // 2
     _run_with_bisection(step, batches, first, middle, output)

@@ -16,6 +16,7 @@ from typing import Any
 from edgewater.errors import LimitError, RejectError
 from edgewater.limits import MIB
 
+from .outages import OutageWait
 from .state_encoding import EXTENDED_PREFIX
 from .state_fields import StateFields
 from .step_watchdog import call_with_watchdog
@@ -52,6 +53,7 @@ class StatefulStep:
     idle_us: int | None = None
     on_idle: Callable[[Row, Any], Any] | None = None
     codec: Codec | None = None
+    wait: OutageWait | None = None
     fields: StateFields | None = field(init=False, default=None, compare=False)
     """The fields of the state, if it is a dict. With a codec, they only load what was stored before it was added."""
 

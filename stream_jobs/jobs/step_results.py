@@ -3,35 +3,63 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
 import pyarrow as pa
 
 from edgewater.errors import RejectError, quote_value
-from lake.tables.row_conversion import PLAIN_TYPES, Record, Rows, convert_rows, convert_to_records, is_frame
+from lake.tables.row_conversion import (
+    PLAIN_TYPES,
+    Record,
+    Rows,
+    convert_rows,
+    convert_to_records,
+    is_frame,
+    is_pandas_frame,
+)
 
 __all__ = ["collect_records", "collect_tables"]
 
 
-def collect_tables(result: Any, tables: Sequence[str]) -> dict[str, pa.Table]:
-    """Return the result of a stateless step by table. Raise RejectError if it is not rows for `tables`."""
+def collect_tables(result: Any, tables: Sequence[str], batch: pa.Table) -> dict[str, pa.Table]:
+    """Return a stateless step's result for `batch` by table. Raise RejectError if it is not rows for `tables`."""
     if len(tables) == 1 and not _names_tables(result, tables[0]):
         by_table = {tables[0]: result}
     else:
         by_table = _split_by_table(result, tables)
-    converted = {table: convert_rows(rows) for table, rows in by_table.items()}
-    # The types of an empty frame are guesses, which its table need not accept.
-    return {table: rows for table, rows in converted.items() if rows.num_rows or isinstance(by_table[table], pa.Table)}
+
+    collected = {}
+    for table, rows in by_table.items():
+        converted = convert_rows(rows, drops_guesses=True)
+        if converted.num_rows:
+            collected[table] = _restore_integers(converted, batch) if is_pandas_frame(rows) else converted
+    return collected
+
+
+def _restore_integers(result: pa.Table, batch: pa.Table) -> pa.Table:
+    """Undo what `to_pandas()` does to a column of integers only in a batch where it has a null: make it floats."""
+    for field, column in zip(batch.schema, batch.columns, strict=True):
+        index = result.schema.get_field_index(field.name)
+        was_converted = field.type == pa.int64() and column.null_count > 0
+        if was_converted and index >= 0 and result.field(index).type == pa.float64():
+            with suppress(pa.ArrowInvalid):  # The step has computed fractions.
+                result = result.set_column(index, field.name, result.column(index).cast(pa.int64()))
+    return result
 
 
 def collect_records(result: Any, tables: Sequence[str]) -> list[tuple[str, Record]]:
     """Return each table and row in the result of a stateful step. Raise RejectError if it is not rows for `tables`."""
     if len(tables) > 1:
         by_table = _split_by_table(result, tables)
-        return [(table, record) for table, rows in by_table.items() for record in convert_to_records(rows)]
+        return [(table, record) for table, rows in by_table.items() for record in _convert_records(rows)]
     if type(result) is dict and PLAIN_TYPES.issuperset(map(type, result.values())):
         return [(tables[0], result.copy())]  # Most calls end here.
-    return [(tables[0], record) for record in convert_to_records(result)]
+    return [(tables[0], record) for record in _convert_records(result)]
+
+
+def _convert_records(rows: Rows) -> list[Record]:
+    return convert_to_records(rows, drops_guesses=True)
 
 
 def _names_tables(result: Any, table: str) -> bool:
@@ -50,7 +78,7 @@ def _split_by_table(result: Any, tables: Sequence[str]) -> dict[str, Rows]:
     by_table: dict[str, list[Rows]] = {}
     for part in result:
         for table, rows in _check_tables(part, tables).items():
-            by_table.setdefault(table, []).extend([rows] if is_frame(rows) else convert_to_records(rows))
+            by_table.setdefault(table, []).extend([rows] if is_frame(rows) else _convert_records(rows))
     return by_table
 
 

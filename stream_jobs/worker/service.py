@@ -23,6 +23,7 @@ from typing import Any
 
 from edgewater.errors import FencedError, RetryError, StopError
 from edgewater.system.clock import Clock, SystemClock
+from stream_jobs.jobs.outages import allow_waiting
 from stream_jobs.service_alerts import ServiceAlertLog
 
 from .lake_writer import LakeWriter
@@ -83,6 +84,8 @@ class WorkerService:
         self._next_idle_check_s = 0.0
         self._written_offsets: dict[int, int] = {}
         self._pending_handovers: dict[int, PendingHandover] = {}
+        self._is_abandoned = False
+        """Whether a micro-batch has advanced the partitions without being written. Only a restore undoes that."""
         self._fenced_count = 0
         self._assigned_once = False
         self._stopping = False
@@ -139,6 +142,7 @@ class WorkerService:
 
     def _set_partitions(self, partitions: dict[int, AssignedPartition]) -> dict[int, int]:
         self._partitions = partitions
+        self._is_abandoned = False
         positions = {number: partition.offset for number, partition in partitions.items()}
         self._positions.reset(positions)
         self._pending_handovers.clear()
@@ -262,7 +266,8 @@ class WorkerService:
             buffered = self._buffer.take_micro_batch(self._settings.transaction_bytes_max)
             # At shutdown, uncommitted rows are committed whatever their age.
             is_due = self.writer.has_uncommitted if self._stopping else self.writer.is_commit_due()
-            if not buffered and not is_due:
+            if self._is_abandoned or not (buffered or is_due):
+                self._buffer.finish_micro_batch()
                 self._schedule.on_micro_batch_done()
                 return
 
@@ -280,16 +285,13 @@ class WorkerService:
                 if generation == self._generation:
                     self._pause_for_handovers(handovers)
                 if records or is_due:
-                    await self._thread.run(
-                        lambda: self.writer.write_micro_batch(
-                            self._partitions, records, should_abort, hold=not self._stopping
-                        )
-                    )
+                    await self._thread.run(lambda: self._write_records(records, should_abort))
             except FencedError as error:
                 self._fenced_count += 1
                 if generation == self._generation:
                     await self._reload(str(error))
             except AbandonedError as error:
+                self._is_abandoned = True
                 _log.warning("a transaction was abandoned: %s", error)
             else:
                 for number in records:
@@ -298,6 +300,11 @@ class WorkerService:
                 self._buffer.finish_micro_batch()
                 self._has_capacity.set()
                 self._schedule.on_micro_batch_done()
+
+    def _write_records(self, records: Mapping[int, Sequence[ConsumedRecord]], should_abort: Callable[[], bool]) -> None:
+        """Write a micro-batch, in the step thread. A stop does not wait for a step whose service is down."""
+        with allow_waiting(lambda: self._stopping or should_abort(), AbandonedError):
+            self.writer.write_micro_batch(self._partitions, records, should_abort, hold=not self._stopping)
 
     def _pause_for_handovers(self, handovers: Sequence[PendingHandover]) -> None:
         for handover in handovers:

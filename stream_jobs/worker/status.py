@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from edgewater.status.jobs import PartitionEntry
+from stream_jobs.jobs.outages import describe_waiting_steps
 
 from .lake_writer import LakeWriter
 
@@ -21,7 +22,7 @@ def build_status_fields(
     """Return JSON-serializable fields. `written` has the lake's offset of each partition, and `ends` the log's."""
     counts = writer.counts
     problem = writer.waiting_for or writer.publish_problem
-    waiting_for = f"the lake: {problem}" if problem else ""
+    waiting_for = f"the lake: {problem}" if problem else describe_waiting_steps()
     return {
         "state": "waiting" if waiting_for else "running",
         "waiting_for": waiting_for,

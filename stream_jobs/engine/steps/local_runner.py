@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import nullcontext
 from itertools import chain, islice
 from typing import Any
 
 from edgewater.errors import RejectError
 from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.keyed_state import Row
+from stream_jobs.jobs.outages import allow_waiting
 from stream_jobs.jobs.row_dicts import iter_row_dicts
 
 from .protocol import JobDescription, KeyOutcome, KeyRun, RunReply, RunRequest, StepDescription, decode_rows
@@ -38,9 +40,13 @@ def override_keys(job: Job, keys: Mapping[str, Sequence[str]]) -> None:
 
 
 class LocalRunner:
-    """A `StepRunner` for `job`. Between requests it keeps only the live objects of steps with a codec."""
+    """A `StepRunner` for `job`. Between requests it keeps only the live objects of steps with a codec.
 
-    def __init__(self, job: Job) -> None:
+    Steps with `wait=` wait only if there is a `should_stop`. Once it returns True, a waiting request raises RetryError.
+    """
+
+    def __init__(self, job: Job, should_stop: Callable[[], bool] | None = None) -> None:
+        self._should_stop = should_stop
         self._description = describe_job(job)
         self._steps = {step.tables[0]: step for step in job.stateful_steps}
         self._live: dict[tuple[str, str], Any] = {}
@@ -54,7 +60,8 @@ class LocalRunner:
         rows = chain.from_iterable(map(iter_row_dicts, table.to_batches(_BATCH_ROWS)))
         loop = RowLoop(step, table.schema)
         try:
-            outcomes = [self._run_key(loop, run, [*islice(rows, len(run.times))]) for run in request.keys]
+            with nullcontext() if self._should_stop is None else allow_waiting(self._should_stop):
+                outcomes = [self._run_key(loop, run, [*islice(rows, len(run.times))]) for run in request.keys]
         except RejectError as error:
             return RunReply(error=str(error))
         results = {name: encode_results(name, step.key, loop.outputs, loop.failures) for name in step.tables}

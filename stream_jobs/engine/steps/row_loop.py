@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 import pyarrow as pa
@@ -51,6 +52,7 @@ class RowLoop:
         self._replays: list[tuple[_Function, Row]] = []
         self._can_restore = True
         self._is_lost = False
+        self._attempted_row: Row | None = None
 
     def process(self, run: KeyRun, rows: Sequence[Row], live: Any) -> KeyOutcome:
         """Give `rows` to the key of `run`. Raise RejectError if its state cannot be decoded."""
@@ -126,24 +128,37 @@ class RowLoop:
 
     def _feed(self, function: _Function, rows: Sequence[Row], times: Sequence[int]) -> None:
         """Call `function` for each row, and continue after the rows that fail."""
+        wait = self.step.wait
         self._position = 0
         while self._position < len(rows) and not self._is_lost:
             try:
-                call_with_watchdog(self._call_each, function, rows, times, progress=self._get_position)
+                if wait is None:
+                    call_with_watchdog(self._call_each, function, rows, times, len(rows), progress=self._get_position)
+                else:
+                    wait.call(partial(self._attempt_row, function, rows, times))
             except (Exception, SystemExit) as error:  # noqa: BLE001 - a user's function may raise anything
                 if self._position < len(rows):  # An interrupt can arrive just after the last row.
                     self._fail(rows[self._position], times[self._position], error)
                     self._position += 1
 
+    def _attempt_row(self, function: _Function, rows: Sequence[Row], times: Sequence[int]) -> None:
+        """Call `function` for the row at `_position`, from the state that the key had before any earlier attempt."""
+        row = rows[self._position]
+        if self._attempted_row is row:
+            self._undo_call(row)
+        if not self._is_lost:
+            self._attempted_row = row
+            call_with_watchdog(self._call_each, function, rows, times, self._position + 1)
+
     def _get_position(self) -> int:
         return self._position
 
-    def _call_each(self, function: _Function, rows: Sequence[Row], times: Sequence[int]) -> None:
-        """Call `function` for the rows from `_position` on. After an exception, that is the row which failed."""
+    def _call_each(self, function: _Function, rows: Sequence[Row], times: Sequence[int], stop: int) -> None:
+        """Call `function` for the rows from `_position` to `stop`. After an exception, `_position` is at its row."""
         state = self.state
         store = self._store
         tables = self.step.tables
-        for index in range(self._position, len(rows)):
+        for index in range(self._position, stop):
             row = rows[index]
             result = function(row.copy(), state)
             if result is not None:
@@ -158,6 +173,10 @@ class RowLoop:
 
     def _fail(self, row: Row, time_us: int, error: BaseException) -> None:
         self.failures.append(describe_failed_row(row, self.step.describe_error(error), self._key, time_us))
+        self._undo_call(row)
+
+    def _undo_call(self, row: Row) -> None:
+        """Take back what the failed call for `row` has done to the results and the state."""
         for calls in (self.outputs, self._replays):
             while calls and calls[-1][1] is row:
                 calls.pop()

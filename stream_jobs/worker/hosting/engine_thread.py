@@ -70,7 +70,8 @@ class EngineThread(Generic[E]):
             try:
                 delay_s = 0.0 if self._step() else INTERVAL_S
             except (RetryError, OSError) as error:
-                self._report(f"the lake: {error}", with_traceback=False)
+                if not self._stopping.is_set():  # Stopping ends the wait of a step with this error.
+                    self._report(f"the lake: {error}", with_traceback=False)
                 delay_s = INTERVAL_S
             except Exception as error:  # noqa: BLE001 - the other engines of this process must continue
                 is_bug = not isinstance(error, EdgewaterError)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 import time
 from collections.abc import Callable, Collection
 from typing import Any
@@ -18,6 +19,7 @@ from stream_jobs.engine.steps.protocol import StepRunner
 from stream_jobs.engine.steps.step_engine import StepEngine
 from stream_jobs.engine.watermark import WatermarkTracker
 from stream_jobs.jobs.job import Job
+from stream_jobs.jobs.outages import describe_waiting_steps
 from stream_jobs.jobs.step_watchdog import describe_blocked_call
 from stream_jobs.worker.log_connection import connect_to_log
 from stream_jobs.worker.settings import WorkerSettings
@@ -121,7 +123,9 @@ class OwnEngine:
         self._run_dir = settings.run_dir
         self._job_id = job_id
         self._group = StepGroup(settings, job_id)
-        self._steps = start_steps(lake, settings, LocalRunner(job), self._group) if job.stateful_steps else None
+        self._stopping = threading.Event()
+        runner = LocalRunner(job, self._stopping.is_set)
+        self._steps = start_steps(lake, settings, runner, self._group) if job.stateful_steps else None
         has_sql = any(query.is_materialized for query in job.queries.values())
         self._sql = SqlThreads(lake, settings, self._get_sql_slots, job_id) if has_sql else None
         self._watch = TableWatch(lake, SystemClock(), job_id)
@@ -131,6 +135,7 @@ class OwnEngine:
         """Return the fields for the job's status file."""
         tables = self._watch.tables
         return merge_fields(
+            {"waiting_for": describe_waiting_steps()},
             get_step_fields(self._steps) if self._steps else {},
             {"waiting_for": self._sql.waiting_for if self._sql else ""},
             {"slots": sorted(self._group.get_slots()), "stalled": describe_blocked_call()},
@@ -144,6 +149,7 @@ class OwnEngine:
         threads = [thread for thread in (self._steps, self._sql) if thread is not None]
         for thread in threads:
             thread.stop()
+        self._stopping.set()
         deadline_s = time.monotonic() + STOP_TIMEOUT_S
         for thread in threads:
             thread.join(deadline_s)

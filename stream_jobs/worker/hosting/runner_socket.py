@@ -58,13 +58,15 @@ class RunnerServer:
                             connection,
                             self._run(msgspec.msgpack.decode(_receive(connection), type=prepare_type(RunRequest))),
                         )
-                except (OSError, *DECODE_ERRORS) as error:
-                    _log.debug("the engine has disconnected: %s", error)
+                except (OSError, RetryError, *DECODE_ERRORS) as error:
+                    _log.debug("the connection to the engine has ended: %s", error)
                 self._is_unused.set()
 
     def _run(self, request: RunRequest) -> RunReply:
         try:
             return self._runner.run(request)
+        except RetryError:
+            raise  # The process is stopping. Without a reply, the engine repeats the request with the next one.
         except Exception as error:  # noqa: BLE001 - the engine reports it as the step's failure
             _log.exception("the runner failed on a request for table %s", request.step)
             return RunReply(error=f"the runner failed with {type(error).__name__}: {error}")

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import threading
 import time
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
+from stream_jobs.jobs.outages import describe_waiting_steps
 from stream_jobs.jobs.step_watchdog import describe_blocked_call
 
 from .status_files import STOP_TIMEOUT_S, list_table_failures, merge_fields, read_engine_statuses
@@ -28,6 +30,7 @@ class SharedEngine:
         self._run_dir = run_dir
         self._job_id = job_id
         self._server: RunnerServer | None = None
+        self._stopping = threading.Event()
         self._offer: dict[str, Any] = {}
         self._seen_s = time.monotonic()
 
@@ -37,13 +40,16 @@ class SharedEngine:
 
         from .runner_socket import RunnerServer
 
-        self._server = RunnerServer(LocalRunner(job))
+        self._server = RunnerServer(LocalRunner(job, self._stopping.is_set))
         self._offer = {"runner": {**self._server.fields, "job_id": self._job_id, "inputs": inputs}}
 
     def fields(self) -> dict[str, Any]:
         """Return the fields for the job's status file."""
         address = self._offer["runner"]["address"] if self._offer else ""
-        parts: list[Mapping[str, Any]] = [self._offer, {"stalled": describe_blocked_call()}]
+        parts: list[Mapping[str, Any]] = [
+            self._offer,
+            {"stalled": describe_blocked_call(), "waiting_for": describe_waiting_steps()},
+        ]
         for engine in read_engine_statuses(self._run_dir):
             self._seen_s = time.monotonic()
             parts += [engine.jobs.get(address, {}), {"failing": list_table_failures(engine.tables, self._job_id)}]
@@ -53,5 +59,6 @@ class SharedEngine:
 
     def close(self) -> None:
         """Wait for the engine's last checkpoints. It takes them when the job's status says "stopped"."""
+        self._stopping.set()
         if self._server is not None:
             self._server.wait_until_unused(STOP_TIMEOUT_S)

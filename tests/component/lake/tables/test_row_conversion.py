@@ -213,6 +213,17 @@ def test_rows_that_could_be_misread_are_refused_with_the_remedy(rows: Any, messa
         convert_rows(rows)
 
 
+@pytest.mark.parametrize("column", [pd.period_range("2026-01", periods=1, freq="M"), pd.cut([1], [0, 2])])
+def test_steps_of_both_kinds_refuse_a_pandas_extension_type(column: Any) -> None:
+    job = Job("j")
+    job.step(stream="readings", table="out", key="device")(lambda row, state: pd.DataFrame({"a": column}))
+    request = RunRequest("out", encode_rows(pa.table({"device": ["d"]})), [KeyRun('["d"]', [0])])
+    (stateful,) = LocalRunner(job).run(request).failures
+    (stateless,) = run_stateless(lambda rows: pd.DataFrame({"a": column})).dead_letters
+    assert stateful.reason == stateless.reason
+    assert "column 'a' has type pandas." in stateful.reason
+
+
 def test_conversion_needs_no_library_of_frames() -> None:
     code = """
 import sys

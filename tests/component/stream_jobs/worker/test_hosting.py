@@ -7,6 +7,7 @@ import random
 import threading
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 from unittest.mock import Mock
@@ -32,6 +33,7 @@ from stream_jobs.engine.steps.protocol import RunRequest
 from stream_jobs.engine.steps.step_engine import StepEngine
 from stream_jobs.worker.hosting import engine_thread, host, launcher
 from stream_jobs.worker.hosting.runner_socket import RemoteRunner, RunnerServer
+from stream_jobs.worker.hosting.shared_engine import SharedEngine
 from stream_jobs.worker.hosting.status_files import list_table_failures
 from stream_jobs.worker.hosting.table_watch import FAR_BEHIND_S, TableWatch
 from stream_jobs.worker.settings import WorkerSettings
@@ -68,6 +70,25 @@ def test_steps_behind_a_socket_give_the_results_of_a_plain_loop(lake: Commits) -
         catch_up(StepEngine(lake, SystemClock(), runner))
     results = lake.snapshot().query("FROM changes").dicts()
     assert sorted(map(result, results)) == compute_expected_results(job, rows_of(random.Random(1), 20))
+
+
+def test_job_reports_a_waiting_step_and_its_stop_commits_nothing(lake: Commits, tmp_path: Path) -> None:
+    job = Job("enrich")
+
+    @job.step(stream="readings", table="enriched", key="device", wait="1 hour")
+    def enrich(row: object, state: object) -> None:
+        raise TimeoutError("no answer")
+
+    shared = SharedEngine(str(tmp_path), register_job(lake, job))
+    shared.offer_steps(job, [])
+    with closing(RemoteRunner(shared.fields()["runner"])) as runner, ThreadPoolExecutor(1) as pool:
+        stepping = pool.submit(StepEngine(lake, SystemClock(), runner).step)
+        try:
+            until(lambda: "TimeoutError: no answer" in shared.fields()["waiting_for"], what="the wait")
+        finally:
+            shared.close()
+        assert isinstance(stepping.exception(DEADLINE_S), RetryError)
+    assert not {"enriched", "dead_letters"} & {*lake.snapshot().tables}
 
 
 def test_remote_runner_without_its_process_asks_for_a_retry() -> None:

@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from edgewater import Job
 from edgewater.errors import FencedError, RetryError, StopError
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.system.clock import ManualClock
@@ -31,7 +32,10 @@ MIB = 1 << 20
 class World:
     """A worker with its log and lake. It also acts as the worker's record source."""
 
-    def __init__(self, partitions: int = 1, lake: MemoryLake | None = None, **settings: Any) -> None:
+    def __init__(
+        self, partitions: int = 1, lake: MemoryLake | None = None, job: Job = default_job, **settings: Any
+    ) -> None:
+        self.job = job
         self.log = MemoryLog(partitions)
         self.lake = lake or MemoryLake()
         self.sought: list[dict[int, int]] = []
@@ -46,7 +50,7 @@ class World:
 
         def make_writer(clock: Any, alarm: Callable[[str], None]) -> LakeWriter:
             return LakeWriter(
-                job=default_job, lake=self.lake, link=Link, open_log=lambda: self.log, clock=clock, alarm=alarm
+                job=self.job, lake=self.lake, link=Link, open_log=lambda: self.log, clock=clock, alarm=alarm
             )
 
         return WorkerService(self.settings, make_writer, self, self.reports.append)
@@ -115,6 +119,60 @@ def test_offered_records_are_written_and_reported_in_the_status() -> None:
     assert last["partitions"] == {"0": {"offset": 10, "end": 10, "lag": 0}}
     assert last["dead_letters"] == 0
     assert last["freshness"]["p50_s"] is not None
+
+
+@pytest.mark.parametrize("interruption", ["none", "stop", "rebalance"])
+def test_step_that_waits_for_its_service_is_reported_and_loses_no_rows(interruption: str) -> None:
+    job = Job("enrich")
+    is_down = True
+
+    @job.step(stream="readings", table="first")
+    def first(rows: Any) -> Any:
+        return rows
+
+    @job.step(stream="readings", table="second", wait="1 hour")
+    def second(rows: Any) -> Any:
+        if is_down and 1 in rows["seq"].to_pylist():
+            raise ConnectionRefusedError("nobody listens")
+        return rows
+
+    world = World(job=job, stop_timeout_s=2 * DEADLINE_S)
+
+    async def start() -> None:
+        world.positions = await world.service.on_assigned([0])
+        await world.deliver()
+
+    def is_waiting() -> bool:
+        world.service.write_status()
+        return world.reports[-1]["state"] == "waiting"
+
+    async def finish() -> None:
+        nonlocal is_down
+        is_down = False
+        if interruption != "none":
+            await start()
+        await until_async(lambda: world.service.get_consumed_offsets([0]) == {0: 2}, "the position")
+        assert not is_waiting()
+
+    async def scenario() -> None:
+        world.log.append(0, readings_message("pump", 1, rows=3))
+        await start()
+        await until_async(is_waiting, "the wait")
+        assert "step second" in world.reports[-1]["waiting_for"]
+        assert "ConnectionRefusedError: nobody listens" in world.reports[-1]["waiting_for"]
+
+        # The step accepts this batch, so a last micro-batch could commit a position after the one that waits.
+        world.log.append(0, readings_message("pump", 2, rows=3))
+        await world.deliver()
+        if interruption != "stop":
+            await finish()
+
+    run(world, scenario)
+    if interruption == "stop":
+        assert not is_waiting()
+        world.service = world.worker()
+        run(world, finish)
+    assert [world.lake.row_count(table) for table in ("first", "second", "dead_letters")] == [6, 6, 0]
 
 
 def test_no_status_is_reported_before_the_first_assignment() -> None:
