@@ -149,6 +149,9 @@ class ReadingsCollector:
                 numbers.append((ts, name, number))
             if text is not None:
                 texts.append((ts, name, text))
+        if (seen_types := self.notes.seen_types) is not None:
+            seen_types.update((READINGS, name, "float64") for _, name, _ in numbers)
+            seen_types.update((READINGS, name, "string") for _, name, _ in texts)
         return itertools.chain(self._add_numeric_rows(numbers, child), self._add_text_rows(texts, child))
 
     def _add_text_rows(self, rows: list[tuple[int, str, str]], child: str) -> Iterator[FunctionBatch]:
@@ -208,6 +211,8 @@ class ReadingsCollector:
             raise RejectError(f"a time stamp in the readings() of function {self._function} {error}") from None
 
     def _add_columns(self, rows: Readings, times: array[int], child: str) -> Iterator[FunctionBatch]:
+        if self.notes.seen_types is not None:
+            self.notes.seen_types.update((READINGS, name, "float64") for name in rows.names)
         yield from self.flush()
         for start in range(0, len(times), BULK_ROWS_MAX):
             part = slice(start, start + BULK_ROWS_MAX)

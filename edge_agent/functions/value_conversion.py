@@ -8,13 +8,12 @@ float, objects with __float__   float64 (numpy scalars, Decimal, Fraction)
 str                             string
 datetime with a time zone       timestamp (microseconds, UTC)
 bytes, bytearray                bytes
-a buffer of float32             array, as array("f")
-another buffer, list or tuple   array, as array("d")
+a buffer of float32             float32_array, as array("f")
+another buffer, list or tuple   float64_array, as array("d")
 """
 
 from __future__ import annotations
 
-from array import array
 from datetime import date, datetime
 from typing import Any
 
@@ -30,8 +29,8 @@ __all__ = ["TypedValue", "convert_row_timestamp", "convert_value", "datetime_to_
 
 _INT64_MIN, _INT64_MAX = -(1 << 63), (1 << 63) - 1
 
-TypedValue = tuple[str, "bool | int | float | str | bytes | array[float]"]
-"""The name of a column type, and a value of that type."""
+TypedValue = tuple[str, Any]
+"""The name of a column type on the wire, and a value of that type."""
 
 
 def utf8_size(text: str) -> int:
@@ -99,9 +98,10 @@ def _convert_string(value: str, column: str, function: str) -> TypedValue:
 
 def _convert_array(value: object, column: str, function: str) -> TypedValue:
     try:
-        return "array", to_float_array(value, keep_float32=True)
+        numbers = to_float_array(value, keep_float32=True)
     except RejectError as error:
         raise RejectError(f"{_describe_value(value, column, function)} {error}") from None
+    return "float32_array" if numbers.typecode == "f" else "float64_array", numbers
 
 
 def _describe_value(value: object, column: str, function: str) -> str:

@@ -57,6 +57,8 @@ class ValueWarnings:
         """Why the most recent value was dropped."""
         self.hints: dict[str, str] = {}
         """The advice for each key that is probably not meant as a reading."""
+        self.seen_types: set[tuple[str, str, str]] | None = None
+        """If this is a set, collectors add the stream, the name and the column type of each value that they accept."""
 
     def record_dropped_value(self, name: object, error: RejectError) -> None:
         self.dropped_count += 1

@@ -11,7 +11,7 @@ from __future__ import annotations
 import pyarrow as pa
 import pyarrow.compute as pc
 
-__all__ = ["cast_exactly", "common_type"]
+__all__ = ["cast_exactly", "common_type", "is_number_type", "split_exact_numbers"]
 
 _INTEGER_TYPES = (pa.int8(), pa.int16(), pa.int32(), pa.int64())
 _FLOAT_TYPES = (pa.float32(), pa.float64())
@@ -36,8 +36,23 @@ def cast_exactly(column: pa.ChunkedArray, wider: pa.DataType) -> pa.ChunkedArray
         column = column.cast(column.type.value_type)
     if not (pa.types.is_int64(column.type) and pa.types.is_float64(wider)):
         return column.cast(wider)
-    doubles = column.cast(wider, safe=False)
-    in_range = pc.less(doubles, _EXACT_BELOW)
-    round_trip = pc.if_else(in_range, doubles, 0.0).cast(pa.int64(), safe=False)
-    is_exact = pc.and_(in_range, pc.equal(round_trip, column))
-    return doubles if pc.all(is_exact, min_count=0).as_py() else None
+    doubles, inexact = split_exact_numbers(column, wider)
+    return doubles if inexact.null_count == len(inexact) else None
+
+
+def is_number_type(kind: pa.DataType) -> bool:
+    return kind in _INTEGER_TYPES or kind in _FLOAT_TYPES
+
+
+def split_exact_numbers(column: pa.ChunkedArray, kind: pa.DataType) -> tuple[pa.ChunkedArray, pa.ChunkedArray]:
+    """Return the numbers that the type `kind` holds exactly, in that type, and the others as they are.
+
+    Both results have the length of `column`, with nulls where the other has the number.
+    """
+    converted = column.cast(kind, safe=False)
+    is_exact = pc.equal(converted.cast(column.type, safe=False), column)
+    if pa.types.is_integer(kind) != pa.types.is_integer(column.type):
+        # Some processors convert 2^63 to the largest integer, which would pass the round trip.
+        floats = column if pa.types.is_integer(kind) else converted
+        is_exact = pc.and_(is_exact, pc.less(floats, _EXACT_BELOW))
+    return pc.if_else(is_exact, converted, None), pc.if_else(is_exact, None, column)

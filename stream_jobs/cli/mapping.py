@@ -19,6 +19,7 @@ from textwrap import indent
 from typing import Any
 
 from edgewater.errors import DecodeError, SettingsError
+from edgewater.protocol.sibling_columns import OddCell
 from edgewater.protocol.streams import READINGS
 from edgewater.protocol.time_units import us_to_datetime
 from edgewater.settings.loading import add_options, flags_from, load_settings
@@ -27,6 +28,7 @@ from edgewater.system.stop_signals import handle_stop_signals
 from edgewater.text.escaping import escape_text
 from edgewater.text.plurals import count_of
 from edgewater.text.tables import align_columns
+from stream_jobs.mappings.column_values import name_sibling
 from stream_jobs.mappings.config import KEYS, load_mappings
 from stream_jobs.mappings.decode import DecodedItem, MessageDecoder
 from stream_jobs.mappings.presets import PRESETS
@@ -269,16 +271,14 @@ def _item_to_rows(mapping: Mapping, item: DecodedItem) -> list[dict[str, object]
         texts = {**common, "stream": READINGS_TEXT}
         return numeric_rows + [{**texts, "name": name, "value": value} for name, value in item.texts.items()]
     columns = mapping.rules[0].columns
-    cells = zip(columns, item.row, strict=True)
-    return [
-        {
-            **common,
-            **{
-                column.name: _format_iso_time(cell) if column.type == "timestamp" and isinstance(cell, int) else cell
-                for column, cell in cells
-            },
-        }
-    ]
+    row = dict(common)
+    for index, (column, cell) in enumerate(zip(columns, item.row, strict=True)):
+        if isinstance(cell, OddCell):
+            row[column.name] = None
+            row[name_sibling(columns, index, cell.type)] = cell.value
+        else:
+            row[column.name] = _format_iso_time(cell) if column.type == "timestamp" and isinstance(cell, int) else cell
+    return [row]
 
 
 def _format_iso_time(time_us: int) -> str:
@@ -286,8 +286,8 @@ def _format_iso_time(time_us: int) -> str:
 
 
 def _print_rows(rows: list[dict[str, str]]) -> None:
-    names = list(rows[0])
-    print(indent("\n".join(align_columns([names, *([row[name] for name in names] for row in rows)])), "  "))
+    names = list(dict.fromkeys(name for row in rows for name in row))
+    print(indent("\n".join(align_columns([names, *([row.get(name, "") for name in names] for row in rows)])), "  "))
 
 
 def _run_presets(_arguments: argparse.Namespace) -> int:

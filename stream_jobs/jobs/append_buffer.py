@@ -3,7 +3,8 @@
 The lake checks rows against its existing tables. The rows of one transaction must also agree among themselves: two
 batches may add the same new column with different types, or create the same table with different schemas. Numeric
 columns are promoted to the wider type if every value is exactly representable in it. In all other conflicts, the rows
-that were added first win.
+that were added first win, and the others are rejected. This concerns only the results of steps, because a stream's rows
+are converted before (`column_converter.py`).
 """
 
 from __future__ import annotations
@@ -55,6 +56,27 @@ class AppendBuffer:
         if self._last_schemas.get(table) != rows.schema:
             self._last_schemas[table] = rows.schema
             self._types.setdefault(table, {}).update(_get_value_types(rows.schema))
+
+    def read_stored_types(self, table: str) -> _Types:
+        """Return the types of the columns that `table` has in the lake. There are none if it cannot be appended to."""
+        if self.check is None:
+            return {}
+        try:
+            return _get_value_types(self.check(table, pa.table({})).schema)
+        except RejectError:
+            return {}  # The table does not exist yet, or adding rows to it will report the reason.
+
+    def get_buffered_types(self, table: str) -> _Types:
+        """Return the types of the columns that `table` has in this buffer."""
+        return self._types.get(table, {})
+
+    def accepts(self, table: str, rows: Rows) -> bool:
+        """Return True if `add()` would append these rows to `table`."""
+        try:
+            self._conform(table, rows)
+        except RejectError:
+            return False
+        return True
 
     def join_chunks(self) -> None:
         """Copy the chunks of each table into one, if there are many. Each chunk adds to the cost of every use."""

@@ -40,6 +40,7 @@ from edgewater import limits
 from edgewater.errors import DecodeError, RejectError, quote_value
 from edgewater.protocol.child_batches import resolve_children
 from edgewater.protocol.columns import ARRAY_TYPECODES, FIXED_WIDTH, ITEM_BYTES, TYPES, Column, dictionary_column
+from edgewater.protocol.sibling_columns import find_siblings
 from edgewater.protocol.streams import DEVICE, UNSET_CLOCK
 from edgewater.protocol.wire import CHILDREN_VERSION, MULTI_DEVICE_VERSION, Header
 
@@ -52,6 +53,7 @@ __all__ = [
     "check_stream_columns",
     "get_arrow_type",
     "match_declared_columns",
+    "needs_conversion",
 ]
 
 StreamColumns = Mapping[str, str]
@@ -149,6 +151,22 @@ def build_batch(header: Header, columns: list[Column], received_at_us: int) -> D
     if any(reserved.values()):
         columns = [column for column in columns if column.name not in reserved]
     return DecodedBatch(header, columns, received_at_us, reserved[UNSET_CLOCK], devices)
+
+
+def needs_conversion(columns: list[Column], declared: StreamColumns) -> bool:
+    """Return True if `columns` differ from the declared ones only by types, absent columns or sibling columns.
+
+    A device leaves out a column that has only nulls in its batch.
+    """
+    sent = {column.name: column.type for column in columns}
+    if sent == declared or sent.get("ts") != declared.get("ts"):
+        return False
+    if sent.keys() != declared.keys():
+        return sent.keys() - declared.keys() <= find_siblings({*sent, *declared}).keys()
+    return any(
+        sent[name] != type_name and (sent[name], type_name) not in _CONVERTIBLE_TYPES
+        for name, type_name in declared.items()
+    )
 
 
 def match_declared_columns(columns: list[Column], declared: StreamColumns) -> list[Column]:

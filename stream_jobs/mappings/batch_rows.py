@@ -12,9 +12,11 @@ from typing import Any
 
 from edgewater import limits
 from edgewater.protocol.columns import Column, build_column, dictionary_column, float_column, timestamp_column
+from edgewater.protocol.sibling_columns import OddCell
 from edgewater.protocol.streams import DEVICE, READINGS
 from edgewater.protocol.wire import encode_columns
 
+from .column_values import ROW_COLUMNS_MAX, name_sibling
 from .decoded_items import ITEM_BYTES_MAX, ITEM_READINGS_MAX, DecodedItem, UniformItems
 from .rules import READINGS_TEXT, Mapping
 
@@ -45,6 +47,8 @@ class BatchColumns:
         self._texts: dict[str, int] = {}
         self._text_codes: list[int] = []
         self._rows: list[tuple[Any, ...]] = []
+        self._odd_cells: dict[tuple[int, str], dict[int, Any]] = {}
+        """The odd values by row number, for each index of a column and type of its sibling."""
         self.bytes = 0
 
     def __len__(self) -> int:
@@ -74,8 +78,20 @@ class BatchColumns:
         else:
             times.append(item.time_us)
             self._device_codes.append(device_code)
-            self._rows.append(item.row)
+            self._rows.append(self._set_odd_cells_aside(item.row) if OddCell in map(type, item.row) else item.row)
+            # The next row could add a sibling for every column.
+            if self._odd_cells and len(self._odd_cells) + 2 * len(item.row) > ROW_COLUMNS_MAX:
+                return True
         return len(times) >= rows_max or self.bytes + self._device_bytes >= _FULL_BYTES
+
+    def _set_odd_cells_aside(self, row: tuple[Any, ...]) -> tuple[Any, ...]:
+        """Keep the odd cells of the next row for their sibling columns, and return it with nulls in their place."""
+        cells = list(row)
+        for index, cell in enumerate(row):
+            if isinstance(cell, OddCell):
+                self._odd_cells.setdefault((index, cell.type), {})[len(self._rows)] = cell.value
+                cells[index] = None
+        return tuple(cells)
 
     def count_fitting(self, items: UniformItems, rows_max: int) -> int:
         """Return a number of these items of which only the last one can fill the batch. It is at least 1."""
@@ -113,6 +129,9 @@ class BatchColumns:
             rules = self._mapping.rules[0].columns
             for rule, values in zip(rules, zip(*self._rows, strict=True), strict=True):
                 columns.append(build_column(rule.name, rule.type, values))
+            for (index, sibling_type), odd_values in self._odd_cells.items():
+                cells = [odd_values.get(number) for number in range(len(self))]
+                columns.append(build_column(name_sibling(rules, index, sibling_type), sibling_type, cells))
         if self.shared:
             columns.append(dictionary_column(DEVICE, self._device_codes, tuple(self._devices)))
         return encode_columns(columns)

@@ -1,7 +1,8 @@
 """Deduplicate the records of the message log and decode the accepted batches. Invalid records become dead letters.
 
-Batches of a declared stream must have the declared columns. Batches of other streams are grouped by the columns that
-they were sent with, and both string encodings count as one type. Each group later becomes one Arrow table.
+Batches of a built-in stream must have its columns and types. Those of a stream that the job declares may have no other
+columns than the declared ones and their siblings. Batches are grouped by the columns that they were sent with, and both
+string encodings count as one type. Each group later becomes one Arrow table.
 
 Only the default job stores undecodable records and gap records. Other jobs skip them, and dead-letter only the batches
 that their own stream declarations reject.
@@ -34,6 +35,7 @@ from stream_jobs.jobs.arrow_columns import (
     build_batch,
     check_stream_columns,
     match_declared_columns,
+    needs_conversion,
 )
 from stream_jobs.jobs.job import KNOWN_STREAMS, RESERVED_STREAM_NAME, Job
 
@@ -114,7 +116,7 @@ class BatchGroup:
 
 
 _GroupKey = str | tuple[str, frozenset[tuple[str, str]]]
-"""The name of a declared stream, or the name of an undeclared stream together with its columns."""
+"""The name of a declared stream, or a stream's name together with columns that were not declared so."""
 
 
 @dataclass(slots=True)
@@ -235,15 +237,15 @@ def _find_group(batch: DecodedBatch, job: Job, decoded: DecodeResult) -> tuple[B
     """Return the batch's group, and the batch with its columns in the group's order. Raise RejectError if none fits."""
     stream = batch.header.stream
     declared = job.streams.get(stream)
-    if declared is None:
-        group, columns = _group_undeclared_batch(stream, batch.columns, decoded)
+    if declared is None or (stream not in KNOWN_STREAMS and needs_conversion(batch.columns, declared)):
+        group, columns = _group_by_sent_columns(stream, batch.columns, decoded)
     else:
         columns = match_declared_columns(batch.columns, declared)
         group = decoded.groups.get(stream) or decoded.groups.setdefault(stream, BatchGroup(stream, declared))
     return group, batch if columns is batch.columns else msgspec.structs.replace(batch, columns=columns)
 
 
-def _group_undeclared_batch(
+def _group_by_sent_columns(
     stream: str, columns: list[Column], decoded: DecodeResult
 ) -> tuple[BatchGroup, list[Column]]:
     """Return the group for `columns`, and the columns in that group's order.

@@ -29,12 +29,14 @@ from edgewater.text.plurals import count_of
 from lake.devices.tombstones import TOMBSTONES_POSITION, decode_tombstones
 from lake.tables.schema import BUILTIN_TABLES
 from stream_jobs.jobs.append_buffer import Rows, SchemaCheck
+from stream_jobs.jobs.column_converter import ColumnConverter
 from stream_jobs.jobs.failing_steps import FailingSteps
 from stream_jobs.jobs.job import Job
 from stream_jobs.kafka_client import record_crc32
 
 from .expired_rows import ExpiredRowMonitor
 from .freshness import FreshnessTracker
+from .odd_cells import OddCellMonitor
 from .open_transaction import OpenTransaction
 from .partition_restorer import PartitionRestorer
 from .publisher import TransactionPublisher
@@ -115,6 +117,7 @@ class LakeWriter:
         self.phases = PhaseTimer()
         self.freshness = FreshnessTracker()
         self.expired_rows = ExpiredRowMonitor(retention_s or {}, clock, alarm)
+        self.odd_cells = OddCellMonitor(clock)
         self.last_transaction = 0
         self.waiting_for = ""
         self.failing = FailingSteps(clock)
@@ -134,6 +137,8 @@ class LakeWriter:
         self._open_transaction = OpenTransaction(commit_delay_max_s)
         self._publisher = TransactionPublisher(lake, clock, self.phases, self.freshness)
 
+        # The default job finds the types of new columns in its open transaction, and must forget them if that fails.
+        self._converter = None if job.is_default else ColumnConverter()
         self._tables_seen: set[str] = set()
         self._rejections = 0
         self._unlogged_failures: Counter[str] = Counter()
@@ -265,6 +270,7 @@ class LakeWriter:
             transaction.appends,
             tombstones,
             jobs_ahead=self._restorer.jobs_ahead,
+            converter=self._converter,
         )
 
         # The checksum is committed with the offset. A restore compares it with the log to detect a truncation.
@@ -289,6 +295,8 @@ class LakeWriter:
     def _conform_rows(self, should_abort: Callable[[], bool], table: str, rows: Rows) -> Rows:
         """Apply the schema check to a step's rows. Raise LimitError if they would create one table too many."""
         assert self._check is not None
+        if not rows.num_columns:  # This only asks for the table's columns.
+            return self._retry(partial(self._check, table, rows), should_abort)
         if table not in self._tables_seen:
             self._check_table_limit(table, self._retry(self._tables, should_abort))
         conformed = self._retry(partial(self._check, table, rows), should_abort)
@@ -319,6 +327,7 @@ class LakeWriter:
             batch_id = header.device, header.epoch, header.seq_last
             tracing.record("worker", "land", started_ns, batch_id, job=self._job.name, **transaction)
         self.counts.add(result)
+        self.odd_cells.add(result.odd_cells)
         self._report_step_failures(result)
 
     def _expose_uncommitted(self, transaction: OpenTransaction, result: MicroBatchResult) -> bool:

@@ -360,7 +360,7 @@ class _WorkerProcess:
         def report(fields: Mapping[str, Any]) -> None:
             stalled = fields["stalled"] or _describe_stall()
             fields = {**fields, **names.fields(), "job": job.name}
-            fields["notices"] = views.list_notices(fields["warnings"] or ())
+            fields["notices"] = service.writer.odd_cells.list_notices() + views.list_notices(fields["warnings"] or ())
             if engine is not None:
                 fields = merge_fields(fields, engine.fields())
             if maintenance is not None:

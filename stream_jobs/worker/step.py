@@ -3,8 +3,9 @@
 The phases are timed separately: `fold` (deduplication), `decode` (bodies to columns), `arrow` (columns to tables) and
 `steps` (the job's functions).
 
-Guarantees: processing advances the deduplication states and does no I/O of its own. A batch with data that Arrow
-rejects is isolated by bisection, and only that batch becomes a dead letter.
+Guarantees: processing advances the deduplication states and does no I/O of its own. Steps get rows in the types of
+their stream's table (`jobs/column_converter.py`). A batch with data that Arrow rejects is isolated by bisection, and
+only that batch becomes a dead letter.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from msgspec.structs import replace
 
-from edgewater.errors import DecodeError
+from edgewater.errors import DecodeError, FencedError
 from edgewater.protocol.dedup import Outcome, PartitionDedup
 from edgewater.protocol.streams import IMPORTED, REPLAYED
 from edgewater.protocol.wire import Header, Kind, parse_message_header
@@ -29,6 +30,7 @@ from edgewater.system import tracing
 from lake.devices.tombstones import Tombstones
 from stream_jobs.jobs.append_buffer import AppendBuffer, concat_chunks
 from stream_jobs.jobs.arrow_columns import DecodedBatch, StreamColumns, build_arrow_table
+from stream_jobs.jobs.column_converter import ColumnConverter
 from stream_jobs.jobs.job import Job, StepFailure, run_steps
 
 from .child_letters import file_under_children
@@ -44,6 +46,7 @@ from .decoding import (
 )
 from .erased_devices import drop_erased_records, drop_erased_rows, is_erased
 from .multi_device_batches import split_by_device
+from .odd_cells import OddCells, find_odd_cells
 from .record_buffer import ConsumedRecord
 from .upgrade_offsets import JobsAhead, make_letters_for_jobs_ahead
 
@@ -83,6 +86,7 @@ class MicroBatchResult:
         steps: The names of the steps that received rows.
         failures: For each step that failed, the number of batches and the last error on one line.
         traced: The headers of the accepted batches, if tracing is on.
+        odd_cells: The values in sibling columns, which only the default job reports.
     """
 
     appends: dict[str, Any] = field(default_factory=dict)
@@ -95,6 +99,7 @@ class MicroBatchResult:
     steps: set[str] = field(default_factory=set)
     failures: dict[str, tuple[int, str]] = field(default_factory=dict)
     traced: list[Header] = field(default_factory=list)
+    odd_cells: list[OddCells] = field(default_factory=list)
     streams: set[str] = field(default_factory=set)
     """The streams of all accepted batches, including those that the job does not read."""
 
@@ -108,17 +113,23 @@ def process_micro_batch(
     tombstones: Tombstones | None = None,
     *,
     jobs_ahead: JobsAhead | None = None,
+    converter: ColumnConverter | None = None,
 ) -> MicroBatchResult:
     """Deduplicate and decode `records`, and run the job's steps on the accepted batches.
 
     `records` are grouped by partition, in offset order. If `appends` is given, the results are added to the rows that
     it already has. Records that `tombstones` cover are dropped. `jobs_ahead` get dead letters for what they skipped.
+    A `converter` that is passed to several calls gives them the same types for columns that the lake lacks so far.
+
+    Raise FencedError if another writer has given a column another type meanwhile.
     """
     deduplicated = DeduplicationResult()
     with phases.measure("fold"):
         for partition, items in records.items():
             deduplicate(dedups[partition], items, deduplicated)
-    result = process_deduplicated(job, deduplicated, phases, appends, tombstones, jobs_ahead=jobs_ahead)
+    result = process_deduplicated(
+        job, deduplicated, phases, appends, tombstones, jobs_ahead=jobs_ahead, converter=converter
+    )
 
     headers = [item.header for item in deduplicated.accepted if item.header.kind is _BATCH]
     result.streams = {header.stream for header in headers}
@@ -135,6 +146,7 @@ def process_deduplicated(
     tombstones: Tombstones | None = None,
     *,
     jobs_ahead: JobsAhead | None = None,
+    converter: ColumnConverter | None = None,
 ) -> MicroBatchResult:
     """Decode records that have passed deduplication, and run the job's steps on them."""
     tombstones = tombstones or {}
@@ -145,7 +157,9 @@ def process_deduplicated(
             for group in decoded.groups.values():
                 decoded.dead_letters += make_letters_for_jobs_ahead(group, jobs_ahead)
 
-    processor = _GroupProcessor(job, phases, appends or AppendBuffer(), deduplicated, decoded, tombstones)
+    converter = converter or ColumnConverter()
+    converter.forget_stored_types()
+    processor = _GroupProcessor(job, phases, appends or AppendBuffer(), converter, deduplicated, decoded, tombstones)
     for group in decoded.groups.values():
         processor.process(group)
     return processor.finish()
@@ -159,6 +173,7 @@ class _GroupProcessor:
         job: Job,
         phases: PhaseTimer,
         appends: AppendBuffer,
+        converter: ColumnConverter,
         deduplicated: DeduplicationResult,
         decoded: DecodeResult,
         tombstones: Tombstones,
@@ -170,6 +185,7 @@ class _GroupProcessor:
         # Every job reads the same records, so only the default job stores those that deduplication rejects.
         self._dead_letters = (deduplicated.dead_letters if job.is_default else []) + decoded.dead_letters
         self._appends = appends
+        self._converter = converter
         self._result = MicroBatchResult(outcomes=deduplicated.outcomes)
 
     def process(self, group: BatchGroup) -> None:
@@ -190,8 +206,17 @@ class _GroupProcessor:
             records = [*compress(records, batch_rows)]
             batch_rows = [*filter(None, batch_rows)]
 
+        sent_rows = rows
+        with self._phases.measure("arrow"):
+            rows = self._convert(group, sent_rows)
         with self._phases.measure("steps"):
             output = run_steps(self._job, group.stream, rows, batch_rows, into=self._appends)
+        if self._job.is_default:
+            if output.failures:
+                self._check_types_unchanged(group, sent_rows, rows)
+            else:
+                self._result.odd_cells += find_odd_cells(group.stream.lower(), rows)
+
         step_names = [step.name for step in self._job.get_steps(group.stream)]
         self._result.steps.update(step_names)
 
@@ -215,6 +240,15 @@ class _GroupProcessor:
         if "ts" in rows.column_names and pa.types.is_timestamp(rows["ts"].type):
             self._result.samples.append(_sample_timestamps(rows))
 
+    def _convert(self, group: BatchGroup, rows: Any) -> Any:
+        return self._converter.convert(self._job, group.stream, rows, self._appends)
+
+    def _check_types_unchanged(self, group: BatchGroup, sent_rows: Any, converted: Any) -> None:
+        """Raise FencedError if rows were rejected only because their table changed after they were converted."""
+        self._converter.forget_stored_types()
+        if self._convert(group, sent_rows).schema != converted.schema:
+            raise FencedError(f"another writer has changed the columns of table {group.stream.lower()}; try again")
+
     def _add_dead_letter(self, failure: StepFailure, batch: DecodedBatch, record: ConsumedRecord) -> None:
         self._dead_letters.append(RejectedRecord(record, failure.reason, batch.header, self._job.name))
         count, _ = self._result.failures.get(failure.step, (0, ""))
@@ -237,7 +271,7 @@ class _GroupProcessor:
             self._add_dead_letter(failure, batch, record)
             return batch.header.rows
 
-        rows = build_arrow_table([part for part, _ in parts], group.columns)
+        rows = self._convert(group, build_arrow_table([part for part, _ in parts], group.columns))
         output = run_steps(job, group.stream, rows, [part.header.rows for part, _ in parts], into=self._appends)
 
         rejected_rows = 0

@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import math
 import tempfile
+from collections import Counter
 from typing import Any
 
 import pyarrow as pa
@@ -53,7 +54,7 @@ def batches(draw: Any) -> tuple[str, list[Column], Rows]:
 
 @settings(max_examples=25)
 @given(sent=st.lists(batches(), min_size=1, max_size=8), cuts=st.sets(st.integers(1, 7)))
-def test_undeclared_stream_batch_is_written_unchanged_or_dead_lettered(
+def test_every_value_of_an_undeclared_stream_is_in_its_column_or_a_sibling_unless_a_name_is_invalid(
     sent: list[tuple[str, list[Column], Rows]], cuts: set[int]
 ) -> None:
     messages = [
@@ -80,14 +81,17 @@ def test_undeclared_stream_batch_is_written_unchanged_or_dead_lettered(
     refused = [letter["seq"] for letter in letters]
     assert sorted([*written, *refused]) == list(range(1, len(sent) + 1))
     assert all(letter["job"] == "readings" and letter["reason"] for letter in letters)
+    for seq in refused:
+        stream, _, values = sent[seq - 1]
+        assert stream.lower() != "things" or {"Device", "device"} & {*values}
     for seq, rows in written.items():
-        stream, columns, values = sent[seq - 1]
+        stream, _, values = sent[seq - 1]
         assert stream.lower() == "things"
-        kinds = {column.name: column.type for column in columns}
         for index, row in enumerate(rows):
-            for name, column in values.items():
-                _equal(row[name], column[index], kinds[name])
-            assert all(row[name] is None for name in ("a", "b", "B", "x" * 128) if name in row and name not in values)
+            for letter in "abx":
+                stored = [value for name, value in row.items() if name.lower().startswith(letter)]
+                expected = [column[index] for name, column in values.items() if name.lower().startswith(letter)]
+                assert _count_values(stored) == _count_values(expected)
 
 
 def _rows(table: pa.Table) -> list[dict[str, Any]]:
@@ -98,9 +102,10 @@ def _rows(table: pa.Table) -> list[dict[str, Any]]:
     ).to_pylist()
 
 
-def _equal(found: Any, sent: Any, kind: str) -> None:
-    if kind == "float64" and sent is not None:
-        assert found == sent
-        assert math.copysign(1, found) == math.copysign(1, sent)
-    else:
-        assert found == sent
+def _count_values(values: list[Any]) -> Counter[tuple[Any, ...]]:
+    """An integer equals its exact float, but a boolean is not a number, and zeros keep their sign."""
+    return Counter(
+        (value, isinstance(value, bool), isinstance(value, str) or math.copysign(1, value))
+        for value in values
+        if value is not None
+    )

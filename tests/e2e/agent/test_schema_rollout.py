@@ -1,7 +1,7 @@
 """Test a rolling change of a function's schema, with real processes from the agent to the lake.
 
-Some devices send new columns and wider types while others still run the old version. Incompatible rows become dead
-letters with a reason, and later rows of the same device are still written.
+Some devices send new columns and wider types while others still run the old version. Values of other types are kept
+in sibling columns, and the worker warns of them.
 """
 
 from __future__ import annotations
@@ -33,14 +33,14 @@ def motors():
 OLD = '{"n": n, "load": n, "state": "on"}'
 NEW = '{"n": 1000 + n, "load": n + 0.5, "state": "on", "hot": n % 2 == 0}'
 
-# Each row needs its own function, because a device batches the rows of one function with one type per column.
 WRONG = (
     {"load": "high"},
     {"Load": 1.5},
     {"load": 2**60 + 1},
     {"load": True},
 )
-BAD = """
+BAD = (
+    """
 from edge_agent import every
 
 values = iter(range(5))
@@ -48,21 +48,14 @@ values = iter(range(5))
 @every(0.1)
 def counts():
     return next(values, None)
-""" + "".join(
+"""
     f"""
-rows_{index} = iter([{row}])
+rows = iter({[*WRONG, {"load": 7, "state": "last"}]})
 
 @every(0.1, stream="motors")
-def wrong_{index}():
-    return next(rows_{index}, None)
+def wrong():
+    return next(rows, None)
 """
-    for index, row in enumerate([*WRONG, {"load": 7, "state": "last"}])
-)
-REASONS = (
-    "column 'load' of table motors is double (double), the rows have string",
-    "table motors has no column 'Load' but 'load', and upper and lower case do not differ",
-    "the rows have long (int64) with values that have no exact double",
-    "column 'load' of table motors is double (double), the rows have boolean",
 )
 
 
@@ -103,6 +96,9 @@ class Plant:
             rows: list[dict[str, Any]] = here.query(sql).arrow().to_pylist()
             return rows
 
+    def read_statuses(self) -> str:
+        return "".join(path.read_text() for path in self._run_dir.rglob("worker*.json"))
+
     def until_rows(self, table: str, count: int) -> None:
         """Wait until `table` has at least `count` rows."""
 
@@ -120,7 +116,7 @@ def _plant(directory: Path) -> Iterator[Plant]:
         yield Plant(services, directory, stack)
 
 
-def test_old_and_new_function_versions_share_a_table_and_conflicts_become_dead_letters(tmp_path: Path) -> None:
+def test_old_and_new_function_versions_share_a_table_and_other_types_go_to_siblings(tmp_path: Path) -> None:
     old, new = FUNCTION.format(rows=OLD_ROWS, row=OLD), FUNCTION.format(rows=NEW_ROWS, row=NEW)
     with _plant(tmp_path) as plant:
         plant.agent("stays", old)
@@ -133,28 +129,28 @@ def test_old_and_new_function_versions_share_a_table_and_conflicts_become_dead_l
         plant.until_rows("motors", OLD_ROWS + 5 + NEW_ROWS)
         assert {row["t"] for row in plant.query("SELECT typeof(load) AS t FROM motors")} == {"DOUBLE"}
         plant.agent("bad", BAD)
-        plant.until_rows("dead_letters", len(WRONG))
         plant.until_rows("readings", 5)
-        plant.until_rows("motors", OLD_ROWS + 5 + NEW_ROWS + 1)
+        plant.until_rows("motors", OLD_ROWS + 5 + NEW_ROWS + len(WRONG) + 1)
         own = "SELECT device, n, load, state, hot FROM motors"
         found = plant.query(own)
-        letters = plant.query("SELECT device, reason FROM dead_letters")
+        odd = plant.query("SELECT load__text, load__integer, load__bool FROM motors WHERE load IS NULL ORDER BY ts")
+        assert plant.query("FROM dead_letters") == []
+        until(lambda: "motors.load__text" in plant.read_statuses(), what="the worker's warning", poll_s=0.1)
         plain = {name: read(plant.lake / table_folder("motors"), None) for name, read in READERS.items()}
     sent = [("stays", n, float(n), "on", None) for n in range(OLD_ROWS)]
     sent += [("changes", n, float(n), "on", None) for n in range(5)]
     sent += [("changes", 1000 + n, n + 0.5, "on", n % 2 == 0) for n in range(NEW_ROWS)]
-    sent += [("bad", None, 7.0, "last", None)]
+    sent += [("bad", None, 7.0, "last", None), ("bad", None, 1.5, None, None), *[("bad", None, None, None, None)] * 3]
     assert sorted(map(repr, (tuple(row.values()) for row in found))) == sorted(map(repr, sent))
-    assert {letter["device"] for letter in letters} == {"bad"}
-    assert len(letters) == len(WRONG)
-    for reason in REASONS:
-        assert any(reason in letter["reason"] for letter in letters), (reason, letters)
+    assert [tuple(row.values()) for row in odd] == [("high", None, None), (None, 2**60 + 1, None), (None, None, True)]
     columns = ("device", "n", "load", "state", "hot")
     for name, rows in plain.items():
         assert count_rows({key: row[key] for key in columns} for row in rows) == count_rows(found), name
 
 
-def test_arrays_of_both_widths_share_a_column_and_an_array_for_a_scalar_column_is_a_dead_letter(tmp_path: Path) -> None:
+def test_arrays_of_both_widths_share_a_column_and_an_array_for_a_scalar_column_goes_to_a_sibling(
+    tmp_path: Path,
+) -> None:
     rows_by_device = {
         "narrow": '{"wave": array("f", [0.5, 2]), "photo": bytes([255, 0])}',
         "wide": '{"wave": [0.1]}',
@@ -168,17 +164,17 @@ def test_arrays_of_both_widths_share_a_column_and_an_array_for_a_scalar_column_i
         with send_one_row("before", '{"load": 1.5, "wave": None}'):
             plant.until_rows("motors", 1)
         with send_one_row("changed", '{"load": [1.5, 2.5]}'):
-            plant.until_rows("dead_letters", 1)
-        for count, (device, row) in enumerate(rows_by_device.items(), 2):
+            plant.until_rows("motors", 2)
+        for count, (device, row) in enumerate(rows_by_device.items(), 3):
             with send_one_row(device, row):
                 plant.until_rows("motors", count)
         found = plant.query("SELECT device, load, wave, photo FROM motors ORDER BY device")
-        (letter,) = plant.query("SELECT device, reason FROM dead_letters")
+        odd = plant.query("SELECT device, load__array FROM motors WHERE load__array IS NOT NULL")
     assert [tuple(row.values()) for row in found] == [
         ("before", 1.5, None, None),
+        ("changed", None, None, None),
         ("narrow", None, [0.5, 2.0], b"\xff\0"),
         ("narrow-again", None, [4.0], None),
         ("wide", None, [0.1], None),
     ]
-    assert letter["device"] == "changed"
-    assert "column 'load' of table motors is double (double), the rows have array<double>" in letter["reason"]
+    assert odd == [{"device": "changed", "load__array": [1.5, 2.5]}]

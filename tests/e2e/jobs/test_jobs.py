@@ -204,31 +204,30 @@ def test_undeclared_stream_lands_and_invalid_batches_become_dead_letters(chain: 
         chain.send(readings_message("pi", 11), "pi")
         for worker in (default, high):
             _landed(chain, worker, 12)
-        rows = {row["door"]: row for row in _until_rows(chain, "doors", 6)}
-        until(lambda: chain.query("SELECT count(*) AS n FROM dead_letters")[0]["n"] >= 9, what="dead letters")
+        rows = {row["door"]: row for row in _until_rows(chain, "doors", 8)}
+        until(lambda: chain.query("SELECT count(*) AS n FROM dead_letters")[0]["n"] >= 7, what="dead letters")
         letters = chain.query("SELECT * FROM dead_letters ORDER BY seq, job")
     assert {name: (row["code"], row["level"], row["open"]) for name, row in rows.items()} == {
         "a": (big, None, True), "ü": (-(1 << 63), None, False), "": (None, None, True),
         "b": (None, 0.5, True), "c": (None, 7.0, True), "broken": (None, None, True),
+        "d": (None, None, True), "e": (None, None, True),
     }  # fmt: skip
+    assert (rows["d"]["level__integer"], rows["e"]["level__text"]) == (big, "high")
     found = [(letter["seq"], letter["job"], letter["topic"]) for letter in letters]
     assert found == [
-        (4, "readings", LOG_BATCHES), (5, "readings", LOG_BATCHES), (6, "high", LOG_BATCHES),
-        (7, "high", LOG_BATCHES), (7, "readings", LOG_BATCHES), (8, "readings", LOG_BATCHES),
+        (6, "high", LOG_BATCHES), (7, "high", LOG_BATCHES), (7, "readings", LOG_BATCHES), (8, "readings", LOG_BATCHES),
         (9, "readings", LOG_BATCHES), (10, None, "f.csv:17"), (None, None, "edgewater/batch/1/x"),
     ]  # fmt: skip
     reasons = [letter["reason"] for letter in letters]
-    assert "column 'level' of table doors is double" in reasons[0]
-    assert "column 'level' of table doors is double" in reasons[1]
-    assert f'high.py", line {RAISES_AT}, in openings' in reasons[2]
-    assert reasons[2].startswith("step openings raised\n")
-    assert reasons[2].endswith("LookupError: no such door\n")
-    assert "jobs.py" not in reasons[2]
-    assert "has a column device, which every table has by itself" in reasons[3]
-    assert "table name '_hidden' is not allowed" in reasons[5]
-    assert "no stream may be named skipped" in reasons[6]
-    assert (reasons[7], bytes(letters[7]["payload"])) == ("no number", b"1;x")
-    assert (reasons[8], bytes(letters[8]["payload"])) == ("no header", b"\xff\xfe")
+    assert f'high.py", line {RAISES_AT}, in openings' in reasons[0]
+    assert reasons[0].startswith("step openings raised\n")
+    assert reasons[0].endswith("LookupError: no such door\n")
+    assert "jobs.py" not in reasons[0]
+    assert "has a column device, which every table has by itself" in reasons[1]
+    assert "table name '_hidden' is not allowed" in reasons[3]
+    assert "no stream may be named skipped" in reasons[4]
+    assert (reasons[5], bytes(letters[5]["payload"])) == ("no number", b"1;x")
+    assert (reasons[6], bytes(letters[6]["payload"])) == ("no header", b"\xff\xfe")
     openings = {row["door"] for row in chain.query("SELECT door FROM openings")}
     assert openings == {"a", "", "b", "c", "d", "e"}
 

@@ -13,9 +13,11 @@ import numpy as np
 import pandas as pd
 import pytest
 
+from edge_agent.functions.api import child
 from edge_agent.functions.function_collector import FunctionCollector
+from edge_agent.functions.open_batches import BATCH_BYTES, OPEN_BATCHES_MAX, ORDERED_BATCHES_MAX
 from edge_agent.functions.readings_collector import ReadingsCollector
-from edge_agent.functions.table_collector import BATCH_BYTES, TableCollector
+from edge_agent.functions.table_collector import TableCollector
 from edgewater import limits
 from edgewater.errors import LimitError, RejectError
 from edgewater.protocol import wire
@@ -212,8 +214,9 @@ class TestRows:
     def test_invalid_column_name_is_dropped(self, name: Any) -> None:
         assert "column name" in left_out({name: 1})
 
-    def test_column_name_that_differs_only_in_case_is_dropped(self) -> None:
-        assert "only in case" in left_out({"Temp": 1}, {"temp": 1})
+    def test_column_name_that_differs_only_in_case_starts_a_batch_and_is_dropped_only_within_a_row(self) -> None:
+        assert batches({"Temp": 1}, {"temp": 2}) == [[{"ts": TS, "Temp": 1}], [{"ts": TS, "temp": 2}]]
+        assert "differs from Temp only in case" in left_out({"Temp": 1, "temp": 1})
 
 
 class TestTypes:
@@ -222,32 +225,60 @@ class TestTypes:
         assert [[row["a"] for row in batch] for batch in found] == [[1.0, None, 0.5, 2.0]]
         assert all(type(row["a"]) is float for row in found[0] if row["a"] is not None)
 
-    def test_inexact_widening_splits_the_batch_and_drops_later_inexact_integers(self) -> None:
+    def test_inexact_widening_splits_the_batch_and_keeps_later_inexact_integers(self) -> None:
         large = (1 << 53) + 1
         found = batches({"a": large}, {"a": 0.5})
         assert [[row["a"] for row in batch] for batch in found] == [[large], [0.5]]
-        assert "has no exact float64" in left_out({"a": 0.5}, {"a": large})
+        assert rows({"a": 0.5}, {"a": large}, {"a": 1.5}) == [{"a": 0.5}, {"a": large}, {"a": 1.5}]
 
     @pytest.mark.parametrize(
-        ("first", "second"), [(1, "x"), ("x", 1), (1, True), (True, 1), (1.5, True), ("x", None), (1.5, "x")]
+        ("first", "second"), [(1, "x"), ("x", 1), (1, True), (True, 1), (1.5, True), (1.5, b"x"), (1.5, "x")]
     )
-    def test_value_of_a_second_type_is_dropped_but_null_is_allowed(self, first: Any, second: Any) -> None:
-        if second is None:
-            assert len(rows({"a": first}, {"a": second})) == 2
-        else:
-            assert "one type per column" in left_out({"a": first}, {"a": second})
+    def test_value_of_another_type_starts_a_batch_and_rows_keep_their_order(self, first: Any, second: Any) -> None:
+        found = batches({"a": first}, {"a": None}, {"a": second}, {"a": second}, {"a": first})
+        assert repr([[row["a"] for row in batch] for batch in found]) == repr([[first, None], [second] * 2, [first]])
 
-    def test_annotation_fixes_the_column_type(self) -> None:
+    def test_integers_and_times_do_not_share_a_column(self) -> None:
+        made = TableCollector("door", "events", 1000)
+        found = [*made.add([{"a": 5}, {"a": datetime(2025, 1, 1, tzinfo=UTC)}], TS), *made.flush()]
+        assert [wire.decode_body(batch.body, 1)[1].type for batch in found] == ["int64", "timestamp"]
+
+    def test_value_that_alternates_between_types_needs_few_batches_and_none_before_the_flush(self) -> None:
+        sent = [{"n": n, "a": "busy" if n % 2 else 0.5} for n in range(500)]
+        made = TableCollector("door", "events", 1000)
+        assert [batch for row in sent for batch in made.add(row, TS)] == []
+        assert len([*made.flush()]) == ORDERED_BATCHES_MAX
+        assert sorted(rows(sent), key=lambda row: row["n"]) == sent
+
+    def test_rows_with_ever_new_combinations_of_types_close_the_open_batches(self) -> None:
+        sent = [{f"c{bit}": "x" if n >> bit & 1 else 0.5 for bit in range(5)} for n in range(OPEN_BATCHES_MAX + 1)]
+        assert len([*TableCollector("door", "events", 1000).add(sent, TS)]) == OPEN_BATCHES_MAX
+        assert rows(sent) == sent
+
+    def test_text_of_one_child_costs_no_value_of_another(self) -> None:
+        found = rows([child("a", {"v": "busy"}), child("b", {"v": 0.5})])
+        assert found == [{"device": "a", "v": "busy"}, {"device": "b", "v": 0.5}]
+
+    def test_annotation_fixes_the_column_type_and_other_values_go_to_a_sibling(self) -> None:
         assert types(Door("front", 90)) == {"ts": "timestamp", "name": "dictionary", "angle": "float64"}
-        assert "by its annotation" in left_out(Door("front", "wide"))  # type: ignore[arg-type]
-        assert "by its annotation" in left_out(Door("front", 1.0, opened=0.5))  # type: ignore[arg-type]
+        assert types(Door("front", 1.0, opened=4.0))["opened"] == "int64"  # type: ignore[arg-type]
+
+        made = TableCollector("door", "events", 1000)
+        odd = Door("front", "wide", opened=0.5)  # type: ignore[arg-type]
+        (batch,) = [*made.add(odd, TS), *made.flush()]
+        assert decode_rows(batch.body, 1) == [
+            {"ts": TS, "name": "front", "angle": None, "opened": None, "angle__text": "wide", "opened__number": 0.5}
+        ]
+        assert (types(odd)["angle"], types(odd)["opened"]) == ("float64", "int64")
+        assert made.notes.dropped_count == 0
+        assert "values such as 'wide' go to the column 'angle__text'" in made.notes.pop_pending()[0]
 
     def test_rejected_call_does_not_record_column_types(self) -> None:
         made = TableCollector("door", "events", 1000)
         with pytest.raises(RejectError):
-            made.add([{"new": "text"}, 5], TS)
-        list(made.add({"new": 1}, TS))
-        assert made.rows == 1
+            made.add([{"new": 0.5}, 5], TS)
+        (batch,) = [*made.add({"new": 1}, TS), *made.flush()]
+        assert (batch.rows, wire.decode_body(batch.body, 1)[1].type) == (1, "int64")
 
 
 class TestBounds:

@@ -45,6 +45,13 @@ def test_check_shows_the_rows_of_each_matching_mapping(config: Path, capsys: pyt
     assert "ts is the time of receipt" in out
 
 
+def test_check_shows_an_odd_value_in_its_sibling_column(config: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    payload = '{"action":"single","last_seen":"never"}'
+    assert main(["mapping", "check", "--config", str(config), "--topic", "zigbee2mqtt/a", "--payload", payload]) == 0
+    names, values = capsys.readouterr().out.partition("of stream buttons\n")[2].splitlines()[:2]
+    assert names.index("at__text") == values.index("never")
+
+
 def test_check_prints_json_with_microsecond_times(config: Path, capsys: pytest.CaptureFixture[str]) -> None:
     payload = '{"action":"single","last_seen":"2026-01-02T03:04:05.000006Z"}'
     at = {"device": "a", "ts": "2026-01-02T03:04:05.000006+00:00"}

@@ -145,9 +145,6 @@ def test_custom_stream_preserves_column_types_exactly() -> None:
     (item,) = decode(text, "plant/p/state", payload)
     assert item.row == (9007199254740993, "x", '{"b":"x"}', True, 1_767_323_045_000_006, 3.0, None)
     assert decode(text, "plant/p/state", b'{"other":1}') == []
-    assert "no int64" in reason(text, "plant/p/state", b'{"counter":9223372036854775808}')
-    assert "no int64" in reason(text, "plant/p/state", b'{"counter":1.5}')
-    assert "no timestamp" in reason(text, "plant/p/state", b'{"when":"soon"}')
     assert "lone surrogate" in reason(text, "plant/p/state", b'{"a":{"b":"\\ud800"}}')
 
 

@@ -166,7 +166,7 @@ def test_user_job_stores_only_its_own_dead_letters() -> None:
     messages = [
         b"nonsense",
         _message("gas", 1, integer_column("level", [7])),
-        _message("gas", 2, string_column("level", ["high"])),
+        _message("gas", 2, string_column("grade", ["high"])),
         _message("doors", 3, integer_column("x", [1])),
         _message("readings", 4, float_column("only", [1.0])),
         wire.encode_skip(device="pi", epoch=epoch(), seq_first=5, seq_last=5, reason=GapReason.LOST),
@@ -178,41 +178,16 @@ def test_user_job_stores_only_its_own_dead_letters() -> None:
     assert {table: world.lake.row_count(table) for table in world.lake.tables} == {"levels": 1, "dead_letters": 1}
     (letter,) = world.lake.rows("dead_letters")
     assert (letter["job"], letter["seq"]) == ("gas", 2)
-    assert "column 'level' has type dictionary, the stream's is int64" in letter["reason"]
+    assert "are not the columns ['level', 'ts']" in letter["reason"]
     default = World()
     default.step(*messages)
     default.writer.close()
     assert [(row["seq"], row["job"]) for row in default.lake.rows("dead_letters")] == [
-        (None, None), (4, "readings"), (6, None), (2, "readings"),
+        (None, None), (4, "readings"), (6, None),
     ]  # fmt: skip
     assert {table: default.lake.row_count(table) for table in ("doors", "gas", "skipped")} == {
-        "doors": 1, "gas": 1, "skipped": 1,
+        "doors": 1, "gas": 2, "skipped": 1,
     }  # fmt: skip
-
-
-def test_batch_with_a_conflicting_type_for_a_new_column_becomes_a_dead_letter(tmp_path: Path) -> None:
-    with lake.open(tmp_path, create=True) as here:
-        log = MemoryLog()
-        writer = LakeWriter(
-            job=default_job, lake=here._commits, link=staging.PositionUpdate, open_log=lambda: log, clock=ManualClock(),
-            alarm=print, check=here.check,
-        )  # fmt: skip
-        partitions = writer.restore_partitions([0], lambda: False)
-        columns = [
-            float_column("level", [0.5]),
-            string_column("level", ["x"]),
-            integer_column("level", [3]),
-            integer_column("Level", [3]),
-        ]
-        messages = [_message("gas", seq, column) for seq, column in enumerate(columns, 1)]
-        writer.write_micro_batch(partitions, {0: records_of(0, messages)}, lambda: False)
-        writer.close()
-        rows = here.snapshot().query("SELECT seq, level FROM gas ORDER BY seq").arrow().to_pylist()
-        letters = here.snapshot().query("SELECT seq, reason FROM dead_letters ORDER BY seq").arrow().to_pylist()
-    assert rows == [{"seq": 1, "level": 0.5}, {"seq": 3, "level": 3.0}]
-    assert [letter["seq"] for letter in letters] == [2, 4]
-    assert "column 'level' of table gas was double in rows just before" in letters[0]["reason"]
-    assert "column 'Level' of table gas was 'level' in rows just before" in letters[1]["reason"]
 
 
 def test_partial_aggregates_of_a_job_are_merged_when_read(tmp_path: Path) -> None:
