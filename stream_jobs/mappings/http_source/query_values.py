@@ -14,7 +14,7 @@ from edgewater.errors import DecodeError
 from stream_jobs.mappings.payloads import decode_text, parse_payload
 from stream_jobs.mappings.rules import Mapping
 
-__all__ = ["encode_query_values", "merge_query_values", "reads_query_values"]
+__all__ = ["encode_query_values", "is_query_ignored", "merge_query_values", "reads_query_values"]
 
 _CREDENTIAL_NAME = re.compile(
     r"token|passw|passkey|secret|signature|api[-_]?key|authorization|^(auth|key|pass|pwd|sig)$", re.IGNORECASE
@@ -55,12 +55,22 @@ def encode_query_values(query_string: bytes, mapping: Mapping, tokens: Collectio
 
 
 def _list_skipped_names(mapping: Mapping) -> set[str]:
-    names = {name for rule in mapping.rules for name in rule.ignore} if not reads_query_values(mapping) else set()
+    # A mapping that reads the values applies `ignore` itself, and may need such a field for the device.
+    names = set() if reads_query_values(mapping) else _list_ignored_names(mapping)
     if mapping.format == "influx":
         names.update(_INFLUX_PARAMETERS)
     if mapping.preset == "chirpstack":
         names.add("event")  # The preset tells the kind of event from the body.
     return names
+
+
+def _list_ignored_names(mapping: Mapping) -> set[str]:
+    return {name for rule in mapping.rules for name in rule.ignore}
+
+
+def is_query_ignored(query: bytes, mapping: Mapping) -> bool:
+    """Return True if the mapping's `ignore` lists all values."""
+    return _list_ignored_names(mapping).issuperset(json.loads(query))
 
 
 def _is_credential(name: str, value: str) -> bool:

@@ -28,7 +28,7 @@ from stream_jobs.mappings.settings import MappingSettings
 from .access import HttpAccess
 from .app import HttpApp
 from .counters import RequestCounters
-from .query_values import merge_query_values, reads_query_values
+from .query_values import is_query_ignored, merge_query_values, reads_query_values
 from .retries import NumberedLine, RetryMemory
 from .writes import Write, WriteQueue
 
@@ -161,6 +161,8 @@ class HttpSource:
 
     def _decode_query(self, handler: MappingMessageHandler, write: Write) -> None:
         """Store the values of the query string as a message of their own, or keep them as a dead letter."""
+        if is_query_ignored(write.query, handler.mapping):
+            return
         reason = "only a mapping of JSON without a preset reads it; list the parameters in `ignore` to skip them"
         if reads_query_values(handler.mapping):
             try:

@@ -69,7 +69,11 @@ def test_clients_of_influxdb_1_and_2_write_with_only_the_address_and_token_chang
     expected = Counter()
     with closing(influxdb.InfluxDBClient("127.0.0.1", mappings.port, "any", TOKEN, "db", gzip=True)) as client:
         assert client.ping()
-        client.create_database("db")
+        client.create_database("plant a")
+        client.create_retention_policy("week", "7d", 1)
+        assert [database["name"] for database in client.get_list_database()] == ["db", "influx", "plant a"]
+        assert [policy["name"] for policy in client.get_list_retention_policies()] == ["autogen"]
+        assert client.request("ping", params={"verbose": "true"}).json()["version"] == client.ping()
         for precision, time in (("h", AT_S // 3600), ("s", AT_S), ("u", AT_US)):
             point = {"measurement": "m", "tags": {"host": "v1"}, "time": time, "fields": {precision: 'a "b"'}}
             client.write_points([point], time_precision=precision)
@@ -78,6 +82,8 @@ def test_clients_of_influxdb_1_and_2_write_with_only_the_address_and_token_chang
             client.query("SELECT * FROM m")
     with influxdb_client.InfluxDBClient(mappings.url, TOKEN, org="any", enable_gzip=True) as client:
         assert client.ping()
+        assert influxdb_client.HealthService(client.api_client).get_health().status == "pass"
+        assert client.ready().status == "ready"
         writer = client.write_api(SYNCHRONOUS)
         writer.write("bucket", record=make_lines("v2", 5000), write_precision="s")
         writer.write("bucket", record=influxdb_client.Point("m").tag("host", "v2").field("on", True).time(AT_US * 1000))
@@ -152,6 +158,10 @@ def test_token_is_accepted_in_every_form_and_recorded_nowhere(serve, embedded_lo
     assert "mapping hook: answered 403" in report
     rows, letters = read_log(embedded_log.bootstrap_servers)
     assert (rows, [letter.topic for letter in letters]) == ({}, ["write"])
+    (tmp_path / "hook").write_text("")
+    until(lambda: "needs at least 16" in str(mappings.get_status()["alarms"]), what="the empty token file's warning")
+    main(["status", "--dir", str(tmp_path)])
+    assert "the http_token of mapping hook needs" in capsys.readouterr().out
     assert "secret-of" not in f"{caplog.text} {report} {mappings.get_status()} {letters}"
 
 
@@ -243,7 +253,7 @@ def test_retrying_client_and_an_outage_of_the_log_give_each_row_once(serve, embe
         refused = pool.submit(write, "refused")
         assert mappings.post("influx", "/write", make_lines("never again", 1).encode()).status == 503
         with HttpCaller(mappings.port) as caller:
-            assert caller.request("GET", "/ping").status == 503
+            assert [caller.request("GET", path).status for path in ("/ping", "/health")] == [503, 503]
         embedded_log.start()
         admitted.result()
         refused.result()

@@ -14,7 +14,7 @@ from edgewater.system.clock import ManualClock
 from edgewater.system.status_file import read_status
 from stream_jobs.mappings.config import parse_mappings
 from stream_jobs.mappings.message_handler import DeviceActivity
-from stream_jobs.mappings.service import MappingService
+from stream_jobs.mappings.service import TURN_BYTES, MappingService
 from stream_jobs.mappings.settings import MappingSettings
 from stream_jobs.mqtt_client.packets import PacketBuffer
 from stream_jobs.mqtt_client.persistent_session import PersistentConnection, SessionMessage
@@ -67,6 +67,15 @@ def test_service_reports_no_capacity_at_the_in_flight_limit(service: MappingServ
     service._flush()
     assert service._collector.bytes == 0
     assert len(service._sessions[0].acknowledgements) == taken
+
+
+def test_turn_of_a_session_ends_after_a_large_message_although_there_is_capacity(service: MappingService) -> None:
+    message = SessionMessage("sensors/a/v", b"1".ljust(TURN_BYTES), 1, 1, False, False)
+    assert not service._on_message(service._sessions[0], message)
+    assert service._has_capacity
+
+    service._serve_turns({})
+    assert service._on_message(service._sessions[0], SessionMessage("sensors/a/v", b"1", 2, 1, False, False))
 
 
 def test_non_utf8_topic_is_escaped_and_retained_message_of_a_resumed_session_is_skipped() -> None:
