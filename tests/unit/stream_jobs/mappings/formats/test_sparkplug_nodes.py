@@ -9,10 +9,10 @@ import pytest
 
 from edgewater.errors import DecodeError
 from edgewater.system.clock import ManualClock
+from stream_jobs.mappings.broker_session import BrokerSession
 from stream_jobs.mappings.formats import sparkplug_nodes
 from stream_jobs.mappings.formats.sparkplug_nodes import MissingBirthError
 from stream_jobs.mappings.message_handler import DeadLetterEncoder, MappingMessageHandler
-from stream_jobs.mappings.service import _BrokerSession
 from stream_jobs.mappings.settings import MappingSettings
 from tests.support.data.mapped_rows import RECEIVED_US, list_rows, make_decoder, read_values
 from tests.support.services.sparkplug import encode_field, encode_metric, encode_payload
@@ -182,7 +182,7 @@ def test_reconnect_forgets_aliases_and_births_are_requested_with_backoff_if_allo
     clock, mapping = ManualClock(), make_decoder(f"{SPARKPLUG}rebirth = {rebirth}").mapping
     handler = MappingMessageHandler(mapping, 65536, clock, print, DeadLetterEncoder(clock, print), print)
     handler.handle(NBIRTH, encode_payload(0, FLOW), RECEIVED_US)
-    session = _BrokerSession(handler, "mqtt://127.0.0.1:1", MappingSettings(), print)
+    session = BrokerSession(handler, "mqtt://127.0.0.1:1", MappingSettings(), print, print)
     session.connection._on_session(True)
     session.connection.close()
     requests = []
