@@ -3,9 +3,10 @@
     python benchmarks/mapping_http.py
     python benchmarks/mapping_http.py --quick
 
-The payloads are line protocol with 100 to 5,000 lines, and JSON with one reading. MQTT goes through Mosquitto where
-that is installed, with a window of 10,000 messages. The output shows medians of rows per second until all are
-durable, and of the CPU time per row in the mapping process, the broker and the log together.
+The payloads are line protocol with 1 to 5,000 lines, and JSON with one reading. A line has one field of a known
+series, unless the case says otherwise. MQTT goes through Mosquitto where that is installed, with a window of 10,000
+messages. The output shows medians of rows per second until all are durable, and of the CPU time per row in the mapping
+process, the broker and the log together.
 
 The exit status is 1 unless the log holds each value exactly once. A run times out after 120 s.
 """
@@ -49,6 +50,8 @@ class Case(NamedTuple):
     rows_per_payload: int
     payloads: int
     in_flight: int
+    fields: int = 1
+    has_new_series: bool = False
 
 
 class Result(NamedTuple):
@@ -60,6 +63,9 @@ CASES = (
     Case("5,000 lines", "influx", 5000, 20, 16),
     Case("1,000 lines", "influx", 1000, 100, 32),
     Case("100 lines", "influx", 100, 1000, 200),
+    Case("1 line", "influx", 1, 5000, 200),
+    Case("500 lines of 10 fields", "influx", 5000, 20, 16, fields=10),
+    Case("1,000 lines of new series", "influx", 1000, 20, 16, has_new_series=True),
     Case("JSON with one reading", "json", 1, 5000, 200),
 )
 
@@ -78,17 +84,20 @@ def write_config(folder: Path) -> Path:
     return folder / "edgewater.toml"
 
 
+def make_line(case: Case, first: int) -> bytes:
+    room = b"%d" % first if case.has_new_series else b"lab"
+    fields = b",".join(b"temperature%d=%d" % (index, first + index) for index in range(case.fields))
+    return b"air,host=device-%d,room=%b %b %d" % (first % DEVICES, room, fields, 1_790_000_000_000_000_000 + first)
+
+
 def make_messages(case: Case, first: int) -> Iterator[tuple[str, bytes]]:
     """Yield topics and payloads, whose values count up from `first`."""
     for start in range(first, first + case.payloads * case.rows_per_payload, case.rows_per_payload):
         if case.format == "json":
             yield f"json/device-{start % DEVICES}", b'{"at":1790000000000,"temperature":%d}' % start
         else:
-            values = range(start, start + case.rows_per_payload)
-            lines = (
-                b"air,host=device-%d,room=lab temperature=%d 1790000000000000000" % (n % DEVICES, n) for n in values
-            )
-            yield "influx/all", b"\n".join(lines)
+            values = range(start, start + case.rows_per_payload, case.fields)
+            yield "influx/all", b"\n".join(make_line(case, value) for value in values)
 
 
 def encode_request(case: Case, topic: str, payload: bytes) -> bytes:
