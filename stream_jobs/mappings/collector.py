@@ -85,6 +85,26 @@ class BatchCollector:
         if item.texts:
             self._add(mapping, READINGS_TEXT, item, message)
 
+    def add_all(self, mapping: Mapping, items: list[DecodedItem], message: PendingMessage) -> None:
+        """Like `add()` for each item, but look up the batch only when it changes."""
+        session_of = self._session_of or str
+        open_session = None
+        for item in items:
+            if item.texts or not item.readings:
+                self.add(mapping, item, message)
+                open_session = None
+                continue
+            session = session_of(item.device)
+            if session != open_session:
+                open_session = session
+                key = (session, mapping.name, mapping.stream)
+                _, rows, messages = self._open.get(key) or self._open_batch(key, mapping)
+                self._add_message(messages, message)
+            self.bytes += item.bytes
+            if rows.add(item, self._rows_max):
+                self._close_batch(key)
+                open_session = None
+
     def _add(self, mapping: Mapping, stream: str, item: DecodedItem, message: PendingMessage) -> None:
         session_of = self._session_of
         key = (item.device if session_of is None else session_of(item.device), mapping.name, stream)

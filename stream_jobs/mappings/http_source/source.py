@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import importlib.util
 import logging
+import operator
 from collections.abc import Callable, Iterator, Sequence
 
 from edgewater.errors import DecodeError, SettingsError
@@ -38,6 +39,7 @@ _log = logging.getLogger(__name__)
 
 TURN_BYTES = 64 * KIB
 TOKEN_RELOAD_INTERVAL_S = 1.0
+_has_time_of_receipt = operator.attrgetter("time_received")
 _REASONS_MAX = 5
 """The number of bad lines that a response names."""
 
@@ -207,9 +209,8 @@ class HttpSource:
 
     def _collect(self, handler: MappingMessageHandler, write: Write, items: list[DecodedItem]) -> None:
         handler.count_items(write.topic, write.body, items, write.received_us)
-        for item in items:
-            write.has_times_of_receipt |= item.time_received
-            self._collector.add(handler.mapping, item, write.pending)
+        write.has_times_of_receipt |= any(map(_has_time_of_receipt, items))
+        self._collector.add_all(handler.mapping, items, write.pending)
 
     def _reject(
         self, handler: MappingMessageHandler, write: Write, payload: bytes, reason: str, count: int = 1
