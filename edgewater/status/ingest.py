@@ -135,6 +135,8 @@ class MappingStatus(SourceStatus):
     moves: Count = 0
     mappings: Sequence[MappingEntry] = ()
     http: HttpPortEntry | None = None
+    upgrade_notes: Sequence[str] = ()
+    """Names the keys that have more effect than in earlier releases. `up` prints these once."""
 
 
 class DeviceEntry(TypedDict, total=False):

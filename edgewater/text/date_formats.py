@@ -376,16 +376,17 @@ def parse_datetime(text: str, order: str) -> ParsedTime:
 def parse_unambiguous_datetime(text: str) -> ParsedTime:
     """Like `parse_datetime()`, for a single time without other rows that could settle how to read it.
 
-    Raise ValueError if the format leaves the order of day, month and year open, or names a zone such as CST. This
-    includes 13/04/2024, because the same sender's 03/04/2024 could not be read.
+    Raise ValueError if the format leaves the order of day, month and year open, or names a zone such as CST without
+    its offset. This includes 13/04/2024, because the same sender's 03/04/2024 could not be read.
     """
     text = _normalize(text)
     match = _DATE.match(text)
     if match is not None and (_is_ambiguous_date(match) or len(match["y1"] or "") == 2):
         raise ValueError(f"{quote_value(text)} does not show the order of day, month and year")
-    if zone := unresolved_zone(text):
+    time = parse_datetime(text, "")
+    if time.offset_us is None and (zone := unresolved_zone(text)):
         raise ValueError(f"the offset of zone {quote_value(zone)} is not known")
-    return parse_datetime(text, "")
+    return time
 
 
 def classify_time(text: str) -> TimeKind:

@@ -187,6 +187,7 @@ class UpCommand:
             ),
             gateway=self._gateway,
             mapping_url="" if mapping_port is None else mapping_port["url"],
+            notes=() if mapping is None else mapping.upgrade_notes,
             loaded=list_loaded_items(self._stack.supervisor, self._agent, job_workers, self._configuration),
         )
 

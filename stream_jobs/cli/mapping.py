@@ -35,6 +35,7 @@ from stream_jobs.mappings.presets import PRESETS
 from stream_jobs.mappings.rules import READINGS_TEXT, Mapping
 from stream_jobs.mappings.settings import MappingSettings
 from stream_jobs.mappings.topic_patterns import topic_matches
+from stream_jobs.mappings.unused_entries import find_unused_entries
 from stream_jobs.shared_status.sharing import find_status_log, share_status
 
 __all__ = ["add_commands"]
@@ -199,6 +200,9 @@ def _print_findings(mappings: list[Mapping], topic: str, payload: bytes) -> None
 def _run_check(arguments: argparse.Namespace) -> int:
     mappings = load_mappings(arguments.config)
     settings = load_settings(MappingSettings, "mapping", file=arguments.config)
+    for mapping in mappings:
+        for warning in mapping.warnings:
+            print(escape_text(f"warning: mapping {mapping.name}: {warning}"), file=sys.stderr)
     if arguments.topic is None:
         if arguments.payload is not None:
             raise SettingsError("--payload needs its --topic, because the topic selects the mapping")
@@ -206,6 +210,8 @@ def _run_check(arguments: argparse.Namespace) -> int:
             preset = f", preset {mapping.preset}" if mapping.preset else ""
             source = f"HTTP {mapping.topic}" if mapping.http_token else mapping.topic
             print(escape_text(f"{mapping.name}: {source} -> {mapping.stream}{preset} ({mapping.place})"))
+            if mapping.upgrade_note:
+                print(f"  note: {mapping.upgrade_note}")
         return 0
     matching = [mapping for mapping in mappings if topic_matches(mapping.topic, arguments.topic)]
     if not matching:
@@ -240,6 +246,7 @@ def _print_mapped_rows(mapping: Mapping, topic: str, payload: bytes, payload_byt
     if not rows:
         reason = "it ignores this topic" if mapping.rule_for(topic) is None else "nothing in the message is mapped"
         print(f"mapping {mapping.name}: no rows, {reason}")
+        _print_unused_entries(mapping, topic, payload)
         return 0
     print(f"mapping {mapping.name}: {count_of(len(rows), 'row')} of stream {mapping.stream}")
     _print_rows(
@@ -253,15 +260,24 @@ def _print_mapped_rows(mapping: Mapping, topic: str, payload: bytes, payload_byt
         ]
     )
     for reason in items[0].left_out:
-        print(f"left out: {escape_text(reason)}")
-    if (scales := mapping.rules[0].scales) is not None:
-        for key in scales.list_unused_keys({name for item in items for name in item.readings}):
-            print(f"note: the scale or offset of {escape_text(key)} matches no number in this message")
+        print(f"left out, as a dead letter: {escape_text(reason)}")
+    _print_unused_entries(mapping, topic, payload)
     if decoder.device_names.hazard:
         print(f"warning: {escape_text(decoder.device_names.hazard)}")
     if any(item.time_received for item in items):
         print("ts is the time of receipt: the message has no time that can be read")
     return 0
+
+
+def _print_unused_entries(mapping: Mapping, topic: str, payload: bytes) -> None:
+    for key, entries in find_unused_entries(mapping, topic, payload, time.time_ns() // 1000).items():
+        listed = escape_text(", ".join(entries))
+        if key == "scale":
+            print(f"note: the scale or offset of {listed} matches no number in this message")
+        elif key == "fields":
+            print(f"note: {listed} in `fields` gives no reading from this message")
+        else:
+            print(f"note: {listed} in `{key}` matches nothing in this message")
 
 
 def _item_to_rows(mapping: Mapping, item: DecodedItem) -> list[dict[str, object]]:

@@ -4,6 +4,8 @@ An agent's batch goes through the step that failed for it. If no job could read 
 jobs. A third-party device's message goes through its mapping, and the resulting rows go through all the jobs. The epoch
 of those rows is derived from the message's time and position in the log.
 
+A letter for a part of a message gives only the values that it lists. A letter gives all its values or none.
+
 A batch that was too new for an old release goes only to the named jobs that skipped it (`upgrade_offsets.py`).
 
 Guarantees: the same dead letter always gives the same rows, provided that the jobs' steps are deterministic. Rows
@@ -29,10 +31,12 @@ from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.protocol.wire import Header, Kind, encode_batch, parse_message_header
 from lake.devices.tombstones import Tombstones
 from stream_jobs.jobs.append_buffer import AppendBuffer, SchemaCheck, concat_chunks
+from stream_jobs.jobs.column_converter import ColumnConverter
 from stream_jobs.jobs.job import DEFAULT_JOB, KNOWN_STREAMS, Job, parse_failed_step
 from stream_jobs.mappings.batch_rows import BatchColumns
 from stream_jobs.mappings.decode import DecodedItem, MessageDecoder
 from stream_jobs.mappings.formats.line_protocol import find_line_precision
+from stream_jobs.mappings.partial_letters import PARTIAL_REASON_PREFIX, decode_partial_payload
 from stream_jobs.mappings.rules import READINGS_TEXT, Mapping
 from stream_jobs.worker.dead_letter_rows import DEAD_LETTERS
 from stream_jobs.worker.decoding import AcceptedRecord, DeduplicationResult
@@ -47,7 +51,7 @@ FindWritten = Callable[[Header, Sequence[str]], set[str]]
 """A function that returns those of the given devices whose rows of a batch are in the table of the batch's stream."""
 
 _BATCH_ROWS = 5000
-_MAPPING_REASON_PATTERN = re.compile(r"mapping (\S+): ")
+_MAPPING_REASON_PATTERN = re.compile(rf"(?P<partial>{PARTIAL_REASON_PREFIX})?mapping (?P<name>\S+): ")
 """Matches the prefix that the mapping service gives to the reasons of its dead letters."""
 
 
@@ -89,6 +93,7 @@ class DeadLetterConverter:
         self._written = written
         self._tombstones = tombstones
         self._positions = positions
+        self._column_converter = ColumnConverter()
         self._added_batches: set[tuple[str, int, int]] = set()
 
     def add(self, letter: StoredDeadLetter) -> int:
@@ -117,7 +122,12 @@ class DeadLetterConverter:
             accepted = _accept_rows(record if len(due) == len(devices) else _select_children(record, due))
             for job in self._list_receiving_jobs(letter, record) if failed_job is None else [failed_job]:
                 result = process_deduplicated(
-                    job, DeduplicationResult([accepted]), PhaseTimer(), AppendBuffer(self._check), self._tombstones
+                    job,
+                    DeduplicationResult([accepted]),
+                    PhaseTimer(),
+                    AppendBuffer(self._check),
+                    self._tombstones,
+                    converter=self._column_converter,
                 )
                 if result.dead_letters:
                     raise RejectError(result.appends[DEAD_LETTERS]["reason"][-1].as_py())
@@ -182,17 +192,12 @@ class DeadLetterConverter:
             raise RejectError(
                 "a bridge rejected it when it arrived over MQTT; an agent keeps its unacknowledged batches"
             )
-        mapping = next((mapping for mapping in self._mappings if mapping.name == match[1]), None)
+        mapping = next((mapping for mapping in self._mappings if mapping.name == match["name"]), None)
         if mapping is None:
-            raise RejectError(f"mapping {match[1]} rejected it; name the file that has it with --config")
-        decoder = MessageDecoder(mapping, self._payload_bytes_max)
+            raise RejectError(f"mapping {match['name']} rejected it; name the file that has it with --config")
         precision = find_line_precision(letter.reason[match.end() :])
-        try:
-            items = decoder.decode(letter.topic, letter.payload, letter.received_at_us, precision)
-        except DecodeError as error:
-            raise RejectError(f"mapping {mapping.name}: {error}") from None
-        if not items:
-            raise RejectError(f"mapping {mapping.name} now produces no rows for it")
+        items = self._decode_message(mapping, letter, precision, is_partial=bool(match["partial"]))
+
         position_hash = zlib.crc32(f"{letter.partition}/{letter.offset}".encode())
         epoch = new_epoch(letter.received_at_us, position_hash, 0)
         for seq, (device, rows) in enumerate(_group_into_batches(mapping, items), 1):
@@ -205,6 +210,25 @@ class DeadLetterConverter:
                 stream=rows.stream,
                 function=mapping.function,
             )
+
+    def _decode_message(
+        self, mapping: Mapping, letter: StoredDeadLetter, precision: str, *, is_partial: bool
+    ) -> list[DecodedItem]:
+        """Return the items for all the values that the letter stands for. Raise RejectError if any is missing."""
+        paths, payload = decode_partial_payload(letter.payload) if is_partial else (None, letter.payload)
+        decoder = MessageDecoder(mapping, self._payload_bytes_max, paths)
+        try:
+            items = decoder.decode(letter.topic, payload, letter.received_at_us, precision)
+        except DecodeError as error:
+            raise RejectError(f"mapping {mapping.name}: {error}") from None
+
+        if not items:
+            raise RejectError(f"mapping {mapping.name} now produces no rows for it")
+        if items[0].left_out:
+            raise RejectError(f"mapping {mapping.name}: {items[0].left_out[0]}")
+        if paths is not None and (count := sum(item.count_values() for item in items)) < len(paths):
+            raise RejectError(f"mapping {mapping.name} now stores only {count} of its {len(paths)} values")
+        return items
 
 
 def _select_children(record: ConsumedRecord, children: set[str]) -> ConsumedRecord:

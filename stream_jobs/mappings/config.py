@@ -38,6 +38,7 @@ from edgewater.text.suggestions import find_closest_name
 from stream_jobs.kafka_connection import KafkaConnection
 
 from .formats.parsers import FORMATS
+from .key_checks import describe_changed_keys, find_useless_entries, find_useless_keys
 from .line_decoder import adapt_to_line_protocol, adapt_to_telegraf
 from .payload_times import check_time_format
 from .presets import PRESETS, Preset
@@ -99,6 +100,7 @@ KEYS: Map[str, tuple[str, str]] = {
         "for format sparkplug: ask a node for its births if its aliases are unknown (default: false)",
     ),
     "device": ("text", "the device: {1} is level 1 of the topic from 0, {1:} several levels, {field:a.b} a field"),
+    "device_digests": ("boolean", "end a device's name with a digest if it is too long, instead of cutting it"),
     "stream": ("text", "stream of the rows (default: readings)"),
     "time": ("text", "field with the time: ISO 8601, or seconds, ms, us or ns since 1970 (default: time of receipt)"),
     "time_format": ("text", 'format of any other time, such as %d.%m.%Y %H:%M; time may be "{field:day} {field:hour}"'),
@@ -194,6 +196,8 @@ def _parse_mapping(table: TomlTable) -> Mapping:
         )
     else:
         rules = _apply_check(table, "device", preset.rules, device)
+
+    warnings = _remove_useless_keys(table, preset_name, rules)
     rules = tuple(_apply_overrides(rule, table, columns) for rule in rules)
     if http_token and preset is not None and preset.has_webhook:
         rules = tuple(dataclasses.replace(rule, topic="#") for rule in rules)
@@ -201,8 +205,7 @@ def _parse_mapping(table: TomlTable) -> Mapping:
         rules = (adapt_to_telegraf(rules[0], _parse_series_naming(table)),)
     elif payload_format == "influx":
         rules = (adapt_to_line_protocol(rules[0], _parse_series_naming(table), has_reading="reading" in table),)
-    elif key := next((key for key in ("tags", "tag_keys") if key in table), ""):
-        table.fail(f'{key} is for a mapping with format = "influx" or preset = "telegraf"', key)
+
     return Mapping(
         name=name,
         topic=topic,
@@ -216,9 +219,24 @@ def _parse_mapping(table: TomlTable) -> Mapping:
         format=payload_format,
         rebirth=table.flag("rebirth"),
         ignore_topics=(*(preset.ignore_topics if preset else ()), *ignored),
+        device_digests=table.flag("device_digests"),
         rules=rules,
+        warnings=warnings,
+        upgrade_note=describe_changed_keys(table.values, preset_name, rules),
         place=table.location(),
     )
+
+
+def _remove_useless_keys(table: TomlTable, preset: str, rules: tuple[MappingRule, ...]) -> tuple[str, ...]:
+    """Remove the keys that cannot take effect from `table`, and return a warning for each."""
+    for key, check in (("time_format", check_time_format), ("timezone", resolve_timezone)):
+        if key in table:  # An invalid value is an error even where it would have no effect.
+            _apply_check(table, key, check, table.text(key))
+    reasons = find_useless_keys(table.values, preset, rules)
+    warnings = [f"`{key}` has no effect, because {reason} ({table.location(key)})" for key, reason in reasons.items()]
+    table.values = {key: value for key, value in table.values.items() if key not in reasons}
+    warnings += [f"{text} ({table.location(key)})" for key, text in find_useless_entries(table.values)]
+    return tuple(warnings)
 
 
 def _choose_default_topic(kafka: str, preset: Preset | None) -> str:
@@ -238,12 +256,8 @@ def _parse_format(table: TomlTable) -> str:
         table.fail(_format_unknown("format", name, list(FORMATS)), "format")
     if table.flag("rebirth") and (name != "sparkplug" or "kafka" in table or "http_token" in table):
         table.fail('rebirth is for a mapping of MQTT topics with format = "sparkplug"', "rebirth")
-    if name in _FORMAT_PRESETS:
-        if table.values.get("preset", _FORMAT_PRESETS[name]) != _FORMAT_PRESETS[name]:
-            table.fail(f"format {name} works without a preset, or with {_FORMAT_PRESETS[name]}", "preset")
-        for key in ("time", "time_format", "value", "items", "fields"):
-            if key in table:
-                table.fail(f"format {name} defines where times and values are; remove {key}", key)
+    if name in _FORMAT_PRESETS and table.values.get("preset", _FORMAT_PRESETS[name]) != _FORMAT_PRESETS[name]:
+        table.fail(f"format {name} works without a preset, or with {_FORMAT_PRESETS[name]}", "preset")
     return name
 
 
@@ -366,9 +380,6 @@ def _parse_columns(table: TomlTable, stream: str) -> tuple[ColumnRule, ...]:
         table.fail(f"columns belong to a stream of your own; write stream = ... (it is {READINGS})", "columns")
     if stream != READINGS and not columns:
         table.fail(f'stream {stream} needs columns, as in columns = {{ action = "string" }}', "stream")
-    for key in ("fields", "names", "reading", "value", "prefix", "units", "scale", "offset"):
-        if columns and key in table:
-            table.fail(f"{key} is for readings; stream {stream} has columns", key)
     if len(columns) >= BATCH_COLUMNS_MAX:
         table.fail(f"{len(columns)} columns; at most {BATCH_COLUMNS_MAX - 1} are allowed", "columns")
     return tuple(_parse_column(table, name, declared) for name, declared in columns.items())
@@ -415,6 +426,7 @@ def _apply_overrides(rule: MappingRule, table: TomlTable, columns: tuple[ColumnR
     changes |= {key: table.text(key) for key in ("value", "items") if key in table}
     changes["fields"] = (*rule.fields, *table.values.get("fields", ()))
     changes["ignore"] = (*rule.ignore, *table.values.get("ignore", ()))
+    changes["preset_ignore_count"] = len(rule.ignore)
     names = table.values.get("names", {})
     for field, name in names.items():
         if not isinstance(name, str) or not name:
@@ -442,4 +454,4 @@ def _parse_scales(table: TomlTable) -> ReadingScales | None:
     for name, scale in scales.items():
         if scale == 0:
             table.fail(f"scale: {name} is 0, which would erase its values; `ignore` drops a field", "scale", name)
-    return ReadingScales(scales, offsets) if scales or offsets else None
+    return ReadingScales(scales, offsets, table.values.get("names", {}).values()) if scales or offsets else None

@@ -3,15 +3,21 @@
 The mapping's format is JSON unless it names another (see `formats/`). JSON is parsed strictly: a message with malformed
 JSON or a duplicate key is rejected. Text that is not JSON is a plain value.
 
-A value that cannot be a reading is skipped and reported, and the other values are still used. A message in which
-nothing is mapped yields no rows, which is not an error.
+Every preset and format goes through the same stages:
+
+1. The format parses the payload (`formats/`).
+2. The preset or `items` splits it into messages (`vendor_formats.py`, `lorawan.py`, `items.py`).
+3. This module finds the device and the time of each message.
+4. The mapping's keys select, name and convert its values (`reading_collector.py`, or `column_values.py`).
+
+A value that cannot be a reading is listed in the first item's `left_out`, and the other values are still used. A
+message in which nothing is mapped yields no rows, which is not an error.
 
 Guarantees: any bytes give either rows or a DecodeError. The same message always gives the same rows, except in
 Sparkplug B, where they depend on the births before it.
 
 Limits: the payload size is an argument. A message has at most DEPTH_MAX levels of nesting, READINGS_MAX readings and
-ITEMS_MAX objects. A reading's name has at most NAME_BYTES_MAX. An item has at most ITEM_READINGS_MAX readings and
-ITEM_BYTES_MAX, so that it fits into a batch; a larger object becomes several items.
+ITEMS_MAX objects. An object that does not fit into a batch becomes several items.
 """
 
 from __future__ import annotations
@@ -26,21 +32,25 @@ import msgspec
 from edgewater.errors import DecodeError, RejectError
 from edgewater.protocol.streams import READINGS
 
+from .column_fields import find_column_fields
 from .column_values import build_row
 from .decoded_items import ITEM_BYTES_MAX, ITEM_READINGS_MAX, DecodedItem, UniformItems
 from .device_names import DeviceNames
+from .field_keys import FieldKeys
 from .formats.detection import describe_binary
 from .formats.parsers import PARSERS
 from .formats.sparkplug_nodes import SparkplugNodes
-from .items import Item, split_items
+from .items import Item, split_items, to_places
 from .json_fast_path import FlatJsonReader, ObjectColumns
 from .line_decoder import DecodedLines, LineDecoder
+from .partial_letters import fits_into_letter
 from .payload_times import parse_formatted_time_us, parse_time_us, parse_times_us
 from .payloads import BinaryPayloadError, check_payload_size, find_field
-from .reading_collector import READINGS_MAX, TopicRoute, collect_readings, describe_too_many_readings
+from .reading_collector import READINGS_MAX, LeftOut, ReadingCollector, TopicRoute, describe_too_many_readings
 from .rules import Mapping, MappingRule
-from .senml import SENML_NAME, is_senml, unpack_senml
+from .senml import is_senml, unpack_senml
 from .topic_patterns import FieldGetter, NameTemplate
+from .vendor_records import RECORD_NAME, VendorRecord, split_record
 
 __all__ = ["DecodedItem", "MessageDecoder", "UniformItems"]
 
@@ -52,12 +62,14 @@ _ARRAY_OBJECTS_MIN = 6
 
 
 def _create_fast_path(rule: MappingRule) -> FlatJsonReader:
-    route = TopicRoute(rule, "", "", _ignored_fields(rule.ignore, rule.time, rule.time_parts))
+    route = TopicRoute(rule, "", "", _ignored_fields(rule.ignore, rule.time, rule.time_parts), FieldKeys.create(rule))
 
     def read(value: dict[str, Any], reading: str) -> tuple[dict[str, float], int]:
-        collector = collect_readings(route, value, lambda: reading, [])
-        if collector.left_out:
-            raise RejectError(collector.left_out[0])
+        left_out = LeftOut()
+        collector = ReadingCollector(route, left_out)
+        collector.collect_item(value, lambda: reading)
+        if left_out.reasons:
+            raise RejectError(left_out.reasons[0])
         return collector.numbers, collector.bytes
 
     return FlatJsonReader(read, rule.value)
@@ -82,9 +94,12 @@ def _no_fields(path: str) -> object:
 class MessageDecoder:
     """Decodes the messages of one mapping, and caches the routes of up to TOPIC_CACHE_SIZE topics."""
 
-    def __init__(self, mapping: Mapping, payload_bytes_max: int) -> None:
+    def __init__(self, mapping: Mapping, payload_bytes_max: int, only_paths: frozenset[str] | None = None) -> None:
+        """`only_paths` restricts the result to values that were once left out, as `DecodedItem.left_out_paths`."""
         self.mapping = mapping
-        self.device_names = DeviceNames()
+        self.device_names = DeviceNames(uses_digests=mapping.device_digests)
+        self._only_paths = only_paths
+        self._keys = {id(rule): FieldKeys.create(rule) for rule in mapping.rules}
         self.sparkplug = SparkplugNodes(payload_bytes_max) if mapping.format == "sparkplug" else None
         self._payload_bytes_max = payload_bytes_max
         self._routes: dict[str, TopicRoute | None] = {}
@@ -94,6 +109,7 @@ class MessageDecoder:
             for rule in mapping.rules
             if mapping.stream == READINGS
             and mapping.format == "json"
+            and only_paths is None
             and not (rule.unpack or rule.items or rule.reading.fields or rule.scales)
             and not (rule.prefix or rule.time_parts or rule.time_format or rule.keeps_old_times)
         }
@@ -126,12 +142,12 @@ class MessageDecoder:
             raise
         except RejectError as error:
             raise DecodeError(str(error)) from None
-        return self.decode_value(topic, value, received_us)
+        return _check_letter_size(self.decode_value(topic, value, received_us), payload)
 
     def decode_lines(self, topic: str, payload: bytes, received_us: int) -> DecodedLines:
         """Like `decode()`, for a message of line protocol whose good lines are used even if it has bad ones."""
         if self.mapping.rule_for(topic) is None:
-            return DecodedLines([], [])
+            return DecodedLines([], [], [])
         try:
             return self.lines.decode_message(topic, payload, received_us)
         except BinaryPayloadError as error:
@@ -148,7 +164,14 @@ class MessageDecoder:
                 raise
             nodes.cancel_rebirth()
             return []
-        return [item for source, value in messages for item in self.decode_value(source, value, received_us)]
+        items = []
+        for source, value in messages[:1]:
+            items += _check_letter_size(self.decode_value(source, value, received_us), payload)
+        for source, value in messages[1:]:
+            # These are deaths, or messages that came too early and have been dead letters since.
+            later_items = self.decode_value(source, value, received_us)
+            items += [msgspec.structs.replace(item, left_out_paths=()) for item in later_items]
+        return items
 
     def decode_value(self, topic: str, value: Any, received_us: int) -> list[DecodedItem]:
         """Like `decode()`, for a payload that is already parsed."""
@@ -159,10 +182,11 @@ class MessageDecoder:
             route, messages = _split_payload(route, topic, value, received_us)
             if len(messages) > ITEMS_MAX:
                 raise DecodeError(f"array of {len(messages)} objects; at most {ITEMS_MAX} are taken")
-            left_out: list[str] = []
+            left_out = LeftOut(self._only_paths)
             items: list[DecodedItem] = []
             value_count = 0
-            for message in messages:
+            for index, message in enumerate(messages):
+                left_out.index = index
                 item = self._decode_item(route, topic, message, value, received_us, left_out)
                 if item is None:
                     continue
@@ -177,10 +201,12 @@ class MessageDecoder:
             raise
         except RejectError as error:
             raise DecodeError(str(error)) from None
-        if left_out:
+        if left_out.reasons:
             if not items:
-                raise DecodeError(left_out[0])
-            items[0] = msgspec.structs.replace(items[0], left_out=tuple(left_out))
+                raise DecodeError(left_out.reasons[0])
+            items[0] = msgspec.structs.replace(
+                items[0], left_out=tuple(left_out.reasons), left_out_paths=tuple(left_out.paths)
+            )
         return items
 
     def decode_uniform(
@@ -254,7 +280,15 @@ class MessageDecoder:
             is_typed = self.mapping.format in ("influx", "sparkplug")
             # In these formats the time is outside the values, so a value may have the name of the time field.
             ignore = _ignored_fields(rule.ignore, "" if is_typed else rule.time, rule.time_parts)
-            route = TopicRoute(rule, device, reading, ignore, self._fast_paths.get(id(rule)), declares_strings=is_typed)
+            route = TopicRoute(
+                rule,
+                device,
+                reading,
+                ignore,
+                self._keys[id(rule)],
+                self._fast_paths.get(id(rule)),
+                declares_strings=is_typed,
+            )
         if len(self._routes) >= TOPIC_CACHE_SIZE:
             self._routes.clear()
         if len(topic) <= _CACHED_CHARACTERS_MAX:
@@ -266,7 +300,7 @@ class MessageDecoder:
         return self.device_names.resolve(name, name if rule.identity is None else rule.identity.fill(topic, field))
 
     def _decode_item(
-        self, route: TopicRoute, topic: str, value: Any, payload: Any, received_us: int, left_out: list[str]
+        self, route: TopicRoute, topic: str, value: Any, payload: Any, received_us: int, left_out: LeftOut
     ) -> DecodedItem | None:
         """Decode one object or plain value from `payload`, or return None if nothing in it is mapped."""
         rule = route.rule
@@ -280,25 +314,41 @@ class MessageDecoder:
             field_value = value.get(path) if isinstance(value, dict) else None
             if field_value is None:
                 field_value = find_field(value, path)
-            return find_field(payload, path) if field_value is None and value is not payload else field_value
+            if field_value is None and value is not payload:
+                field_value = find_field(payload, path)
+            if field_value is None and type(value) is VendorRecord and path != "time":
+                field_value = value.find_original(path)
+            return field_value
 
         device = route.device or self._resolve_device(rule, topic, field)
         measured_us = _read_time_us(rule, topic, field, received_us) if rule.time else None
         at_us = received_us if measured_us is None else measured_us
         if self.mapping.stream != READINGS:
-            row, size = build_row(value if isinstance(value, dict) else {"value": value}, rule, received_us)
+            undecoded = value.undecoded if type(value) is VendorRecord else ()
+            if left_out.wanted is not None and not any(map(left_out.is_wanted, undecoded)):
+                return None
+            row, size = build_row(find_column_fields(rule, value, nested, route.reading), rule, received_us)
             if size > ITEM_BYTES_MAX:
                 raise DecodeError(f"row of {size} bytes, more than {ITEM_BYTES_MAX}; map fewer fields")
             if all(cell is None for cell in row):
+                for path in undecoded:
+                    left_out.add_undecoded(rule, path)
                 return None
             return DecodedItem(device, at_us, measured_us is None, {}, row, size)
         prefix = f"{rule.prefix.fill(topic, field)}." if rule.prefix else ""
-        collector = collect_readings(
-            route, value, lambda: route.reading or rule.reading.fill(topic, field), left_out, prefix
-        )
+        places = to_places(rule.items) if nested is not None and nested.outer else ()
+        collector = ReadingCollector(route, left_out, prefix)
+        collector.collect_item(value, lambda: route.reading or rule.reading.fill(topic, field), places)
         if not collector.numbers and not collector.texts:
             return None
         return DecodedItem(device, at_us, measured_us is None, collector.numbers, (), collector.bytes, collector.texts)
+
+
+def _check_letter_size(items: list[DecodedItem], payload: bytes) -> list[DecodedItem]:
+    """Return the items. Reject the whole message if no dead letter could list what was left out of it."""
+    if items and items[0].left_out and not fits_into_letter(items[0].left_out_paths, payload):
+        raise DecodeError(f"{len(items[0].left_out)} values cannot be readings: {items[0].left_out[0]}")
+    return items
 
 
 def _read_time_us(rule: MappingRule, topic: str, field: FieldGetter, received_us: int) -> int | None:
@@ -314,7 +364,14 @@ def _split_payload(route: TopicRoute, topic: str, value: Any, received_us: int) 
     """Return the route to use for the messages in a payload, and those messages."""
     rule = route.rule
     if rule.unpack is not None:
-        return route, rule.unpack(topic, value, received_us)
+        # An empty payload only clears a retained message.
+        records = [] if value is None else rule.unpack(topic, value, received_us)
+        if rule.items:
+            has_named_items = rule.reading is not RECORD_NAME
+            records = [
+                part for record in records for part in split_record(record, rule.items, has_named_items=has_named_items)
+            ]
+        return route, records
     if rule.items:
         return route, split_items(value, rule.items)
     if not (isinstance(value, list) and value and all(isinstance(element, dict) for element in value)):
@@ -323,7 +380,8 @@ def _split_payload(route: TopicRoute, topic: str, value: Any, received_us: int) 
         records = unpack_senml(topic, value, received_us)
         if not rule.device.fields and len({record["device"] for record in records}) > 1:
             # The mapping assigns all records to one device, so prefix the readings to keep them distinct.
-            records = [{**record, "name": f"{record['device']}/{record['name']}"} for record in records]
-        rule = dataclasses.replace(rule, reading=SENML_NAME, value="value", time="time")
+            for record in records:
+                record["name"] = f"{record['device']}/{record['name']}"
+        rule = dataclasses.replace(rule, reading=RECORD_NAME, value="value", time="time")
         return route._replace(rule=rule, reading=""), records
     return route, value

@@ -37,6 +37,8 @@ class DecodedItem(msgspec.Struct, frozen=True, gc=False):
     """Readings that are not numbers."""
     left_out: tuple[str, ...] = ()
     """The reasons why fields of the message were skipped. Only the message's first item has them."""
+    left_out_paths: tuple[str, ...] = ()
+    """The path of each of those fields, for their dead letter; see `partial_letters.py`."""
 
     @property
     def rows(self) -> int:

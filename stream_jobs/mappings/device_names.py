@@ -5,14 +5,17 @@ from __future__ import annotations
 import hashlib
 import unicodedata
 
+from edgewater.limits import DEVICE_ID_CHARACTERS_MAX
 from edgewater.protocol.names import describe_name_hazard
 
 from .topic_patterns import to_device_name
 
-__all__ = ["DeviceNames", "describe_twins"]
+__all__ = ["DeviceNames", "advise_on_collision", "describe_twins"]
 
 NAMES_MAX = 131_072
 _STORED_CHARACTERS_MAX = 256
+_DIGEST_CHARACTERS = 20
+_DIGEST_ADVICE = "set device_digests = true, which renames the devices whose names are cut"
 
 
 class DeviceNames:
@@ -24,7 +27,9 @@ class DeviceNames:
         hazard: The most recent result of `describe_name_hazard` that was not empty.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, uses_digests: bool = False) -> None:
+        """With `uses_digests`, a name that is too long ends with a digest instead of being cut."""
+        self._uses_digests = uses_digests
         self.collisions: dict[str, tuple[str, str]] = {}
         self.twins: dict[str, str] = {}
         self.hazard = ""
@@ -34,6 +39,8 @@ class DeviceNames:
     def resolve(self, name: str, source_name: str) -> str:
         """Return the device for `name`. `source_name` identifies the sender. Raise RejectError if `name` is empty."""
         device = to_device_name(name)
+        if self._uses_digests and _is_cut(name, device):
+            device = f"{device[: -_DIGEST_CHARACTERS - 1]}-{_compute_digest(name)}"
         source_name = _shorten(source_name)
         previous_name = self._source_names.get(device)
         if previous_name is None:
@@ -49,10 +56,28 @@ class DeviceNames:
         self._source_names[device] = source_name
         if device == name:
             return
-        self.hazard = describe_name_hazard(name) or self.hazard
+        if not _is_cut(name, device):
+            self.hazard = describe_name_hazard(name) or self.hazard
+        elif not self._uses_digests:
+            self.hazard = f"{describe_name_hazard(name)}; {_DIGEST_ADVICE}"
         twin = self._devices_by_composed_name.setdefault(_shorten(unicodedata.normalize("NFC", name)), device)
         if twin != device:
             self.twins[device] = twin
+
+
+def _is_cut(name: str, device: str) -> bool:
+    is_punycode = device.startswith("xn--") and device != name
+    return len(device) == DEVICE_ID_CHARACTERS_MAX and (len(name) > len(device) or is_punycode)
+
+
+def _compute_digest(name: str) -> str:
+    return hashlib.sha256(name.encode("utf-8", "surrogatepass")).hexdigest()[:_DIGEST_CHARACTERS]
+
+
+def advise_on_collision(device: str) -> str:
+    """Say how to give two names that have both become `device` a device each."""
+    advice = "tell them apart with the mapping's `device`"
+    return f"{advice}, or {_DIGEST_ADVICE}" if len(device) == DEVICE_ID_CHARACTERS_MAX else advice
 
 
 def describe_twins(device: str, twin: str) -> str:
@@ -63,5 +88,4 @@ def _shorten(name: str) -> str:
     """Bound the memory that a name takes, while keeping different names different."""
     if len(name) <= _STORED_CHARACTERS_MAX:
         return name
-    digest = hashlib.sha256(name.encode("utf-8", "surrogatepass")).hexdigest()
-    return f"{name[:80]}...{name[-80:]} ({digest[:16]})"
+    return f"{name[:80]}...{name[-80:]} ({_compute_digest(name)})"

@@ -6,12 +6,13 @@ around it, and `../id` skips the item's own `id`.
 
 from __future__ import annotations
 
+import functools
 from typing import Any, NamedTuple
 
 from .payloads import find_field
 from .topic_patterns import KEY_FIELD
 
-__all__ = ["Item", "split_items"]
+__all__ = ["Item", "split_items", "to_places"]
 
 
 class Item(NamedTuple):
@@ -51,6 +52,13 @@ def split_items(payload: Any, path: str) -> list[Item]:
         steps = steps[steps.index("*") + 1 :]
         items = [child for item in items for child in _list_children(item, before)]
     return [element for item in items for element in _list_elements(item, ".".join(steps))]
+
+
+@functools.cache
+def to_places(path: str) -> tuple[str, ...]:
+    """Return the path by which a user refers to the items at `path`, which has no `*`. It is empty for `*` alone."""
+    place = ".".join(step for step in path.split(".") if step != "*")
+    return (place,) if place else ()
 
 
 def _list_children(item: Item, path: str) -> list[Item]:

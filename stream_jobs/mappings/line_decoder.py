@@ -60,9 +60,18 @@ class RejectedLines:
         return f"{describe_line(self.number, self.precision, len(self.lines) - 1)}{self.error}"
 
 
+class IncompleteLine(NamedTuple):
+    """A line that is stored without the values that `item` lists as left out. `place` starts the letter's reason."""
+
+    line: bytes
+    item: DecodedItem
+    place: str
+
+
 class DecodedLines(NamedTuple):
     items: list[DecodedItem]
     rejected: list[RejectedLines]
+    incomplete: list[IncompleteLine]
 
 
 class _RejectedLineGroups:
@@ -108,7 +117,7 @@ class LineDecoder:
 
     def decode(self, topic: str, payload: bytes, received_us: int, precision: str) -> list[DecodedItem]:
         """Return the items of a message, or raise DecodeError if any line is rejected."""
-        items, rejected = self.decode_message(topic, payload, received_us, precision)
+        items, rejected, _ = self.decode_message(topic, payload, received_us, precision)
         if rejected:
             raise rejected[0].error
         left_out = tuple(reason for item in items for reason in item.left_out)
@@ -135,12 +144,17 @@ class LineDecoder:
         """Return the items of the numbered lines from `split_lines()`, and the lines that are rejected."""
         items: list[DecodedItem] = []
         rejected = _RejectedLineGroups(precision, self._payload_bytes_max)
+        incomplete = []
         for number, line in lines:
             try:
-                items += self.decode_line(topic, line, precision, received_us)
+                line_items = self.decode_line(topic, line, precision, received_us)
             except DecodeError as error:
                 rejected.add(number, line, error)
-        return DecodedLines(items, rejected.groups)
+                continue
+            items += line_items
+            if line_items and line_items[0].left_out:
+                incomplete.append(IncompleteLine(line, line_items[0], describe_line(number, precision)))
+        return DecodedLines(items, rejected.groups, incomplete)
 
     def decode_line(self, topic: str, line: bytes, precision: str, received_us: int) -> list[DecodedItem]:
         """Return the items of one line, or raise DecodeError. Without a `precision`, the timestamp's size gives it."""

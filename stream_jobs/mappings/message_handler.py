@@ -7,16 +7,17 @@ service's status and has nothing to do with users' alarm rules.
 A retained message, a last will and an availability message give rows like any other, but they come from the broker or a
 gateway. They therefore do not count as signs that the device is online.
 
-Guarantees: each message yields decoded items, a dead letter, or nothing; it is counted in every case.
+Guarantees: each message is counted. Its values are in the decoded items or in a dead letter, unless the mapping drops
+them. Values that are left out of an otherwise valid message get a dead letter of their own (`partial_letters.py`).
 
-Limits: all mappings together encode at most RATE_MAX dead letters per second, and raise at most one alert per minute
-about those that are dropped. Each mapping raises at most one alert per minute about invalid values that it left out.
+Limits: each mapping encodes at most RATE_MAX dead letters per second, counts those beyond that, and raises at most one
+alert per minute about them. It raises at most one more about values that it left out.
 """
 
 from __future__ import annotations
 
 import operator
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
@@ -27,8 +28,9 @@ from edgewater.system.clock import Clock
 from edgewater.text.plurals import count_of
 
 from .decode import DecodedItem, MessageDecoder, UniformItems
-from .device_names import describe_twins
+from .device_names import advise_on_collision, describe_twins
 from .formats.sparkplug_protobuf import encode_rebirth_request
+from .partial_letters import PARTIAL_REASON_PREFIX, encode_partial_payload
 from .rules import Mapping
 
 __all__ = ["DeadLetterEncoder", "DeviceActivity", "MappingCounters", "MappingMessageHandler"]
@@ -88,24 +90,28 @@ class MappingCounters:
 
 
 class DeadLetterEncoder:
-    """Encodes the dead letters of all mappings under one rate limit."""
+    """Encodes dead letters, with a rate limit for each mapping so that a faulty one costs the others none."""
 
     def __init__(self, clock: Clock, alarm: Callable[[str], None]) -> None:
         self._clock = clock
         self._alarm = alarm
-        self._rate = TokenBucket()
-        self._alarm_at_s = 0.0
+        self._rates: dict[str, TokenBucket] = defaultdict(TokenBucket)
+        self._alarms_at_s: dict[str, float] = {}
 
-    def encode(self, mapping: str, topic: str, payload: bytes, reason: str, time_us: int) -> bytes | None:
-        """Return the log record for an undecodable message, or None if the rate limit is exceeded."""
+    def encode(
+        self, mapping: str, topic: str, payload: bytes, reason: str, time_us: int, *, is_partial: bool = False
+    ) -> bytes | None:
+        """Return the log record for an undecodable message or a part of one, or None if the limit is exceeded."""
         now_s = self._clock.monotonic_s()
-        if self._rate.try_acquire(now_s):
-            return encode_dead_letter(payload, topic=topic, reason=f"mapping {mapping}: {reason}", time_us=time_us)
-        if now_s >= self._alarm_at_s:
-            self._alarm_at_s = now_s + _ALARM_INTERVAL_S
+        if self._rates[mapping].try_acquire(now_s):
+            prefix = PARTIAL_REASON_PREFIX if is_partial else ""
+            reason = f"{prefix}mapping {mapping}: {reason}"
+            return encode_dead_letter(payload, topic=topic, reason=reason, time_us=time_us)
+        if now_s >= self._alarms_at_s.get(mapping, 0.0):
+            self._alarms_at_s[mapping] = now_s + _ALARM_INTERVAL_S
             self._alarm(
-                f"more than {RATE_MAX} messages a second cannot be read; the rest are counted and dropped; the last "
-                f"arrived on {quote_value(topic)}: {reason}"
+                f"mapping {mapping}: more than {RATE_MAX} messages a second cannot be read; the rest are counted and "
+                f"dropped; the last arrived on {quote_value(topic)}: {reason}"
             )
         return None
 
@@ -136,36 +142,67 @@ class MappingMessageHandler:
         self._reported_times_of_receipt = 0
         self._time_alarm_at_s = 0.0
         self._line_alarms_at_s: dict[str, float] = {}
+        for warning in mapping.warnings:
+            alarm(f"mapping {mapping.name}: {warning}")
 
     def handle(
         self, topic: str, payload: bytes, received_us: int, *, retained: bool = False
     ) -> tuple[list[DecodedItem], list[bytes]]:
         """Return the message's items, and dead letters for what is undecodable. Call `report_activity()` regularly."""
         self.counts.messages += 1
-        rejected: list[tuple[bytes, str]] = []
         try:
             if self.mapping.format == "influx":
-                items, bad_lines = self.decoder.decode_lines(topic, payload, received_us)
-                rejected = [(lines.payload, lines.reason) for lines in bad_lines]
+                items, dead_letters = self._decode_lines(topic, payload, received_us)
             else:
                 items = self.decoder.decode(topic, payload, received_us)
+                dead_letters = []
+                if items and items[0].left_out:
+                    dead_letters.append(self.keep_left_out(topic, payload, items[0], received_us))
         except DecodeError as error:
             items = []
-            rejected = [(payload, str(error))]
+            dead_letters = [self.reject(topic, payload, str(error), received_us)]
 
-        dead_letters = []
-        for part, reason in rejected:
-            if (dead_letter := self.reject(topic, part, reason, received_us)) is not None:
-                dead_letters.append(dead_letter)
         if items:
             self.count_items(topic, payload, items, received_us, retained=retained)
-        elif not rejected:
+        elif not dead_letters:
             self.counts.ignored += 1
-        return items, dead_letters
+        return items, [letter for letter in dead_letters if letter is not None] if dead_letters else []
+
+    def _decode_lines(
+        self, topic: str, payload: bytes, received_us: int
+    ) -> tuple[list[DecodedItem], list[bytes | None]]:
+        decoded = self.decoder.decode_lines(topic, payload, received_us)
+        dead_letters = [self.reject(topic, bad.payload, bad.reason, received_us) for bad in decoded.rejected]
+        for line, item, place in decoded.incomplete:
+            dead_letters.append(self.keep_left_out(topic, line, item, received_us, place))
+        return decoded.items, dead_letters
 
     def reject(self, topic: str, payload: bytes, reason: str, received_us: int) -> bytes | None:
         """Count an undecodable message. Return its dead letter, or None if there are too many."""
         dead_letter = self._dead_letters.encode(self.mapping.name, topic, payload, reason, received_us)
+        return self._count_dead_letter(dead_letter)
+
+    def keep_left_out(
+        self, topic: str, payload: bytes, item: DecodedItem, received_us: int, place: str = ""
+    ) -> bytes | None:
+        """Return the dead letter for the values that `item` lists as left out of `payload`.
+
+        Return None if there are no such values, or too many dead letters. `place` is the start of the reason.
+        """
+        if not item.left_out_paths:
+            return None
+        others = f"; and {count_of(len(item.left_out) - 1, 'more value')}" if len(item.left_out) > 1 else ""
+        dead_letter = self._dead_letters.encode(
+            self.mapping.name,
+            topic,
+            encode_partial_payload(item.left_out_paths, payload),
+            f"{place}{item.left_out[0]}{others}",
+            received_us,
+            is_partial=True,
+        )
+        return self._count_dead_letter(dead_letter)
+
+    def _count_dead_letter(self, dead_letter: bytes | None) -> bytes | None:
         self.counts.dead_letters += dead_letter is not None
         self.counts.dead_letters_dropped += dead_letter is None
         return dead_letter
@@ -293,8 +330,7 @@ class MappingMessageHandler:
         for device, (first, second) in names.collisions.items():
             self._alarm(
                 f"mapping {self.mapping.name}: {quote_value(first)} and {quote_value(second)} are both the "
-                f"device {device}; tell "
-                "them apart with the mapping's `device`"
+                f"device {device}; {advise_on_collision(device)}"
             )
         for device, twin in names.twins.items():
             self._alarm(f"mapping {self.mapping.name}: {describe_twins(device, twin)}")

@@ -9,10 +9,11 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from . import vendor_formats
+from . import lorawan, vendor_formats
 from .rules import MappingRule, Unpack
 from .senml import unpack_senml
 from .topic_patterns import NameTemplate
+from .vendor_records import RECORD_NAME
 
 __all__ = ["ESPHOME_COMPONENTS", "PRESETS", "Preset"]
 
@@ -76,7 +77,8 @@ def _tasmota_rules(device: str) -> tuple[MappingRule, ...]:
 
 
 def _number_rules(device: str) -> tuple[MappingRule, ...]:
-    return (MappingRule(topic="#", device=NameTemplate(device or "{1}"), values=_SWITCH_VALUES),)
+    name = NameTemplate(device or "{1}")
+    return (MappingRule(topic="#", device=name, values=_SWITCH_VALUES, selects_plain_values=True),)
 
 
 def _shelly_rules(device: str) -> tuple[MappingRule, ...]:
@@ -108,7 +110,13 @@ def _esphome_rules(device: str) -> tuple[MappingRule, ...]:
     name = NameTemplate(device or "{-4}")
     identity = None if device else NameTemplate("{:-3}")
     return tuple(
-        MappingRule(topic=f"+/#/{kind}/+/state", device=name, identity=identity, reading=NameTemplate("{-2}"))
+        MappingRule(
+            topic=f"+/#/{kind}/+/state",
+            device=name,
+            identity=identity,
+            reading=NameTemplate("{-2}"),
+            selects_plain_values=True,
+        )
         for kind in ESPHOME_COMPONENTS
     )
 
@@ -123,7 +131,7 @@ def _rules_with_unpacker(
             MappingRule(
                 topic=topic,
                 device=NameTemplate(device or "{field:device}"),
-                reading=NameTemplate("{field:name}"),
+                reading=RECORD_NAME,
                 value="value",
                 time="time",
                 unpack=unpack,
@@ -186,7 +194,7 @@ PRESETS = {
         "shellies/DEVICE/... of Shelly's first generation",
         "shellies/#",
         "{1}",
-        _single_rule("+/+/#", "{1}", reading=NameTemplate("{2:}")),
+        _single_rule("+/+/#", "{1}", reading=NameTemplate("{2:}"), selects_plain_values=True),
         ("+/announce", "+/command", "+/+/info", "+/+/announce", "#/command"),
     ),
     "esphome": Preset("DEVICE/sensor/NAME/state of ESPHome", "+/+/+/state", "{-4}", _esphome_rules),
@@ -233,14 +241,15 @@ PRESETS = {
         "v3/APPLICATION/devices/DEVICE/up of The Things Stack, or its webhook",
         "v3/#",
         "{3}",
-        _rules_with_unpacker("+/+/devices/+/up", vendor_formats.unpack_things_network),
+        _rules_with_unpacker("+/+/devices/+/up", lorawan.unpack_things_network),
         has_webhook=True,
     ),
     "chirpstack": Preset(
-        "application/ID/device/EUI/event/... of ChirpStack",
+        "application/ID/device/EUI/event/... of ChirpStack, or its webhook",
         "application/#",
         "{3}",
-        _rules_with_unpacker("+/+/device/+/event/+", vendor_formats.unpack_chirpstack),
+        _rules_with_unpacker("+/+/device/+/event/+", lorawan.unpack_chirpstack),
+        has_webhook=True,
     ),
     "ruuvi": Preset(
         "ruuvi/GATEWAY/TAG of Ruuvi Gateway",
@@ -267,7 +276,7 @@ PRESETS = {
         "msh/REGION/2/json/... of Meshtastic",
         "msh/#",
         "the sender",
-        _rules_with_unpacker("#", vendor_formats.unpack_meshtastic),
+        _rules_with_unpacker("#", vendor_formats.unpack_meshtastic, ("time",)),
     ),
     "rtl_433": Preset(
         "rtl_433/HOST/events",

@@ -67,6 +67,10 @@ class MappingRule:
     """The fields that become readings. If empty, all fields do."""
     ignore: tuple[str, ...] = ()
     """The fields to skip, including their nested fields."""
+    preset_ignore_count: int = 0
+    """How many entries at the start of `ignore` are the preset's, and not the user's."""
+    selects_plain_values: bool = False
+    """Whether `fields` also selects among plain values, by the names that their topics give them."""
     names: Map[str, str] = field(default_factory=dict)
     """Maps a field to the name of its reading, if that differs."""
     values: Map[str, float] = field(default_factory=dict)
@@ -100,7 +104,13 @@ class Mapping:
     rebirth: bool = False
     """Whether to ask a Sparkplug node for its birth messages when its aliases are not known."""
     ignore_topics: tuple[str, ...] = ()
+    device_digests: bool = False
+    """Whether a device name that is too long ends with a digest, instead of being cut."""
     rules: tuple[MappingRule, ...]
+    warnings: tuple[str, ...] = ()
+    """Describes each key that cannot take effect."""
+    upgrade_note: str = ""
+    """Names the keys that have more effect than in earlier releases."""
     place: str = ""
     """The file and line of the definition, for messages."""
 

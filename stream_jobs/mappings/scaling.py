@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import functools
 import math
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from collections.abc import Mapping as Map
 from decimal import Context, Decimal
 from fnmatch import fnmatchcase
@@ -22,16 +22,24 @@ _ARITHMETIC = Context(prec=40)
 
 
 class ReadingScales:
-    """The factors and offsets of a mapping. Their keys are names of readings, in which `*` stands for any text."""
+    """The factors and offsets of a mapping. Their keys are names of readings, in which `*` stands for any text.
 
-    def __init__(self, scales: Map[str, float], offsets: Map[str, float]) -> None:
+    A key without `*` may also be a field as the message has it.
+    """
+
+    def __init__(self, scales: Map[str, float], offsets: Map[str, float], new_names: Collection[str] = ()) -> None:
+        """`new_names` are the names that the mapping gives to readings. Such a key means that reading, not a field."""
+        self._new_names = frozenset(new_names)
         self._scales = scales
         self._offsets = offsets
         self._get_terms = functools.lru_cache(_CACHED_NAMES_MAX)(self._find_terms)
 
-    def apply(self, name: str, number: float) -> float:
-        """Return `number * scale + offset`. Raise RejectError if float64 cannot hold that."""
-        terms = self._get_terms(name)
+    def apply(self, name: str, number: float, spellings: tuple[str, ...] = ()) -> float:
+        """Return `number * scale + offset`. Raise RejectError if float64 cannot hold that.
+
+        `spellings` are tried in order if no key matches the reading's name.
+        """
+        terms = self._get_terms(name, spellings)
         if terms is None:
             return number
         result = float(_ARITHMETIC.fma(Decimal(repr(number)), *terms))
@@ -39,24 +47,31 @@ class ReadingScales:
             raise RejectError(f"reading {quote_value(name)} is beyond what float64 can hold after its scale")
         return result
 
-    def list_unused_keys(self, names: Collection[str]) -> list[str]:
-        """Return the keys that match none of these readings."""
-        keys = self._scales.keys() | self._offsets.keys()
-        return sorted(key for key in keys if not any(_matches(key, name) for name in names))
+    def list_keys(self) -> list[str]:
+        return sorted(self._scales.keys() | self._offsets.keys())
 
-    def _find_terms(self, name: str) -> tuple[Decimal, Decimal] | None:
-        scale = _find_number(self._scales, name, 1)
-        offset = _find_number(self._offsets, name, 0)
+    def without(self, key: str) -> ReadingScales:
+        scales = {name: number for name, number in self._scales.items() if name != key}
+        offsets = {name: number for name, number in self._offsets.items() if name != key}
+        return ReadingScales(scales, offsets, self._new_names)
+
+    def _find_terms(self, name: str, spellings: tuple[str, ...]) -> tuple[Decimal, Decimal] | None:
+        fields = [spelling for spelling in spellings if spelling not in self._new_names]
+        scale = _find_number(self._scales, name, fields, 1)
+        offset = _find_number(self._offsets, name, fields, 0)
         if scale == 1 and offset == 0:
             return None
         return Decimal(repr(scale)), Decimal(repr(offset))
 
 
-def _find_number(numbers: Map[str, float], name: str, default: float) -> float:
-    """Return the number for exactly this name, or else that of the first key that matches it."""
+def _find_number(numbers: Map[str, float], name: str, fields: Sequence[str], default: float) -> float:
+    """Return the number for exactly this name, or else that of the first key that matches it, or else for a field."""
     if name in numbers:
         return numbers[name]
-    return next((number for key, number in numbers.items() if _matches(key, name)), default)
+    for key, number in numbers.items():
+        if _matches(key, name):
+            return number
+    return next((numbers[field] for field in fields if field in numbers), default)
 
 
 def _matches(key: str, name: str) -> bool:

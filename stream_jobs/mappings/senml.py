@@ -4,7 +4,7 @@
      {"n": "current", "t": -5, "v": 1.2}]
 
 The base name gives the device, and the name gives the reading. Without a base name, a name that is a device URN gives
-both.
+both. A record's sum is the reading NAME.sum.
 """
 
 from __future__ import annotations
@@ -14,11 +14,9 @@ from typing import Any
 
 from edgewater.errors import DecodeError, quote_value
 
-from .topic_patterns import NameTemplate
+from .vendor_records import VendorRecord
 
-__all__ = ["SENML_NAME", "is_senml", "unpack_senml"]
-
-SENML_NAME = NameTemplate("{field:name}")
+__all__ = ["is_senml", "unpack_senml"]
 
 _RELATIVE_BELOW_S = 1 << 28
 """RFC 8428, 4.5.3: a smaller time is relative to now."""
@@ -60,6 +58,7 @@ def unpack_senml(topic: str, value: Any, received_us: int) -> list[Any]:
     base_name = ""
     base_time = 0.0
     base_value = 0.0
+    base_sum = 0
     base_unit = ""
     for record in value if isinstance(value, list) else [value]:
         if not isinstance(record, dict):
@@ -68,18 +67,24 @@ def unpack_senml(topic: str, value: Any, received_us: int) -> list[Any]:
         base_unit = _get_text(record, "bu", base_unit)
         base_time = _get_number(record, "bt", base_time)
         base_value = _get_number(record, "bv", base_value)
+        base_sum = record.get("bs", base_sum)
         key = next((key for key in _VALUE_KEYS if key in record), None)
-        if key is None:
+        if key is None and "s" not in record:
             continue
-        measured = _get_number(record, "v", 0) + base_value if key == "v" and base_value else record[key]
         device, name = _split_name(base_name, _get_text(record, "n", ""), _get_text(record, "u", base_unit))
         time_s = base_time + _get_number(record, "t", 0)
         time_us = None
         if time_s:
             time_us = round(time_s * 1e6) + (received_us if time_s < _RELATIVE_BELOW_S else 0)
-        messages.append(
-            {"device": device or topic.rpartition("/")[2], "name": name, "value": measured, "time": time_us}
-        )
+        device = device or topic.rpartition("/")[2]
+
+        if key is not None:
+            measured = _get_number(record, "v", 0) + base_value if key == "v" and base_value else record[key]
+            messages.append(VendorRecord(device, measured, name=name, time=time_us, source=record, places=(key,)))
+        if (total := record.get("s")) is not None:
+            if isinstance(total, (int, float)) and isinstance(base_sum, (int, float)):
+                total += base_sum
+            messages.append(VendorRecord(device, total, name=f"{name}.sum", time=time_us, places=("s",)))
     return messages
 
 

@@ -87,6 +87,9 @@ class MappingService:
         self._settings = settings
         self._clock = clock or SystemClock()
         self._alerts = ServiceAlertLog()
+        self._upgrade_notes = [
+            f"mapping {mapping.name}: {mapping.upgrade_note}" for mapping in mappings if mapping.upgrade_note
+        ]
         dead_letters = DeadLetterEncoder(self._clock, self._alert)
         self._devices = PresenceTracker(settings.devices_max)
         self._devices_lock = threading.Lock()
@@ -423,6 +426,7 @@ class MappingService:
             brokers=self._broker_statuses(),
             failed_appends=sum(writer.failed_appends for writer in writers),
             mappings=self._describe_mappings(),
+            upgrade_notes=self._upgrade_notes,
             http=http.get_status() if http else None,
             **self._alerts.get_status_fields(http.list_problems() if http else ()),
         )

@@ -244,7 +244,7 @@ class MappedFile:
         if self._precision:
             return lines.decode_line(self._topic, message.payload, self._precision, _NEVER_RECEIVED_US)
         if self._mapping.format == "influx":
-            items, rejected = self._decoder.decode_lines(message.topic, message.payload, _NEVER_RECEIVED_US)
+            items, rejected, _ = self._decoder.decode_lines(message.topic, message.payload, _NEVER_RECEIVED_US)
             if rejected and not items:
                 raise rejected[0].error
             for bad in rejected:

@@ -159,7 +159,14 @@ class HttpSource:
             self._reject(handler, write, payload, str(error))
         else:
             handler.counts.ignored += not items
-            self._collect(handler, write, items)
+            self._collect_message(handler, write, payload, items)
+
+    def _collect_message(
+        self, handler: MappingMessageHandler, write: Write, payload: bytes, items: list[DecodedItem]
+    ) -> None:
+        self._collect(handler, write, items)
+        if items:
+            self._keep(write, handler.keep_left_out(write.topic, payload, items[0], write.received_us))
 
     def _decode_query(self, handler: MappingMessageHandler, write: Write) -> None:
         """Store the values of the query string as a message of their own, or keep them as a dead letter."""
@@ -168,7 +175,8 @@ class HttpSource:
         reason = "only a mapping of JSON without a preset reads it; list the parameters in `ignore` to skip them"
         if reads_query_values(handler.mapping):
             try:
-                self._collect(handler, write, handler.decoder.decode(write.topic, write.query, write.received_us))
+                items = handler.decoder.decode(write.topic, write.query, write.received_us)
+                self._collect_message(handler, write, write.query, items)
                 return
             except DecodeError as error:
                 reason = str(error)
@@ -196,10 +204,12 @@ class HttpSource:
         return size
 
     def _decode_lines(self, handler: MappingMessageHandler, write: Write, lines: list[NumberedLine]) -> None:
-        items, rejected = handler.decoder.lines.decode_lines(write.topic, lines, write.received_us, write.precision)
-        for bad in rejected:
+        decoded = handler.decoder.lines.decode_lines(write.topic, lines, write.received_us, write.precision)
+        for bad in decoded.rejected:
             self._reject(handler, write, bad.payload, bad.reason, len(bad.lines))
-        self._collect(handler, write, items)
+        for line, item, place in decoded.incomplete:
+            self._keep(write, handler.keep_left_out(write.topic, line, item, write.received_us, place))
+        self._collect(handler, write, decoded.items)
 
     def _find_errors(self, handler: MappingMessageHandler, write: Write, lines: list[NumberedLine]) -> None:
         """Name the bad lines among repeated ones in the answer. An earlier attempt has their dead letters."""

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from edgewater.errors import DecodeError
 from stream_jobs.mappings.decode import DecodedItem, MessageDecoder
-from stream_jobs.mappings.device_names import describe_twins
+from stream_jobs.mappings.device_names import advise_on_collision, describe_twins
 from stream_jobs.mappings.payloads import PAYLOAD_BYTES_MAX
 from stream_jobs.mappings.rules import Mapping
 
@@ -71,7 +71,7 @@ def decode_samples(mapping: Mapping, samples: Sequence[Sample], now_us: int) -> 
             errors[number] = f"incomplete: {items[0].left_out[0]}"
         for device, (first, second) in decoder.device_names.collisions.items():
             errors[number] = (
-                f"ambiguous: {first} and {second} are both the device {device}: tell them apart with `device`"
+                f"ambiguous: {first} and {second} are both the device {device}: {advise_on_collision(device)}"
             )
         for device, twin in decoder.device_names.twins.items():
             errors[number] = f"ambiguous: {describe_twins(device, twin)}"

@@ -16,15 +16,18 @@ from edgewater.limits import EPOCH_FORGET_AFTER_S
 from edgewater.protocol.dead_letter_records import encode_dead_letter
 from edgewater.protocol.dedup import PartitionDedup
 from edgewater.protocol.wire import encode_close
+from edgewater.system.clock import ManualClock
 from lake.commits import open_commits
 from stream_jobs.jobs.append_buffer import AppendBuffer
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.loader import load_job
 from stream_jobs.mappings.formats.line_protocol import describe_line
+from stream_jobs.mappings.message_handler import DeadLetterEncoder, MappingMessageHandler
 from stream_jobs.worker.record_buffer import ConsumedRecord
 from stream_jobs.worker.step import PhaseTimer, process_micro_batch
 from tests.support.data.keyed_steps import catch_up, start_steps
+from tests.support.data.mapped_rows import make_decoder
 from tests.support.fakes.worker_fakes import ALL_MINE, COUNTING_JOB, NOW_US, epoch, readings_message, records_of
 
 _JOB = """
@@ -213,6 +216,60 @@ def test_line_of_an_http_request_is_replayed_with_its_precision(world: World) ->
     assert world.replay("--all", "--config", config) == 0
     (row,) = world.rows("readings")
     assert (row["device"], row["name"], row["ts"].timestamp()) == ("pc", "cpu.idle", 490_000 * 3600)
+
+
+def _receive(world: World, keys: str, topic: str, payload: bytes) -> Callable[[str], int]:
+    """Store a message's dead letters. Return a function that replays them with further keys in the mapping."""
+    clock = ManualClock()
+    mapping = make_decoder(keys).mapping
+    handler = MappingMessageHandler(mapping, 65536, clock, print, DeadLetterEncoder(clock, print), print)
+    world.land(records_of(0, handler.handle(topic, payload, NOW_US)[1]), default_job)
+
+    def replay(more_keys: str) -> int:
+        config = world.folder / "edgewater.toml"
+        config.write_text(f'[[mappings]]\nname = "m"\n{keys.partition("scale")[0]}\n{more_keys}')
+        return world.replay("--all", "--config", config)
+
+    return replay
+
+
+@pytest.mark.parametrize(
+    ("keys", "payload", "names"),
+    [
+        ("", b'[{"a": 1e200, "b": 2e200, "c": 3}, {"a": 4}]', ["a", "b"]),
+        ('format = "influx"', b"m a=4\nm a=1e200,b=2e200,c=3", ["m.a", "m.b"]),
+    ],
+)
+def test_part_of_a_message_is_replayed_alone_and_only_as_a_whole(
+    world: World, keys: str, payload: bytes, names: list[str]
+) -> None:
+    replay = _receive(world, f'topic = "#"\ndevice = "d"\n{keys}\nscale = {{ a = 1e200, b = 1e200 }}', "t", payload)
+    for keys_that_lose_a_value in ("scale = { b = 1e200 }", 'ignore = ["b"]'):
+        assert replay(keys_that_lose_a_value) == 1
+        assert world.letters() == 1
+    assert replay("") == 0
+    assert sorted((row["name"], row["value"]) for row in world.rows("readings")) == [
+        (names[0], 1e200), (names[1], 2e200)
+    ]  # fmt: skip
+    assert world.letters() == 0
+
+
+def test_whole_message_stays_while_one_of_its_values_is_left_out(world: World) -> None:
+    replay = _receive(world, 'topic = "#"\ndevice = "d"', "t", b'{"a.b": 1, "a": {"b": 2}, "c": 1e999}')
+    assert replay('fields = ["a", "c"]') == 1
+    assert replay('fields = ["a"]') == 0
+    assert [row["value"] for row in world.rows("readings")] == [2]
+
+
+def test_undecoded_uplink_is_replayed_as_text_without_its_signal(world: World) -> None:
+    uplink = b'{"uplink_message": {"frm_payload": "1234", "rx_metadata": [{"rssi": -80}]}}'
+    replay = _receive(world, 'preset = "things-network"', "v3/a/devices/well/up", uplink)
+    assert replay("") == 1
+    assert replay('names = { "uplink_message.frm_payload" = "raw" }') == 0
+    assert [(row["device"], row["name"], row["value"]) for row in world.rows("readings_text")] == [
+        ("well", "raw", "1234")
+    ]
+    assert world.rows("readings") == []
 
 
 def test_unrecoverable_dead_letters_stay_with_their_reasons(world: World, capsys: pytest.CaptureFixture[str]) -> None:

@@ -159,7 +159,7 @@ def test_custom_stream_preserves_column_types_exactly() -> None:
         (b"[" * 30_000 + b"]" * 30_000, "nested deeper"),
         (b'{"a":' * 17 + b"1" + b"}" * 17, "nested deeper"),
         (b'{"a.b":1,"a":{"b":2}}', "two fields"),
-        (b'{"' + b"n" * 129 + b'":1}', "name of 129 bytes"),
+        (b'{"' + b"n" * 16_385 + b'":1}', "name of 16385 bytes"),
         (b'{"\\ud800":1}', "not UTF-8 text"),
         (b'"' + b"x" * 70_000 + b'"', "payload of 70002 bytes"),
     ],
@@ -200,9 +200,10 @@ def test_values_are_converted_as_for_files_and_functions(
 
 
 def test_invalid_value_is_skipped_and_the_others_are_kept() -> None:
-    (item,) = decode(ANY, "plant/p/state", b'{"a":1e999,"b":2,"\\ud800":3,"' + b"n" * 129 + b'":4}')
+    (item,) = decode(ANY, "plant/p/state", b'{"a":1e999,"b":2,"\\ud800":3,"":4}')
     assert item.readings == {"b": 2}
-    assert [text.split()[1] for text in item.left_out] == ["'a'", "'\\ud800'", "'" + "n" * 129 + "'"]
+    assert [text.split()[1] for text in item.left_out] == ["'a'", "'\\ud800'", "''"]
+    assert item.left_out_paths == ("0:a", "0:\ud800", "0:")
 
 
 def test_reading_name_comes_from_the_topic_or_a_field() -> None:

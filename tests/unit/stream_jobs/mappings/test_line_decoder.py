@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from edgewater.errors import SettingsError
 from edgewater.protocol.dead_letter_records import decode_dead_letter
 from edgewater.system.clock import ManualClock
 from stream_jobs.mappings import line_fast_path
@@ -54,7 +53,7 @@ def test_many_bad_lines_share_a_few_dead_letters_and_none_is_dropped():
 
 def test_shared_dead_letter_keeps_its_precision_and_is_small_enough_to_be_replayed():
     lines = split_lines(b"m f=1 490000\n" * 100)
-    items, rejected = make_decoder(HTTP, 200).lines.decode_lines("t", lines, RECEIVED_US, "h")
+    items, rejected, _ = make_decoder(HTTP, 200).lines.decode_lines("t", lines, RECEIVED_US, "h")
     assert not items
     assert sum(len(group.lines) for group in rejected) == 100
     assert max(len(group.payload) for group in rejected) <= 200
@@ -87,7 +86,7 @@ def test_line_without_a_timestamp_raises_no_alert_and_one_from_an_unset_clock_do
 
 def test_http_client_is_told_of_an_invalid_time_unless_the_series_is_ignored():
     decoder = make_decoder(HTTP + 'ignore = ["n"]')
-    items, (rejected,) = decoder.lines.decode_lines("t", split_lines(b"m,host=a f=1 5\nn,host=a f=1 5"), RECEIVED_US)
+    items, (rejected,), _ = decoder.lines.decode_lines("t", split_lines(b"m,host=a f=1 5\nn,host=a f=1 5"), RECEIVED_US)
     assert (items, rejected.payload) == ([], b"m,host=a f=1 5")
 
 
@@ -111,8 +110,7 @@ def test_tags_apply_to_telegrafs_json_and_to_no_other_json():
     payload = b'{"name": "m", "tags": {"host": "a", "x": "1", "y": "2"}, "fields": {"f": 1}}'
     decoder = make_decoder('preset = "telegraf"\ntags = ["y"]\ntag_keys = true')
     assert read_values(decoder, "telegraf/t", payload) == {"m.y=2.f": 1}
-    with pytest.raises(SettingsError, match="tags is for a mapping with"):
-        make_decoder('preset = "tasmota"\ntags = []')
+    assert "`tags` has no effect" in make_decoder('preset = "tasmota"\ntags = []').mapping.warnings[0]
 
 
 @pytest.mark.parametrize("source", [MQTT, PRESET])

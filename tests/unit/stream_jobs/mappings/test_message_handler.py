@@ -1,9 +1,11 @@
-"""The alerts of a running mapping."""
+"""The alerts and dead letters of a running mapping."""
 
 import pytest
 
+from edgewater.protocol.dead_letter_records import RATE_MAX, decode_dead_letter
 from edgewater.system.clock import ManualClock
 from stream_jobs.mappings.message_handler import DeadLetterEncoder, MappingMessageHandler
+from stream_jobs.mappings.payloads import PAYLOAD_BYTES_MAX
 from tests.support.data.mapped_rows import RECEIVED_US, make_decoder
 
 
@@ -20,3 +22,41 @@ def test_unreadable_time_is_reported_once_if_the_mapping_names_its_field(keys, t
         handler.handle("soil", f'{{"t": "{time}", "moisture": 21}}'.encode(), RECEIVED_US)
         handler.report_activity()
     assert ["`time_format`" in text for text in texts] == [True] * alerts
+
+
+def make_handler(keys, encoder, alerts):
+    mapping = make_decoder(f'topic = "#"\ndevice = "d"\n{keys}').mapping
+    return MappingMessageHandler(mapping, PAYLOAD_BYTES_MAX, ManualClock(), alerts.append, encoder, print)
+
+
+def test_useless_key_is_reported_at_the_start():
+    alerts = []
+    make_handler('timezone = "UTC"', DeadLetterEncoder(ManualClock(), print), alerts)
+    assert alerts == ["mapping m: `timezone` has no effect, because the mapping has no `time` (m.toml:5)"]
+
+
+def test_faulty_mapping_uses_up_only_its_own_dead_letters():
+    alerts = []
+    encoder = DeadLetterEncoder(ManualClock(), alerts.append)
+    letters = [encoder.encode("faulty", "t", b"{", "broken", RECEIVED_US) for _ in range(RATE_MAX + 2)]
+    assert letters.count(None) == 2
+    assert encoder.encode("other", "t", b"{", "broken", RECEIVED_US) is not None
+    assert [alert.partition(":")[0] for alert in alerts] == ["mapping faulty"]
+
+
+def test_letter_for_a_part_is_not_in_the_form_that_earlier_releases_replay():
+    handler = make_handler("", DeadLetterEncoder(ManualClock(), print), [])
+    (item,), (record,) = handler.handle("t", b'{"a": 1e999, "b": 1}', RECEIVED_US)
+    letter = decode_dead_letter(record)
+    assert item.readings == {"b": 1}
+    assert letter.payload == b'{"left_out":["0:a"],"message_bytes":20}\n{"a": 1e999, "b": 1}'
+    assert letter.reason == "part of a message of mapping m: field 'a' is beyond what float64 can hold"
+    assert (handler.counts.values_left_out, handler.counts.dead_letters, handler.counts.ignored) == (1, 1, 0)
+
+
+def test_message_is_kept_whole_if_no_letter_has_room_for_the_paths():
+    handler = make_handler("", DeadLetterEncoder(ManualClock(), print), [])
+    payload = b'{"b": 1, "%s": [%s]}' % (b"a" * 1000, b",".join([b"1e999"] * 600))
+    items, (record,) = handler.handle("t", payload, RECEIVED_US)
+    assert items == []
+    assert decode_dead_letter(record).payload == payload

@@ -72,3 +72,11 @@ def test_time_with_an_open_date_order_or_zone_is_not_guessed(text):
 def test_time_before_2000_is_valid_only_if_old_times_are_kept(value, time_us):
     assert parse_time_us(value, "UTC") is None
     assert parse_time_us(value, "UTC", keeps_old_times=True) == time_us
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["2026-01-02T04:04:05+01:00[Europe/Berlin]", "2026-01-02 11:04:05 +0800 CST", "02/Jan/2026:04:04:05 +0100"],
+)
+def test_offset_decides_a_time_that_also_names_its_zone(text: str) -> None:
+    assert parse_time_us(text, "America/Chicago") == 1_767_323_045_000_000

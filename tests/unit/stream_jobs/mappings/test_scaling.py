@@ -41,7 +41,6 @@ def test_result_beyond_float64_is_left_out():
         ("offset = { a = nan }", "write a number"),
         ("scale = { a = 0 }", "would erase"),
         ("scale = { cpu.idle = 2 }", 'in quotes, as in "cpu.idle"'),
-        ('stream = "s"\ncolumns = { a = "int64" }\noffset = { a = 1 }', "offset is for readings"),
     ],
 )
 def test_invalid_setting_is_rejected(lines, reason):

@@ -65,7 +65,6 @@ def test_text_with_terminal_colours_and_framing_is_not_binary():
     ("lines", "message"),
     [
         (PLAIN + 'format = "msgpak"', "did you mean msgpack"),
-        (PLAIN + 'format = "influx"\ntime = "at"', "remove time"),
         ('format = "sparkplug"\npreset = "tasmota"', "works without a preset, or with sparkplug"),
         (PLAIN + "rebirth = true", "rebirth is for"),
         ('format = "sparkplug"\nkafka = "k"\nrebirth = true', "rebirth is for"),

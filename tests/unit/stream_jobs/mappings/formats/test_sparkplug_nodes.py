@@ -53,7 +53,7 @@ def test_scalars_datasets_and_templates_written_by_eclipse_tahu():
         (False, AT_MS),
         (True, AT_MS - 60_000),
     }
-    assert items[0].left_out == ("field 'raw' is binary; a reading is a number or a text",)
+    assert items[0].left_out == ("field 'raw' is binary; list it in `names` to keep it as base64",)
 
 
 def test_arrays_and_narrow_integers_written_by_pysparkplug():
@@ -157,7 +157,7 @@ def nest_templates(depth):
         (
             NDATA,
             encode_payload(0, encode_metric(name="a" * 200, datatype=32, bytes_value=b"\0\0\1\0" + bytes(8192))),
-            "values cannot be readings",
+            "more than 50000 readings",
         ),
     ],
     ids=lambda value: repr(value)[:24],

@@ -1,0 +1,105 @@
+"""Find the keys of a mapping that cannot take effect, and those that did less in earlier releases. No I/O.
+
+Neither is an error, because a settings file that once ran must keep running.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from collections.abc import Mapping as Map
+from typing import Any
+
+from edgewater.errors import quote_value
+
+from .rules import MappingRule
+
+__all__ = ["describe_changed_keys", "find_useless_entries", "find_useless_keys"]
+
+_FORMAT_KEYS = ("time", "time_format", "value", "items")
+_READING_KEYS = ("fields", "names", "reading", "value", "prefix", "units", "scale", "offset")
+_FLAT_PRESETS = ("senml", "telegraf")
+"""The presets whose values never have nested messages."""
+_VALUE_PLACES = {
+    "things-network": ("uplink_message.",),
+    "chirpstack": ("object.", "objectJSON.", "location."),
+    "cloudevents": ("data.",),
+    "meshtastic": ("payload.",),
+    "thingsboard": ("values.",),
+    "openmqttgateway": (),
+    "rtl_433": (),
+}
+"""The presets whose readings are named after their fields alone, each with the envelopes around those fields."""
+
+
+def find_useless_keys(values: Map[str, Any], preset: str, rules: Sequence[MappingRule]) -> dict[str, str]:
+    """Return the keys of a mapping's table that cannot take effect, each with the reason.
+
+    `rules` are those of the preset, before the table is applied to them.
+    """
+    reasons = {}
+    has_columns = bool(values.get("columns"))
+    if preset and not any(rule.time for rule in rules):
+        reasons |= dict.fromkeys(("time", "time_format"), f"the messages of preset {preset} have no time")
+    elif not preset and not values.get("time"):
+        reasons["time_format"] = "the mapping has no `time`"
+    if preset in _FLAT_PRESETS:
+        reasons["items"] = f"preset {preset} finds the messages in a payload by itself"
+    if values.get("format") in ("influx", "sparkplug"):
+        reasons |= dict.fromkeys(_FORMAT_KEYS, f"format {values['format']} defines where times and values are")
+    if "time_format" in reasons and not has_columns:
+        reasons["timezone"] = reasons["time_format"]
+    if preset != "telegraf" and values.get("format") != "influx":
+        reasons |= dict.fromkeys(("tags", "tag_keys"), 'it is for format = "influx" and preset = "telegraf"')
+    if has_columns:
+        for_columns = f"it is for readings, and stream {values['stream']} has columns"
+        reasons |= dict.fromkeys(_READING_KEYS, for_columns)
+        if values.get("format") != "influx" and not any(rule.unpack for rule in rules):
+            reasons["ignore"] = for_columns
+    return {key: reason for key, reason in reasons.items() if key in values}
+
+
+def find_useless_entries(values: Map[str, Any]) -> Iterator[tuple[str, str]]:
+    """Yield the key and a description for each entry that `ignore` contradicts."""
+    ignored = {*values.get("ignore", ())}
+    for key in ("fields", "names"):
+        for entry in values.get(key, ()):
+            if entry in ignored:
+                yield key, f"{quote_value(entry)} in `{key}` has no effect, because `ignore` drops that field"
+
+
+def describe_changed_keys(values: Map[str, Any], preset: str, rules: Sequence[MappingRule]) -> str:
+    """Name the keys that may drop, rename or scale values on which earlier releases ignored them, or return ""."""
+    has_envelope = any(rule.value or rule.selects_plain_values for rule in rules)
+    keys = []
+    # With these formats, earlier releases refused `fields`.
+    if values.get("fields") and has_envelope and values.get("format") not in ("influx", "sparkplug"):
+        keys.append("fields")
+    if values.get("items") and any(rule.unpack for rule in rules):
+        keys.append("items")
+    for key in ("ignore", "names", "scale", "offset"):
+        entries = values.get(key, ())
+        if any(_may_be_new_spelling(key, entry, values, preset, rules) for entry in entries):
+            keys.append(key)
+    if not keys:
+        return ""
+    return (
+        f"{', '.join(f'`{key}`' for key in keys)} may drop or change values that earlier releases stored as they came; "
+        "`edgewater mapping check` shows the rows of a message"
+    )
+
+
+def _may_be_new_spelling(
+    key: str, entry: str, values: Map[str, Any], preset: str, rules: Sequence[MappingRule]
+) -> bool:
+    is_scale = key in ("scale", "offset")
+    if is_scale and "*" in entry:
+        return False
+    if is_scale and (entry in values.get("names", ()) or "prefix" in values):
+        return True
+    if any(rule.items and entry.startswith(f"{rule.items.partition('.')[0]}.") for rule in rules):
+        return True
+    if preset in _VALUE_PLACES and "reading" not in values:
+        return entry.startswith(_VALUE_PLACES[preset])
+    if entry.startswith("tags."):
+        return preset == "telegraf"
+    return any(rule.value or rule.selects_plain_values for rule in rules)

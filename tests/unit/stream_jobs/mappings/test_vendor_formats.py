@@ -1,0 +1,82 @@
+"""Test that presets tell values, messages without values, and messages that they do not understand apart."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from edgewater.errors import DecodeError
+from tests.support.data.mapped_rows import RECEIVED_US, list_rows, make_decoder, read_values
+
+WEBHOOK = 'http_token = "env:TOKEN"\npreset = '
+EUI = "0102030405060708"
+V4 = {"deviceInfo": {"devEui": EUI}}
+V3 = {"devEUI": "AQIDBAUGBwg="}
+RX = {"rxInfo": [{"rssi": -70}]}
+
+
+@pytest.mark.parametrize(
+    ("kind", "event", "readings"),
+    [
+        ("up", V4 | RX | {"fCnt": 1, "data": "AQ==", "object": {"a": 1}}, {"rssi": -70, "a": 1}),
+        ("up", V4 | RX, {"rssi": -70}),
+        ("up", V3 | {"fCnt": 1, "data": "AQ==", "objectJSON": '{"a":1}'}, {"a": 1}),
+        ("status", V4 | {"margin": 6, "batteryLevel": 75}, {"margin": 6, "batteryLevel": 75}),
+        ("location", V3 | {"fCnt": 1, "location": {"latitude": 2, "source": "GPS"}}, {"latitude": 2}),
+        ("join", V4 | {"devAddr": "0189"}, {}),
+        ("join", V3 | RX | {"devAddr": "AYk=", "dr": 1}, {}),
+        ("ack", V3 | {"acknowledged": True, "fCnt": 3}, {}),
+        ("txack", V4 | {"downlinkId": 5, "fCntDown": 3, "txInfo": {"power": 14}}, {}),
+        ("log", V4 | {"level": "ERROR", "code": "UPLINK_CODEC"}, {}),
+        ("integration", V4 | {"integrationName": "x", "object": {"a": 1}}, {}),
+    ],
+)
+def test_chirpstack_webhook_gives_the_rows_of_its_mqtt_topic(kind, event, readings):
+    payload = json.dumps(event).encode()
+    expected = [(EUI, RECEIVED_US, *reading) for reading in readings.items()]
+    for lines, topic in [
+        (f'{WEBHOOK}"chirpstack"', ""),
+        (f'{WEBHOOK}"chirpstack"', "lora"),
+        ('preset = "chirpstack"', f"application/a/device/{EUI}/event/{kind}"),
+    ]:
+        items = make_decoder(lines).decode(topic, payload, RECEIVED_US)
+        assert list_rows(items) == expected
+        assert not any(item.left_out for item in items)
+
+
+@pytest.mark.parametrize(
+    ("preset", "topic"),
+    [
+        ("things-network", "v3/a/devices/d/up"),
+        ("telegraf", "telegraf/x"),
+        ("cloudevents", "cloudevents/x"),
+        ("neuron", "/neuron/x"),
+        ("meshtastic", "msh/x"),
+        ("rtl_433", "rtl_433/h/events"),
+    ],
+)
+def test_values_in_a_layout_that_the_preset_does_not_know_are_rejected(preset, topic):
+    decoder = make_decoder(f'preset = "{preset}"')
+    with pytest.raises(DecodeError):
+        decoder.decode(topic, b'{"temperature": 21}', RECEIVED_US)
+    assert decoder.decode(topic, b"", RECEIVED_US) == []
+
+
+@pytest.mark.parametrize("keys", ["", 'fields = ["level"]', 'stream = "s"\ncolumns = { level = "int64" }'])
+def test_undecoded_uplink_is_rejected_unless_it_is_ignored(keys):
+    payload = b'{"end_device_ids": {"device_id": "d"}, "uplink_message": {"frm_payload": "1234"}}'
+    lines = f'{WEBHOOK}"things-network"\n{keys}\n'
+    with pytest.raises(DecodeError, match="frm_payload was not decoded"):
+        make_decoder(lines).decode("up", payload, RECEIVED_US)
+    assert make_decoder(lines + 'ignore = ["frm_payload"]').decode("up", payload, RECEIVED_US) == []
+    assert make_decoder(lines).decode("join", b'{"end_device_ids": {}, "join_accept": {}}', RECEIVED_US) == []
+
+
+def test_value_named_time_and_a_senml_sum_are_stored():
+    uplink = b'{"uplink_message": {"decoded_payload": {"time": 30}}}'
+    assert read_values(make_decoder('preset = "things-network"'), "v3/a/devices/d/up", uplink) == {"time": 30}
+    pack = b'[{"bs": 100, "n": "power", "v": 2, "s": 5}, {"n": "gas", "s": 7}]'
+    assert read_values(make_decoder('preset = "senml"'), "senml/d", pack) == {
+        "power": 2, "power.sum": 105, "gas.sum": 107
+    }  # fmt: skip
