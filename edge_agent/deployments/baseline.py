@@ -10,6 +10,7 @@ from collections.abc import Iterable, Mapping
 import msgspec
 
 from edge_agent.functions.deployed_sources import DeploymentStatus, FunctionCounters
+from edge_agent.functions.value_types import add_type_counts
 from edgewater.protocol.deployments import Counters
 
 __all__ = ["Baseline", "CallCounts", "Period", "count_calls"]
@@ -21,7 +22,12 @@ _GAP_MAX_S = 600.0
 
 
 class CallCounts(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The calls of one function. A call that hangs counts as a failed call each time the supervisor notices it."""
+    """The calls of one function. A call that hangs counts as a failed call each time the supervisor notices it.
+
+    Attributes:
+        checked_calls: The calls that the fields after this one cover. Earlier releases stored none of them.
+        pause_s: The longest time for which a `@continuous` function was seen not to yield.
+    """
 
     calls: int = 0
     failed: int = 0
@@ -29,10 +35,21 @@ class CallCounts(msgspec.Struct, frozen=True, omit_defaults=True):
     calls_with_rows: int = 0
     rows: int = 0
     deaths: int = 0
+    checked_calls: int = 0
+    timeouts: int = 0
+    left_out: int = 0
+    calls_with_left_out: int = 0
+    types: dict[str, int] = {}
+    pause_s: float = 0.0
 
     @property
     def succeeded(self) -> int:
         return max(0, self.calls - self.failed)
+
+    @property
+    def calls_with_values(self) -> int:
+        """About how many of the checked calls returned a value, whether or not it was valid."""
+        return min(self.checked_calls, max(self.calls_with_rows, self.calls_with_left_out))
 
     def add(self, other: CallCounts, sign: int = 1) -> CallCounts:
         return CallCounts(
@@ -42,6 +59,12 @@ class CallCounts(msgspec.Struct, frozen=True, omit_defaults=True):
             self.calls_with_rows + sign * other.calls_with_rows,
             self.rows + sign * other.rows,
             self.deaths + sign * other.deaths,
+            self.checked_calls + sign * other.checked_calls,
+            self.timeouts + sign * other.timeouts,
+            self.left_out + sign * other.left_out,
+            self.calls_with_left_out + sign * other.calls_with_left_out,
+            add_type_counts(self.types, other.types, sign),
+            max(self.pause_s, other.pause_s) if sign > 0 else self.pause_s,
         )
 
 
@@ -58,6 +81,12 @@ def count_calls(functions: Mapping[str, FunctionCounters], since: Mapping[str, C
             counters.calls_with_rows,
             counters.rows,
             counters.deaths,
+            counters.calls,
+            counters.timeouts,
+            counters.left_out,
+            counters.calls_with_left_out,
+            counters.types,
+            counters.pause_s,
         ).add(since.get(name, _NO_CALLS), -1)
         for name, counters in functions.items()
     }
@@ -126,4 +155,8 @@ class Baseline(msgspec.Struct, omit_defaults=True):
 
 
 def _has_negative_count(functions: Iterable[CallCounts]) -> bool:
-    return any(min(msgspec.structs.astuple(counts)) < 0 for counts in functions)
+    for counts in functions:
+        numbers = [value for value in msgspec.structs.astuple(counts) if not isinstance(value, dict)]
+        if min(*numbers, *counts.types.values()) < 0:
+            return True
+    return False

@@ -36,6 +36,8 @@ class _Window(msgspec.Struct, omit_defaults=True):
     started_s: float
     observed_s: float
     origin: dict[str, CallCounts] = {}
+    halfway: dict[str, CallCounts] = {}
+    """The supervisor's counters at the last observation in the warm-up, or in the first half of the rest."""
     offline_s: float = 0.0
     connected: bool = True
 
@@ -47,6 +49,7 @@ class _Fault(msgspec.Struct, frozen=True, omit_defaults=True):
     length_s: float = 0.0
     function: str = ""
     calls: int = 0
+    has_odd_values: bool = False
 
 
 class Trial(msgspec.Struct, omit_defaults=True):
@@ -73,6 +76,8 @@ class Trial(msgspec.Struct, omit_defaults=True):
     """It is set while the previous revision runs as a control."""
     waited_s: float | None = None
     """It is set once a control window has been bad too."""
+    warm_up_s: float = 0.0
+    """For how long the previous revision had odd values after its own start. The candidate gets that time too."""
     window: _Window | None = None
 
     @property
@@ -127,7 +132,7 @@ class Trial(msgspec.Struct, omit_defaults=True):
         """The planned length of the present window. It is 0 if the file only has to load."""
         if self.fault is not None:
             return self.fault.length_s
-        return 0.0 if self.options is None else self.options.window_s
+        return 0.0 if self.options is None else self.warm_up_s + self.options.window_s
 
     def _advance_window(self, connected: bool, now_s: float) -> _Window:
         window = self.window = self.window or _Window(now_s, now_s)
@@ -140,16 +145,22 @@ class Trial(msgspec.Struct, omit_defaults=True):
     def _read_functions(self, status: DeploymentStatus | None, window: _Window) -> dict[str, FunctionWindow]:
         if status is None or (self.before is None and self.fault is not None):
             return {}
+        elapsed_s = window.observed_s - window.started_s
+        if elapsed_s <= (self.warm_up_s + self._length_s) / 2:
+            window.halfway = count_calls(status.functions, {})
+
         before = self.before or Period()
+        second_half = count_calls(status.functions, window.halfway or window.origin)
         return {
             name: FunctionWindow(
                 status.functions[name],
                 counts,
-                window.observed_s - window.started_s,
+                second_half[name] if second_half[name].calls_with_values else counts,
+                elapsed_s,
                 self._length_s,
                 before.get(name),
                 before.duration_s,
-                self.options is not None and self.options.allow_silent,
+                self.options or TrialOptions(),
             )
             for name, counts in count_calls(status.functions, window.origin).items()
         }
@@ -164,7 +175,13 @@ class Trial(msgspec.Struct, omit_defaults=True):
         for name, function in functions.items():
             if reason := function.find_fault():
                 reason = f"function {name}: {reason}" if len(functions) > 1 else reason
-                return _Fault(reason, max(1.0, elapsed_s), name, min(function.counts.calls, CALLS_MIN))
+                return _Fault(
+                    reason,
+                    max(1.0, elapsed_s),
+                    name,
+                    min(function.counts.calls, CALLS_MIN),
+                    bool(function.find_changed_values()),
+                )
         return None
 
     def _evaluate_candidate(
@@ -229,6 +246,8 @@ class Trial(msgspec.Struct, omit_defaults=True):
             is_good = not any(function.has_stopped_working for function in functions.values())
         if is_good:
             self.strikes += self.waited_s is None
+            if self.fault.has_odd_values and self.waited_s is not None:
+                self.warm_up_s = max(self.warm_up_s, self.waited_s)
         else:
             was_waiting = self.waited_s is not None
             self.waited_s = (self.waited_s or 0.0) + elapsed_s

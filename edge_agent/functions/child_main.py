@@ -62,6 +62,7 @@ from .ipc_messages import (
 from .loader import FunctionModule, load_builtin, load_file
 from .long_calls import LONG_CALL_S, LongCallWatcher
 from .user_errors import format_user_error, locate_error, locate_function
+from .value_types import TypeCounter
 
 __all__ = [
     "INPUTS_IN_FLIGHT_MAX",
@@ -109,6 +110,10 @@ class FunctionRunner:
         self._immediate_streams: frozenset[str] = frozenset()
         """The streams that the agent has last named. The invoker adopts them between calls."""
 
+        self._type_counter = TypeCounter()
+        if load.deployed:
+            self._invoker.value_warnings.seen_types = set()
+        self._calls_with_left_out = 0
         self._value_problem = ""
         self._stopping = False
         self._stop_received_s = float("inf")
@@ -210,7 +215,7 @@ class FunctionRunner:
 
         self._failed += 1
         self._failing = True
-        self._report_counters()
+        self._report_counters(has_timed_out=True)
         self._channel.send(CallTimeout(place))
         while True:
             time.sleep(_LOAD_POLL_S)  # The agent kills the process group. Until then no other call may start.
@@ -268,7 +273,7 @@ class FunctionRunner:
         self._failing = False
         self._send_copies()
         self._send_batches(iter(batches))
-        self._report_value_warnings(left_out)
+        self._account_for_values(left_out)
 
         reply = call_messages.json_reply(call.id, _decode_for_json(batches))
         self._channel.send(call_messages.enforce_reply_limits(reply))
@@ -287,7 +292,7 @@ class FunctionRunner:
         self._failing = False
         self._send_copies_if_due()
         self._send_batches(batches)
-        self._report_value_warnings(left_out)
+        self._account_for_values(left_out)
 
     def _adopt_immediate_streams(self) -> None:
         if self._immediate_streams != self._invoker.immediate_streams:
@@ -357,10 +362,15 @@ class FunctionRunner:
             self._stop_received_s = self._clock.monotonic_s()
         return message is not None
 
-    def _report_value_warnings(self, left_out_before: int) -> None:
+    def _account_for_values(self, left_out_before: int) -> None:
         value_warnings = self._invoker.value_warnings
+        if value_warnings.seen_types:
+            self._type_counter.record_call(value_warnings.seen_types)
+            value_warnings.seen_types.clear()
+
         self._value_problem = ""
         if value_warnings.dropped_count > left_out_before:
+            self._calls_with_left_out += 1
             values = count_of(value_warnings.dropped_count, "value")
             problem = f"{values} left out; the last: {value_warnings.last_reason}"
             self._value_problem = problem[:TEXT_CHARACTERS_MAX]
@@ -381,7 +391,7 @@ class FunctionRunner:
         if self._clock.monotonic_s() >= self._report_at_s:
             self._report_counters()
 
-    def _report_counters(self) -> None:
+    def _report_counters(self, *, has_timed_out: bool = False) -> None:
         invoker = self._invoker
         outbox = self._outbox
         buffered = outbox.held_rows + invoker.buffered_rows
@@ -392,12 +402,19 @@ class FunctionRunner:
                 f"{count_of(outbox.lost_rows, 'row')} lost"
             )
 
+        calls = invoker.calls
+        missed = invoker.missed_by_now
+        if has_timed_out:
+            # A timeout is one failed call. The calls that it has delayed must not count against a revision again.
+            missed = invoker.missed
+            calls += invoker.declaration.continuous  # A generator's call is otherwise counted at its `yield`.
+
         self._report_at_s = self._clock.monotonic_s() + REPORT_INTERVAL_S
         self._channel.send(
             CounterReport(
-                invoker.calls,
+                calls,
                 self._failed,
-                invoker.missed_by_now,
+                missed,
                 self._failing,
                 held=buffered if outbox.held_rows else 0,
                 left_out=invoker.value_warnings.dropped_count,
@@ -407,6 +424,9 @@ class FunctionRunner:
                 rows=invoker.rows,
                 hint="; ".join(invoker.value_warnings.hints.values()),
                 lost=outbox.lost_rows,
+                calls_with_left_out=self._calls_with_left_out,
+                left_out_reason=invoker.value_warnings.last_reason[:TEXT_CHARACTERS_MAX],
+                new_types=self._type_counter.pop_counts(),
             )
         )
 

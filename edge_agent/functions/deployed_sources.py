@@ -15,6 +15,7 @@ from typing import Any, Literal
 
 from .ipc_messages import CounterReport
 from .secret_masking import SecretMasker
+from .value_types import add_type_counts
 
 __all__ = ["HUNG_AFTER_S", "DeployedRun", "DeployedSource", "DeploymentState", "DeploymentStatus", "FunctionCounters"]
 
@@ -50,16 +51,24 @@ class FunctionCounters:
 
     Attributes:
         calls: Finished calls, or requests of a WSGI app, including those that failed.
-        failed: Calls that raised or whose rows were rejected, or 5xx responses.
+        failed: Calls that raised, timed out or whose rows were rejected, or 5xx responses.
         skipped: Timer calls that were not made because an earlier call or the spool took too long.
         hung: Grows by one for every HUNG_AFTER_S, or timer period if that is longer, that a call does not return.
+            A function with a timeout has `timeouts` instead.
         calls_with_rows: Calls that returned at least one valid row.
         rows: The valid rows that calls returned.
         messages: MQTT messages, or batches of another function, with which the function was called.
-        deaths: Processes that had loaded the file and ended without being asked to.
+        deaths: Processes that had loaded the file and ended without being asked to, other than for a timeout.
         last_error: The most recent error with its file and line. It stays when later calls succeed.
         interval_s: The timer's period, or 0 if the function has no timer.
         http: Whether the function is a WSGI app.
+        continuous: Whether the function is a `@continuous` generator.
+        pause_s: For how long such a generator has not yielded.
+        timeouts: Calls whose process was killed because they exceeded their timeout.
+        left_out: The invalid values that were dropped.
+        calls_with_left_out: Calls from which a value was dropped.
+        left_out_reason: Why the last value was dropped.
+        types: The counts of `value_types.py`. The dict is replaced and never changed, so copies can share it.
     """
 
     calls: int = 0
@@ -73,6 +82,13 @@ class FunctionCounters:
     last_error: str = ""
     interval_s: float = 0.0
     http: bool = False
+    continuous: bool = False
+    pause_s: float = 0.0
+    timeouts: int = 0
+    left_out: int = 0
+    calls_with_left_out: int = 0
+    left_out_reason: str = ""
+    types: dict[str, int] = field(default_factory=dict)
 
     def add_report(self, report: CounterReport, previous: CounterReport) -> None:
         """Add what a process has counted between two of its reports."""
@@ -81,6 +97,9 @@ class FunctionCounters:
         self.skipped += max(0, report.missed - previous.missed)
         self.calls_with_rows += report.calls_with_rows - previous.calls_with_rows
         self.rows += report.rows - previous.rows
+        self.left_out += report.left_out - previous.left_out
+        self.calls_with_left_out += report.calls_with_left_out - previous.calls_with_left_out
+        self.types = add_type_counts(self.types, report.new_types)
 
 
 @dataclass(frozen=True, slots=True)

@@ -224,6 +224,9 @@ class CounterReport(msgspec.Struct, array_like=True, tag="report", frozen=True):
         request_s: The longest time for which a request to a WSGI app has been running without any output.
         request_place: The `file:line` at which that request is.
         lost: The rows that were dropped at a full spool, because an immediate reader must not be paused.
+        calls_with_left_out: The number of calls from which a value was dropped.
+        left_out_reason: Why the last value was dropped.
+        new_types: The counts of `value_types.py` since the previous report, if the function is deployed.
     """
 
     calls: int
@@ -241,6 +244,9 @@ class CounterReport(msgspec.Struct, array_like=True, tag="report", frozen=True):
     request_s: float = 0.0
     request_place: str = ""
     lost: int = 0
+    calls_with_left_out: int = 0
+    left_out_reason: str = ""
+    new_types: dict[str, int] = msgspec.field(default_factory=dict)
 
 
 FromAgent: TypeAlias = (

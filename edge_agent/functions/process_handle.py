@@ -171,6 +171,8 @@ class FunctionProcess:
     """The counters that the current process reported last."""
     silent_since_s: float = 0.0
     last_message_s: float = 0.0
+    last_call_s: float = 0.0
+    """When the current process last reported a further call, or else when it loaded."""
     frozen_since_s: float = float("inf")
     immediate_streams: frozenset[str] = frozenset()
     """The streams that the current process has been asked to copy."""
@@ -378,6 +380,10 @@ class FunctionProcess:
 
         if (totals := self.totals) is not None:
             totals.add_report(report, self.report)
+            if report.left_out > self.report.left_out:
+                totals.left_out_reason = self.clean_error(report.left_out_reason)
+        if report.calls > self.report.calls:
+            self.last_call_s = now_s
         self.report = report
         self.silent_since_s = now_s
         self.call_place = report.request_place
@@ -390,13 +396,20 @@ class FunctionProcess:
         if not self.loaded:
             self.load_error = reason
         elif (totals := self.totals) is not None:
-            totals.deaths += 1
+            if self.timeout_error:
+                totals.timeouts += 1
+            else:
+                totals.deaths += 1
 
     def check_for_stuck_call(self, now_s: float) -> None:
         """Notice a call that does not return. A process reports every second between calls and at a full spool."""
         self.stuck_s = 0.0
         if self.state != "running" or self.declaration is None:
             return
+
+        totals = self.totals
+        if totals is not None and self.declaration.continuous:
+            totals.pause_s = now_s - self.last_call_s
 
         timeout_s = self.declaration.timeout_s
         if timeout_s:
@@ -414,7 +427,7 @@ class FunctionProcess:
             self.stuck_s = self.report.request_s
 
         uncounted_s = now_s - max(self.silent_since_s, self.hung_counted_s)
-        if (totals := self.totals) and uncounted_s >= limit_s:
+        if totals is not None and not timeout_s and uncounted_s >= limit_s:
             totals.hung += 1
             totals.last_error = f"a call has not returned for over {limit_s:g} s"
             self.hung_counted_s = now_s
@@ -425,6 +438,10 @@ class FunctionProcess:
         self.frozen_since_s = min(self.frozen_since_s, now_s) if is_silent else float("inf")
         # The process may only have been suspended along with the agent.
         if now_s - self.frozen_since_s >= REPORT_INTERVAL_S:
+            if (totals := self.totals) is not None and not self.timeout_error:
+                # The process cannot report this call itself.
+                totals.calls += 1
+                totals.failed += 1
             self.kill_for_timeout("")
 
     def kill_for_timeout(self, place: str) -> None:
@@ -539,11 +556,12 @@ class FunctionProcess:
         """Note that the process has loaded its file and may be calling the function."""
         self.loaded = True
         self.load_error = ""
-        self.silent_since_s = self.last_message_s = now_s
+        self.silent_since_s = self.last_message_s = self.last_call_s = now_s
         self.version = version if self.deployed is None else self.deployed.source.version
         if (totals := self.totals) is not None and self.declaration is not None:
             totals.interval_s = self.declaration.interval_s
             totals.http = self.declaration.http
+            totals.continuous = self.declaration.continuous
         self.kill_at_s = self.stop_by_s
         if self.state != "stopping":
             self.state = "running"

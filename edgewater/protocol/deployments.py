@@ -225,10 +225,17 @@ class ChunkRefusal(msgspec.Struct, tag="refusal", frozen=True):
 
 
 class TrialOptions(msgspec.Struct, frozen=True):
-    """The length of a trial's window, and whether the revision may send fewer rows than the previous one."""
+    """The length of a trial's window, and the intended ways in which the revision differs from the previous one.
+
+    Attributes:
+        allow_silent: It may send fewer rows.
+        allow_changed_values: It may change the types of values, have more left out, or cause dead letters. Older agents
+            ignore this, and check none of these.
+    """
 
     window_s: _Seconds = 120.0
     allow_silent: bool = False
+    allow_changed_values: bool = False
 
 
 class DesiredDeployment(msgspec.Struct, frozen=True, omit_defaults=True):

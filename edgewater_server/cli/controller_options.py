@@ -71,6 +71,11 @@ def add_rollout_options(parser: argparse.ArgumentParser) -> None:
     )
     speed.add_argument("--now", action="store_true", help="skip stages and trial; only check that the file loads")
     parser.add_argument("--allow-silent", action="store_true", help="do not roll back because rows stop coming")
+    parser.add_argument(
+        "--allow-changed-values",
+        action="store_true",
+        help="do not stop because values change their type, are left out or become dead letters",
+    )
 
 
 def _parse_trial(text: str) -> float:
@@ -86,6 +91,7 @@ def get_rollout_options(arguments: argparse.Namespace) -> dict[str, Any]:
         "now": arguments.now,
         "trial_s": arguments.trial,
         "allow_silent": arguments.allow_silent,
+        "allow_changed_values": arguments.allow_changed_values,
         "dry_run": arguments.dry_run,
     }
 

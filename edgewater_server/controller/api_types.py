@@ -60,11 +60,15 @@ MISSED_STATES = ("failed", "blocked", "inconclusive", "unknown revision")
 
 
 class Change(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The options of every request that starts a rollout. A `trial_s` of None means the default length."""
+    """The options of every request that starts a rollout. A `trial_s` of None means the default length.
+
+    Requests omit their defaults, because an older controller refuses the options that it does not know.
+    """
 
     now: bool = False
     trial_s: float | None = None
     allow_silent: bool = False
+    allow_changed_values: bool = False
     dry_run: bool = False
 
 
@@ -81,7 +85,7 @@ class DeployRequest(Change, frozen=True, kw_only=True, omit_defaults=True):
     is_agent: bool = False
 
 
-class ConfigRequest(Change, frozen=True, kw_only=True):
+class ConfigRequest(Change, frozen=True, kw_only=True, omit_defaults=True):
     """Set `values` (any JSON) and `secrets` for the devices in `to`, and delete the keys in `unset` for them."""
 
     to: str = "all"

@@ -257,7 +257,7 @@ def _make_room(fleet: Fleet, name: str, options: Change) -> None:
 
 
 def _draft(fleet: Fleet, name: str, user: str, change: str, edit: Spec, options: Change) -> Revision:
-    trial = TrialOptions(allow_silent=options.allow_silent)
+    trial = TrialOptions(allow_silent=options.allow_silent, allow_changed_values=options.allow_changed_values)
     if options.trial_s is not None:
         if not _TRIAL_S[0] <= options.trial_s <= _TRIAL_S[1]:
             raise RejectError(f"a trial of {options.trial_s:g} s is not possible; choose between 0.1 s and 30 days")

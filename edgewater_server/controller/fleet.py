@@ -17,6 +17,7 @@ from edgewater.errors import RejectError, RetryError, quote_value
 from edgewater.protocol.deployments import BLOCKED, FAILED, RUNNING, DeploymentReport, Report
 from edgewater.system.clock import Clock
 
+from .dead_letters import DeadLetterSummary
 from .devices import Device, DeviceTable, StoredDevice
 from .plans import DevicePlan, is_changed_by_rollout, plan_device
 from .registry import Registry
@@ -53,6 +54,7 @@ class Fleet:
         for stored in store.load_devices():
             self.devices.by_name[stored.name] = Device(*astuple(stored))
         self.registry: Registry | None = None
+        self.dead_letters = DeadLetterSummary()
         self.generation = 0
         """Counts the changes that may affect the plan of any device."""
         self._plans: dict[str, DevicePlan] = {}
@@ -183,6 +185,12 @@ class Fleet:
                 if rollout.advance(self.list_progress(revision), self.get_now(), generator):
                     self.commit_rollout(revision, rollout)
 
+    def list_watched_stage_starts(self) -> list[float]:
+        """Return when the stages began whose rollouts would pause for new dead letters."""
+        rollouts = [revision.rollout for deployment in self.deployments.values() for revision in deployment.active]
+        watching = [rollout for rollout in rollouts if rollout.watches_dead_letters]
+        return sorted({stage.started_at for rollout in watching for stage in rollout.stages})
+
     def commit_rollout(self, revision: Revision, rollout: Rollout) -> None:
         """Store the next state of an active rollout. Raise RetryError if that fails."""
         name = revision.deployment
@@ -209,6 +217,11 @@ class Fleet:
             for name in sorted(matching)
             if (progress := self._find_progress(revision, devices[name])) is not None
         }
+        for stage in revision.rollout.stages:
+            for name, reason in self.dead_letters.get_reasons(stage.started_at).items():
+                if name in stage.members and name in changed:
+                    changed[name] = changed[name]._replace(dead_letter=reason)
+
         trusted = {name for name in changed if not self._find_distrust(devices[name])}
         return {
             name: progress

@@ -163,7 +163,11 @@ def _choose_trial(
     code_trial = deployment.revisions[rule.revision].rollout.trial if is_new_code else None
     # Code that is new to the device is judged as its `deploy` asked, whichever change has come since.
     if trial is not None and code_trial is not None:
-        return TrialOptions(trial.window_s, trial.allow_silent or code_trial.allow_silent)
+        return TrialOptions(
+            trial.window_s,
+            trial.allow_silent or code_trial.allow_silent,
+            trial.allow_changed_values or code_trial.allow_changed_values,
+        )
     return trial or code_trial
 
 

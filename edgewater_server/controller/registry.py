@@ -9,24 +9,21 @@ Guarantees: while the lake cannot be read, the last copy stays in use and `probl
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import math
-import sys
 import time
 from collections.abc import Mapping
 
 import msgspec
 
 from edgewater.errors import EdgewaterError, RetryError
-from edgewater.protocol.decode_errors import DECODE_ERRORS
-from edgewater.protocol.decoding_types import prepare_type
 from edgewater.system.backoff import Backoff
 from lake.devices.expectation import is_retired
 from lake.devices.registry_version import RegistryVersionReader
 
+from .reader_process import run_reader
+
 __all__ = ["Registry", "RegistryWatcher"]
 
-_READ_TIMEOUT_S = 50.0
 _RETRY_S = (2.0, 60.0)
 _REFRESHES_MAX = 16
 
@@ -92,24 +89,8 @@ class RegistryWatcher:
             await asyncio.wait([task], timeout=timeout_s)
 
     async def _read(self) -> Registry:
-        process = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-P", "-m", "edgewater_server.controller.registry_reader", self._location),
-            stdin=asyncio.subprocess.DEVNULL,
-            stdout=asyncio.subprocess.PIPE,
-            stderr=asyncio.subprocess.PIPE,
-        )
         try:
-            output, errors = await asyncio.wait_for(process.communicate(), _READ_TIMEOUT_S)
-            if process.returncode == 0:
-                return msgspec.json.decode(output, type=prepare_type(Registry))
-            reason = errors.decode(errors="replace").strip().rpartition("\n")[2][:500]
-        except TimeoutError:
-            reason = f"reading it took more than {_READ_TIMEOUT_S:g} s"
-        except DECODE_ERRORS as error:
-            reason = str(error)
-        finally:
-            with contextlib.suppress(ProcessLookupError):
-                process.kill()
-            await process.wait()
-        self._retry_at_s = time.monotonic() + self._backoff.next_s()
-        raise RetryError(reason or f"its reader exited with status {process.returncode}")
+            return await run_reader("edgewater_server.controller.registry_reader", [self._location], Registry)
+        except RetryError:
+            self._retry_at_s = time.monotonic() + self._backoff.next_s()
+            raise

@@ -1,7 +1,8 @@
 """Take a revision to its devices in stages, and roll it back if too many fail. See `docs/internals/canary.md`.
 
 The stages reach 1 device, 10 % and all, drawn at random from the connected devices. Each device runs its own trial;
-this module only counts the verdicts. It is pure: it has no I/O and no clock. A `Rollout` can be stored with msgspec.
+this module counts the verdicts, and pauses if the devices cause new dead letters. It is pure: it has no I/O and no
+clock. A `Rollout` can be stored with msgspec.
 
 Guarantees: a further stage starts only when 90 % of the present one have a verdict, or when a user resumes.
 """
@@ -40,12 +41,14 @@ class DeviceProgress(NamedTuple):
     Attributes:
         busy_with: Another active revision that the device is trying, or that hides this one. It cannot be drawn then.
         can_judge: Whether a failure counts. It does not on a device that has never run the complete revision either.
+        dead_letter: The reason of a dead letter of a kind that the device has caused only since its stage began.
     """
 
     connected: bool
     report: DeploymentReport | None = None
     busy_with: int = 0
     can_judge: bool = True
+    dead_letter: str = ""
 
     @property
     def is_available(self) -> bool:
@@ -81,6 +84,7 @@ class Rollout(msgspec.Struct, omit_defaults=True):
         reason: Why the rollout is paused, was rolled back or waits.
         failure: The first device that failed and its reason, such as "pump-3: 10 of 10 calls failed ...".
         stuck: The devices that keep the stage from ending. The pause that they cause ends by itself if they recover.
+        dead_letters: "found" while new dead letters pause the rollout, and "accepted" once a user has resumed it.
     """
 
     revision: int
@@ -93,6 +97,7 @@ class Rollout(msgspec.Struct, omit_defaults=True):
     stage_count: int = 0
     stuck: list[str] = []
     paused_by_user: bool = False
+    dead_letters: Literal["", "found", "accepted"] = ""
 
     @classmethod
     def start(cls, revision: int, trial: TrialOptions | None) -> Rollout:
@@ -102,6 +107,12 @@ class Rollout(msgspec.Struct, omit_defaults=True):
     @property
     def is_active(self) -> bool:
         return self.state in ("running", "paused")
+
+    @property
+    def watches_dead_letters(self) -> bool:
+        """Whether new dead letters would pause the rollout."""
+        is_allowed = self.trial is None or self.trial.allow_changed_values
+        return self.is_active and not (is_allowed or self.dead_letters)
 
     def copy(self) -> Rollout:
         """Return a copy that can be advanced. With many devices, `copy.deepcopy()` would take seconds."""
@@ -132,7 +143,9 @@ class Rollout(msgspec.Struct, omit_defaults=True):
         self._record_outcomes(devices, now)
         self._roll_back_if_too_many_failed(devices, now)
         if self.state != "rolled back" and not self.paused_by_user:
-            self._advance_stages(devices, now, generator)
+            self._pause_for_dead_letters(devices)
+            if self.dead_letters != "found":
+                self._advance_stages(devices, now, generator)
         return msgspec.msgpack.encode(self) != before
 
     def pause(self, reason: str) -> None:
@@ -158,6 +171,8 @@ class Rollout(msgspec.Struct, omit_defaults=True):
             if has_other_judge or not is_repeated:
                 self.stages[-1].members[name].outcome = "skipped"
         self.attempt += bool(self.stuck)
+        if self.dead_letters == "found":
+            self.dead_letters = "accepted"
         self.state = "running"
         self.reason = ""
         self.paused_by_user = False
@@ -225,6 +240,19 @@ class Rollout(msgspec.Struct, omit_defaults=True):
         if strikes > 1 and len(previous) == 1 and 0 not in previous:
             reason += f", and revision {previous.pop()} worked each time"
         self._end("rolled back", reason, now)
+
+    def _pause_for_dead_letters(self, devices: Mapping[str, DeviceProgress]) -> None:
+        """Pause rather than roll back, because the cause may also be a job or another deployment."""
+        started = [name for stage in self.stages for name in stage.members]
+        affected = [name for name in started if name in devices and devices[name].dead_letter]
+        if self.watches_dead_letters and 10 * len(affected) > len(started):
+            self.state = "paused"
+            self.dead_letters = "found"
+            self.stuck = []
+            self.reason = (
+                f"new dead letters from {list_devices(affected)}: {devices[affected[0]].dead_letter}; see `edgewater "
+                "dead-letters list`, and use --allow-changed-values if they are expected"
+            )
 
     def _advance_stages(self, devices: Mapping[str, DeviceProgress], now: float, generator: random.Random) -> None:
         if not self.stages:

@@ -31,6 +31,7 @@ from edgewater_server.listener import open_listener
 from edgewater_server.web_server import WebServer
 
 from .app import ControllerApp
+from .dead_letters import DeadLetterWatcher
 from .fleet import Fleet
 from .health import DeploymentHealth
 from .log_relay import fetch_device_log
@@ -46,6 +47,7 @@ _SHUTDOWN_TIMEOUT_S = 3
 _TICK_S = 0.25
 _STATUS_INTERVAL_S = 1.0
 _REGISTRY_INTERVAL_S = 2.0
+_DEAD_LETTERS_INTERVAL_S = 1.0
 _START_S = 5.0
 """For this long after the start, a missing lake or broker is not reported, since they may be starting too."""
 _QUEUED_BYTES_MAX = 32 * MIB
@@ -78,6 +80,7 @@ class _Service:
         address = format_host_port(client_host(settings.host), listener.getsockname()[1])
         self._url = settings.url or f"https://{address}"
         self._watcher = RegistryWatcher(settings.lake)
+        self._dead_letter_watcher = DeadLetterWatcher(settings.lake)
         self._reconciler = Reconciler(fleet, self._send, random.SystemRandom())
         urls = [endpoint.url for endpoint in parse_mqtt_endpoints(settings.mqtt, "mqtt")]
         self._pool = BrokerPool(urls, "controller", f"{REPORTED_TOPIC_PREFIX}+", self._on_message, str(identity))
@@ -96,12 +99,13 @@ class _Service:
         handle_stop_signals_in_loop(asyncio.get_running_loop(), lambda: setattr(self._server, "should_exit", True))
         async with asyncio.TaskGroup() as tasks:
             serving = tasks.create_task(self._server.serve([self._listener]))
-            watching = tasks.create_task(self._watch_registry())
+            watchers = [tasks.create_task(self._watch_registry()), tasks.create_task(self._watch_dead_letters())]
             ready(self._url)
             while not serving.done():
                 self._tick()
                 await asyncio.wait([serving], timeout=_TICK_S)
-            watching.cancel()
+            for watcher in watchers:
+                watcher.cancel()
         self._pool.close()
         try:
             self._fleet.save_devices(with_seen=True)
@@ -114,6 +118,13 @@ class _Service:
             await self._watcher.refresh(polls=True)
             self._fleet.set_registry(self._watcher.registry)
             await asyncio.sleep(_TICK_S if self._watcher.registry is None else _REGISTRY_INTERVAL_S)
+
+    async def _watch_dead_letters(self) -> None:
+        while True:
+            summary = await self._dead_letter_watcher.read_if_changed(self._fleet.list_watched_stage_starts())
+            if summary is not None:
+                self._fleet.dead_letters = summary
+            await asyncio.sleep(_DEAD_LETTERS_INTERVAL_S)
 
     def _on_message(self, broker: int, topic: str, payload: bytes) -> None:
         self._notice_connections()

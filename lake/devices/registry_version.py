@@ -1,4 +1,4 @@
-"""Notice changes of the device registry, and erased devices, without importing pyarrow or DuckDB."""
+"""Notice changes of the device registry, erased devices and dead letters, without importing pyarrow or DuckDB."""
 
 from __future__ import annotations
 
@@ -27,13 +27,23 @@ class RegistryVersionReader:
         With `polls`, a change that another machine made in an object store may show a minute late.
         Raise an EdgewaterError or OSError if the lake cannot be read.
         """
-        if self._log is None:
-            clock = SystemClock()
-            storage, _, parameters = find_lake(self._location, clock, create=False)
-            self._log = open_transaction_log(storage, parameters, clock, writer="", polls=True)
-        state = self._log.poll() if polls else self._log.refresh()
+        log = self._open_log()
+        state = log.poll() if polls else log.refresh()
         tombstones = state.chains.get(_TOMBSTONES_POSITION)
         return (
             state.published.versions.get(_DEVICES) if state.published else None,
             tombstones.transaction if tombstones else None,
         )
+
+    def poll_table_version(self, table: str) -> int | None:
+        """Return a table's published version, or None if it is empty. Errors and delays are as for `read()`."""
+        state = self._open_log().poll()
+        has_files = table in state.tables and bool(state.tables[table].files)
+        return state.published.versions.get(table) if state.published and has_files else None
+
+    def _open_log(self) -> TransactionLog:
+        if self._log is None:
+            clock = SystemClock()
+            storage, _, parameters = find_lake(self._location, clock, create=False)
+            self._log = open_transaction_log(storage, parameters, clock, writer="", polls=True)
+        return self._log

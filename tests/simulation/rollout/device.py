@@ -20,6 +20,7 @@ PREVIOUS, CANDIDATE = 6, 7
 _LOAD_S = 1.0
 _KEEPALIVE_DELAY_S = 30.0
 _RECONNECT_MAX_S = 30.0
+_NUMBER, _TEXT = "readings temp number", "readings temp text"
 
 
 @dataclass(frozen=True)
@@ -29,15 +30,20 @@ class Behavior:
     error_rate: float = 0.0
     silent: bool = False
     cuts_link: bool = False
+    returns_text: bool = False
+    leaves_out: bool = False
+    timeout_rate: float = 0.0
+    stops_after_s: float = math.inf
 
 
 @dataclass(frozen=True)
 class Trigger:
-    """A timer, or random messages through the broker. `history_s` is the age of the previous revision."""
+    """A timer, random messages through the broker, or random yields. `history_s` is the previous revision's age."""
 
     gap_s: float
     is_timer: bool
     history_s: float
+    is_continuous: bool = False
 
 
 CANDIDATES = {
@@ -45,6 +51,10 @@ CANDIDATES = {
     "raises": Behavior(error_rate=1.0),
     "is silent": Behavior(silent=True),
     "cuts the link": Behavior(cuts_link=True),
+    "returns text": Behavior(returns_text=True),
+    "leaves out a value": Behavior(leaves_out=True),
+    "times out": Behavior(timeout_rate=1.0),
+    "stops yielding": Behavior(stops_after_s=30),
     "fails 2 %": Behavior(error_rate=0.02),
     "fails 30 %": Behavior(error_rate=0.3),
 }
@@ -52,6 +62,7 @@ TRIGGERS = {
     "second": Trigger(1.0, True, HOUR_S),
     "hour": Trigger(HOUR_S, True, 40 * HOUR_S),
     "message": Trigger(5.0, False, HOUR_S),
+    "yield": Trigger(5.0, False, HOUR_S, is_continuous=True),
 }
 
 
@@ -69,6 +80,10 @@ class Device:
         # A function that handles messages often filters them, and a dead sensor either raises or returns nothing.
         self._row_rate = 1.0 if trigger.is_timer else generator.uniform(0.3, 1.0)
         self._dead_sensor_raises = generator.random() < 0.5
+        # Some sensors say "warming up" after each start, and some hang until the timeout instead of raising.
+        quirks = random.Random(self._error_rate)
+        self._warm_up_windows = quirks.choice((0.0, conditions.warm_up_windows))
+        self._errors_are_timeouts = quirks.random() < 0.5
         self._cut_s = self._reconnect_s = math.inf
         self._saved = b""
 
@@ -92,6 +107,7 @@ class Device:
 
     def start_trial(self, candidate: Behavior, options: TrialOptions, now_s: float) -> None:
         self._candidate = candidate
+        self._warm_up_s = self._warm_up_windows * options.window_s
         started_s = now_s - self._trigger.history_s * self._generator.uniform(0.75, 1.0)
         self._sensor = self._conditions.draw_sensor(self._generator, started_s)
         self._run(Behavior(), started_s)
@@ -135,6 +151,9 @@ class Device:
         self._behavior = behavior
         self._loaded_s = now_s
         self._counters = FunctionCounters(interval_s=self._trigger.gap_s if self._trigger.is_timer else 0.0)
+        self._counters.continuous = self._trigger.is_continuous
+        self._last_call_s = now_s
+        self._types: dict[str, int] = {}
         self._next_call_s = now_s if self._trigger.is_timer else now_s + self._draw_gap_s()
         if behavior.cuts_link:
             self._cut_s, self._reconnect_s = now_s, math.inf
@@ -150,20 +169,37 @@ class Device:
         while self._next_call_s <= now_s:
             self._call(self._next_call_s)
             self._next_call_s += self._draw_gap_s()
+        self._counters.types = dict(self._types)
+        if self._trigger.is_continuous:
+            self._counters.pause_s = now_s - self._last_call_s
         return DeploymentStatus("running", functions={"read": self._counters})
 
     def _call(self, now_s: float) -> None:
         counters, draw = self._counters, self._generator.random
         is_sensor_out = self._sensor.is_out(now_s)
-        if not self._trigger.is_timer and (is_sensor_out or not self.is_connected(now_s)):
+        if self._trigger.is_continuous:
+            if is_sensor_out or now_s - self._loaded_s > self._behavior.stops_after_s:
+                return
+        elif not self._trigger.is_timer and (is_sensor_out or not self.is_connected(now_s)):
             return
         counters.calls += 1
+        self._last_call_s = now_s
         if (is_sensor_out and self._dead_sensor_raises) or draw() < self._error_rate:
             counters.failed += 1
+            counters.timeouts += self._errors_are_timeouts
             counters.last_error = "TimeoutError: the sensor does not answer"
+        elif self._behavior.timeout_rate and draw() < self._behavior.timeout_rate:
+            counters.failed += 1
+            counters.timeouts += 1
+            counters.last_error = "it did not return within its timeout of 1 s (boiler.py:21)"
         elif draw() < self._behavior.error_rate:
             counters.failed += 1
             counters.last_error = "KeyError: 'temp' (boiler.py:21)"
         elif not (is_sensor_out or self._behavior.silent) and draw() < self._row_rate:
             counters.calls_with_rows += 1
             counters.rows += 1
+            counters.left_out += self._behavior.leaves_out
+            counters.calls_with_left_out += self._behavior.leaves_out
+            is_text = self._behavior.returns_text or now_s - self._loaded_s < self._warm_up_s
+            key = _TEXT if is_text else _NUMBER
+            self._types[key] = self._types.get(key, 0) + 1

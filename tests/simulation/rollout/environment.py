@@ -48,6 +48,7 @@ class Conditions:
     link_gap_s: float
     site_gap_s: float
     power_gap_s: float
+    warm_up_windows: float
 
     def draw_sensor(self, generator: random.Random, start_s: float) -> Outages:
         return Outages(generator, self.sensor_gap_s if generator.random() < self.flaky_share else math.inf, 60, start_s)
@@ -63,5 +64,5 @@ class Conditions:
         return Outages(generator, self.site_gap_s, 600)
 
 
-CALM = Conditions(0.005, 0.2, 6 * HOUR_S, 12 * HOUR_S, 30 * _DAY_S, 30 * _DAY_S)
-HARSH = Conditions(0.3, 0.5, 600, 1800, _DAY_S, _DAY_S)
+CALM = Conditions(0.005, 0.2, 6 * HOUR_S, 12 * HOUR_S, 30 * _DAY_S, 30 * _DAY_S, 0.005)
+HARSH = Conditions(0.3, 0.5, 600, 1800, _DAY_S, _DAY_S, 0.25)

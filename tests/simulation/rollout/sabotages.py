@@ -20,6 +20,8 @@ SABOTAGES = {
     ),
     "errors are ignored": Edit(f"{_RULES}_find_errors", "failed < 2", "True"),
     "silence is ignored": Edit(f"{_RULES}find_fault", "or self._find_silence()", ""),
+    "values are ignored": Edit(f"{_RULES}find_fault", "or self.find_changed_values()", ""),
+    "a stopped generator is ignored": Edit(f"{_RULES}find_fault", "or self._find_stopped_generator()", ""),
     "the link is ignored": Edit(
         f"{_TRIAL}_advance_window", "window.connected = connected\n", "window.connected = True\n"
     ),

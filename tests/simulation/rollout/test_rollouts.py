@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import itertools
+
 import pytest
 
 from tests.simulation.lake_transaction.sabotages import edited
@@ -21,11 +23,11 @@ def check_equal(seed: int, triggers: list[str], runs_by_size: dict[int, int]) ->
 
 
 def check_faulty(seed: int, devices: int, runs: int) -> None:
-    for candidate in ("raises", "is silent", "cuts the link"):
-        for trigger in TRIGGERS:
-            scenario = Scenario(candidate, trigger, devices)
-            for outcome in scenario.run(seed, runs):
-                assert (outcome.rollout.state, outcome.reached, outcome.kept) == ("rolled back", 1, 0), scenario
+    candidates = ("raises", "is silent", "cuts the link", "returns text", "leaves out a value", "times out")
+    for candidate, trigger in [*itertools.product(candidates, TRIGGERS), ("stops yielding", "yield")]:
+        scenario = Scenario(candidate, trigger, devices)
+        for outcome in scenario.run(seed, runs):
+            assert (outcome.rollout.state, outcome.reached, outcome.kept) == ("rolled back", 1, 0), scenario
 
 
 def test_equal_revisions_complete_in_a_harsh_fleet(seed):

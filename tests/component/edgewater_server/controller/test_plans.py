@@ -101,7 +101,7 @@ def test_release_stays_allowed_to_be_silent_when_a_device_gets_it_with_a_later_c
     away = fleet.devices["south-1"]
     away.online = False
     fleet.run(200)
-    fleet.deploy("v2", allow_silent=True)
+    fleet.deploy("v2", allow_silent=True, allow_changed_values=True)
     fleet.finish_trials()
     fleet.configure(values={"limit": 85}, trial_s=30)
     assert [device.desired[NAME].trial for device in fleet.list_on_trial()] == [TrialOptions(30)]
@@ -109,7 +109,7 @@ def test_release_stays_allowed_to_be_silent_when_a_device_gets_it_with_a_later_c
     away.online = True
     fleet.report(away)
     fleet.run()
-    assert away.desired[NAME].trial == TrialOptions(30, allow_silent=True)
+    assert away.desired[NAME].trial == TrialOptions(30, allow_silent=True, allow_changed_values=True)
 
 
 def test_canary_that_moves_out_of_the_targets_does_not_pass_the_stage(fleet):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 
 import msgspec
 import pytest
@@ -128,6 +129,163 @@ def test_allow_silent_passes_a_candidate_without_rows():
     trial = Trial(TrialOptions(allow_silent=True), HOUR)
     drive(trial, is_silent)
     assert trial.verdict == "passed"
+
+
+def measure(script, duration_s=1000):
+    """Return the baseline of a revision that has run for this long."""
+    baseline = Baseline()
+    for now_s in range(0, duration_s + 1, min(5, duration_s)):
+        baseline.observe(script(now_s), now_s)
+    return baseline.period
+
+
+def sensor(text_calls=lambda calls: 0, *, left_out_calls=lambda calls: 0, left_out_per_call=1, stream="readings"):
+    """Return the script of a timer. The arguments give the number of odd calls among the first `calls`."""
+
+    def script(age_s):
+        counters = timer(age_s)
+        texts = text_calls(counters.calls)
+        counters.types = {f"{stream} co2 ppm number": counters.calls - texts, f"{stream} co2 ppm text": texts}
+        counters.calls_with_left_out = left_out_calls(counters.calls)
+        counters.left_out = left_out_per_call * counters.calls_with_left_out
+        counters.left_out_reason = "{} is dict"
+        return running(read=counters)
+
+    return script
+
+
+def always(calls):
+    return calls
+
+
+@pytest.mark.parametrize(
+    ("previous", "candidate", "reason"),
+    [
+        (sensor(), sensor(always), "reading 'co2 ppm' changed from number to text in"),
+        (sensor(always, stream="air"), sensor(stream="air"), "column 'co2 ppm' of air changed from text to number in"),
+        (sensor(lambda calls: calls // 100), sensor(lambda calls: calls // 4), "calls (before: 10 of 1,000); use"),
+        (sensor(), sensor(left_out_calls=always), "calls (before: 0 of 1,000): {} is dict"),
+        (
+            sensor(left_out_calls=always),
+            sensor(left_out_calls=always, left_out_per_call=2),
+            "2.0 values per call were left out (before: 1.0): {} is dict",
+        ),
+    ],
+)
+def test_changed_values_fail_a_candidate_unless_they_are_allowed(previous, candidate, reason):
+    trial = Trial(OPTIONS, measure(previous))
+    drive(trial, candidate, previous)
+    assert (trial.verdict, trial.strikes) == ("failed", 3)
+    assert reason in trial.reason
+    assert trial.reason.endswith("; use --allow-changed-values if that is intended")
+
+    trial = Trial(TrialOptions(allow_changed_values=True), measure(previous))
+    drive(trial, candidate, previous)
+    assert (trial.verdict, trial.strikes) == ("passed", 0)
+
+
+@pytest.mark.parametrize(
+    ("previous", "candidate", "window_s"),
+    [
+        pytest.param(sensor(), sensor(lambda calls: 1), 1, id="warms up for one call"),
+        pytest.param(sensor(), sensor(lambda calls: min(calls, 30)), 120, id="warms up for 30 s"),
+        pytest.param(sensor(), sensor(left_out_calls=lambda calls: min(calls, 30)), 120, id="is invalid for 30 s"),
+        pytest.param(sensor(), sensor(lambda calls: int(calls > 100)), 120, id="has one late text"),
+        pytest.param(sensor(lambda calls: calls // 10), sensor(lambda calls: calls // 10), 120, id="same rate"),
+        pytest.param(sensor(lambda calls: calls * 2 // 3), sensor(), 120, id="both types were usual"),
+        pytest.param(sensor(left_out_calls=always), sensor(left_out_calls=always), 120, id="same left-out value"),
+        pytest.param(sensor(), sensor(always, stream="air"), 120, id="new stream"),
+    ],
+)
+def test_odd_values_that_are_brief_or_not_new_pass(previous, candidate, window_s):
+    trial = Trial(TrialOptions(window_s), measure(previous))
+    drive(trial, candidate, previous)
+    assert (trial.verdict, trial.windows) == ("passed", 0)
+
+
+@pytest.mark.parametrize(("candidate_texts", "verdict"), [(300, "passed"), (math.inf, "failed")])
+def test_candidate_may_warm_up_for_as_long_as_the_previous_revision_needs(candidate_texts, verdict):
+    trial = Trial(OPTIONS, measure(sensor()))
+    drive(trial, sensor(lambda calls: min(calls, candidate_texts)), sensor(lambda calls: min(calls, 300)))
+    assert trial.verdict == verdict
+
+
+def test_short_window_is_extended_until_a_changed_type_is_significant():
+    trial = Trial(TrialOptions(2), measure(sensor(), duration_s=2))
+    drive(trial, sensor(always), sensor())
+    assert trial.verdict == "failed"
+
+
+def test_first_revision_fails_if_every_value_is_left_out():
+    def stores_nothing(age_s):
+        calls = int(age_s) + 1
+        return running(read=timer(age_s, left_out=calls, calls_with_left_out=calls, left_out_reason="{} is dict"))
+
+    trial = Trial(OPTIONS, None)
+    drive(trial, stores_nothing, lambda age_s: None)
+    assert (trial.verdict, trial.reason.partition(";")[0]) == ("failed", "every value was left out: {} is dict")
+
+    trial = Trial(OPTIONS, None)
+    drive(trial, sensor(left_out_calls=always), lambda age_s: None)
+    assert trial.verdict == "passed"
+
+
+def test_baseline_of_an_earlier_release_does_not_claim_that_nothing_was_left_out():
+    stored = b'{"newer":{"functions":{"read":{"calls":900,"calls_with_rows":900,"rows":900}},"duration_s":900}}'
+    script = sensor(left_out_calls=always)
+    trial = Trial(OPTIONS, msgspec.json.decode(stored, type=Baseline).period)
+    drive(trial, script, script)
+    assert (trial.verdict, trial.windows) == ("passed", 0)
+
+
+def generator(yields_s=math.inf, cycle_s=math.inf):
+    """Return the script of a generator that yields every second for the first `yields_s` of each cycle."""
+
+    def script(age_s):
+        cycles, phase_s = divmod(age_s, cycle_s)
+        calls = int(min(phase_s, yields_s) + (cycles * yields_s if cycles else 0))
+        pause_s = max(0.0, phase_s - yields_s)
+        return running(read=FunctionCounters(calls, calls_with_rows=calls, continuous=True, pause_s=pause_s))
+
+    return script
+
+
+@pytest.mark.parametrize(("window_s", "yields_s"), [(120, 20), (120, 115), (5, 3)])
+def test_generator_that_stops_yielding_fails_unless_silence_is_allowed(window_s, yields_s):
+    trial = Trial(TrialOptions(window_s), measure(generator()))
+    drive(trial, generator(yields_s), generator())
+    assert trial.verdict == "failed"
+    assert re.fullmatch(r"it has not yielded for .* \(before: 1,000 times in .*\); use --allow-silent .*", trial.reason)
+
+    trial = Trial(TrialOptions(window_s, allow_silent=True), measure(generator()))
+    drive(trial, generator(yields_s), generator())
+    assert trial.verdict == "passed"
+
+
+def test_generator_passes_if_its_predecessor_paused_as_long():
+    bursts = generator(60, cycle_s=200)
+    trial = Trial(OPTIONS, measure(bursts))
+    assert drive(trial, bursts, bursts) == pytest.approx(120)
+    assert (trial.verdict, trial.windows) == ("passed", 0)
+
+
+def times_out(every_s):
+    def script(age_s):
+        counters = timer(age_s, timeouts=int(age_s / every_s))
+        counters.failed = counters.timeouts
+        return running(read=counters)
+
+    return script
+
+
+@pytest.mark.parametrize(
+    ("previous", "candidate", "verdict"),
+    [(times_out(30), times_out(30), "passed"), (works, times_out(30), "failed"), (works, times_out(100), "failed")],
+)
+def test_timeouts_are_compared_with_those_of_the_previous_revision(previous, candidate, verdict):
+    trial = Trial(OPTIONS, measure(previous, 3500))
+    drive(trial, candidate, previous)
+    assert trial.verdict == verdict
 
 
 @pytest.mark.parametrize(("calls_with_rows", "verdict"), [(36, "failed"), (3, "passed")])

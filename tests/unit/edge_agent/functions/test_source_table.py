@@ -266,9 +266,49 @@ class TestCounters:
         device.publish(1)
         device.wait(lambda: device.counters().calls == 4)
         expected = {"calls": 4, "failed": 1, "calls_with_rows": 2, "rows": 4, "messages": 4, "deaths": 1}
-        assert device.counters() == FunctionCounters(**expected, last_error=device.counters().last_error)
+        types = {"readings a number": 2, "readings b number": 2}
+        assert device.counters() == FunctionCounters(**expected, types=types, last_error=device.counters().last_error)
         device.deploy(text)
         assert device.wait_for_state("running").functions == {"tank": FunctionCounters()}
+
+    @pytest.mark.parametrize("stream", ["readings", "air"])
+    def test_types_and_left_out_values_are_counted_by_call(self, device: DeployedDevice, stream: str) -> None:
+        values = "['warming up', 1, 2.5, {'key': 'hunter2'}]"
+        text = f"@on_topic('in', stream={stream!r})\ndef tank(m): return {{'value': {values}[int(m.payload)]}}\n"
+        device.accept()
+        device.deploy(text, secrets={"key": "hunter2"})
+        device.wait_for_state("running")
+        device.publish(0, 1, 2, 3)
+        device.wait(lambda: device.counters().calls == 4)
+
+        counters = device.counters()
+        assert (counters.types[f"{stream} value text"], counters.types[f"{stream} value number"]) == (1, 2)
+        assert (counters.left_out, counters.calls_with_left_out) == (1, 1)
+        assert "dict" in counters.left_out_reason
+        assert "hunter2" not in counters.left_out_reason
+
+    @pytest.mark.parametrize(
+        "text",
+        [
+            "@every(0.01, timeout=0.2)\ndef tank(): block('call')\n",
+            "@continuous(timeout=0.2)\ndef tank(): yield block('call')\n",
+        ],
+    )
+    def test_timeout_counts_as_one_failed_call_and_not_as_a_death(self, device: DeployedDevice, text: str) -> None:
+        device.accept()
+        device.deploy("from edgewater import continuous\n" + text)
+        device.wait(lambda: device.counters().timeouts)
+        counters = device.counters()
+        assert (counters.calls, counters.failed, counters.skipped, counters.deaths) == (1, 1, 0, 0)
+
+    def test_pause_of_a_generator_lasts_from_its_last_yield(self, device: DeployedDevice) -> None:
+        device.accept()
+        device.deploy("from edgewater import continuous\n@continuous\ndef tank():\n    yield 1\n    block('call')\n")
+        device.wait_for_state("running")
+        device.wait(lambda: device.counters().calls == 1)
+        device.clock.advance(100)
+        device.wait(lambda: device.counters().pause_s >= 100)
+        assert (device.counters().continuous, device.counters().hung) == (True, 0)
 
     @pytest.mark.parametrize(("interval_s", "hung"), [(1, 4), (2 * HUNG_AFTER_S, 2)])
     def test_call_that_does_not_return_keeps_counting_as_hung(
