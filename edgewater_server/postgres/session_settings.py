@@ -47,6 +47,12 @@ _SINGLE_VALUES = {
     # Drivers switch these off when they take a connection for writing, which fails only once they write.
     "default_transaction_read_only": ("on", "on|off|true|false"),
     "transaction_read_only": ("on", "on|off|true|false"),
+    "array_nulls": ("on", "on|true"),
+    "backslash_quote": ("safe_encoding", "safe_encoding"),
+    "quote_all_identifiers": ("off", "off|false"),
+    "timezone_abbreviations": ("Default", "default"),
+    "transform_null_equals": ("off", "off|false"),
+    **dict.fromkeys(("lc_monetary", "lc_numeric", "lc_time"), ("C", r"(c|posix)(\.utf-?8)?")),
 }
 """The only value of a setting, and a pattern of the values that a client may ask for."""
 _DEFAULTS = {
@@ -62,6 +68,27 @@ _DEFAULTS = {
     "jit": "off",
     "lock_timeout": "0",
 }
+_HARMLESS = re.compile(
+    r"""
+    # The planner and its resources
+    enable_(\w*(scan|join|sort|agg|aggregate|append|hash|merge|pruning)|nestloop|material|memoize)
+    | geqo(_\w+)? | jit_\w+ | \w+_cost | \w+_collapse_limit | cursor_tuple_fraction | constraint_exclusion
+    | plan_cache_mode | default_statistics_target | effective_cache_size | \w+_io_concurrency | synchronize_seqscans
+    | (maintenance_|logical_decoding_)?work_mem | hash_mem_multiplier | temp_(buffers|file_limit|tablespaces)
+    | (max|min)_parallel_\w+ | parallel_leader_participation | force_parallel_mode | max_stack_depth
+    # Connections, locks and messages
+    | tcp_\w+ | client_connection_check_interval | (idle_session|transaction|deadlock)_timeout
+    | log_(min_\w+|statement\w*|duration|error_verbosity|lock_waits|temp_files|parameter_\w+|\w+_(stats|rate))
+    | debug_(print_\w+|pretty_print) | (trace|track)_\w+ | compute_query_id | lc_messages | escape_string_warning
+    # Writing, and features that do not exist here
+    | synchronous_commit | commit_(delay|siblings) | wal_compression | vacuum_\w+ | check_function_bodies
+    | default_(tablespace|table_access_method|toast_compression|text_search_config) | password_encryption
+    | (default_)?transaction_deferrable | session_replication_role | row_security | xml(binary|option)
+    | gin_\w+ | lo_compat_privileges
+    """,
+    re.VERBOSE,
+)
+"""PostgreSQL's settings that cannot change a result here. They are stored for SHOW, and have no effect."""
 _REPORTED = (
     "application_name", "client_encoding", "datestyle", "integer_datetimes", "intervalstyle", "is_superuser",
     "server_encoding", "server_version", "session_authorization", "standard_conforming_strings", "timezone",
@@ -128,9 +155,9 @@ class SessionSettings:
         return _parse_duration_s(self.values["statement_timeout"])
 
     def get(self, name: str) -> str:
-        if name not in self.values:
+        if name not in self.values and not _HARMLESS.fullmatch(name):
             raise _build_unknown_error(name)
-        return self.values[name]
+        return self.values.get(name, "")
 
     def set(self, name: str, value: str | None, *, is_local: bool = False) -> None:
         """Change a setting. None restores the value that the session started with."""
@@ -170,7 +197,7 @@ class SessionSettings:
             return only
         if name not in self.values:
             # A name with a dot is the application's own.
-            if "." not in name:
+            if "." not in name and not _HARMLESS.fullmatch(name):
                 raise _build_unknown_error(name)
             if len(self.values) >= SETTINGS_MAX:
                 raise LimitError("the number of settings", SETTINGS_MAX + 1, SETTINGS_MAX, "run RESET ALL")
