@@ -9,7 +9,15 @@ from edgewater.text.device_nouns import DEVICE_NOUNS
 
 from .columns import ClassifiedColumn
 
-__all__ = ["describes_rows", "is_measurement", "is_status", "name_words", "names_devices", "names_series"]
+__all__ = [
+    "describes_rows",
+    "is_measurement",
+    "is_status",
+    "name_words",
+    "names_devices",
+    "names_series",
+    "names_sources",
+]
 
 _DEVICE = (
     rf"{DEVICE_NOUNS}|sensor|probe|gauge|capteur|host|source|"
@@ -69,6 +77,11 @@ def names_devices(column: ClassifiedColumn) -> bool:
 def names_series(column: ClassifiedColumn) -> bool:
     """Return True if the column is called like one that names devices or readings, such as TagName or channel."""
     return _is_named(column, f"{_DEVICE}|{_SERIES}") or (column.is_numeric and _is_named(column, r"\w+(?= id$)"))
+
+
+def names_sources(column: ClassifiedColumn) -> bool:
+    """Return True if the column is called like one that says where readings come from, such as host or entity_id."""
+    return _is_named(column, f"{_DEVICE}|entity|item|topic|tag|tagname")
 
 
 def is_measurement(column: ClassifiedColumn) -> bool:

@@ -55,6 +55,8 @@ class TableLayout(NamedTuple):
     """Whether the surplus cells of the rows could be the digits after decimal commas."""
     has_times: bool = False
     """Whether a column has times, or is named as if it had."""
+    short_width: int = 0
+    """The number of cells in the shortest of the first rows, if those omit their empty last cells."""
 
 
 def detect_dialect(lines: Sequence[str], delimiter: str, header: str = "") -> tuple[Dialect, TableLayout] | None:
@@ -177,6 +179,9 @@ def _layout_for_width(
     typed_share = sum(kind != "word" for kind in kinds) / width
     score = ("time" in kinds, round(fitting, 1), round(fitting * typed_share, 1))
     before = [index for index in content_rows if index < first]
+    if short_rows := _find_short_rows(rows, before, kinds):
+        first = short_rows[0]
+        before = before[: -len(short_rows)]
     if header == "none":
         layout = TableLayout((), (), first, width)
     elif header == "first":
@@ -189,9 +194,30 @@ def _layout_for_width(
             layout = _commented_header(rows, [at for at in comments if below < at < first], first, kinds) or layout
     names = layout.names or ("",) * width
     has_times = "time" in kinds or any(map(is_time_heading, names))
+    short_width = min((len(rows[index]) for index in short_rows), default=0)
+    if sum(len(rows[index]) == short_width for index in content_rows) > 1:  # A single row may have been cut off.
+        layout = layout._replace(short_width=short_width)
     return layout._replace(
         names=names, comments=bool(comments), score=(*score, not layout.trouble), has_times=has_times
     )
+
+
+def _find_short_rows(rows: Sequence[Sequence[str]], before: list[int], kinds: Sequence[str]) -> list[int]:
+    """Return the last lines of `before` if they are rows with fewer cells, below a header that has all cells."""
+    time_columns = _time_columns(kinds)
+    if not time_columns:
+        return []
+
+    def is_short_row(index: int) -> bool:
+        row = rows[index]
+        has_cells = max(1, time_columns[0]) < len(row) < len(kinds)
+        return has_cells and classify_cell(row[time_columns[0]]) == "time"
+
+    short_rows = [*itertools.takewhile(is_short_row, reversed(before))][::-1]
+    above = before[: len(before) - len(short_rows)]
+    if not above or len(header := rows[above[-1]]) < len(kinds):
+        return []
+    return short_rows if all(classify_cell(cell) in {"word", "missing"} for cell in header) else []
 
 
 def _time_columns(kinds: Sequence[str]) -> list[int]:

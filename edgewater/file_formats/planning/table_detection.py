@@ -154,7 +154,7 @@ def _table_from_layout(
         first_line=skipped + layout.first + 1,
         pairs=layout.pairs,
         comments=layout.comments,
-        least=min(layout.width, _count_named_columns(layout.names)),
+        least=min(layout.short_width or layout.width, _count_named_columns(layout.names)),
         date_pattern=layout.date_pattern,
     )
 

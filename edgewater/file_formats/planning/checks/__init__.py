@@ -19,7 +19,7 @@ from .cells import (
     check_times_in_lists,
 )
 from .clocks import check_end_of_day, check_fractions_of_seconds, check_swapped_dates, check_twelve_hour_clock
-from .collisions import check_collisions, check_mixed_series, check_repeated_hour
+from .collisions import check_collisions, check_mixed_series, check_repeated_hour, check_sources_left_out
 from .conservation import check_columns_left_out, check_content_outside_rows, check_unreadable_rows
 from .evidence import Evidence
 from .headers import check_header, check_times_as_names
@@ -50,6 +50,7 @@ _CHECKS = (
     check_swapped_dates,
     check_fractions_of_seconds,
     check_columns_left_out,
+    check_sources_left_out,
     check_numbers_as_texts,
     check_thousands,
     check_dropped_signs,

@@ -15,6 +15,7 @@ from edgewater.file_formats.planning.column_names import (
     name_words,
     names_devices,
     names_series,
+    names_sources,
 )
 from edgewater.file_formats.planning.columns import AmbiguousFileError, ClassifiedColumn
 from edgewater.file_formats.planning.plan_description import format_timestamp
@@ -26,7 +27,7 @@ from .evidence import Evidence, option_answer
 from .row_sample import HOUR_US, Row
 from .times import ZONE_PLACEHOLDER, are_at_midnight, finer_time_answers
 
-__all__ = ["check_collisions", "check_mixed_series", "check_repeated_hour"]
+__all__ = ["check_collisions", "check_mixed_series", "check_repeated_hour", "check_sources_left_out"]
 
 _RARE_SHARE = 0.02
 _MINUTE_US = 60_000_000
@@ -225,6 +226,31 @@ def check_mixed_series(evidence: Evidence) -> None:
             labels = ", ".join(quote_value(rows[0].cells[column.index].strip()) for rows in parts[0][:3])
             subject = f"column {quote_value(column.name)} ({labels}) seems to name several series"
             evidence.ask("series", subject, _series_answers(evidence, [column]), "all rows belong to one series")
+
+
+def check_sources_left_out(evidence: Evidence) -> None:
+    """Ask if a long format would lose the column that says where each series comes from.
+
+    The guessed names may happen to differ in this file, as units do, and still identify nothing.
+    """
+    plan = evidence.plan
+    if plan.name_index is None or evidence.options.name_column or "series" in evidence.options.accept:
+        return
+    imported = {column.index for column in plan.columns}
+    devices = _group(evidence.rows, lambda row: None if plan.device_index is None else row.cells[plan.device_index])
+    for column in evidence.other_columns:
+        if column.index in imported or column.is_numeric or not names_sources(column):
+            continue
+        labels = max(
+            ({row.cells[column.index].strip() for row in rows} - {""} for rows in devices), key=len, default=()
+        )
+        if len(labels) > 1:
+            examples = ", ".join(map(quote_value, sorted(labels)[:3]))
+            name = quote_value(evidence.columns[plan.name_index].name)
+            subject = f"column {quote_value(column.name)} ({examples}) tells the series apart, and would be left out"
+            answers = [option_answer("name_column", [column.name], f"each {column.name} is a reading")]
+            answers += _series_answers(evidence, [column])
+            evidence.ask("series", subject, answers, f"name the readings only by {name}")
 
 
 def _split_by_label(evidence: Evidence, rows: Sequence[Row], column: ClassifiedColumn) -> list[list[list[Row]]]:

@@ -38,8 +38,11 @@ def check_content_outside_rows(evidence: Evidence) -> None:
     table = evidence.plan.table
     census = evidence.census
     rows = evidence.sample.count
-    data = [line for line in census.above if _looks_like_data(line, table.delimiter)]
-    if _is_large(len(data), rows) and not evidence.options.header_line:
+    # A user who names the header's line skips what is above it, but nothing below it.
+    unread_count = table.first_line - 1 - int(evidence.options.header_line or 0)
+    unread = census.above[-unread_count:] if unread_count > 0 else []
+    data = [line for line in unread if _looks_like_data(line, table.delimiter)]
+    if _is_large(len(data), rows):
         subject = (
             f"the table begins on line {table.first_line}, but {count_of(len(data), 'line')} above it "
             f"have times and numbers too, such as {quote_value(data[0])}; save each table as a file of its own"
