@@ -167,6 +167,7 @@ class DeviceEntry(TypedDict, total=False):
     silent: bool
     excused: bool
     gateway_away: bool
+    new_in: str
 
 
 class WrongClockEntry(TypedDict):

@@ -7,6 +7,7 @@ those rows when it next runs, so that it does not skip them as duplicates.
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
 import secrets
 from collections.abc import Iterator
@@ -35,10 +36,14 @@ STORE_NAME = "imports.sqlite"
 
 
 class DeletionNote(msgspec.Struct, frozen=True):
-    """The device's readings from `period_us[0]` up to, but not at, `period_us[1]` are gone, or else all its rows."""
+    """The device's readings from `period_us[0]` up to, but not at, `period_us[1]` are gone, or else all its rows.
+
+    With a period, `device` may be a pattern, and `names` may have the patterns of the only readings that are gone.
+    """
 
     device: str
     period_us: tuple[int, int] | None = None
+    names: tuple[str, ...] = ()
 
 
 def find_import_folders(directory: Path) -> list[Path]:
@@ -60,8 +65,8 @@ def lock_import_folder(folder: Path) -> int:
 
 
 @contextlib.contextmanager
-def noting_deletion(directory: Path, note: DeletionNote) -> Iterator[None]:
-    """Keep the imports of a stack from running while the block deletes rows, and then leave `note` for them.
+def noting_deletion(directory: Path, *notes: DeletionNote) -> Iterator[None]:
+    """Keep the imports of a stack from running while the block deletes rows, and then leave `notes` for them.
 
     Raise StopError before the block if an import is running.
     """
@@ -70,7 +75,7 @@ def noting_deletion(directory: Path, note: DeletionNote) -> Iterator[None]:
         for folder in folders:
             locks.callback(os.close, lock_import_folder(folder))
         yield
-        for folder in folders:
+        for folder, note in itertools.product(folders, notes):
             with open_replacement(folder / f"deleted-{secrets.token_hex(8)}.json", Sync.FILE_AND_FOLDER) as file:
                 file.write(msgspec.json.encode(note))
 

@@ -24,9 +24,10 @@ from lake.devices.expectation import RETIRED, is_retired
 
 if TYPE_CHECKING:
     from edgewater_server.ca.authority import CertificateAuthority
+    from edgewater_server.status.report_types import DeviceStats
     from lake.commits import Commits
 
-__all__ = ["add_lifecycle_commands"]
+__all__ = ["add_lifecycle_commands", "collect_live_devices"]
 
 
 def add_lifecycle_commands(commands: Any) -> None:
@@ -114,17 +115,23 @@ def _open_authority(arguments: argparse.Namespace) -> CertificateAuthority | Non
     return CertificateAuthority(arguments.ca or arguments.dir / "ca")
 
 
+def collect_live_devices(directory: Path) -> dict[str, DeviceStats]:
+    """Return the devices that the bridges and mappings of a stack or cluster list. A bare lake has none."""
+    from edgewater_server.status.device_stats import collect_all_devices
+
+    cluster = find_cluster(directory, None)
+    if cluster is None and not (directory / "run").is_dir():
+        return {}
+    with follow_cluster(directory, cluster, reads_registry=False):
+        return collect_all_devices(observe_stack(directory))
+
+
 def _confirm_revocation(
     arguments: argparse.Namespace, lake: Commits, authority: CertificateAuthority | None, question: str
 ) -> None:
     """Raise RejectError for an unknown device. Otherwise warn of its unsent rows, and ask."""
-    from edgewater_server.status.device_stats import collect_all_devices
-
     device = arguments.device
-    cluster = find_cluster(arguments.dir, None)
-    is_stack = cluster is not None or (arguments.dir / "run").is_dir()
-    with follow_cluster(arguments.dir, cluster, reads_registry=False):
-        live_devices = collect_all_devices(observe_stack(arguments.dir)) if is_stack else {}
+    live_devices = collect_live_devices(arguments.dir)
     live = live_devices.get(device)
     if live is None and not (
         authority and (authority.store.certificates(device) or device in authority.reserved_names())

@@ -6,27 +6,35 @@ Guarantees: both show what they would remove, and change nothing without a confi
 from __future__ import annotations
 
 import argparse
+import heapq
 import subprocess
 import sys
-from collections.abc import Mapping
+import time
+from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from edgewater.cli.confirmation import add_yes_option, confirm
-from edgewater.errors import RejectError, StopError, quote_value
+from edgewater.errors import RejectError, SettingsError, StopError, quote_value
+from edgewater.limits import TIME_US_MAX, TIME_US_MIN
 from edgewater.protocol.names import check_device_or_child, get_gateway
 from edgewater.system.import_folders import DeletionNote, find_import_folders, noting_deletion
+from edgewater.text.name_patterns import compile_patterns, is_pattern
 from edgewater.text.plurals import count_of
 from edgewater.text.suggestions import find_closest_name
+from edgewater.text.tables import escape_text
+from edgewater_server.cli.device_lifecycle import collect_live_devices
 from edgewater_server.cli.device_registry import add_subcommand
 from edgewater_server.status.reader import open_stack_lake
 
 if TYPE_CHECKING:
+    from lake.devices.period_deletion import DevicePeriod
     from lake.internal_snapshot import InternalSnapshot
 
 __all__ = ["add_removal_commands"]
 
+_NAMES_SHOWN = 10
 _TIME_FORMATS = "a date or time such as 2026-03-01 or 2026-03-01T08:00Z, today, yesterday, or an age such as 2h"
 
 
@@ -36,11 +44,22 @@ def add_removal_commands(commands: Any) -> None:
         commands,
         "delete-readings",
         _delete_readings,
-        "delete a period of a device's numbers, texts and other streams",
-        "  edgewater devices delete-readings pump-7 --from 2026-03-01T08:00Z --to 2026-03-01T09:30Z\n",
+        "delete the readings of devices, by period or by a pattern of device or reading names",
+        "  edgewater devices delete-readings pump-7 --from 2026-03-01T08:00Z --to 2026-03-01T09:30Z\n"
+        "  edgewater devices delete-readings pump-7 --name 'level_[0-9]*'\n"
+        "  edgewater devices delete-readings 'message-*'\n",
     )
-    delete.add_argument("--from", dest="start", required=True, metavar="TIME", help=f"the start: {_TIME_FORMATS}")
-    delete.add_argument("--to", dest="end", required=True, metavar="TIME", help="the end, which is not included")
+    delete.add_argument("devices", nargs="+", metavar="device", help="a device's id, or a pattern with *, ? and [0-9]")
+    delete.add_argument("--from", dest="start", metavar="TIME", help=f"the start: {_TIME_FORMATS}")
+    delete.add_argument("--to", dest="end", metavar="TIME", help="the end, which is not included")
+    delete.add_argument(
+        "--name",
+        dest="names",
+        action="append",
+        default=[],
+        metavar="PATTERN",
+        help="delete only the readings with this name or pattern; may be repeated",
+    )
     erase = add_subcommand(
         commands,
         "erase",
@@ -48,36 +67,100 @@ def add_removal_commands(commands: Any) -> None:
         "remove a device from every table for good, for example after a privacy request",
         "  edgewater devices erase pump-7\n",
     )
+    erase.add_argument("device", help="the device's id")
     for parser in (delete, erase):
-        parser.add_argument("device", help="the device's id")
         add_yes_option(parser)
 
 
 def _delete_readings(arguments: argparse.Namespace) -> int:
-    from edgewater.protocol.time_units import datetime_to_us
+    from edgewater_server.status.expectations import share_expectations
+    from lake.devices.deleted_patterns import record_deleted_patterns
+    from lake.devices.period_deletion import count_period_rows, delete_period
+
+    period = _parse_selection(arguments)
+    deletes_devices = period.start is None and not period.names
+    listed_devices = []
+    if deletes_devices:
+        # Their rows may have expired, or an interrupted run may have deleted only those.
+        listed_devices = [*filter(compile_patterns(arguments.devices).fullmatch, collect_live_devices(arguments.dir))]
+
+    with open_stack_lake(arguments.dir) as lake:
+        snapshot = lake.snapshot(merged=False)
+        counts = count_period_rows(snapshot, period)
+        subject = _describe_selection(period)
+        if not counts and not listed_devices:
+            print(f"There are no rows of {subject}.{_suggest_device(snapshot, arguments.devices[0])}")
+            return 0
+
+        _print_selected_names(snapshot, period, listed_devices)
+        if counts:
+            print(f"Rows of {subject}:")
+            _print_counts(counts)
+        confirm("Delete them?", arguments.yes)
+
+        deleted_at_us = time.time_ns() // 1000
+        with noting_deletion(arguments.dir, *_build_import_notes(period)):
+            number = delete_period(lake, period)
+        if deletes_devices:
+            record_deleted_patterns(lake, arguments.devices, deleted_at_us)
+            share_expectations(arguments.dir, lake)
+    print("No rows were left to delete." if number is None else f"Deleted in transaction {number}.")
+    return 0
+
+
+def _parse_selection(arguments: argparse.Namespace) -> DevicePeriod:
     from lake.cli.since_option import parse_since
-    from lake.devices.period_deletion import DevicePeriod, count_period_rows, delete_period
+    from lake.devices.period_deletion import DevicePeriod
+
+    devices = tuple(device if is_pattern(device) else check_device_or_child(device) for device in arguments.devices)
+    names = tuple(arguments.names)
+    if arguments.start is None and arguments.end is None and (names or all(map(is_pattern, devices))):
+        return DevicePeriod(devices, names=names)
+    if arguments.start is None or arguments.end is None:
+        raise SettingsError("give both --from and --to; they can be left out only with --name or a pattern of devices")
 
     now = datetime.now(UTC)
     start, end = parse_since(arguments.start, now, "--from"), parse_since(arguments.end, now, "--to")
     if start >= end:
         raise RejectError(f"--from ({_format_time(start)}) must be before --to ({_format_time(end)})")
-    period = DevicePeriod(check_device_or_child(arguments.device), start, end)
-    subject = f"{period.device} from {_format_time(start)} to {_format_time(end)}"
-    with open_stack_lake(arguments.dir) as lake:
-        snapshot = lake.snapshot(merged=False)
-        counts = count_period_rows(snapshot, period)
-        if not counts:
-            print(f"There are no rows of {subject}.{_suggest_device(snapshot, period.device)}")
-            return 0
-        print(f"Rows of {subject}:")
-        _print_counts(counts)
-        confirm("Delete them?", arguments.yes)
-        note = DeletionNote(period.device, (datetime_to_us(start), datetime_to_us(end)))
-        with noting_deletion(arguments.dir, note):
-            number = delete_period(lake, period)
-    print("They were deleted in the meantime." if number is None else f"Deleted in transaction {number}.")
-    return 0
+    return DevicePeriod(devices, start, end, names)
+
+
+def _describe_selection(period: DevicePeriod) -> str:
+    text = ", ".join(period.devices)
+    if period.names:
+        text += f" with the name {' or '.join(period.names)}"
+    if period.start is not None and period.end is not None:
+        text += f" from {_format_time(period.start)} to {_format_time(period.end)}"
+    return escape_text(text)
+
+
+def _print_selected_names(snapshot: InternalSnapshot, period: DevicePeriod, listed_devices: Sequence[str]) -> None:
+    """Print what the patterns match. Names with the most rows come first, since they are the likeliest mistakes."""
+    from lake.devices.period_deletion import count_by_name
+
+    matches = {}
+    if len(period.devices) > 1 or is_pattern(period.devices[0]):
+        matches["device"] = count_by_name(snapshot, period, "device")
+        matches["device"].update(dict.fromkeys(listed_devices, 0))
+    if period.names:
+        matches["reading name"] = count_by_name(snapshot, period, "name")
+
+    for noun, counts in matches.items():
+        print(f"This selects {count_of(len(counts), noun)}, with these numbers of rows:")
+        largest = heapq.nsmallest(_NAMES_SHOWN, counts.items(), key=lambda item: (-item[1], item[0]))
+        _print_counts({escape_text(name): count for name, count in largest})
+        if len(counts) > len(largest):
+            print(f"  and {len(counts) - len(largest):,} more, with at most {largest[-1][1]:,} each")
+
+
+def _build_import_notes(period: DevicePeriod) -> list[DeletionNote]:
+    from edgewater.protocol.time_units import datetime_to_us
+
+    period_us = TIME_US_MIN, TIME_US_MAX + 1
+    if period.start is not None and period.end is not None:
+        period_us = datetime_to_us(period.start), datetime_to_us(period.end)
+    return [DeletionNote(device, period_us, period.names) for device in period.devices]
 
 
 def _erase(arguments: argparse.Namespace) -> int:
@@ -163,8 +246,8 @@ def _list_remains(snapshot: InternalSnapshot, device: str, directory: Path) -> l
     return remains
 
 
-def _format_time(time: datetime) -> str:
-    return time.isoformat(" ").replace("+00:00", "Z")
+def _format_time(moment: datetime) -> str:
+    return moment.isoformat(" ").replace("+00:00", "Z")
 
 
 def _suggest_device(snapshot: InternalSnapshot, device: str) -> str:

@@ -217,9 +217,11 @@ class ConsoleApp:
     def _get_values(self, request: Request) -> Response:
         from .latest_values import query_latest_readings, query_latest_values
 
-        names = [device["device"] for device in self._search_devices(request)["devices"] if device["readings"]]
+        devices = [device for device in self._search_devices(request)["devices"] if device["readings"]]
+        only_names = {device["device"]: device["readings"] for device in devices if "more_readings" in device}
         query = query_latest_readings if "times" in request.query_params else query_latest_values
-        return JSONResponse(query(self.get_snapshot(), names) if names else {})
+        names = [device["device"] for device in devices]
+        return JSONResponse(query(self.get_snapshot(), names, only_names) if names else {})
 
     def _get_device(self, request: Request) -> Response:
         from .device_history import query_last_values

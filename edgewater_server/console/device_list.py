@@ -5,7 +5,7 @@ A device's `register` key holds its values from the device registry.
 
 Limits: the list expires after CACHE_TTL_S plus ten times the time that it took to build, but after CACHE_TTL_MAX_S at
 the latest. An expired list is still served while it is rebuilt in the background, unless it expired more than
-STALE_MAX_S ago.
+STALE_MAX_S ago. A search returns at most READINGS_MAX names of each device, first those that match it.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ CACHE_TTL_S = 5.0
 CACHE_TTL_MAX_S = 30.0
 STALE_MAX_S = 60.0
 ROWS_MAX = 1000
+READINGS_MAX = 1000
 
 
 class _CachedDeviceList(NamedTuple):
@@ -130,7 +131,7 @@ class DeviceListCache:
         }
         selected = states.get(state, matches)
         return {
-            "devices": selected[: max(0, min(rows, ROWS_MAX))],
+            "devices": [_limit_readings(device, words) for device in selected[: max(0, min(rows, ROWS_MAX))]],
             "count": len(selected),
             "states": {name: len(members) for name, members in states.items()},
             "since": cached.since,
@@ -154,3 +155,14 @@ class DeviceListCache:
 
     def get_device(self, name: str) -> ListedDevice | None:
         return self._get_list().devices.get(name)
+
+
+def _limit_readings(device: ListedDevice, words: list[str]) -> ListedDevice:
+    readings = device["readings"]
+    if len(readings) <= READINGS_MAX:
+        return device
+
+    name_words = [word for word in words if word not in device["device"].casefold()]
+    if name_words:
+        readings = sorted(readings, key=lambda name: not all(word in name.casefold() for word in name_words))
+    return device | {"readings": readings[:READINGS_MAX], "more_readings": len(readings) - READINGS_MAX}

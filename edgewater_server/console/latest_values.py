@@ -2,12 +2,13 @@
 
 Limits: of the files that have no summary yet, only the newest are read, with about ROWS_READ_MAX rows for each
 table. A reading is left out if an unread file may have a newer value. A text is cut to TEXT_CHARACTERS_MAX.
+The caller limits the readings of a device with very many, so that the others' still fit into the query's limits.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple, TypedDict
 
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
@@ -39,28 +40,40 @@ class LatestReading(TypedDict):
     at: float
 
 
-def query_latest_values(snapshot: InternalSnapshot, devices: Sequence[str]) -> dict[str, dict[str, float | str]]:
-    """Return the latest values, by device and then by reading name. A number wins over a text of the same time."""
-    readings = query_latest_readings(snapshot, devices)
+def query_latest_values(
+    snapshot: InternalSnapshot, devices: Sequence[str], only_names: Mapping[str, Sequence[str]] | None = None
+) -> dict[str, dict[str, float | str]]:
+    """Return the latest values, by device and then by reading name. A number wins over a text of the same time.
+
+    A device in `only_names` gets only the readings that are listed there.
+    """
+    readings = query_latest_readings(snapshot, devices, only_names)
     return {device: {name: item["value"] for name, item in items.items()} for device, items in readings.items()}
 
 
-def query_latest_readings(snapshot: InternalSnapshot, devices: Sequence[str]) -> dict[str, dict[str, LatestReading]]:
+def query_latest_readings(
+    snapshot: InternalSnapshot, devices: Sequence[str], only_names: Mapping[str, Sequence[str]] | None = None
+) -> dict[str, dict[str, LatestReading]]:
     """Return the values of `query_latest_values()` with their times."""
     if not devices:
         return {}
     unread = _choose_unread_files(snapshot, READINGS) | _choose_unread_files(snapshot, READINGS_TEXT)
     arrival_us = max((bounds.arrival_us for bounds in unread.values()), default=-(1 << 63))
     time_us = max((bounds.time_us for bounds in unread.values()), default=-(1 << 63))
+    only_names = only_names or {}
+    complete_devices = [device for device in devices if device not in only_names]
+    # No device has a space in its name.
+    pairs = [f"{device} {name}" for device, names in only_names.items() for name in names]
     sql = (
         f"SELECT device, name, value, left(text, {TEXT_CHARACTERS_MAX + 1}) AS text, "  # noqa: S608 - constants
         f"epoch({SEEN_AT_SQL}) AS at "
-        f"FROM {LATEST} WHERE list_contains(?, device) AND unset_clock IS NULL "
+        f"FROM {LATEST} WHERE (list_contains(?, device) OR list_contains(?, device || ' ' || name)) "
+        "AND unset_clock IS NULL "
         f"AND if({IS_AHEAD_SQL}, epoch_us(received_at) > ?, epoch_us(ts) > ?) ORDER BY ALL"
     )
     values: dict[str, dict[str, LatestReading]] = {}
     relations = build_latest_relations(snapshot, unread)
-    for row in run_query(relations, sql, [list(devices), arrival_us, time_us], _LIMITS).dicts():
+    for row in run_query(relations, sql, [complete_devices, pairs, arrival_us, time_us], _LIMITS).dicts():
         value = row["value"]
         text = row["text"]
         if value is None:

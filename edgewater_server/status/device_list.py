@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping
 from datetime import datetime
 from pathlib import Path
 from typing import NotRequired, TypedDict
 
+from edgewater.text.name_patterns import FLOOD_NAMES_MIN
 from edgewater.text.plurals import count_of
 from edgewater.text.units import format_duration
 
@@ -26,6 +28,8 @@ class ListedDevice(TypedDict):
     readings: list[str]
     silent: bool
     trouble: str
+    more_readings: NotRequired[int]
+    """The number of names that the console has left out of `readings`."""
     agent_version: NotRequired[str]
     register: NotRequired[Mapping[str, str]]
 
@@ -80,7 +84,7 @@ def device_list(
         )
         if live is not None and live["agent_version"]:
             devices[-1]["agent_version"] = live["agent_version"]
-    devices.sort(key=lambda entry: (not entry["silent"], not entry["trouble"], -(entry["seen_at"] or 0)))
+    _sort_by_relevance(devices, live_devices)
     if snapshot is not None:
         get_registry_values = make_metadata_lookup(
             read_registry(snapshot, None if shown is None else [entry["device"] for entry in devices[:shown]])
@@ -89,6 +93,18 @@ def device_list(
             if values := get_registry_values(entry["device"]):
                 entry["register"] = values
     return devices, since
+
+
+def _sort_by_relevance(devices: list[ListedDevice], live_devices: Mapping[str, DeviceStats]) -> None:
+    # The names of a flood are always the most recent ones, and would push all real devices off the first page.
+    new_in = {name: live["new_in"] for name, live in live_devices.items() if "new_in" in live}
+    flooding = {mapping for mapping, count in Counter(new_in.values()).items() if count >= FLOOD_NAMES_MIN}
+
+    def rank_device(entry: ListedDevice) -> tuple[bool, bool, bool, float]:
+        is_flood = new_in.get(entry["device"]) in flooding
+        return not entry["silent"], not entry["trouble"], is_flood, -(entry["seen_at"] or 0)
+
+    devices.sort(key=rank_device)
 
 
 def _describe_trouble(live: DeviceStats | None, alarms: tuple[int, str] | None) -> str:

@@ -152,7 +152,7 @@ def _is_excused(entry: DeviceEntry) -> bool:
 
 def _parse_device(entry: DeviceEntry) -> DeviceStats:
     reported = "reported_at" in entry
-    return {
+    stats: DeviceStats = {
         "device": entry["device"],
         "part": entry.get("part", ""),
         "seen_at": entry.get("seen_at"),
@@ -172,6 +172,9 @@ def _parse_device(entry: DeviceEntry) -> DeviceStats:
         "agent_version": entry.get("agent_version", ""),
         "reconnects": entry.get("reconnects", 0),
     }
+    if mapping := entry.get("new_in"):
+        stats["new_in"] = mapping
+    return stats
 
 
 def _add_agent(devices: dict[str, DeviceStats], service: str, file: AgentStatus) -> None:

@@ -1,4 +1,4 @@
-"""Change the device registry, and pass its field `expected` on to the stack's bridges and mappings.
+"""Change the device registry, and pass its field `expected` and deleted devices on to bridges and mappings.
 
 On a cluster they do not get it. The readers of their device lists apply it instead, from the lake.
 """
@@ -16,14 +16,16 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from edgewater.errors import EdgewaterError
+from lake.devices.deleted_patterns import DELETED_PATTERNS_POSITION, read_deleted_patterns
 from lake.devices.expectation import is_retired, may_be_silent
-from lake.devices.registry import ALL_DEVICES, RegistryEntry, get_registry_version, read_registry, update_registry
+from lake.devices.registry import ALL_DEVICES, get_registry_version, read_registry, update_registry
 from stream_jobs.presence.expectations import Expectations, write_expectations
 
 from .reader import REMOTE_SOURCES, open_stack_lake
 
 if TYPE_CHECKING:
     from lake.commits import Commits
+    from lake.internal_snapshot import InternalSnapshot
 
 __all__ = ["ExpectationsCache", "change_registry", "share_expectations"]
 
@@ -53,7 +55,7 @@ def share_expectations(directory: Path, lake: Commits) -> None:
     try:
         # With the lock, an older copy cannot replace a newer one.
         fcntl.flock(descriptor, fcntl.LOCK_EX)
-        write_expectations(run_dir, _list_expectations(read_registry(lake.snapshot())))
+        write_expectations(run_dir, _read_expectations(lake.snapshot()))
     finally:
         os.close(descriptor)
 
@@ -86,8 +88,9 @@ class ExpectationsCache:
         try:
             self._lake = self._lake or open_stack_lake(self._directory, polls=True)
             snapshot = self._lake.snapshot(held=False)
-            if (version := get_registry_version(snapshot)) != self._version:
-                self._expectations = _list_expectations(read_registry(snapshot))
+            version = get_registry_version(snapshot), snapshot.progress.get_transaction(*DELETED_PATTERNS_POSITION)
+            if version != self._version:
+                self._expectations = _read_expectations(snapshot)
                 self._version = version
         except (EdgewaterError, OSError) as error:
             if not self._is_failing:
@@ -97,11 +100,12 @@ class ExpectationsCache:
             self._is_failing = False
 
 
-def _list_expectations(entries: Mapping[str, RegistryEntry]) -> Expectations:
+def _read_expectations(snapshot: InternalSnapshot) -> Expectations:
+    entries = read_registry(snapshot)
     expected = {name: not may_be_silent(entry.values) for name, entry in entries.items() if "expected" in entry.values}
     retired_us = {
         name: int(entry.changed_at.timestamp() * 1e6)
         for name, entry in entries.items()
         if is_retired(entry.values) and entry.changed_at is not None
     }
-    return Expectations(expected.pop(ALL_DEVICES, True), expected, retired_us)
+    return Expectations(expected.pop(ALL_DEVICES, True), expected, retired_us, read_deleted_patterns(snapshot))

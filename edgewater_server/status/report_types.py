@@ -6,7 +6,7 @@ service that reported an entry.
 
 from __future__ import annotations
 
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 
 from edgewater.status.services import DeploymentProblem, OpenAlarm
 
@@ -252,6 +252,8 @@ class DeviceStats(TypedDict):
     agent_version: str
     reconnects: int
     """The connections after the first one since its agent started."""
+    new_in: NotRequired[str]
+    """The mapping that has seen the device, until its second transmission."""
 
 
 class DeviceCounts(TypedDict):

@@ -9,6 +9,7 @@ from lake.derived.catalog_change import CatalogChange, change_catalog
 from lake.derived.catalog_listing import list_entries
 from lake.derived.pinned_columns import get_pins, set_pins
 from lake.internal_snapshot import InternalSnapshot
+from lake.query.wide_selection import select_wide_columns
 from lake.query.wide_usage import needs_all_columns
 from lake.query.wide_view import WIDE, WideColumn, apply_pins, is_named
 from lake.tables.sql_quoting import quote_identifier
@@ -27,7 +28,7 @@ def record_view_pins(lake: Commits, snapshot: InternalSnapshot) -> None:
     columns = snapshot.wide_columns()
     updates: dict[str, CatalogEntry] = {}
     for view in views:
-        pinned = set_pins(view, _list_used_columns(view, columns))
+        pinned = set_pins(view, _list_used_columns(snapshot, view, columns))
         if pinned != view and _is_readable(snapshot, view.name):
             updates[view.name] = pinned
 
@@ -39,11 +40,15 @@ def record_view_pins(lake: Commits, snapshot: InternalSnapshot) -> None:
         change_catalog(lake, plan)
 
 
-def _list_used_columns(view: CatalogEntry, columns: list[WideColumn]) -> list[WideColumn]:
+def _list_used_columns(snapshot: InternalSnapshot, view: CatalogEntry, columns: list[WideColumn]) -> list[WideColumn]:
     text = view.query.lower()
     columns = apply_pins(columns, get_pins(view), text)
     if needs_all_columns(view.name, view.query):
-        return [column for column in columns if column.reading]
+        try:
+            selected = select_wide_columns(snapshot, columns, text, {view.name: view.query})
+        except RejectError:
+            return get_pins(view)  # Its readers get the error.
+        return [column for column in selected if column.reading]
     return [column for column in columns if is_named(column, text)]
 
 

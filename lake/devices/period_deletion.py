@@ -1,4 +1,4 @@
-"""Delete what one device sent during a period: its numbers, its texts and the rows of its other streams.
+"""Delete what devices sent: their numbers, their texts and the rows of their other streams, or only some readings.
 
 The minutes of `readings_1m` within the period are deleted too, even those whose readings have expired. A minute that
 the period covers in part is rebuilt from its other readings, unless it starts before their retention cutoff.
@@ -9,12 +9,14 @@ Guarantees: this is one transaction. Rows that arrive later are kept, and no tom
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections import Counter
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING
 
-from edgewater.protocol.streams import CLOCK_CORRECTIONS, READINGS
+from edgewater.protocol.streams import CLOCK_CORRECTIONS, READINGS, READINGS_TEXT
 from edgewater.protocol.time_units import datetime_to_us, us_to_datetime
+from edgewater.text.name_patterns import compile_patterns, is_pattern
 from lake.derived.catalog import find_owners
 from lake.derived.hours_definition import find_expired_hours_end
 from lake.derived.plan import HOUR_US
@@ -23,6 +25,7 @@ from lake.tables.aggregate import partials_from
 from lake.tables.minute_view import MINUTES
 from lake.tables.schema import STORED_HOURS
 from lake.tables.sql_quoting import quote_identifier
+from lake.transaction_log.regions import BEFORE_ALL
 from lake.user_transactions.minute_rollup import read_readings_cutoff
 from lake.user_transactions.transaction import Transaction, transact
 
@@ -30,7 +33,7 @@ if TYPE_CHECKING:
     from lake.commits import Commits
     from lake.internal_snapshot import InternalSnapshot
 
-__all__ = ["DevicePeriod", "count_period_rows", "delete_period"]
+__all__ = ["DevicePeriod", "count_by_name", "count_period_rows", "delete_period"]
 
 TIMEOUT_S = 120.0
 
@@ -38,18 +41,42 @@ _MINUTE = timedelta(minutes=1)
 _STREAM_COLUMNS = {"device", "epoch", "seq", "row", "function", "received_at"}
 """The columns by which a table is recognized as storing a stream."""
 
+_Condition = tuple[str, list[object]]
+"""SQL and its parameters."""
+
 
 @dataclass(frozen=True, slots=True)
 class DevicePeriod:
-    """The rows of `device` from `start` up to, but not including, `end`."""
+    """The rows of a device from `start` up to, but not including, `end`. None leaves that side open.
 
-    device: str
-    start: datetime
-    end: datetime
+    `device` is a name or a pattern, or several of them. If there are `names`, which may be patterns too, only those
+    readings are selected.
+    """
+
+    device: str | tuple[str, ...]
+    start: datetime | None = None
+    end: datetime | None = None
+    names: tuple[str, ...] = ()
 
     @property
-    def parameters(self) -> list[object]:
-        return [self.device, self.start, self.end]
+    def devices(self) -> tuple[str, ...]:
+        return (self.device,) if isinstance(self.device, str) else self.device
+
+    def build_condition(self, time_column: str) -> _Condition:
+        terms: list[tuple[str, object]] = [_match_patterns("device", self.devices)]
+        if self.names:
+            terms.append(_match_patterns("name", self.names))
+        if self.start is not None:
+            terms.append((f"{quote_identifier(time_column)} >= ?", self.start))
+        if self.end is not None:
+            terms.append((f"{quote_identifier(time_column)} < ?", self.end))
+        return " AND ".join(sql for sql, _ in terms), [value for _, value in terms]
+
+
+def _match_patterns(column: str, patterns: tuple[str, ...]) -> tuple[str, str]:
+    if len(patterns) == 1 and not is_pattern(patterns[0]):
+        return f"{column} = ?", patterns[0]  # Only this form can skip files.
+    return f"regexp_full_match({column}::VARCHAR, ?)", compile_patterns(patterns).pattern
 
 
 def count_period_rows(snapshot: InternalSnapshot, period: DevicePeriod) -> dict[str, int]:
@@ -57,76 +84,84 @@ def count_period_rows(snapshot: InternalSnapshot, period: DevicePeriod) -> dict[
 
     For `readings_1m`, minutes that would be rebuilt are included.
     """
-    selections = {table: (where, period) for table, where in _match_streams(snapshot).items()}
-    selections[MINUTES] = _match_period("minute"), _find_minutes(snapshot, period)
-    if (hours := _find_expired_hours(snapshot, period)) is not None:
-        selections[STORED_HOURS] = _match_period("hour"), hours
     counts = {}
-    for table, (where, selected) in sorted(selections.items()):
+    for table, (where, parameters) in sorted(_match_tables(snapshot, period).items()):
         sql = f"SELECT count(*) AS n FROM {quote_identifier(table)} WHERE {where}"  # noqa: S608 - quoted
-        counts[table] = snapshot.query(sql, selected.parameters).dicts()[0]["n"]
+        counts[table] = snapshot.query(sql, parameters).dicts()[0]["n"]
     return {table: count for table, count in counts.items() if count}
+
+
+def count_by_name(snapshot: InternalSnapshot, period: DevicePeriod, column: str) -> Counter[str]:
+    """Return the number of selected rows for each `device` or `name`. It is 0 where only aggregates are left."""
+    counts = Counter[str]()
+    for table, (where, parameters) in _match_tables(snapshot, period).items():
+        count = "0" if table in (MINUTES, STORED_HOURS) else "count(*)"
+        sql = f"SELECT {column}::VARCHAR AS key, {count} AS n FROM {quote_identifier(table)} WHERE {where} GROUP BY 1"  # noqa: S608 - quoted
+        counts.update({row["key"]: row["n"] for row in snapshot.query(sql, parameters).dicts()})
+    return counts
 
 
 def delete_period(lake: Commits, period: DevicePeriod) -> int | None:
     """Delete the period, and return the transaction's number, or None if it had no rows."""
-    streams = _match_streams(lake.snapshot())
 
     def work(transaction: Transaction) -> None:
-        for table, where in streams.items():
-            transaction.delete(table, where, period.parameters)
         snapshot = lake.snapshot()
-        if (hours := _find_expired_hours(snapshot, period)) is not None:
-            transaction.delete(STORED_HOURS, _match_period("hour"), hours.parameters)
+        for table, condition in _match_tables(snapshot, period).items():
+            if table != MINUTES or not snapshot.minutes_are_view:
+                transaction.delete(table, *condition)
         if snapshot.minutes_are_view:
             return
+
         minutes = _find_minutes(snapshot, period)
-        remaining = transaction.query(
-            f"FROM {READINGS} WHERE {_match_period('ts')} UNION ALL FROM {READINGS} WHERE {_match_period('ts')}",
-            [period.device, minutes.start, period.start, period.device, period.end, minutes.end],
-        ).arrow()
-        transaction.delete(MINUTES, _match_period("minute"), minutes.parameters)
-        if (partials := partials_from(remaining)).num_rows:
-            transaction.append(MINUTES, partials)
+        for start, end in ((minutes.start, period.start), (period.end, minutes.end)):
+            if start is not None and end is not None and start < end:
+                where, parameters = replace(period, start=start, end=end).build_condition("ts")
+                remaining = transaction.query(f"FROM {READINGS} WHERE {where}", parameters).arrow()
+                if (partials := partials_from(remaining)).num_rows:
+                    transaction.append(MINUTES, partials)
 
     return transact(lake, work, TIMEOUT_S).number
 
 
-def _match_period(time_column: str) -> str:
-    return f"device = ? AND {quote_identifier(time_column)} >= ? AND {quote_identifier(time_column)} < ?"
-
-
-def _match_streams(snapshot: InternalSnapshot) -> dict[str, str]:
-    """Return the condition for a period, for each table that stores a stream."""
+def _match_tables(snapshot: InternalSnapshot, period: DevicePeriod) -> dict[str, _Condition]:
+    """Return the condition for each table that stores a stream, for the minutes, and for hours that do not follow."""
     # Derived tables follow their inputs by themselves, and a clock correction applies to rows of other times.
     excluded = {*find_owners(snapshot.catalog), CLOCK_CORRECTIONS}
-    matches = {}
+    conditions = {}
     for table in snapshot.tables:
+        if table in excluded or (period.names and table not in (READINGS, READINGS_TEXT)):
+            continue
         columns = snapshot.stored_columns(table)
-        is_stream = table not in excluded and {column.name for column in columns} >= _STREAM_COLUMNS
-        if is_stream and (time_column := find_time_column(columns)):
-            matches[table] = _match_period(time_column)
-    return matches
+        if {column.name for column in columns} >= _STREAM_COLUMNS and (time_column := find_time_column(columns)):
+            conditions[table] = period.build_condition(time_column)
+
+    conditions[MINUTES] = _find_minutes(snapshot, period).build_condition("minute")
+    if (hours := _find_expired_hours(snapshot, period)) is not None:
+        conditions[STORED_HOURS] = hours.build_condition("hour")
+    return conditions
 
 
 def _find_expired_hours(snapshot: InternalSnapshot, period: DevicePeriod) -> DevicePeriod | None:
     """Return the starts of the stored hours within `period` whose minutes have expired, or None."""
-    end_us = min(datetime_to_us(period.end) // HOUR_US * HOUR_US, find_expired_hours_end(snapshot))
-    if STORED_HOURS not in snapshot.tables or end_us <= datetime_to_us(period.start):
+    start_us = BEFORE_ALL if period.start is None else datetime_to_us(period.start)
+    end_us = find_expired_hours_end(snapshot)
+    if period.end is not None:
+        end_us = min(end_us, datetime_to_us(period.end) // HOUR_US * HOUR_US)
+    if STORED_HOURS not in snapshot.tables or end_us <= start_us:
         return None
-    return DevicePeriod(period.device, period.start, us_to_datetime(end_us))
+    return replace(period, end=us_to_datetime(end_us))
 
 
 def _find_minutes(snapshot: InternalSnapshot, period: DevicePeriod) -> DevicePeriod:
     """Return the whole minutes that `period` touches, without those at its ends that cannot be rebuilt."""
     cutoff_us = read_readings_cutoff(snapshot)
 
-    def is_expired(minute: datetime) -> bool:
-        return cutoff_us is not None and round(minute.timestamp()) * 1_000_000 < cutoff_us
+    def round_to_minute(time: datetime | None, *, is_end: bool) -> datetime | None:
+        if time is None or (minute := time.replace(second=0, microsecond=0)) == time:
+            return time
+        is_expired = cutoff_us is not None and datetime_to_us(minute) < cutoff_us
+        rounds_up = not is_expired if is_end else is_expired
+        return minute + _MINUTE if rounds_up else minute
 
-    start, end = (time.replace(second=0, microsecond=0) for time in (period.start, period.end))
-    if start < period.start and is_expired(start):
-        start += _MINUTE
-    if end < period.end and not is_expired(end):
-        end += _MINUTE
-    return DevicePeriod(period.device, start, end)
+    start = round_to_minute(period.start, is_end=False)
+    return replace(period, start=start, end=round_to_minute(period.end, is_end=True))

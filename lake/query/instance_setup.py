@@ -47,8 +47,12 @@ def set_timezone(instance: BorrowedDatabase, sql: str, timezone: str) -> None:
 
 
 def list_table_roots(relations: Sequence[Relation]) -> tuple[str, ...]:
-    """Return the folders that contain the folders of the relations' local files."""
-    files = [relation.files[0] for relation in relations if relation.files and relation.filesystem is None]
+    """Return the folders that contain the folders of the relations' local files.
+
+    A relation may have files in two folders, as with summaries, if those of each folder are adjacent.
+    """
+    local = [relation.files for relation in relations if relation.files and relation.filesystem is None]
+    files = [file for own_files in local for file in (own_files[0], own_files[-1])]
     return tuple(sorted({os.path.dirname(os.path.dirname(file)) for file in files}))
 
 

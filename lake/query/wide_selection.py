@@ -5,7 +5,8 @@ that the query names, then of those with the fewest names. It keeps all rows, an
 each row that have no column. So a device with thousands of names does not affect the queries of other devices.
 
 Such a selection is for people, who see the count. A job that does not name its columns gets all of them or an error,
-and so does a query that chooses columns by a pattern.
+and so does a query that chooses columns by a pattern. Before that error, the short-lived names of flooding devices
+(see `names/floods.py`) give way to the count, so that one faulty device stops no job.
 
 Limits: a complete view has at most `COMPLETE_COLUMNS_MAX` columns.
 """
@@ -20,10 +21,10 @@ from typing import TYPE_CHECKING
 
 from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
+from lake.names.floods import build_summary_relation, find_floods
 from lake.query.engine import QueryLimits
 from lake.query.wide_usage import needs_all_columns
 from lake.query.wide_view import NAMES_MAX, WideColumn, count_column, is_named
-from lake.transaction_log.records import Column
 
 if TYPE_CHECKING:
     from lake.internal_snapshot import InternalSnapshot
@@ -49,18 +50,26 @@ def select_wide_columns(
     text = sql.lower()
     for reader, query in job_queries.items():
         if needs_all_columns(reader, query):
-            return _select_all(snapshot, columns, reader)
+            return _select_all(snapshot, columns, text, reader)
     if _COLUMN_PATTERN.search(text):
-        return _select_all(snapshot, columns, "the query")
+        return _select_all(snapshot, columns, text, "the query")
     return _select_by_device(snapshot, columns, text)
 
 
-def _select_all(snapshot: InternalSnapshot, columns: Sequence[WideColumn], reader: str) -> list[WideColumn]:
+def _select_all(snapshot: InternalSnapshot, columns: Sequence[WideColumn], text: str, reader: str) -> list[WideColumn]:
     if len(columns) <= COMPLETE_COLUMNS_MAX:
         return [*columns]
 
+    names = _list_names_by_device(snapshot)
+    flooded = {flood.device: {*flood.names} for flood in find_floods(snapshot)}
+    lasting = {name for device, own in names.items() for name in own.difference(flooded.get(device, ()))}
+    # This also drops the pinned columns of a flood that has been deleted.
+    needed = [column for column in columns if column.reading in lasting or is_named(column, text)]
+    if len(needed) <= COMPLETE_COLUMNS_MAX:
+        return [*needed, count_column(columns)]
+
     message = f"{reader} needs all {len(columns):,} columns of wide, and the limit is {COMPLETE_COLUMNS_MAX:,}"
-    if names := _list_names_by_device(snapshot):
+    if names:
         device = max(sorted(names), key=lambda device: len(names[device]))
         message += f" (the device {quote_value(device)} has {len(names[device]):,} names)"
     raise RejectError(
@@ -92,14 +101,7 @@ def _list_names_by_device(snapshot: InternalSnapshot) -> dict[str, set[str]]:
     """Return the names of each device's readings. Large files are not read, since their summaries have all pairs."""
     names: dict[str, set[str]] = defaultdict(set)
     for table in (READINGS, READINGS_TEXT):
-        summaries = snapshot.summaries(table)
-        relation = replace(
-            snapshot.relation_with_files(table, snapshot.files(table)),
-            name="pairs",
-            columns=(Column("device", "string"), Column("name", "string")),
-            files=[summaries.get(file, file) for file in snapshot.files(table)],
-            evolved=True,
-        )
+        relation = replace(build_summary_relation(snapshot, table), name="pairs")
         sql = "SELECT coalesce(device, '') AS device, list(DISTINCT name) AS names FROM pairs GROUP BY device"
         for row in snapshot.query_with([relation], sql, [], QueryLimits()).dicts():
             names[row["device"]].update(row["names"])

@@ -21,6 +21,7 @@ ends after MESSAGES_PER_TURN messages or TURN_BYTES. Dead letters are rate-limit
 
 from __future__ import annotations
 
+import functools
 import logging
 import math
 import secrets
@@ -95,7 +96,12 @@ class MappingService:
         self._devices_lock = threading.Lock()
         handlers = [
             MappingMessageHandler(
-                mapping, settings.payload_bytes_max, self._clock, self._alert, dead_letters, self._record_devices
+                mapping,
+                settings.payload_bytes_max,
+                self._clock,
+                self._alert,
+                dead_letters,
+                functools.partial(self._record_devices, mapping.name),
             )
             for mapping in mappings
         ]
@@ -298,13 +304,13 @@ class MappingService:
             self._collector.add(session.mapping, item, pending)
         return bool(items)
 
-    def _record_devices(self, activity: DeviceActivity) -> None:
+    def _record_devices(self, mapping: str, activity: DeviceActivity) -> None:
         """Update the presence tracker. The threads of Kafka mappings call this too."""
         time_us = self._clock.time_us()
         with self._devices_lock:
             had_evicted = self._devices.has_evicted
             for device, rows in activity.rows.items():
-                self._devices.record_batch(device, time_us, rows, 0)
+                self._devices.record_batch(device, time_us, rows, 0, mapping)
             for device, rows in activity.indirect_rows.items():
                 self._devices.record_indirect_rows(device, time_us, rows)
             for device, offset_us in activity.clock_offsets_us.items():

@@ -1,6 +1,6 @@
-"""Tell bridges and mappings, which do not read the lake, which devices may be silent and which are retired.
+"""Tell bridges and mappings, which do not read the lake, which devices may be silent, are retired or are deleted.
 
-The file in the run directory is only a copy of the registry. Without it, every device is expected.
+The file in the run directory is only a copy of what the lake records. Without it, every device is expected.
 """
 
 from __future__ import annotations
@@ -28,6 +28,8 @@ class Expectations(msgspec.Struct, frozen=True):
     expected: dict[str, bool] = {}
     retired_us: dict[str, int] = {}
     """The time since which each retired device should have sent nothing."""
+    deleted_us: dict[str, int] = {}
+    """For each pattern of devices whose rows were all deleted, the time up to which sightings are forgotten."""
 
 
 def write_expectations(run_dir: Path, expectations: Expectations) -> None:

@@ -57,6 +57,7 @@ class PresenceRecord(msgspec.Struct, array_like=True, frozen=True, gc=False):
     dropped_us: int = 0
     back_us: int = 0
     problem_us: int = 0
+    new_in: str = ""
 
     def shift(self, offset_us: int) -> PresenceRecord:
         """Return the record with its times converted to a clock that is `offset_us` ahead."""
@@ -100,6 +101,8 @@ class TrackedDevice:
     """Whether the device is known only from rows that it did not send itself."""
     far_clock: tuple[int, int] | None = None
     """When its clock was last found far off, and by how much."""
+    new_in: str = ""
+    """The mapping that has seen it, until its second transmission (see `device_floods.py`)."""
     watched: bool = False
     forgotten: bool = False
 
@@ -218,6 +221,8 @@ class TrackedDevice:
             fields["ended"] = True
         if self.indirect:
             fields["indirect"] = True
+        if self.new_in:
+            fields["new_in"] = self.new_in
         return fields
 
 
@@ -251,6 +256,7 @@ def parse_status_entry(document: object) -> PresenceRecord | None:
             dropped_us=round(entry.get("dropped_at", 0) * 1e6),
             back_us=round(entry.get("back_at", 0) * 1e6),
             problem_us=round(entry.get("problem_at", 0) * 1e6),
+            new_in=entry.get("new_in", ""),
         )
     except (*DECODE_ERRORS, KeyError, UnicodeError, OverflowError):
         return None

@@ -16,8 +16,9 @@ backlog do not look like that, because they catch up.
 
 This is informational, and no row depends on it. Health reports may be lost, duplicated or late.
 
-Limits: at most `devices_max` devices are tracked, and the least recently seen one is evicted. Each takes about 400
-bytes plus the text of its problem. The status lists at most SHOWN_MAX devices in SHOWN_BYTES_MAX bytes: first the
+Limits: at most `devices_max` devices are tracked, and the oldest of a flood or else the least recently seen one is
+evicted. Each takes about 400 bytes plus the text of its problem.
+The status lists at most SHOWN_MAX devices in SHOWN_BYTES_MAX bytes: first the
 silent ones, then those with a problem, a warning or a backlog, and those seen most recently. A message costs one
 lookup, and building the status does not visit the healthy devices that it leaves out.
 """
@@ -39,7 +40,9 @@ from edgewater.settings.unmatched_names import WARNINGS_MAX
 from edgewater.status.base import COUNT_MAX
 from edgewater.status.ingest import DeviceEntry, WrongClockEntry
 from edgewater.system.status_file import STATUS_BYTES_MAX
+from edgewater.text.name_patterns import compile_patterns
 
+from .device_floods import DeviceFloods
 from .expectations import Expectations
 from .tracked_device import (
     BURST_US,
@@ -94,6 +97,8 @@ class PresenceTracker:
         self._returned: set[str] = set()
         """The retired devices that send again, as of the last status."""
         self._changed: set[str] | None = None
+        self._floods = DeviceFloods()
+        self._applied_deletions: Mapping[str, int] = {}
 
     def load_previous(self, fields: Mapping[str, Any], now_us: int) -> None:
         """Continue from the previous process's status. Of two entries of a device, the later one counts."""
@@ -126,6 +131,7 @@ class PresenceTracker:
                 device.dropped_us,
                 device.back_us,
                 device.problem_us,
+                device.new_in,
             )
             for name, device in self._devices.items()
             if not only_changed or name in changed
@@ -140,7 +146,7 @@ class PresenceTracker:
                 if not device.usual_us:
                     device.copy_interval(record)
             elif not is_gone and (device is not None or len(self) < self._devices_max):
-                device = self._replace_device(record)
+                device = self._replace_device(record, is_oldest=True)
                 device.rows = 0
                 device.recalled_us = now_us
                 self._devices.move_to_end(device.name, last=False)
@@ -153,9 +159,11 @@ class PresenceTracker:
         """Show a device as another process reports it. Only that process decides whether it is silent."""
         self._replace_device(record)
 
-    def _replace_device(self, record: PresenceRecord) -> TrackedDevice:
+    def _replace_device(self, record: PresenceRecord, *, is_oldest: bool = False) -> TrackedDevice:
         name = record.device
         self.forget(name)
+        if self._applied_deletions and record.seen_us <= max(self._applied_deletions.values()):
+            self._applied_deletions = {}  # The other process may not know of a deletion.
         device = self._devices[name] = TrackedDevice(
             name, record.seen_us, record.rows, 0, record.report, record.reported_us, record.dropped_us
         )
@@ -164,6 +172,8 @@ class PresenceTracker:
         device.back_us = record.back_us
         device.problem_us = record.problem_us
         device.copy_interval(record)
+        if record.new_in:
+            self._floods.add(device, record.new_in, is_oldest=is_oldest)
         if gateway := get_gateway(name):
             self._children.setdefault(gateway, set()).add(name)
         self._count_report(device, 1)
@@ -186,7 +196,7 @@ class PresenceTracker:
         if device is None:
             device = self._devices[name] = TrackedDevice(name, time_us)
             if len(self._devices) > self._devices_max:
-                self.forget(next(iter(self._devices)))
+                self.forget(self._floods.find_oldest() or next(iter(self._devices)))
                 self.has_evicted = True
         else:
             if gateway is None:
@@ -194,6 +204,8 @@ class PresenceTracker:
             else:
                 device.record_child_message(time_us, gateway)
             self._devices.move_to_end(name)
+            if device.new_in:
+                self._floods.note_message(device)
             if self._silent:
                 self._silent.pop(name, None)
             self._schedule_silence_check(device, time_us)
@@ -221,6 +233,7 @@ class PresenceTracker:
         if self._changed is not None:
             self._changed.discard(name)
         device.forgotten = True
+        self._floods.discard(device)
         self._silent.pop(name, None)
         self._wrong_clocks_us.pop(name, None)
         self._count_report(device, -1)
@@ -229,6 +242,14 @@ class PresenceTracker:
             if not self._children[gateway]:
                 del self._children[gateway]
                 self._awaited_gateways.discard(gateway)
+
+    def _forget_deleted_devices(self) -> None:
+        deletions = self.expectations.deleted_us
+        for pattern, deleted_us in deletions.items() - self._applied_deletions.items():
+            for name in [*filter(compile_patterns([pattern]).fullmatch, self._devices)]:
+                if self._devices[name].seen_us <= deleted_us:
+                    self.forget(name)
+        self._applied_deletions = deletions
 
     def _apply_expectations(self) -> set[str]:
         """Forget retired devices and excuse silent ones. Return the retired devices that send again."""
@@ -319,9 +340,12 @@ class PresenceTracker:
         """Record a message of any kind from the device."""
         self._touch_device(name, time_us)
 
-    def record_batch(self, name: str, time_us: int, rows: int, seq: int) -> None:
-        """Record a new batch from the device, one that is not in the log yet."""
+    def record_batch(self, name: str, time_us: int, rows: int, seq: int, mapping: str = "") -> None:
+        """Record a new batch from the device, one that is not in the log yet, and the mapping that has decoded it."""
+        is_new = name not in self._devices
         device = self._touch_device(name, time_us)
+        if is_new and mapping:
+            self._floods.add(device, mapping)
         device.rows += rows
         device.last_seq = seq
 
@@ -380,6 +404,7 @@ class PresenceTracker:
     def status_fields(self, now_us: int = 0) -> dict[str, Any]:
         """Return the totals and the most relevant devices for the status file, with silence evaluated at `now_us`."""
         self._run_silence_checks(now_us)
+        self._forget_deleted_devices()
         self._returned = self._apply_expectations()
         excused_problems = len(self._excused & self._with_problem.keys())
         return {
@@ -398,6 +423,7 @@ class PresenceTracker:
                 WrongClockEntry(device=name, offset_s=round(offset_us / 1e6))
                 for name, offset_us in itertools.islice(self._wrong_clocks_us.items(), WARNINGS_MAX)
             ],
+            "notices": self._floods.list_warnings(self._devices, now_us)[:WARNINGS_MAX],
             "devices": self._list_most_relevant(),
         }
 

@@ -2,7 +2,7 @@
 
 The default worker does this, because a job that has only views needs neither a process nor an engine. For the same
 reason it pins the columns of `wide` for the views that work, and it warns of readings that compete for a column.
-It also says when `readings_1m` would be better as a view.
+It also says when `readings_1m` would be better as a view, and which devices flood the lake with reading names.
 
 Limits: a view is bound to the columns of its inputs but not run, so an error that only some values cause is not found.
 """
@@ -23,6 +23,7 @@ from lake.derived.catalog_listing import list_entries
 from lake.derived.view_pins import record_view_pins
 from lake.doctor.minute_advice import advise_on_minutes
 from lake.internal_snapshot import InternalSnapshot
+from lake.names.floods import FloodWatch
 from lake.names.references import list_queryable_tables
 from lake.query.wide_view import WIDE
 from lake.tables.minute_view import MINUTES
@@ -52,6 +53,7 @@ class ViewWatch:
         self._conflicts: list[Notice] = []
         self._conflicts_checked: object = None
         self._conflicts_due_s = 0.0
+        self._floods = FloodWatch()
         self._advice: list[Notice] = []
         self._advice_due_s = 0.0
         self._were_minutes_view = False
@@ -69,7 +71,7 @@ class ViewWatch:
     def list_notices(self, unmatched_names: Iterable[Mapping[str, Any]] = ()) -> list[Notice]:
         """Return the notices. A broken view has none if a warning about a name in its job already gives the cause."""
         causes = [(name["job"], quote_identifier(name["name"])) for name in unmatched_names]
-        return [*self._conflicts, *self._advice] + [
+        return [*self._floods.notices, *self._conflicts, *self._advice] + [
             notice
             for notice in self._notices
             if not any(job == notice["job"] and cause in notice["text"] for job, cause in causes)
@@ -81,7 +83,7 @@ class ViewWatch:
             snapshot = self._lake.snapshot(held=False)
             self._check(snapshot)
             self._update_advice(snapshot)
-            self._check_conflicts()
+            self._check_reading_names()
         except (EdgewaterError, OSError) as error:
             if str(error) != self._error:
                 _log.warning("cannot check the views of jobs: %s", error)
@@ -114,7 +116,7 @@ class ViewWatch:
         self._advice_due_s = time.monotonic() + _ADVICE_INTERVAL_S
         self._were_minutes_view = snapshot.minutes_are_view
 
-    def _check_conflicts(self) -> None:
+    def _check_reading_names(self) -> None:
         if time.monotonic() < self._conflicts_due_s:
             return
         is_folder = "://" not in self._lake.location
@@ -124,6 +126,7 @@ class ViewWatch:
             self._conflicts_due_s = 0.0 if is_folder else time.monotonic() + _STORE_CONFLICTS_INTERVAL_S
             self._conflicts = list_column_conflicts(snapshot)
             self._conflicts_checked = state
+        self._floods.check(snapshot, time.time_ns() // 1000)
 
     def _run(self) -> None:
         while not self._stopping.wait(INTERVAL_S):

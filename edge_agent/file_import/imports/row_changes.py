@@ -14,9 +14,10 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from edgewater.protocol.imported_rows import RowKey
-from edgewater.protocol.streams import DEAD_LETTERS, READINGS_TEXT
+from edgewater.protocol.streams import DEAD_LETTERS, READINGS, READINGS_TEXT
 from edgewater.system.durable_folders import sync_folder
-from edgewater.system.import_folders import read_deletion_notes
+from edgewater.system.import_folders import DeletionNote, read_deletion_notes
+from edgewater.text.name_patterns import compile_patterns
 
 from .import_store import ImportStore
 from .overlap import Conflict, compare_series
@@ -222,18 +223,34 @@ class RowChanges:
         for path, note in read_deletion_notes(self._store.path.parent):
             self._store.execute("PRAGMA secure_delete = ON")
             with self._store.transaction():
-                self._forget(note.device, note.period_us)
+                self._forget(note)
             path.unlink()
             sync_folder(path.parent)
 
-    def _forget(self, device: str, period: tuple[int, int] | None) -> None:
-        for role in ("sent", "shared", "live") if period else ("sent", "shared", "live", "tail"):
-            for block in self._rows.find(role, device=device, within=period):
-                if period and block.label.stream == DEAD_LETTERS:
-                    continue
-                parts = cut_series(self._rows.read(block), period) if period else {}
-                self._rows.delete([block])
-                if period:  # A scheduled import must not bring back what was erased.
-                    self._store.record_deleted_rows(block.label.import_id)
-                for outside in (0, 2):
-                    self._rows.add(block.label, parts.get(outside, []))
+    def _forget(self, note: DeletionNote) -> None:
+        if note.period_us is None:
+            for role in ("sent", "shared", "live", "tail"):
+                self._rows.delete(self._rows.find(role, device=note.device))
+            return
+
+        devices = compile_patterns([note.device])
+        for role in ("sent", "shared", "live"):
+            for block in self._rows.find(role, within=note.period_us):
+                if block.label.stream != DEAD_LETTERS and devices.fullmatch(block.label.device):
+                    self._forget_readings(block, note.period_us, note.names)
+
+    def _forget_readings(self, block: Block, period_us: tuple[int, int], names: tuple[str, ...]) -> None:
+        if names and block.label.stream not in (READINGS, READINGS_TEXT):
+            return
+        is_deleted = compile_patterns(names or ["*"]).fullmatch
+        stored = self._rows.read(block)
+        deleted = [series for series in stored if is_deleted(series.name)]
+        if not deleted:
+            return
+
+        self._rows.delete([block])
+        self._store.record_deleted_rows(block.label.import_id)  # A scheduled import must not bring them back.
+        self._rows.add(block.label, [series for series in stored if not is_deleted(series.name)])
+        parts = cut_series(deleted, period_us)
+        for outside in (0, 2):
+            self._rows.add(block.label, parts.get(outside, []))

@@ -80,6 +80,7 @@ declare namespace Api {
     seen_at: number | null;
     rows: number;
     readings: string[];
+    more_readings?: number;
     silent: boolean;
     trouble: string;
     register?: Record<string, string>;

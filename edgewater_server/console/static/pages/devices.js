@@ -28,7 +28,7 @@ const LIST_AGE_MAX_S = 120;
  * @param {Api.ListedDevice} entry
  * @param {LatestValues} values
  */
-function lastValues({ device, readings, register }, values) {
+function lastValues({ device, readings, more_readings, register }, values) {
   const known = new Map(Object.hasOwn(values, device) ? Object.entries(values[device]) : []);
   const names = [...new Set(readings)];
   const shown = names.slice(0, READINGS_SHOWN).map((name) => {
@@ -36,7 +36,8 @@ function lastValues({ device, readings, register }, values) {
     const value = latest && html` ${valueWithUnit(latest.value, register?.[`${name}.unit`])}<${Age} at=${latest.at} />`;
     return [soft(safeText(name)), value];
   });
-  return [joinWith(", ", shown), names.length > shown.length && soft(` and ${names.length - shown.length} more`)];
+  const hidden = names.length - shown.length + (more_readings ?? 0);
+  return [joinWith(", ", shown), hidden > 0 && soft(` and ${hidden} more`)];
 }
 
 /**

@@ -77,7 +77,16 @@ def test_delete_readings_removes_expired_minutes_only_if_they_are_within_the_per
     assert [count for count, _ in list_minutes(here)] == [4, 6, 4, 6, 2]
 
 
-@pytest.mark.parametrize("command", [["erase", "anna"], ["delete-readings", "anna", *_period(0, 300)]])
+def test_delete_readings_by_name_and_period_keeps_other_names_and_streams(here: lake.Lake) -> None:
+    assert _run(here, "delete-readings", "anna", "--name", "[a]", *_period(10, 290), "--yes") == 0
+    assert _seconds(here, "readings", "anna") == _seconds(here, "readings_text", "anna") == [0, *range(10, 300, 20)]
+    assert len(_seconds(here, "doors", "anna")) == len(_seconds(here, "readings", "bob")) == 30
+    assert_minutes_match_readings(here)
+
+
+@pytest.mark.parametrize(
+    "command", [["erase", "anna"], ["delete-readings", "anna", *_period(0, 300)], ["delete-readings", "a*"]]
+)
 @pytest.mark.parametrize(
     ("stdin", "reason"), [(io.StringIO("yes\n"), "add --yes"), (_Terminal("no\n"), "not yes"), (_Terminal(), "not yes")]
 )
@@ -115,6 +124,8 @@ def test_erase_asks_and_lists_what_remains(
     ("arguments", "message"),
     [
         (["erase", "*"], "device name '*' is not allowed"),
+        (["delete-readings", "anna"], "give both --from and --to"),
+        (["delete-readings", "a*", "--from", "today"], "give both --from and --to"),
         (["delete-readings", "anna", *_period(10, 10)], "must be before --to"),
         (["delete-readings", "anna", "--from", "2026-01-01T08:00", "--to", "today"], "has no time zone"),
     ],

@@ -253,6 +253,10 @@ def test_hours_with_a_longer_age_are_stored_before_their_minutes_expire(
     world.forget("pump", NOW_US - 80 * HOUR_US, NOW_US - 10 * HOUR_US)
     world.check()
 
+    delete_period(world.commits, DevicePeriod("pu*", names=("*",)))
+    world.forget("pump", NOW_US - 200 * HOUR_US, NOW_US + HOUR_US)
+    world.check()
+
 
 def test_late_row_does_not_replace_an_hour_between_the_expiry_of_its_minutes_and_the_next_refresh(world: World) -> None:
     world.send(-100, -30)

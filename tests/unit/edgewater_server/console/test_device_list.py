@@ -93,3 +93,13 @@ def test_values_have_the_newer_of_a_number_and_a_text_and_cut_long_texts(page):
     values = page.get("/api/values").json()
     assert values["door"] == {"level": 4.5, "note": "x" * TEXT_CHARACTERS_MAX + "…", "state": "open"}
     assert [values[device]["level"] for device in ("hot", "seen", "ended")] == ["sensor fault", 4.5, 4.5]
+
+
+def test_device_with_too_many_readings_gets_the_first_or_the_searched_ones(page, monkeypatch):
+    monkeypatch.setattr(device_list, "READINGS_MAX", 2)
+    (door,) = page.get("/api/devices?q=door").json()["devices"]
+    assert (door["readings"], door["more_readings"]) == (["level", "note"], 1)
+
+    values = page.get("/api/values").json()
+    assert ([*values["door"]], values["hot"]) == (["level", "note"], {"level": "sensor fault"})
+    assert [*page.get("/api/values?q=door+state").json()["door"]] == ["level", "state"]

@@ -134,13 +134,21 @@ def test_without_the_lake_a_changed_line_is_deleted_later_and_nothing_else_can_b
     assert (levels(harness), harness.warnings) == ([(1, 11), (2, 12), (3, 13)], [])
 
 
-@pytest.mark.parametrize(("period_us", "identical"), [((START_US, START_US + 2 * MINUTE_US), 2), (None, 0)])
+@pytest.mark.parametrize(
+    ("note", "identical"),
+    [
+        (DeletionNote("pump", (START_US, START_US + 2 * MINUTE_US)), 2),
+        (DeletionNote("pump"), 0),
+        (DeletionNote("p*", (START_US, START_US + 3 * MINUTE_US), ("lev*",)), 1),
+        (DeletionNote("p*", (START_US, START_US + 3 * MINUTE_US), ("flow*",)), 3),
+    ],
+)
 def test_readings_that_were_deleted_by_period_or_erased_are_not_skipped(
-    harness: ImportHarness, period_us: tuple[int, int] | None, identical: int
+    harness: ImportHarness, note: DeletionNote, identical: int
 ) -> None:
     run(harness, write(harness, "a.csv", {1: 1, 2: 2, 3: 3}))
     with (
-        noting_deletion(harness.directory, DeletionNote("pump", period_us)),
+        noting_deletion(harness.directory, note),
         pytest.raises(StopError, match="another import"),
     ):
         harness.list_imports()
