@@ -228,6 +228,7 @@ class RowChanges:
             sync_folder(path.parent)
 
     def _forget(self, note: DeletionNote) -> None:
+        role: Role
         if note.period_us is None:
             for role in ("sent", "shared", "live", "tail"):
                 self._rows.delete(self._rows.find(role, device=note.device))
