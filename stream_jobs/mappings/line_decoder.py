@@ -145,7 +145,16 @@ class LineDecoder:
         items: list[DecodedItem] = []
         rejected = _RejectedLineGroups(precision, self._payload_bytes_max)
         incomplete = []
+        series = None if self._is_import else self._series
         for number, line in lines:
+            # Most lines end here. `decode_line()` would do the same, but its call takes a fifth of their time.
+            if (
+                series
+                and len(line) <= self._payload_bytes_max
+                and (item := series.read_line(topic, line, precision, received_us))
+            ):
+                items.append(item)
+                continue
             try:
                 line_items = self.decode_line(topic, line, precision, received_us)
             except DecodeError as error:

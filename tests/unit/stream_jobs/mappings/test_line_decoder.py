@@ -88,6 +88,8 @@ def test_http_client_is_told_of_an_invalid_time_unless_the_series_is_ignored():
     decoder = make_decoder(HTTP + 'ignore = ["n"]')
     items, (rejected,), _ = decoder.lines.decode_lines("t", split_lines(b"m,host=a f=1 5\nn,host=a f=1 5"), RECEIVED_US)
     assert (items, rejected.payload) == ([], b"m,host=a f=1 5")
+    replayed = make_decoder(MQTT).decode("api/v2/write", rejected.payload, RECEIVED_US, "ns")
+    assert list_rows(replayed) == [("a", RECEIVED_US, "m.f", 1)]
 
 
 @pytest.mark.parametrize("source", [MQTT, PRESET])
@@ -134,6 +136,33 @@ def test_series_with_one_name_are_reported_once_with_the_setting(source, value):
 )
 def test_series_that_stay_apart_or_are_merged_on_purpose_are_not_reported(keys, payload):
     assert handle(MQTT + keys, payload)[2] == []
+
+
+@pytest.mark.parametrize("source", [MQTT, PRESET])
+@pytest.mark.parametrize("field", ["disk.sda.used", "disk.used", "fields.used", "used"])
+def test_keys_take_a_field_as_the_line_has_it(source, field):
+    def read(keys):
+        return read_values(make_decoder(source + keys), "t", b"disk,host=a,drive=sda used=4,free=1")
+
+    assert read(f'fields = ["{field}"]') == {"disk.sda.used": 4}
+    assert read(f'ignore = ["{field}"]') == {"disk.sda.free": 1}
+    assert read(f'scale = {{ "{field}" = 0.5 }}') == {"disk.sda.free": 1, "disk.sda.used": 2}
+    name = "full" if field == "disk.sda.used" else "disk.sda.full"
+    assert read(f'names = {{ "{field}" = "full" }}') == {"disk.sda.free": 1, name: 4}
+
+
+@pytest.mark.parametrize("source", [MQTT, PRESET])
+@pytest.mark.parametrize(("key", "name"), [("fields", "disk.sda.f"), ("ignore", "cpu.0.f")])
+def test_fields_and_ignore_take_a_measurement(source, key, name):
+    payload = b"disk,host=a,drive=sda f=1\ncpu,host=a,core=0 f=1"
+    assert read_values(make_decoder(f'{source}{key} = ["disk"]'), "t", payload) == {name: 1}
+
+
+def test_long_series_that_differ_in_the_middle_stay_apart():
+    payload = b"\n".join(b"m,host=a,id=%b%d%b f=%d" % (b"x" * 200, index, b"y" * 200, index) for index in (1, 2))
+    rows, letters, alerts = handle(MQTT, payload, payload)
+    assert (len({row[2:] for row in rows}), len({row[2] for row in rows}), letters, alerts) == (2, 2, [], [])
+    assert all(len(name) <= 128 and name.endswith(".f") for _, _, name, _ in rows)
 
 
 def test_column_names_a_field_or_tag_as_the_line_has_it():
