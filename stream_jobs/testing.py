@@ -26,7 +26,8 @@ from stream_jobs.jobs.loader import load_job
 from .engine.recomputation import check_jobs, recompute_tables
 from .jobs import default_job
 from .jobs.arrow_columns import PROVENANCE, StreamColumns, get_arrow_type
-from .jobs.job import Job, run_steps
+from .jobs.column_converter import ColumnConverter
+from .jobs.job import KNOWN_STREAMS, Job, run_steps
 from .jobs.step_inputs import check_step_streams
 
 __all__ = ["DeadLetter", "JobKit"]
@@ -122,6 +123,7 @@ class _Run:
         self.failed_batches: list[DeadLetter] = []
         self._jobs = jobs
         self._stream_tables = _AppendedTables()
+        self._converter = ColumnConverter()
         self._now = datetime.fromtimestamp(0, UTC)
         self._output: tuple[dict[str, Any], list[DeadLetter]] | None = None
 
@@ -129,9 +131,11 @@ class _Run:
         self._output = None
         self._now = max(self._now, pc.max(table["ts"]).as_py(), pc.max(table["received_at"]).as_py())
         for job in self._jobs:
-            self.failed_batches += self.step_tables.run_steps(job, stream, table)
+            rows = self._converter.convert(job, stream, table)
+            self.failed_batches += self.step_tables.run_steps(job, stream, rows)
         if self.needs_lake and not any(job.is_default for job in self._jobs):
-            self.failed_batches += self._stream_tables.run_steps(default_job.job, stream, table)
+            rows = self._converter.convert(default_job.job, stream, table)
+            self.failed_batches += self._stream_tables.run_steps(default_job.job, stream, rows)
 
     def load(self, name: str, table: Any) -> None:
         self._output = None
@@ -225,7 +229,7 @@ class JobKit:
             rows: A pyarrow, pandas or Polars table, or a list of dicts or dataclasses.
 
         Raises:
-            RejectError: No device could send these rows, or they do not have the stream's declared columns.
+            RejectError: No device could send these rows, or their columns do not match the stream's.
         """
         table = self._fill_defaults(stream, rows)
         if table.num_rows:
@@ -332,8 +336,13 @@ class JobKit:
         names = [name for name in table.column_names if name not in PROVENANCE]
         declared = self._find_declaration(stream)
         if declared is None:
-            return {name: _infer_wire_type(stream, name, table.schema.field(name).type) for name in names}
-        if not {*names, "ts"} == {*declared, "ts"}:
+            # A device does not send a column that has only None, so such a column must not decide a type.
+            sent = [name for name in names if not pa.types.is_null(table[name].type)]
+            return {name: _infer_wire_type(stream, name, table[name].type) for name in sent}
+
+        has_unknown = not {*names} <= {*declared, "ts"}
+        lacks_builtin = stream in KNOWN_STREAMS and not {*declared} <= {*names, "ts"}
+        if has_unknown or lacks_builtin:
             raise RejectError(
                 f"rows of stream {stream} have columns {quote_value(names)}; it has {quote_value(list(declared))}"
             )
@@ -375,7 +384,7 @@ def _coerce_value(value: Any, kind: Any) -> Any:
 
 
 def _infer_wire_type(stream: str, name: str, kind: Any) -> Any:
-    if pa.types.is_dictionary(kind) or pa.types.is_large_string(kind) or pa.types.is_null(kind):
+    if pa.types.is_dictionary(kind) or pa.types.is_large_string(kind):
         return pa.string()
     if pa.types.is_timestamp(kind):
         return _TIMESTAMP

@@ -77,6 +77,26 @@ def test_result_that_conflicts_with_the_table_schema_becomes_a_dead_letter(resul
         raise AssertionError(kit.dead_letters[0].reason)
 
 
+def test_step_gets_null_for_a_declared_column_that_the_rows_lack() -> None:
+    job = Job("j", {"air": {"room": "string", "co2": "float64"}})
+    job.step(stream="air", table="out")(lambda rows: rows.select(["room", "co2"]))
+    kit = JobKit(job)
+    kit.feed("air", [{"room": "hall"}])
+    assert kit.tables["out"].to_pylist() == [{"room": "hall", "co2": None}]
+
+
+def test_first_value_decides_the_type_of_a_column_and_another_type_goes_to_a_sibling() -> None:
+    job = Job("j")
+    job.step(stream="air", table="out")(lambda rows: rows)
+    kit = JobKit(job)
+    for values in ({"co2": None}, {"co2": 412.5}, {}, {"co2": "warming up"}):
+        kit.feed("air", [{"room": "hall", **values}])
+
+    assert kit.dead_letters == []
+    assert kit.tables["out"]["co2"].to_pylist() == [None, 412.5, None, None]
+    assert kit.tables["out"]["co2__text"].to_pylist() == [None, None, None, "warming up"]
+
+
 @pytest.mark.parametrize(
     ("stream", "rows", "message"),
     [
