@@ -142,7 +142,8 @@ class MessageDecoder:
             raise
         except RejectError as error:
             raise DecodeError(str(error)) from None
-        return _check_letter_size(self.decode_value(topic, value, received_us), payload)
+        items = self.decode_value(topic, value, received_us)
+        return _check_letter_size(items, payload) if items and items[0].left_out else items
 
     def decode_lines(self, topic: str, payload: bytes, received_us: int) -> DecodedLines:
         """Like `decode()`, for a message of line protocol whose good lines are used even if it has bad ones."""
@@ -185,12 +186,12 @@ class MessageDecoder:
             left_out = LeftOut(self._only_paths)
             items: list[DecodedItem] = []
             value_count = 0
-            for index, message in enumerate(messages):
-                left_out.index = index
+            for message in messages:
                 item = self._decode_item(route, topic, message, value, received_us, left_out)
+                left_out.index += 1
                 if item is None:
                     continue
-                value_count += item.count_values()
+                value_count += item.count_values() if item.texts else len(item.readings) or 1
                 if value_count > READINGS_MAX:
                     raise DecodeError(describe_too_many_readings())
                 if item.bytes > ITEM_BYTES_MAX or len(item.readings) + len(item.texts) > ITEM_READINGS_MAX:

@@ -38,6 +38,8 @@ class DeviceNames:
 
     def resolve(self, name: str, source_name: str) -> str:
         """Return the device for `name`. `source_name` identifies the sender. Raise RejectError if `name` is empty."""
+        if self._source_names.get(name) == source_name:
+            return name  # It is a valid name, and its sender is known.
         device = to_device_name(name)
         if self._uses_digests and _is_cut(name, device):
             device = f"{device[: -_DIGEST_CHARACTERS - 1]}-{_compute_digest(name)}"

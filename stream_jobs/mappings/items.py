@@ -26,6 +26,8 @@ class Item(NamedTuple):
 
     def find(self, path: str) -> Any:
         """Return the field at `path` in the item or around it, or None."""
+        if type(self.value) is dict and (own := self.value.get(path)) is not None and path[:1] not in ".{":
+            return own
         if path == KEY_FIELD:
             return self.key or None
         scopes = (self.value, *self.outer)

@@ -13,7 +13,7 @@ from __future__ import annotations
 import base64
 import functools
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from typing import Any, NamedTuple
 
 from edgewater.errors import DecodeError, RejectError, quote_value
@@ -37,6 +37,7 @@ FULL_NAME_BYTES_MAX = 16 * KIB
 _LEFT_OUT_MAX = 32_768
 """Sparkplug's arrays of booleans have eight values in a byte."""
 _LEFT_OUT_CHARACTERS_MAX = 1024 * KIB
+_EXACT_INTEGER_MAX = 1 << 53
 _FLOAT_MAX = sys.float_info.max
 _FLOAT_MIN = -_FLOAT_MAX
 
@@ -98,7 +99,6 @@ class ReadingCollector:
     """Collects the readings of one item."""
 
     __slots__ = (
-        "_count",
         "_ignore",
         "_is_enveloped",
         "_keys",
@@ -121,13 +121,6 @@ class ReadingCollector:
         self._ignore = route.ignore
         self._left_out = left_out
         self._prefix = prefix
-        self._count = 0
-        self._root = ""
-        """The start of the names of the values that are being collected."""
-        self._place = ""
-        """The path of those values in the message."""
-        self._keys: PlacedKeys | None = None
-        self._is_enveloped = False
         self.numbers: dict[str, float] = {}
         self.texts: dict[str, str] = {}
         self.bytes = 0
@@ -138,12 +131,12 @@ class ReadingCollector:
         `places` are the paths by which a user may refer to the item.
         """
         rule = self._rule
-        if type(item) is VendorRecord and rule.value:
-            self._collect_record(item, reading())
-        elif not isinstance(item, dict):
+        if not isinstance(item, dict):
             # A plain value has no fields to select, unless plain values are what the preset is for.
             self._start(reading(), places, is_enveloped=rule.selects_plain_values)
             self._collect(item, self._root)
+        elif type(item) is VendorRecord and rule.value:
+            self._collect_record(item, reading())
         elif rule.value and (rule.value in item or rule.reading.fields or find_field(item, rule.value) is not None):
             self._collect_named_value(item, reading(), places)
         else:
@@ -151,10 +144,11 @@ class ReadingCollector:
             self._collect_fields(item)
 
     def _start(self, root: str, places: tuple[str, ...], *, is_enveloped: bool) -> None:
+        """Begin with values that are at `places` in the message, and whose names start with `root`."""
         self._root = root
         self._place = places[-1] if places else ""
         self._is_enveloped = is_enveloped
-        self._keys = None if self._route.keys is None else self._route.keys.for_places(places)
+        self._keys: PlacedKeys | None = None if self._route.keys is None else self._route.keys.for_places(places)
 
     def _collect_fields(self, item: dict[str, Any]) -> None:
         if self._keys is None or not self._keys.fields:
@@ -172,40 +166,45 @@ class ReadingCollector:
     def _collect_named_value(self, item: dict[str, Any], name: str, places: tuple[str, ...]) -> None:
         """Collect the field that `value` names, as in {"name": "flow", "value": 3} or a point of line protocol."""
         path = self._rule.value
-        values = find_field(item, path)
+        values = item[path] if path in item else find_field(item, path)
         if self._route.declares_strings and path == "fields":
             self._start(name, (item["name"], path), is_enveloped=True)
             self._collect(values, name)
             return
-        self._start(name, (path, *(f"{place}.{path}" for place in places)), is_enveloped=True)
+        self._start(name, (path, f"{places[0]}.{path}") if places else (path,), is_enveloped=True)
         self._collect(values, name)
-        self._collect_outer_fields(item, values, places[-1] if places else "")
+        if self._keys is not None:
+            self._collect_outer_fields(self._keys, item, values, places[0] if places else "")
 
     def _collect_record(self, record: VendorRecord, name: str) -> None:
         path = self._rule.value
-        values = find_field(record, path)
-        if values is None and path != "value":
-            values = record.find_original(path)
-        if not name and path != "value" and not isinstance(values, (dict, list)):
-            name = path
-        if record.places and record.item is None and "time" not in self._rule.ignore:
-            # The record's time is in the envelope, so a value may have the same name.
-            self._ignore = _without_time(self._ignore)
-        self._start(name, record.places if path == "value" else (path,), is_enveloped=True)
+        values = record["value"]
+        places = record.places
+        if path != "value":
+            values = find_field(record, path)
+            if values is None:
+                values = record.find_original(path)
+            if not name and not isinstance(values, (dict, list)):
+                name = path
+            places = (path,)
+        if not name or name == "time":
+            self._ignore = _choose_ignored(self._ignore, self._rule, record)
+        self._start(name, places, is_enveloped=True)
         self._collect(values, name)
 
-        if not record.undecoded and not self._route.declares_strings:
-            self._collect_outer_fields(record.source, values, "")
-        for outer_path, text in record.undecoded.items():
-            self._collect_undecoded(outer_path, text)
+        if self._keys is not None and not self._route.declares_strings:
+            self._collect_outer_fields(self._keys, record.source, values, "", record.undecoded)
+        if record.undecoded:
+            for outer_path, text in record.undecoded.items():
+                self._collect_undecoded(outer_path, text)
 
-    def _collect_outer_fields(self, envelope: Any, values: Any, place: str) -> None:
+    def _collect_outer_fields(
+        self, keys: PlacedKeys, envelope: Any, values: Any, place: str, skipped: Container[str] = ()
+    ) -> None:
         """Collect what `fields` asks for from beside the values, such as the frame counter of a LoRaWAN uplink."""
-        if self._keys is None or envelope is values:
-            return
         self._place = place
-        for path in self._keys.outer_fields:
-            if find_field(values, path) is None:
+        for path in keys.outer_fields:
+            if path not in skipped and find_field(values, path) is None:
                 self._collect(find_field(envelope, path), _join(self._root, path))
 
     def _collect_undecoded(self, path: str, text: str) -> None:
@@ -223,7 +222,7 @@ class ReadingCollector:
         """Collect the value that is named `path` or, recursively, the values in it."""
         if value is None or path in self._ignore:
             return
-        if isinstance(value, (dict, list)):
+        if type(value) is not float and isinstance(value, (dict, list)):
             if depth == DEPTH_MAX:
                 raise DecodeError(f"field {quote_value(path)} is nested deeper than {DEPTH_MAX} levels")
             prefix = f"{path}." if path else ""
@@ -250,10 +249,13 @@ class ReadingCollector:
                     raise DecodeError(f"field {quote_value(path)} is beyond what float64 can hold")
                 number: float | None = value
                 text: str | None = None
+            elif type(value) is int and -_EXACT_INTEGER_MAX <= value <= _EXACT_INTEGER_MAX:
+                number, text = float(value), None
             else:
                 number, text = self._convert(value, path, is_named=new_name is not None)
             if self._rule.scales is not None and number is not None:
-                number = self._rule.scales.apply(full_name, number, self._list_spellings(name, path))
+                spellings = self._list_spellings(name, path) if self._root or self._place else (name, path)
+                number = self._rule.scales.apply(full_name, number, spellings)
         except RejectError as error:
             self._left_out.add(self._locate(path), str(error))
             return
@@ -308,16 +310,22 @@ class ReadingCollector:
     def _add(self, name: str, number: float | None, text: str | None) -> None:
         if name in self.numbers or name in self.texts:
             raise DecodeError(f"two fields become the reading {quote_value(name)}; rename one with `names`")
-        if self._count >= READINGS_MAX:
+        if len(self.numbers) > READINGS_MAX:  # The caller checks the exact count. This stops early.
             raise DecodeError(describe_too_many_readings())
-        size = READING_BYTES + (len(name) if name.isascii() else len(name.encode()))
-        self._count += number is not None or text is not None
+        size = READING_BYTES + len(name.encode())
         self.bytes += size
         if number is not None:
             self.numbers[name] = number
         if text is not None:
             self.texts[name] = text
             self.bytes += size + len(text.encode())
+
+
+def _choose_ignored(ignored: frozenset[str], rule: MappingRule, record: VendorRecord) -> frozenset[str]:
+    """Return the fields to skip. If a record's time is in the envelope, one of its values may be named `time` too."""
+    if record.places and record.item is None and "time" not in rule.ignore:
+        return _without_time(ignored)
+    return ignored
 
 
 @functools.cache

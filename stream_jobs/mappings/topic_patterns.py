@@ -78,6 +78,7 @@ class NameTemplate:
             self._add_placeholder(match.group(1))
             position = match.end()
         self._add_literal(text[position:])
+        self._only_field = self.fields[0] if self.fields and len(self._parts) == 1 else ""
 
     def _add_literal(self, text: str) -> None:
         if "{" in text or "}" in text:
@@ -105,6 +106,8 @@ class NameTemplate:
 
     def fill(self, topic: str, field: FieldGetter) -> str:
         """Return the name. Raise RejectError if the topic lacks a level or the payload lacks a field that it needs."""
+        if self._only_field:
+            return self._format_field(self._only_field, field)
         name = ""
         levels = topic.split("/")
         for part in self._parts:
@@ -123,6 +126,8 @@ class NameTemplate:
     @staticmethod
     def _format_field(path: str, field: FieldGetter) -> str:
         value = field(path)
+        if type(value) is str and len(value) <= _FIELD_CHARACTERS_MAX:
+            return value
         if isinstance(value, bool) or not isinstance(value, (str, int)):
             raise RejectError(f"field {path} is {quote_value(value)}; a name needs text or a whole number there")
         text = str(value)

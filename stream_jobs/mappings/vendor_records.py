@@ -45,7 +45,10 @@ class VendorRecord(dict[str, Any]):
         places: tuple[str, ...] = (),
         undecoded: Map[str, str] = _NOTHING,
     ) -> None:
-        super().__init__(device=str(device), name=name, time=time, value=value)
+        self["device"] = str(device)
+        self["name"] = name
+        self["time"] = time
+        self["value"] = value
         self.source = source
         self.places = places
         self.undecoded = undecoded
