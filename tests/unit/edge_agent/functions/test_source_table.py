@@ -273,8 +273,8 @@ class TestCounters:
 
     @pytest.mark.parametrize("stream", ["readings", "air"])
     def test_types_and_left_out_values_are_counted_by_call(self, device: DeployedDevice, stream: str) -> None:
-        values = "['warming up', 1, 2.5, {'key': 'hunter2'}]"
-        text = f"@on_topic('in', stream={stream!r})\ndef tank(m): return {{'value': {values}[int(m.payload)]}}\n"
+        row = "{'value': 0, 'a': ['warming up', 1, 2.5, {'key': 'hunter2'}][int(message.payload)]}"
+        text = f"@on_topic('in', stream={stream!r})\ndef tank(message): return {row}\n"
         device.accept()
         device.deploy(text, secrets={"key": "hunter2"})
         device.wait_for_state("running")
@@ -282,7 +282,7 @@ class TestCounters:
         device.wait(lambda: device.counters().calls == 4)
 
         counters = device.counters()
-        assert (counters.types[f"{stream} value text"], counters.types[f"{stream} value number"]) == (1, 2)
+        assert (counters.types[f"{stream} a text"], counters.types[f"{stream} a number"]) == (1, 2)
         assert (counters.left_out, counters.calls_with_left_out) == (1, 1)
         assert "dict" in counters.left_out_reason
         assert "hunter2" not in counters.left_out_reason

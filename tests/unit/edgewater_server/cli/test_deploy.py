@@ -136,9 +136,11 @@ def run(controller: FakeController, capsys: pytest.CaptureFixture[str], monkeypa
 
 def test_deploy_follows_the_stages_across_a_restart_of_the_controller(run, controller: FakeController) -> None:
     controller.statuses[:0] = [make_status("running", "trial", OPEN), RetryError("away"), RetryError("away")]
-    first, size, *rest = run("deploy boiler.py --to site=north --trial 1h --allow-silent").splitlines()
+    flags = "--allow-silent --allow-changed-values"
+    first, size, *rest = run(f"deploy boiler.py --to site=north --trial 1h {flags}").splitlines()
     [request] = controller.requests
     assert (request.to, request.trial_s, request.allow_silent, request.now) == ("site=north", 3600, True, False)
+    assert request.allow_changed_values
     assert first == f"boiler revision 4, version {request.release[:16]}: 2 devices, 1 offline (pump-19)"
     assert size == f"at most {len(controller.files[request.release]) + 6} B to download per device"
     assert rest == [
