@@ -8,12 +8,14 @@ none that has a seq is split for it.
 from __future__ import annotations
 
 import itertools
+from collections import Counter
 from contextlib import suppress
 
 from edge_agent.spool.spool import Spool, SpooledMessage
 from edgewater.errors import RetryError, quote_value
 from edgewater.limits import KIB
 from edgewater.protocol import topics
+from edgewater.text.plurals import count_of
 
 from .mqtt_connection import UplinkConnection
 from .problems import ProblemTracker
@@ -39,7 +41,8 @@ class MessageSizeLimit:
         self._problems = problems
         self._topic = topics.batch_topic(spool.device)
         self._several = several
-        self._dropping_activities: set[str] = set()
+        self._dropped_values: Counter[str] = Counter()
+        """The values left out since the last connection, by the activity under which they are reported."""
         self._limits = spool.properties(_PREFIX)
         self._apply_smallest_limit()
         spool.message_bytes_target = TARGET_BYTES_MIN
@@ -52,9 +55,9 @@ class MessageSizeLimit:
     def on_connected(self, connection: UplinkConnection) -> None:
         """Record the limit that the broker announced for this connection, or that it announced none."""
         self._problems.clear("size")
-        for activity in self._dropping_activities:
+        for activity in self._dropped_values:
             self._problems.clear(activity)
-        self._dropping_activities.clear()
+        self._dropped_values.clear()
 
         previous = self._limits
         name = _PREFIX + connection.name
@@ -106,11 +109,14 @@ class MessageSizeLimit:
 
     def _report_dropped_value(self, stream: str, column: str, bytes_max: int) -> None:
         activity = f"size of {stream}.{column}"
-        self._dropping_activities.add(activity)
+        self._dropped_values[activity] += 1
+        count = self._dropped_values[activity]
         self._problems.record(
             activity,
             f"rows of stream {stream} are sent without their value of column {quote_value(column)}, because a broker "
-            f"accepts messages of up to {bytes_max} bytes; send smaller values, or raise the broker's limit",
+            f"accepts messages of up to {bytes_max} bytes; send smaller values, or raise the broker's limit "
+            f"({count_of(count, 'value')} left out)",
+            quiet=count > 1,
         )
 
     def _apply_smallest_limit(self) -> None:

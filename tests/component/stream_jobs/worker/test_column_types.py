@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import re
 from array import array
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,12 +14,14 @@ import pytest
 
 import lake
 from edge_agent.functions.value_conversion import convert_value
+from edgewater.cli import main as cli
 from edgewater.errors import FencedError
 from edgewater.protocol import wire
 from edgewater.protocol.columns import build_column, timestamp_column
 from edgewater.protocol.dedup import PartitionDedup
 from edgewater.protocol.sibling_columns import find_siblings
 from edgewater.system.clock import ManualClock
+from edgewater.testing import JobKit
 from lake.derived.dropping import drop_table
 from lake.tables.schema import COLUMNS_MAX
 from lake.tables.staging import PositionUpdate
@@ -27,6 +30,8 @@ from stream_jobs.jobs.append_buffer import AppendBuffer
 from stream_jobs.jobs.arrow_columns import PROVENANCE
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.jobs.job import Job
+from stream_jobs.worker.dead_letter_rows import build_dead_letter_rows
+from stream_jobs.worker.decoding import RejectedRecord
 from stream_jobs.worker.lake_writer import LakeWriter
 from stream_jobs.worker.odd_cells import WARNING_S
 from stream_jobs.worker.step import PhaseTimer, process_micro_batch
@@ -231,3 +236,34 @@ def test_worker_warns_of_odd_cells_until_they_have_stopped_for_an_hour(here: lak
     )
     worker.clock.advance(WARNING_S)
     assert worker.writer.odd_cells.list_notices() == []
+
+
+def test_letters_that_an_earlier_release_wrote_for_their_types_are_replayed(here: lake.Lake, tmp_path: Path) -> None:
+    land(here, {"co2": 0.5})
+    reason = "step land: column 'co2' of table air is double (double), the rows have string"
+    sent: list[Row] = [{"co2": "x", "new": 1}, {"co2": "y", "new": "z"}]
+    records = records_of(0, [encode(row, seq, "pi-2") for seq, row in enumerate(sent, 1)])
+    letters = [
+        RejectedRecord(record, reason, wire.parse_message_header(record.value), "readings") for record in records
+    ]
+    here.commit({"dead_letters": build_dead_letter_rows(letters)})
+    here.close()
+
+    assert cli.main(["dead-letters", "replay", "--dir", str(tmp_path), "--all"]) == 0
+    assert stored(here) == [{"co2": 0.5}, {"co2__text": "x", "new": 1}, {"co2__text": "y", "new__text": "z"}]
+    assert here.query("FROM dead_letters").dicts() == []
+
+
+def test_queries_of_the_guide_join_the_old_the_kept_and_the_new_values(here: lake.Lake) -> None:
+    query, view = re.findall(r"SELECT ts, .*coalesce.* FROM air", GUIDE.read_text())
+    sent: list[Row] = [{"co2": "warming up"}, {"co2": "400"}, {"co2": 612.5}, {"co2_ppm": 700.0}]
+    land(here, *sent)
+    assert [row["co2"] for row in here.query(f"{query} ORDER BY device").dicts()] == [None, 400.0, 612.5, None]
+
+    job = Job("air")
+    job.sql("air_ppm", view)
+    kit = JobKit(job)
+    for row in sent:
+        kit.feed("air", [row])
+    assert sorted(kit.tables["air_ppm"]["co2"].drop_null().to_pylist()) == [400.0, 612.5, 700.0]
+    assert kit.dead_letters == []

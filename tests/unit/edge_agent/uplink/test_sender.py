@@ -392,6 +392,7 @@ class TestSmallBrokers:
             bench.sender.run_once([])
         assert self.sent(bench) == [(1, 1)]
         assert "stream camera are sent without their value of column" in bench.sender.status.last_error
+        assert bench.sender.status.last_error.endswith("(1 value left out)")
 
     def test_oversized_batch_that_may_have_been_sent_is_held_back_while_new_rows_flow(self, bench: Bench) -> None:
         """If it were split, the log could get both the original and the parts."""
