@@ -149,6 +149,16 @@ def list_lost(plan: Plan, data: Path, counted: dict[str, int]) -> list[object]:
     return lost
 
 
+def list_storable(delivered: list[SentValue]) -> list[SentValue]:
+    """Return the values that a correct mapping stores. The others stay in dead letters."""
+    unreadable = {sender.name for sender in SENDERS if not sender.can_store}
+    # A replay cannot add a cell to a stored row, so a row with a cell beyond the limit is kept whole.
+    oversized_rows = {sent.row for sent in delivered if sent.table and sent.is_too_large}
+    return [
+        sent for sent in delivered if not (sent.is_too_large or sent.source in unreadable or sent.row in oversized_rows)
+    ]
+
+
 def assert_series_stay_apart(values: list[SentValue], contents: LakeContents) -> None:
     """A device's field has one name in the lake, which no other field has."""
     stored_by_sent = defaultdict(set)
@@ -195,9 +205,7 @@ def test_every_value_is_stored_once_or_kept_for_a_replay_or_counted(seed, offset
 
     assert list_lost(plan, data, counted) == []
     contents = LakeContents(data / "lake", {"air", "mapped"})
-    unreadable = {sender.name for sender in SENDERS if not sender.can_store}
-    storable = [sent for sent in plan.delivered if not sent.is_too_large and sent.source not in unreadable]
-    assert [sent for sent in storable if not contents.find(sent)] == []
+    assert [sent for sent in list_storable(plan.delivered) if not contents.find(sent)] == []
     assert_series_stay_apart(plan.delivered + plan.returned, contents)
 
 
