@@ -4,7 +4,7 @@ In line protocol, each line is a message of its own, so a bad line costs no othe
 
 A client waits for its answer, so its rows are flushed at once. Rows that arrive during that flush share the next one.
 
-Limits: a mapping's turn decodes about TURN_BYTES, so that a large request does not hold up the other mappings.
+Limits: a mapping's turn ends after about TURN_BYTES or TURN_S, so that a large request does not hold up the others.
 """
 
 from __future__ import annotations
@@ -38,6 +38,9 @@ __all__ = ["HttpSource"]
 _log = logging.getLogger(__name__)
 
 TURN_BYTES = 64 * KIB
+TURN_S = 0.01
+"""Lines whose series are all new take many times longer than others."""
+_CHUNKS_PER_TURN = 4
 TOKEN_RELOAD_INTERVAL_S = 1.0
 _has_time_of_receipt = operator.attrgetter("time_received")
 _REASONS_MAX = 5
@@ -62,6 +65,7 @@ class HttpSource:
         from .server import HttpServer
 
         self.handlers = {handler.mapping.name: handler for handler in handlers}
+        self._clock = clock
         self._flush_interval_s = settings.flush_interval_s
         self._collector = collector
         self._log_writer = log_writer
@@ -111,6 +115,7 @@ class HttpSource:
         handler = self.handlers[name]
         admitted = self.queue.admitted[name]
         budget = TURN_BYTES
+        deadline_s = self._clock.monotonic_s() + TURN_S
         while admitted and budget > 0:
             write = admitted[0]
             if write not in self._remaining_lines:
@@ -120,6 +125,8 @@ class HttpSource:
             if write not in self._remaining_lines:
                 self._complete(handler, admitted.popleft())
             self.queue.note_progress()
+            if self._clock.monotonic_s() > deadline_s:
+                return
 
     def _start_write(self, handler: MappingMessageHandler, write: Write) -> int:
         """Decode the write except for its lines, and return the number of bytes that this took."""
@@ -187,13 +194,14 @@ class HttpSource:
         self._keep(write, handler.reject(write.topic, write.query, reason, write.received_us))
 
     def _decode_next_lines(self, handler: MappingMessageHandler, write: Write) -> int:
-        """Decode lines until they have TURN_BYTES, and return their size."""
+        """Decode the next chunk of lines, and return its size."""
         lines = []
         size = 0
+        size_max = TURN_BYTES // _CHUNKS_PER_TURN
         for numbered_line in self._remaining_lines[write]:
             lines.append(numbered_line)
             size += len(numbered_line[1])
-            if size >= TURN_BYTES:
+            if size >= size_max:
                 break
         else:
             del self._remaining_lines[write]

@@ -212,6 +212,15 @@ def test_small_write_does_not_wait_for_the_large_request_of_another_mapping(harn
     assert not large.done()
 
 
+def test_turn_ends_early_if_its_lines_take_long(harness, monkeypatch):
+    monkeypatch.setattr(source, "TURN_BYTES", 400)
+    monkeypatch.setattr(harness.http.queue, "note_progress", lambda: harness.clock.advance(2 * source.TURN_S))
+    harness.send("influx", make_lines(range(100)))
+    harness.serve_turns()
+    harness.store()
+    assert harness.rows == expect_rows(range(5))
+
+
 def test_mapping_that_found_no_capacity_is_served_first_the_next_time(harness, monkeypatch):
     monkeypatch.setattr(source, "TURN_BYTES", 100)
     monkeypatch.setattr(MappingService, "_has_capacity", property(lambda service: not service._collector.bytes))
