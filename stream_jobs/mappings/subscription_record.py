@@ -16,6 +16,7 @@ from pathlib import Path
 
 import msgspec
 
+from edgewater.protocol.decoding_types import prepare_type
 from edgewater.system.atomic_files import Sync, open_replacement
 
 __all__ = ["SubscriptionFile", "SubscriptionRecord"]
@@ -39,7 +40,7 @@ class SubscriptionFile:
     def _read(self) -> SubscriptionRecord:
         try:
             if self._path is not None and self._path.exists():
-                return msgspec.json.decode(self._path.read_bytes(), type=SubscriptionRecord)
+                return msgspec.json.decode(self._path.read_bytes(), type=prepare_type(SubscriptionRecord))
         except (OSError, msgspec.DecodeError) as error:
             self._report("read", error)
         return SubscriptionRecord()
