@@ -36,7 +36,7 @@ def find_useless_keys(values: Map[str, Any], preset: str, rules: Sequence[Mappin
 
     `rules` are those of the preset, before the table is applied to them.
     """
-    reasons = {}
+    reasons: dict[str, str] = {}
     has_columns = bool(values.get("columns"))
     if preset and not any(rule.time for rule in rules):
         reasons |= dict.fromkeys(("time", "time_format"), f"the messages of preset {preset} have no time")

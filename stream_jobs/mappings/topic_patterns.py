@@ -78,7 +78,7 @@ class NameTemplate:
             self._add_placeholder(match.group(1))
             position = match.end()
         self._add_literal(text[position:])
-        self._only_field = self.fields[0] if self.fields and len(self._parts) == 1 else ""
+        self._only_field = "".join(self.fields) if len(self._parts) == 1 else ""
 
     def _add_literal(self, text: str) -> None:
         if "{" in text or "}" in text:

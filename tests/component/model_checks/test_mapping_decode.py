@@ -16,11 +16,13 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from edgewater.errors import DecodeError
+from edgewater.protocol.sibling_columns import OddCell
 from edgewater.protocol.wire import decode_columns, decode_header
 from edgewater.system.clock import ManualClock
 from stream_jobs.jobs.arrow_columns import DecodedBatch, build_arrow_table
 from stream_jobs.mappings import batch_rows, kafka_source
 from stream_jobs.mappings.collector import BatchCollector, BatchNumbering
+from stream_jobs.mappings.column_values import name_sibling
 from stream_jobs.mappings.config import parse_mappings
 from stream_jobs.mappings.decode import DecodedItem, MessageDecoder
 from stream_jobs.mappings.message_handler import DeadLetterEncoder, MappingMessageHandler
@@ -87,7 +89,12 @@ def test_mapping_turns_any_message_into_encodable_rows_or_a_rejection_reason(
             assert list(zip(table["name"].to_pylist(), table["value"].to_pylist(), strict=True)) == wanted
         else:
             for position, name in enumerate(("a", "b")):
-                assert table[name].to_pylist() == [item.row[position] for item in own]
+                cells = [item.row[position] for item in own]
+                assert table[name].to_pylist() == [None if isinstance(cell, OddCell) else cell for cell in cells]
+                for index, cell in enumerate(cells):
+                    if isinstance(cell, OddCell):
+                        sibling = name_sibling(mapping.rules[0].columns, position, cell.type)
+                        assert table[sibling][index].as_py() == cell.value
 
 
 RULES = [
