@@ -22,6 +22,8 @@ __all__ = ["LatestReading", "query_latest_readings", "query_latest_values"]
 
 ROWS_READ_MAX = 2_000_000
 TEXT_CHARACTERS_MAX = 40
+_LISTED_NAMES_MAX = 100
+"""Each row is compared with each listed name, and the device list shows only a few."""
 _LIMITS = QueryLimits(5.0, 250_000_000)
 
 
@@ -45,7 +47,7 @@ def query_latest_values(
 ) -> dict[str, dict[str, float | str]]:
     """Return the latest values, by device and then by reading name. A number wins over a text of the same time.
 
-    A device in `only_names` gets only the readings that are listed there.
+    A device in `only_names` gets only the first readings that are listed there.
     """
     readings = query_latest_readings(snapshot, devices, only_names)
     return {device: {name: item["value"] for name, item in items.items()} for device, items in readings.items()}
@@ -63,7 +65,7 @@ def query_latest_readings(
     only_names = only_names or {}
     complete_devices = [device for device in devices if device not in only_names]
     # No device has a space in its name.
-    pairs = [f"{device} {name}" for device, names in only_names.items() for name in names]
+    pairs = [f"{device} {name}" for device, names in only_names.items() for name in names[:_LISTED_NAMES_MAX]]
     sql = (
         f"SELECT device, name, value, left(text, {TEXT_CHARACTERS_MAX + 1}) AS text, "  # noqa: S608 - constants
         f"epoch({SEEN_AT_SQL}) AS at "
