@@ -30,7 +30,7 @@ from lake.transaction_log.regions import BEFORE_ALL
 if TYPE_CHECKING:
     from lake.internal_snapshot import InternalSnapshot
 
-__all__ = ["FloodWatch", "NameFlood", "build_summary_relation", "find_floods"]
+__all__ = ["FloodWatch", "NameFlood", "build_summary_relation", "describe_flood", "find_floods"]
 
 _LIFETIME_MAX_US = 60_000_000
 _START_TIMES_MIN = 10
@@ -121,12 +121,16 @@ class FloodWatch:
             floods = find_floods(snapshot, now_us - FLOOD_AGE_MAX_US) if name_count >= FLOOD_NAMES_MIN else []
         finally:
             self._paused_until_s = started_s + _PAUSE_FACTOR * (time.monotonic() - started_s)
-        self.notices = [_describe_flood(flood) for flood in floods[:WARNINGS_MAX]]
+        self.notices = [
+            {"level": "warning", "kind": "reading names of device", "name": flood.device, "text": describe_flood(flood)}
+            for flood in floods[:WARNINGS_MAX]
+        ]
         self._name_count = name_count
         self._recheck_at_s = started_s + _RECHECK_INTERVAL_S
 
 
-def _describe_flood(flood: NameFlood) -> Notice:
+def describe_flood(flood: NameFlood) -> str:
+    """Return a text that names the device, and ends with the command that deletes the flood."""
     patterns, also_matched = suggest_patterns(flood.names, flood.other_names)
     options = " ".join(f"--name={shlex.quote(pattern)}" for pattern in patterns)
     text = (
@@ -138,4 +142,4 @@ def _describe_flood(flood: NameFlood) -> Notice:
         text += (
             f" (narrow it first: it matches {count_of(len(also_matched), 'other')}, as {quote_value(also_matched[0])})"
         )
-    return {"level": "warning", "kind": "reading names of device", "name": flood.device, "text": text}
+    return text

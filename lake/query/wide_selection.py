@@ -5,8 +5,8 @@ that the query names, then of those with the fewest names. It keeps all rows, an
 each row that have no column. So a device with thousands of names does not affect the queries of other devices.
 
 Such a selection is for people, who see the count. A job that does not name its columns gets all of them or an error,
-and so does a query that chooses columns by a pattern. Before that error, the short-lived names of flooding devices
-(see `names/floods.py`) give way to the count, so that one faulty device stops no job.
+and so does a query that chooses columns by a pattern. If a device floods the lake with names (see `names/floods.py`),
+the error has the command that cleans up.
 
 Limits: a complete view has at most `COMPLETE_COLUMNS_MAX` columns.
 """
@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING
 
 from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
-from lake.names.floods import build_summary_relation, find_floods
+from lake.names.floods import build_summary_relation, describe_flood, find_floods
 from lake.query.engine import QueryLimits
 from lake.query.wide_usage import needs_all_columns
 from lake.query.wide_view import NAMES_MAX, WideColumn, count_column, is_named
@@ -61,14 +61,15 @@ def _select_all(snapshot: InternalSnapshot, columns: Sequence[WideColumn], text:
         return [*columns]
 
     names = _list_names_by_device(snapshot)
-    flooded = {flood.device: {*flood.names} for flood in find_floods(snapshot)}
-    lasting = {name for device, own in names.items() for name in own.difference(flooded.get(device, ()))}
-    # This also drops the pinned columns of a flood that has been deleted.
-    needed = [column for column in columns if column.reading in lasting or is_named(column, text)]
+    stored_names = set[str]().union(*names.values())
+    # A job keeps the pinned columns of a flood that has been deleted, but they must not stop it.
+    needed = [column for column in columns if column.reading in stored_names or is_named(column, text)]
     if len(needed) <= COMPLETE_COLUMNS_MAX:
-        return [*needed, count_column(columns)]
+        return needed
 
-    message = f"{reader} needs all {len(columns):,} columns of wide, and the limit is {COMPLETE_COLUMNS_MAX:,}"
+    message = f"{reader} needs all {len(needed):,} columns of wide, and the limit is {COMPLETE_COLUMNS_MAX:,}"
+    if floods := find_floods(snapshot):
+        raise RejectError(f"{message}; {describe_flood(floods[0])}")
     if names:
         device = max(sorted(names), key=lambda device: len(names[device]))
         message += f" (the device {quote_value(device)} has {len(names[device]):,} names)"

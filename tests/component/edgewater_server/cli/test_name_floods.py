@@ -1,4 +1,4 @@
-"""A flood of names is reported, harms no other device, and is removed by the command in its warning."""
+"""A flood of names is reported, and is removed by the command in its warning."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ import pytest
 import lake
 from edgewater import Job
 from edgewater.cli.main import main
+from edgewater.errors import RejectError
 from edgewater.text.name_patterns import FLOOD_AGE_MAX_US
 from edgewater_server.status.device_list import device_list
 from edgewater_server.status.reader import observe_stack
@@ -53,7 +54,7 @@ def list_values(here: lake.Lake, sql: str) -> set[object]:
     return {*here.query(sql).arrow()[0].to_pylist()}
 
 
-def test_flood_of_reading_names_stops_no_job_and_the_advised_command_removes_it(
+def test_flood_of_reading_names_is_reported_and_the_advised_command_removes_it(
     here: lake.Lake, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     job = Job("plant")
@@ -61,11 +62,13 @@ def test_flood_of_reading_names_stops_no_job_and_the_advised_command_removes_it(
     register_job(here._commits, job)
     ingest(here, arrive_now(readings(len(FLOOD), device="faulty", names=FLOOD)))
     ingest(here, readings(100, seq=2, device="faulty", names=["level_max"]))
-    assert here.query("FROM everything").columns == ["device", "ts", "heat", "level_max", "values_not_shown"]
+    assert here.query("FROM wide").columns == ["device", "ts", "heat", "level_max", "values_not_shown"]
+    with pytest.raises(RejectError, match=r"needs all 2,102 columns.*run: edgewater devices delete-readings faulty"):
+        here.query("FROM everything")
 
     watch = ViewWatch(here._commits)
     watch.check()
-    (warning,) = (notice["text"] for notice in watch.list_notices() if notice["level"] == "warning")
+    (warning,) = (notice["text"] for notice in watch.list_notices() if notice["name"] == "faulty")
     assert warning.startswith("device faulty has sent 2,100 reading names")
     run_advised_command(warning, tmp_path)
     assert "2,100 reading names" in capsys.readouterr().out

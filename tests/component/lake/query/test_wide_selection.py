@@ -31,7 +31,7 @@ def compute_tables(job, names):
 def add_summing_step(job, stream):
     @job.step(stream=stream, table="totals", key="device", state={})
     def total(row, state):
-        return {"total": sum(value or 0 for name, value in row.items() if name.startswith("tag"))}
+        return {"total": sum(value for name, value in row.items() if name.startswith("tag"))}
 
 
 @pytest.mark.parametrize(
@@ -82,24 +82,6 @@ def test_step_over_too_many_columns_fails_and_the_advised_view_works(small_limit
     job.sql("chosen", "SELECT device, ts, tag5, tag6 FROM wide")
     add_summing_step(job, "chosen")
     assert [row["total"] for row in compute_tables(job, names=7)["totals"]] == [11]
-
-
-def test_flood_that_grows_past_the_limit_stops_no_step_or_table(small_limits, monkeypatch):
-    monkeypatch.setattr("lake.names.floods.FLOOD_NAMES_MIN", 5)
-    job = Job("plant")
-    add_summing_step(job, "wide")
-    job.sql("stored", "FROM wide", stored=True)
-    kit = JobKit(job)
-
-    for first, end in ((0, 3), (3, 12)):
-        times = {second: START + timedelta(seconds=second) for second in range(first, end)}
-        flood = [{"ts": ts, "device": "faulty", "name": f"at{second}", "value": 1} for second, ts in times.items()]
-        kit.feed("readings", [*flood, {"ts": times[first], "device": "plc", "name": "tag1", "value": end}])
-        tables = {name: table.to_pylist() for name, table in kit.tables.items()}
-
-    assert sorted(row["tag1"] for row in tables["stored"] if row["device"] == "plc") == [3, 12]
-    assert {3, 12} <= {row["total"] for row in tables["totals"]}
-    assert sum(row["values_not_shown"] for row in tables["stored"]) == 12
 
 
 @pytest.mark.parametrize("pattern", ["COLUMNS('tag.*')", "* LIKE 'tag%'"])

@@ -194,6 +194,14 @@ def test_step_over_too_many_columns_keeps_its_results_and_resumes_after_a_cleanu
     catch_up(engine)
     assert (read_status(harness).problem, harness.column(TOTALS)) == ("", [2, 5])
 
+    # The step has pinned the column x, which must give way to a new reading once its rows are deleted.
+    harness.delete("name = 'x'")
+    harness.send(2, name="value", value=4.0)
+    harness.send(2, name="z")
+    harness.clock.advance(60)
+    catch_up(engine)
+    assert (read_status(harness).problem, harness.column(TOTALS)) == ("", [2, 5, 9])
+
 
 def test_step_reads_wide_and_tables_without_provenance(harness: StepHarness) -> None:
     harness.send(0, 1, name="value", value=2.0)
