@@ -88,22 +88,22 @@ class BatchCollector:
     def add_all(self, mapping: Mapping, items: list[DecodedItem], message: PendingMessage) -> None:
         """Like `add()` for each item, but look up the batch only when it changes."""
         session_of = self._session_of or str
-        open_session = None
+        key = ("", "", "")
+        rows = None
         for item in items:
             if item.texts or not item.readings:
                 self.add(mapping, item, message)
-                open_session = None
+                rows = None  # That may have closed the batch.
                 continue
             session = session_of(item.device)
-            if session != open_session:
-                open_session = session
+            if rows is None or session != key[0]:
                 key = (session, mapping.name, mapping.stream)
                 _, rows, messages = self._open.get(key) or self._open_batch(key, mapping)
                 self._add_message(messages, message)
             self.bytes += item.bytes
             if rows.add(item, self._rows_max):
                 self._close_batch(key)
-                open_session = None
+                rows = None
 
     def _add(self, mapping: Mapping, stream: str, item: DecodedItem, message: PendingMessage) -> None:
         session_of = self._session_of
