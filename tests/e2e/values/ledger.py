@@ -121,6 +121,6 @@ class LakeContents:
         }
 
     def has_dead_letter(self, sent: SentValue) -> bool:
-        """Return True if a dead letter has the value, or the start of a long one."""
-        text = str(sent.value)[:24].encode()
+        """Return True if a dead letter has the value's row, the value, or the start of a long one."""
+        text = str(sent.row if sent.table else sent.value)[:24].encode()
         return any(text in (letter["payload"] or b"") for letter in self.letters)
