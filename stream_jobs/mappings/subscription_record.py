@@ -16,6 +16,7 @@ from pathlib import Path
 
 import msgspec
 
+from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.system.atomic_files import Sync, open_replacement
 
@@ -41,7 +42,7 @@ class SubscriptionFile:
         try:
             if self._path is not None and self._path.exists():
                 return msgspec.json.decode(self._path.read_bytes(), type=prepare_type(SubscriptionRecord))
-        except (OSError, msgspec.DecodeError) as error:
+        except (OSError, *DECODE_ERRORS) as error:
             self._report("read", error)
         return SubscriptionRecord()
 
