@@ -2,9 +2,9 @@
 
 An agent's batch goes through the step that failed for it. If no job could read the batch, it goes through all the given
 jobs. A third-party device's message goes through its mapping, and the resulting rows go through all the jobs. The epoch
-of those rows is derived from the message's time and position in the log.
+of those rows is derived from the letter's time, position in the log, and content.
 
-A letter for a part of a message gives only the values that it lists. A letter gives all its values or none.
+What a mapping still cannot store of a whole message remains as new dead letters at its position (`mapped_messages.py`).
 
 A batch that was too new for an old release goes only to the named jobs that skipped it (`upgrade_offsets.py`).
 
@@ -16,7 +16,6 @@ Limits: one dead letter is decoded at a time, within the limits of the wire form
 
 from __future__ import annotations
 
-import re
 import zlib
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple
@@ -34,25 +33,23 @@ from stream_jobs.jobs.append_buffer import AppendBuffer, SchemaCheck, concat_chu
 from stream_jobs.jobs.column_converter import ColumnConverter
 from stream_jobs.jobs.job import DEFAULT_JOB, KNOWN_STREAMS, Job, parse_failed_step
 from stream_jobs.mappings.batch_rows import BatchColumns
-from stream_jobs.mappings.decode import DecodedItem, MessageDecoder
-from stream_jobs.mappings.formats.line_protocol import find_line_precision
-from stream_jobs.mappings.partial_letters import PARTIAL_REASON_PREFIX, decode_partial_payload
+from stream_jobs.mappings.decode import DecodedItem
 from stream_jobs.mappings.rules import READINGS_TEXT, Mapping
-from stream_jobs.worker.dead_letter_rows import DEAD_LETTERS
-from stream_jobs.worker.decoding import AcceptedRecord, DeduplicationResult
+from stream_jobs.worker.dead_letter_rows import DEAD_LETTERS, build_dead_letter_rows
+from stream_jobs.worker.decoding import AcceptedRecord, DeduplicationResult, RejectedRecord
 from stream_jobs.worker.erased_devices import is_erased
 from stream_jobs.worker.record_buffer import ConsumedRecord
 from stream_jobs.worker.step import PhaseTimer, process_deduplicated
 from stream_jobs.worker.upgrade_offsets import Positions, list_skipping_jobs, was_too_new
 
-__all__ = ["DeadLetterConverter", "FindWritten", "StoredDeadLetter"]
+from .mapped_messages import DecodedLetter, decode_letter
+
+__all__ = ["ConvertedLetter", "DeadLetterConverter", "FindWritten", "StoredDeadLetter"]
 
 FindWritten = Callable[[Header, Sequence[str]], set[str]]
 """A function that returns those of the given devices whose rows of a batch are in the table of the batch's stream."""
 
 _BATCH_ROWS = 5000
-_MAPPING_REASON_PATTERN = re.compile(rf"(?P<partial>{PARTIAL_REASON_PREFIX})?mapping (?P<name>\S+): ")
-"""Matches the prefix that the mapping service gives to the reasons of its dead letters."""
 
 
 class StoredDeadLetter(NamedTuple):
@@ -65,6 +62,13 @@ class StoredDeadLetter(NamedTuple):
     offset: int | None
     received_at_us: int
     job: str | None
+
+
+class ConvertedLetter(NamedTuple):
+    rows: int
+    """The number of input rows, or 0 if none is to be written."""
+    remaining: list[str]
+    """The reasons of the new dead letters that keep what could not be converted."""
 
 
 class DeadLetterConverter:
@@ -96,15 +100,16 @@ class DeadLetterConverter:
         self._column_converter = ColumnConverter()
         self._added_batches: set[tuple[str, int, int]] = set()
 
-    def add(self, letter: StoredDeadLetter) -> int:
-        """Convert `letter` and append its rows. Return the number of input rows, or 0 if none is to be written.
+    def add(self, letter: StoredDeadLetter) -> ConvertedLetter:
+        """Convert `letter`, and append its rows and the dead letters that take its place.
 
         Raise RejectError, and append nothing, if the dead letter still cannot be processed.
         """
         appends = AppendBuffer()
         added: set[tuple[str, int, int]] = set()
         rows = 0
-        for record in self._rebuild_records(letter):
+        records, remaining = self._rebuild_records(letter)
+        for record in records:
             try:
                 header = parse_message_header(record.value)
                 devices = [*count_child_rows(record.value)] if is_child_batch(header) else [header.device]
@@ -133,9 +138,11 @@ class DeadLetterConverter:
                     raise RejectError(result.appends[DEAD_LETTERS]["reason"][-1].as_py())
                 appends.add(result.appends)
             rows += accepted.header.rows
+        if remaining:
+            appends.add({DEAD_LETTERS: build_dead_letter_rows(remaining)})
         self.appends.add({table: concat_chunks(parts) for table, parts in appends.tables.items()})
         self._added_batches |= added
-        return rows
+        return ConvertedLetter(rows, [rejected.reason for rejected in remaining])
 
     def _list_receiving_jobs(self, letter: StoredDeadLetter, record: ConsumedRecord) -> list[Job]:
         """Return the jobs for a letter that no single job rejected. Raise RejectError if one is missing."""
@@ -171,64 +178,50 @@ class DeadLetterConverter:
             return None
         return job
 
-    def _rebuild_records(self, letter: StoredDeadLetter) -> Iterator[ConsumedRecord]:
-        """Yield the records that the log would have had for this dead letter. Raise RejectError if there are none."""
+    def _rebuild_records(self, letter: StoredDeadLetter) -> tuple[Iterable[ConsumedRecord], list[RejectedRecord]]:
+        """Return the records that the log would have had for this dead letter, and the parts that still have none.
+
+        Raise RejectError if there are no records.
+        """
         if letter.partition is None or letter.offset is None:
             raise RejectError(
                 f"the device itself rejected it, from {quote_value(letter.topic)}; put the corrected row into a file "
                 "of its own, and give that to `edgewater agent replay`"
             )
-        values = [letter.payload] if letter.topic == LOG_BATCHES else self._apply_mapping(letter)
-        for value in values:
-            yield ConsumedRecord(letter.partition, letter.offset, letter.received_at_us // 1000, value)
+        record = ConsumedRecord(letter.partition, letter.offset, letter.received_at_us // 1000, letter.payload)
+        if letter.topic == LOG_BATCHES:
+            return [record], []
 
-    def _apply_mapping(self, letter: StoredDeadLetter) -> Iterator[bytes]:
-        """Yield the encoded batches for a third-party message, at least one for each device in it.
+        decoded = decode_letter(
+            self._mappings,
+            self._payload_bytes_max,
+            topic=letter.topic,
+            payload=letter.payload,
+            reason=letter.reason,
+            received_us=letter.received_at_us,
+        )
+        remaining = [
+            RejectedRecord(record, reason, None, topic=letter.topic, payload=payload)
+            for payload, reason in decoded.remaining
+        ]
+        return (replace(record, value=batch) for batch in _encode_batches(letter, decoded)), remaining
 
-        Raise RejectError if the mapping is unavailable or still produces no rows.
-        """
-        match = _MAPPING_REASON_PATTERN.match(letter.reason)
-        if match is None:
-            raise RejectError(
-                "a bridge rejected it when it arrived over MQTT; an agent keeps its unacknowledged batches"
-            )
-        mapping = next((mapping for mapping in self._mappings if mapping.name == match["name"]), None)
-        if mapping is None:
-            raise RejectError(f"mapping {match['name']} rejected it; name the file that has it with --config")
-        precision = find_line_precision(letter.reason[match.end() :])
-        items = self._decode_message(mapping, letter, precision, is_partial=bool(match["partial"]))
 
-        position_hash = zlib.crc32(f"{letter.partition}/{letter.offset}".encode())
-        epoch = new_epoch(letter.received_at_us, position_hash, 0)
-        for seq, (device, rows) in enumerate(_group_into_batches(mapping, items), 1):
-            yield encode_batch(
-                rows.encode_body(),
-                device=device,
-                epoch=epoch,
-                seq=seq,
-                rows=len(rows),
-                stream=rows.stream,
-                function=mapping.function,
-            )
-
-    def _decode_message(
-        self, mapping: Mapping, letter: StoredDeadLetter, precision: str, *, is_partial: bool
-    ) -> list[DecodedItem]:
-        """Return the items for all the values that the letter stands for. Raise RejectError if any is missing."""
-        paths, payload = decode_partial_payload(letter.payload) if is_partial else (None, letter.payload)
-        decoder = MessageDecoder(mapping, self._payload_bytes_max, paths)
-        try:
-            items = decoder.decode(letter.topic, payload, letter.received_at_us, precision)
-        except DecodeError as error:
-            raise RejectError(f"mapping {mapping.name}: {error}") from None
-
-        if not items:
-            raise RejectError(f"mapping {mapping.name} now produces no rows for it")
-        if items[0].left_out:
-            raise RejectError(f"mapping {mapping.name}: {items[0].left_out[0]}")
-        if paths is not None and (count := sum(item.count_values() for item in items)) < len(paths):
-            raise RejectError(f"mapping {mapping.name} now stores only {count} of its {len(paths)} values")
-        return items
+def _encode_batches(letter: StoredDeadLetter, decoded: DecodedLetter) -> Iterator[bytes]:
+    """Yield the batches for a third-party message, at least one for each device in it."""
+    # The letters that remain of another have its position, but not its payload and reason.
+    identity = f"{letter.partition}/{letter.offset}/{letter.reason}".encode()
+    epoch = new_epoch(letter.received_at_us, zlib.crc32(letter.payload, zlib.crc32(identity)), 0)
+    for seq, (device, rows) in enumerate(_group_into_batches(decoded.mapping, decoded.items), 1):
+        yield encode_batch(
+            rows.encode_body(),
+            device=device,
+            epoch=epoch,
+            seq=seq,
+            rows=len(rows),
+            stream=rows.stream,
+            function=decoded.mapping.function,
+        )
 
 
 def _select_children(record: ConsumedRecord, children: set[str]) -> ConsumedRecord:

@@ -2,7 +2,7 @@
 
 Guarantees: each dead letter is replayed once, even if two replays run concurrently or one is killed. The replay that
 deletes a dead letter has also written its rows, and the other finds it gone. Dead letters that still fail are left
-unchanged.
+unchanged. If only a part of a third-party message still fails, the same transaction adds a dead letter for that part.
 
 Limits: a transaction covers at most LETTERS_MAX dead letters and about BYTES_MAX of payloads.
 """
@@ -55,7 +55,7 @@ class ReplayOutcome:
         written: The number of dead letters whose rows were written.
         known: The number whose rows were already in the lake, or belong to erased devices.
         gone: The number that another process deleted during the replay.
-        left: The id and the reason of each one that still fails.
+        left: The id and the reason of each one that still fails, as a whole or in part.
         tables: The number of rows written to each table.
     """
 
@@ -111,6 +111,8 @@ def _commit_chunk(
     def work(transaction: Transaction) -> None:
         nonlocal outcome
         outcome, converter, keys = _convert_chunk(lake, transaction, letters, create_converter)
+        if keys:  # This comes first, so that it cannot delete the letters that take the place of these.
+            transaction.delete(DEAD_LETTERS, f"list_contains(?, {_STABLE_KEY_SQL})", [keys])
         for table, parts in converter.appends.tables.items():
             if table != MINUTES or not unwrap_snapshot(lake.snapshot()).minutes_are_view:
                 transaction.append(table, concat_chunks(parts))
@@ -118,8 +120,6 @@ def _commit_chunk(
             # A step of its own computes the minutes, and it may have counted these readings before. Writing the table
             # keeps the transaction from counting them again.
             transaction.append(MINUTES, READINGS_1M.empty_table())
-        if keys:
-            transaction.delete(DEAD_LETTERS, f"list_contains(?, {_STABLE_KEY_SQL})", [keys])
 
     lake.transact(work)
     return outcome
@@ -149,15 +149,18 @@ def _convert_chunk(
             continue
         key, letter = stored
         try:
-            rows = converter.add(letter)
+            rows, remaining_reasons = converter.add(letter)
         except RejectError as error:
             outcome.left.append((listed["id"], str(error)))
             continue
         keys.append(key)
         outcome.written += rows > 0
         outcome.known += rows == 0
+        if remaining_reasons:
+            outcome.left.append((listed["id"], f"all but a part of it is replayed: {remaining_reasons[0]}"))
     for table, parts in converter.appends.tables.items():
-        outcome.tables[table] += sum(part.num_rows for part in parts)
+        if table != DEAD_LETTERS:
+            outcome.tables[table] += sum(part.num_rows for part in parts)
     return outcome, converter, keys
 
 

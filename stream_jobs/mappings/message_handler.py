@@ -30,7 +30,7 @@ from edgewater.text.plurals import count_of
 from .decode import DecodedItem, MessageDecoder, UniformItems
 from .device_names import advise_on_collision, describe_twins
 from .formats.sparkplug_protobuf import encode_rebirth_request
-from .partial_letters import PARTIAL_REASON_PREFIX, encode_partial_payload
+from .partial_letters import PARTIAL_REASON_PREFIX, describe_left_out, encode_partial_payload
 from .rules import Mapping
 
 __all__ = ["DeadLetterEncoder", "DeviceActivity", "MappingCounters", "MappingMessageHandler"]
@@ -191,12 +191,11 @@ class MappingMessageHandler:
         """
         if not item.left_out_paths:
             return None
-        others = f"; and {count_of(len(item.left_out) - 1, 'more value')}" if len(item.left_out) > 1 else ""
         dead_letter = self._dead_letters.encode(
             self.mapping.name,
             topic,
             encode_partial_payload(item.left_out_paths, payload),
-            f"{place}{item.left_out[0]}{others}",
+            f"{place}{describe_left_out(item.left_out)}",
             received_us,
             is_partial=True,
         )

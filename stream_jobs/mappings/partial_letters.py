@@ -16,10 +16,22 @@ from collections.abc import Sequence
 
 from edgewater.errors import RejectError
 from edgewater.protocol.dead_letter_records import PAYLOAD_BYTES_MAX
+from edgewater.text.plurals import count_of
 
-__all__ = ["PARTIAL_REASON_PREFIX", "decode_partial_payload", "encode_partial_payload", "fits_into_letter"]
+__all__ = [
+    "PARTIAL_REASON_PREFIX",
+    "decode_partial_payload",
+    "describe_left_out",
+    "encode_partial_payload",
+    "fits_into_letter",
+]
 
 PARTIAL_REASON_PREFIX = "part of a message of "
+
+
+def describe_left_out(reasons: Sequence[str]) -> str:
+    others = f"; and {count_of(len(reasons) - 1, 'more value')}" if len(reasons) > 1 else ""
+    return f"{reasons[0]}{others}"
 
 
 def _encode_header(paths: Sequence[str], message: bytes) -> bytes:

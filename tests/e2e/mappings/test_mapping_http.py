@@ -25,6 +25,7 @@ from urllib3 import Retry
 
 from edgewater.cli.main import main
 from stream_jobs.mappings.http_source import app, server
+from stream_jobs.mappings.partial_letters import decode_partial_payload
 from tests.support.required import requires
 from tests.support.services.http import HttpCaller
 from tests.support.services.http_mappings import TOKENS, read_log, serve_http_mappings
@@ -109,6 +110,20 @@ def test_webhooks_use_presets_and_have_the_path_as_their_topic(serve, embedded_l
         [("well-3", AT_US, "level", 2.5), ("well-3", AT_US, "rssi", -70), ("pump-7", AT_US, "flow", 3)]
     ) + Counter([("pump-7", AT_US, "x", 1)])
     assert [(letter.topic, letter.payload) for letter in letters] == [("hooks/pump-7", b'{"flow":')]
+
+
+def test_value_that_is_left_out_of_a_request_is_a_dead_letter_and_no_error(serve, embedded_log):
+    mappings = serve()
+    message = b'{"at":%d,"flow":3,"odd":1e999}' % AT_S
+    line = b'cpu,host=a idle=0,note="%s" %d' % (b"x" * 70_000, AT_S)
+    assert mappings.post("hook", "/hooks/pump", message).status == 204
+    assert mappings.post("influx", "/write?precision=s", line).status == 204
+    rows, letters = read_log(embedded_log.bootstrap_servers)
+    assert rows == expect_rows("a", 1) + Counter([("pump", AT_US, "flow", 3)])
+    assert {decode_partial_payload(letter.payload) for letter in letters} == {
+        (frozenset({"0:odd"}), message),
+        (frozenset({"0:fields.note"}), line),
+    }
 
 
 def test_bad_lines_are_named_and_cost_no_good_ones(serve, embedded_log):

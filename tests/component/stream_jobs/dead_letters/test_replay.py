@@ -254,11 +254,30 @@ def test_part_of_a_message_is_replayed_alone_and_only_as_a_whole(
     assert world.letters() == 0
 
 
-def test_whole_message_stays_while_one_of_its_values_is_left_out(world: World) -> None:
-    replay = _receive(world, 'topic = "#"\ndevice = "d"', "t", b'{"a.b": 1, "a": {"b": 2}, "c": 1e999}')
-    assert replay('fields = ["a", "c"]') == 1
-    assert replay('fields = ["a"]') == 0
-    assert [row["value"] for row in world.rows("readings")] == [2]
+@pytest.mark.parametrize(
+    ("keys", "payload", "letters"),
+    [("", b'{"a": 1, "b": 1e200}', 1), ('format = "influx"', b"m a=1,b=1e200\nnot a line", 2)],
+)
+def test_whole_message_is_replaced_by_letters_for_what_still_fails(
+    world: World, keys: str, payload: bytes, letters: int, capsys: pytest.CaptureFixture[str]
+) -> None:
+    value = encode_dead_letter(payload, topic="t", reason="mapping m: no device", time_us=NOW_US)
+    world.land(records_of(0, [value]), default_job)
+    config = world.folder / "edgewater.toml"
+    mapping = f'[[mappings]]\nname = "m"\ntopic = "#"\ndevice = "d"\n{keys}\n'
+    config.write_text(mapping + "scale = { b = 1e200 }")
+    for _ in range(2):
+        assert world.replay("--all", "--config", config) == 1
+        assert [row["value"] for row in world.rows("readings")] == [1]
+        assert world.letters() == letters
+    assert capsys.readouterr().out.count("all but a part of it is replayed") == 1
+
+    config.write_text(mapping)
+    assert world.replay("--all", "--config", config) == letters - 1
+    rows = world.rows("readings")
+    assert sorted(row["value"] for row in rows) == [1, 1e200]
+    assert len({row["epoch"] for row in rows}) == 2
+    assert world.letters() == letters - 1
 
 
 def test_undecoded_uplink_is_replayed_as_text_without_its_signal(world: World) -> None:

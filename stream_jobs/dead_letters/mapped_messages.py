@@ -1,0 +1,90 @@
+"""Decode the dead letter of a third-party message with its current mapping. No I/O.
+
+Guarantees: each value of a letter is in the items or in a remaining letter. A whole message is treated as if it had
+just arrived, so what still cannot be stored remains as letters of its own. A letter for a part of a message gives all
+the values that it lists, or none.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from edgewater.errors import DecodeError, RejectError
+from edgewater.protocol.dead_letter_records import TEXT_CHARACTERS_MAX
+from stream_jobs.mappings.decode import DecodedItem, MessageDecoder
+from stream_jobs.mappings.formats.line_protocol import find_line_precision
+from stream_jobs.mappings.partial_letters import (
+    PARTIAL_REASON_PREFIX,
+    decode_partial_payload,
+    describe_left_out,
+    encode_partial_payload,
+)
+from stream_jobs.mappings.rules import Mapping
+
+__all__ = ["DecodedLetter", "RemainingLetter", "decode_letter"]
+
+_REASON_PATTERN = re.compile(rf"(?P<partial>{PARTIAL_REASON_PREFIX})?mapping (?P<name>\S+): ")
+"""Matches the prefix that the mapping service gives to the reasons of its dead letters."""
+
+
+class RemainingLetter(NamedTuple):
+    payload: bytes
+    reason: str
+
+
+class DecodedLetter(NamedTuple):
+    mapping: Mapping
+    items: list[DecodedItem]
+    remaining: list[RemainingLetter]
+
+
+def decode_letter(
+    mappings: Sequence[Mapping], payload_bytes_max: int, *, topic: str, payload: bytes, reason: str, received_us: int
+) -> DecodedLetter:
+    """Raise RejectError if the letter's mapping is unavailable, or the letter must stay as it is."""
+    match = _REASON_PATTERN.match(reason)
+    if match is None:
+        raise RejectError("a bridge rejected it when it arrived over MQTT; an agent keeps its unacknowledged batches")
+    mapping = next((mapping for mapping in mappings if mapping.name == match["name"]), None)
+    if mapping is None:
+        raise RejectError(f"mapping {match['name']} rejected it; name the file that has it with --config")
+    precision = find_line_precision(reason[match.end() :])
+    paths = None
+    if match["partial"]:
+        paths, payload = decode_partial_payload(payload)
+
+    decoder = MessageDecoder(mapping, payload_bytes_max, paths)
+    try:
+        items, remaining = _decode_message(decoder, topic, payload, received_us, precision)
+    except DecodeError as error:
+        raise RejectError(f"mapping {mapping.name}: {error}") from None
+
+    if remaining and (paths is not None or not items):
+        raise RejectError(remaining[0].reason)
+    if not items:
+        raise RejectError(f"mapping {mapping.name} now produces no rows for it")
+    if paths is not None and (count := sum(item.count_values() for item in items)) < len(paths):
+        raise RejectError(f"mapping {mapping.name} now stores only {count} of its {len(paths)} values")
+    return DecodedLetter(mapping, items, remaining)
+
+
+def _decode_message(
+    decoder: MessageDecoder, topic: str, payload: bytes, received_us: int, precision: str
+) -> tuple[list[DecodedItem], list[RemainingLetter]]:
+    prefix = f"mapping {decoder.mapping.name}: "
+    remaining = []
+    incomplete: Sequence[tuple[bytes, DecodedItem, str]] = ()
+    if decoder.mapping.format == "influx":
+        items, rejected, incomplete = decoder.lines.decode_message(topic, payload, received_us, precision)
+        remaining += [(lines.payload, f"{prefix}{lines.reason}") for lines in rejected]
+    else:
+        items = decoder.decode(topic, payload, received_us)
+        if items and items[0].left_out_paths:
+            incomplete = [(payload, items[0], "")]
+
+    for message, item, place in incomplete:
+        reason = f"{PARTIAL_REASON_PREFIX}{prefix}{place}{describe_left_out(item.left_out)}"
+        remaining.append((encode_partial_payload(item.left_out_paths, message), reason))
+    return items, [RemainingLetter(part, reason[:TEXT_CHARACTERS_MAX]) for part, reason in remaining]
