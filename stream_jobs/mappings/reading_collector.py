@@ -171,10 +171,31 @@ class ReadingCollector:
             self._start(name, (item["name"], path), is_enveloped=True)
             self._collect(values, name)
             return
-        self._start(name, (path, f"{places[0]}.{path}") if places else (path,), is_enveloped=True)
+        place = places[0] if places else ""
+        self._start(name, (path, f"{place}.{path}") if place else (path,), is_enveloped=True)
         self._collect(values, name)
+        if values is None and path not in item:
+            self._leave_out_other_values(item, place)
         if self._keys is not None:
-            self._collect_outer_fields(self._keys, item, values, places[0] if places else "")
+            self._collect_outer_fields(self._keys, item, values, place)
+
+    def _leave_out_other_values(self, item: dict[str, Any], place: str) -> None:
+        """Keep the value of an item that has it in another field, as in {"name": "flow", "doubleValue": 3}."""
+        rule = self._rule
+        for key, value in item.items():
+            path = _join(place, key)
+            is_settled = not {key, path}.isdisjoint((*rule.ignore, *rule.fields))
+            if (
+                value is not None
+                and key.lower().endswith("value")
+                and not is_settled
+                and self._left_out.is_wanted(path)
+            ):
+                self._left_out.add(
+                    path,
+                    f"the item has no field {quote_value(rule.value)}, but {quote_value(key)}; name that with `value`, "
+                    "or list it in `ignore`",
+                )
 
     def _collect_record(self, record: VendorRecord, name: str) -> None:
         path = self._rule.value

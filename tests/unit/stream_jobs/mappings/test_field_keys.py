@@ -7,6 +7,7 @@ import json
 import pytest
 
 from edgewater.cli.main import main
+from stream_jobs.mappings.decode import MessageDecoder
 from tests.support.data.mapped_rows import RECEIVED_US, list_rows, make_decoder, read_values
 
 VALUES = {"a": 1, "b": 2}
@@ -143,3 +144,18 @@ def test_check_names_useless_keys_and_entries_that_match_nothing(tmp_path, capsy
     assert [note for note in notes if note.startswith("note:")] == [
         "note: b, f in `fields`", "note: i in `ignore`", "note: n in `names`"
     ]  # fmt: skip
+
+
+def test_metric_with_its_value_in_another_field_is_left_out_until_the_mapping_names_that_field():
+    metrics = [{"name": "a", "value": 1}, {"name": "b", "doubleValue": 2.5}, {"name": "c", "value": None}]
+    message = ("spBv1.0/g/DDATA/n/d", encode({"metrics": metrics}), RECEIVED_US)
+
+    (item,) = make_decoder('preset = "sparkplug"').decode(*message)
+    assert (item.readings, item.left_out_paths) == ({"a": 1.0}, ("1:metrics.doubleValue",))
+
+    corrected = make_decoder('preset = "sparkplug"\nvalue = "doubleValue"').mapping
+    (replayed,) = MessageDecoder(corrected, 1000, frozenset(item.left_out_paths)).decode(*message)
+    assert (replayed.readings, replayed.left_out) == ({"b": 2.5}, ())
+
+    (item,) = make_decoder('preset = "sparkplug"\nignore = ["doubleValue"]').decode(*message)
+    assert (item.readings, item.left_out) == ({"a": 1.0}, ())
