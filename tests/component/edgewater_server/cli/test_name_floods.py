@@ -87,6 +87,7 @@ def test_large_devices_are_no_floods_even_in_a_summarized_file_and_a_flood_ends_
     ingest(here, readings(1000, device="faulty", names=FLOOD))
     with pytest.MonkeyPatch.context() as monkeypatch:
         monkeypatch.setattr("lake.maintenance.summary_writer.ROWS_MIN", 1)
+        monkeypatch.setattr("lake.maintenance.summary_writer.SHRINKAGE_MIN", 1)
         here.maintain()
     snapshot = here._commits.snapshot()
     assert snapshot.summaries("readings")
