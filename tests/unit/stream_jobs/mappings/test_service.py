@@ -48,7 +48,7 @@ def test_rejected_subscription_raises_one_alert(service: MappingService, tmp_pat
 
 def test_more_devices_than_devices_max_raise_one_alert(service: MappingService) -> None:
     def hear(devices: range) -> list[str]:
-        service._record_devices(DeviceActivity(Counter(f"d{number}" for number in devices)))
+        service._record_devices("numbers", DeviceActivity(Counter(f"d{number}" for number in devices)))
         return [alert.text for alert in service._alerts.latest]
 
     assert hear(range(10_000)) == []
