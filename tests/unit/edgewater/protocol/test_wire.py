@@ -10,9 +10,10 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
+import msgspec
 import pytest
 
-from edge_agent.functions.ipc_messages import decode_from_function
+from edge_agent.functions.ipc_messages import CounterReport, decode_from_function
 from edgewater import limits
 from edgewater.errors import DecodeError, LimitError, RejectError
 from edgewater.protocol import acknowledgements, columns, health_reports, shard_tables, topics, wire
@@ -64,6 +65,7 @@ def test_stream_name_must_be_an_identifier() -> None:
 def test_deeply_nested_message_raises_decode_error(kilobyte: bytes) -> None:
     """The decoder skips unknown trailing fields recursively, so this once crashed it with RecursionError."""
     hello = b"\x94\x01\xc4\x08" + bytes(8) + b"\x90"
+    report = msgspec.to_builtins(CounterReport(calls=1, failed=1, missed=1))
     for decode, start in (
         (acknowledgements.decode_hello, hello),
         (acknowledgements.decode_acknowledgement, b"\x95" + hello[1:] + b"\x01"),
@@ -71,7 +73,7 @@ def test_deeply_nested_message_raises_decode_error(kilobyte: bytes) -> None:
         (shard_tables.decode_table, b"\x94\x01\x01\x90"),
         (decode_dead_letter, b"\x97\x01\x01\xa0\xa0\xc4\x00\x01"),
         (decode_checkpoint, b"\x96\x01\xa0\x01\xc4\x00\x01"),
-        (decode_from_function, b"\xdc\x00\x11\xa6report\x01\x01\x01\xc2\x01\x01\x01\xa0\x01\x01\x01\xa0\x01\xa0\x01"),
+        (decode_from_function, b"\xdc" + (len(report) + 1).to_bytes(2) + b"".join(map(msgspec.msgpack.encode, report))),
     ):
         if sys.version_info < (3, 12):
             with pytest.raises(DecodeError, match="recursion"):

@@ -13,7 +13,7 @@ from stream_jobs.mappings.config import parse_mappings
 
 @pytest.mark.parametrize("name", ["Europe/Berlin", "europe/berlin", "EUROPE/BERLIN"])
 def test_zone_is_accepted_in_any_letter_case(name):
-    text = f'[[mappings]]\nname = "m"\npreset = "number"\ntimezone = "{name}"\n'
+    text = f'[[mappings]]\nname = "m"\npreset = "tasmota"\ntimezone = "{name}"\n'
     (mapping,) = parse_mappings(Path("m.toml"), text)
     assert mapping.rules[0].timezone == check_timezone(name) == resolve_timezone(name) == "Europe/Berlin"
     assert parse_timezone(name) == ZoneInfo("Europe/Berlin")
