@@ -211,8 +211,12 @@ class MappingService:
                 self._device_files.write(self._clock.time_us())
 
     def _append_and_acknowledge(self) -> None:
-        for batch in self._collector.take_batches(everything=False):
-            self._log_writer.put(batch)
+        # Each append costs a sync, so during a backlog the full batches of several turns wait for the next flush.
+        has_backlog = self._has_capacity and any(session.connection.unread for session in self._sessions)
+        if not has_backlog:
+            for batch in self._collector.take_batches(everything=False):
+                self._log_writer.put(batch)
+
         for device, value in self._numbers.close_idle_sessions():
             self._log_writer.put(EncodedRecord(device, "", value, None))
         self._log_writer.send()

@@ -160,3 +160,18 @@ def test_service_flushes_a_full_window_sooner_once_it_has_learned_its_size(servi
     assert (flushes_after(0.02), flushes_after(0.25)) == (0, 1)
     fill_window()
     assert flushes_after(0.02) == 2
+
+
+def test_full_batches_wait_during_a_backlog_and_are_appended_together_when_it_ends(service: MappingService) -> None:
+    session = service._sessions[0]
+    payload = ("[" + ",".join(["1.5"] * 1000) + "]").encode()
+    for number in range(1, 16):
+        service._on_message(session, SessionMessage("sensors/a/v", payload, number, 1, False, False))
+
+    session.connection.unread = True
+    service._append_and_acknowledge()
+    assert service._log_writer.pending_count == 0
+
+    session.connection.unread = False
+    service._append_and_acknowledge()
+    assert service._log_writer.pending_count >= 2
