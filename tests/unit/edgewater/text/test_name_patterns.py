@@ -23,7 +23,8 @@ def test_pattern_matches_as_fnmatch_does_in_python_and_in_duckdb(pattern):
 
     assert [*filter(expression.fullmatch, names)] == expected
     sql = "SELECT list_filter(?, lambda name: regexp_full_match(name, ?))"
-    assert duckdb.execute(sql, [names, expression.pattern]).fetchone() == (expected,)
+    with duckdb.connect() as connection:
+        assert connection.execute(sql, [names, expression.pattern]).fetchall() == [(expected,)]
 
 
 def test_reversed_range_is_rejected():
