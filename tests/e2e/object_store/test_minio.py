@@ -104,7 +104,11 @@ def test_requests_of_an_idle_worker_and_reader_do_not_grow(
             reader.snapshot()
 
     stay_idle(5)
-    assert count(proxy, lambda: stay_idle(20)) <= 73
+    total = count(proxy, lambda: stay_idle(20))
+    # A worker learns of the damage that other processes have found by one listing every ten minutes.
+    report_listings = sum("damaged%2Freports" in request for request in proxy.requests[-total:])
+    assert report_listings == 2
+    assert total - report_listings <= 73
 
 
 @pytest.mark.extended
