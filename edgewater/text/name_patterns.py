@@ -5,7 +5,6 @@ A flood is a large number of names that are each used only once, because they co
 
 from __future__ import annotations
 
-import os
 import re
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
@@ -73,13 +72,13 @@ def suggest_patterns(flood: Collection[str], others: Collection[str]) -> tuple[l
 
 def _choose_pattern(names: Sequence[str], others: Collection[str]) -> str:
     """Return the simplest pattern for all `names` among those that match the fewest `others`."""
-    prefix = os.path.commonprefix(names)  # noqa: RUF071 - these are not paths
+    prefix = _find_common_prefix(names)
     for variable in _VARIABLE_PART.finditer(names[0]):
         # The leading digits of a time are shared only for now.
         if variable.start() < len(prefix) <= variable.end():
             prefix = prefix[: variable.start()]
     reversed_ends = [name[len(prefix) :][::-1] for name in names]
-    suffix = os.path.commonprefix(reversed_ends)[::-1].lstrip("0123456789")  # noqa: RUF071
+    suffix = _find_common_prefix(reversed_ends)[::-1].lstrip("0123456789")
     middles = [name[len(prefix) : len(name) - len(suffix)] for name in names]
 
     wildcards = ["*", "?" * min(map(len, middles)) + "*"]
@@ -87,6 +86,15 @@ def _choose_pattern(names: Sequence[str], others: Collection[str]) -> str:
         wildcards = ["[0-9]*", "[0-9]" + wildcards[1][1:]]
     candidates = [_escape(prefix) + wildcard + _escape(suffix) for wildcard in wildcards]
     return min(candidates, key=lambda pattern: len([*filter(compile_patterns([pattern]).fullmatch, others)]))
+
+
+def _find_common_prefix(texts: Sequence[str]) -> str:
+    # The first and the last text in sorted order differ earliest.
+    first, last = min(texts), max(texts)
+    for index, character in enumerate(first):
+        if character != last[index]:
+            return first[:index]
+    return first
 
 
 def _escape(text: str) -> str:
