@@ -66,7 +66,7 @@ def _describe_column(stream: str, name: str) -> str:
 
 
 class _OddValues(NamedTuple):
-    """How many calls had a left-out value, or an unusual type in one column, now and in the baseline."""
+    """Counts the calls with a left-out value, or with an unusual type in one column, now and in the baseline."""
 
     subject: str
     odd_calls: int

@@ -248,12 +248,12 @@ def _convert_frame(frame: Any, naive_is_utc: bool, drops_guesses: bool) -> pa.Ta
 
 def _drop_guessed_columns(table: pa.Table) -> pa.Table:
     """Whatever a column is meant to hold, pandas makes it floats or times without a zone if all values are missing."""
-    kept = []
+    typed_indexes = []
     for index, column in enumerate(table.columns):
         may_be_guess = _find_stored_type(column.type) in (pa.float64(), pa.timestamp("us"))
         if not may_be_guess or column.null_count < table.num_rows:
-            kept.append(index)
-    return table.select(kept) if kept else table
+            typed_indexes.append(index)
+    return table.select(typed_indexes) if typed_indexes else table
 
 
 def _read_frame(frame: Any) -> pa.Table:

@@ -81,10 +81,10 @@ class SeriesCache:
     def read_line(self, topic: str, line: bytes, precision: str, received_us: int) -> DecodedItem | None:
         """Return the item of a line with one number and a valid time or none, if `read_point()` has seen its like."""
         start, _, end = line.rpartition(b"=")
-        known = self._known_lines.get((topic, start))
-        if known is None or (match := _LINE_END.fullmatch(end)) is None:
+        series = self._known_lines.get((topic, start))
+        if series is None or (match := _LINE_END.fullmatch(end)) is None:
             return None
-        device, name, size = known
+        device, name, size = series
         number, digits = match.groups()
         if digits is None:
             return DecodedItem(device, received_us, True, {name: float(number)}, (), size)
