@@ -1,0 +1,66 @@
+"""Decide what a child inherits from its gateway: the site and each label, unless the child has its own.
+
+What is set for all devices (`*`) comes last. The module has the decision twice, for Python and for SQL.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from edgewater.protocol.names import CHILD_SEPARATOR
+
+__all__ = [
+    "InheritedValues",
+    "build_gateway_sql",
+    "build_value_sql",
+    "get_inherited_keys",
+    "get_own_values",
+    "inherit_values",
+]
+
+
+class InheritedValues(dict[str, str]):
+    """A child's registry values, of which the `inherited_keys` come from its gateway. `own` is all without them."""
+
+    __slots__ = ("inherited_keys", "own")
+    inherited_keys: frozenset[str]
+    own: Mapping[str, str]
+
+
+def _is_inheritable(key: str) -> bool:
+    return key == "site" or (key.startswith("label.") and key.count(".") == 1)
+
+
+def inherit_values(
+    child: Mapping[str, str], gateway: Mapping[str, str], defaults: Mapping[str, str]
+) -> Mapping[str, str]:
+    """Return the values that apply to a child, given the registry's entries for it, its gateway and all devices."""
+    own = {**defaults, **child}
+    inherited = {key: value for key, value in gateway.items() if _is_inheritable(key) and key not in child}
+    if not inherited:
+        return own
+
+    values = InheritedValues(own | inherited)
+    values.inherited_keys = frozenset(inherited)
+    values.own = own
+    return values
+
+
+def get_own_values(values: Mapping[str, str]) -> Mapping[str, str]:
+    """Return the values that a device would have if it inherited nothing."""
+    return values.own if isinstance(values, InheritedValues) else values
+
+
+def get_inherited_keys(values: Mapping[str, str]) -> frozenset[str]:
+    """Return the keys whose values a device has from its gateway."""
+    return values.inherited_keys if isinstance(values, InheritedValues) else frozenset()
+
+
+def build_gateway_sql(device: str) -> str:
+    """Return SQL for the gateway of the device in the column `device`. It is null for a device that is not a child."""
+    return f"nullif(split_part({device}, '{CHILD_SEPARATOR}', 1), {device})"
+
+
+def build_value_sql(own: str, gateway: str) -> str:
+    """Return SQL for an inheritable value, given the device's column and its gateway's."""
+    return f"coalesce(nullif({own}, ''), nullif({gateway}, ''))"
