@@ -1,0 +1,24 @@
+"""Look up the unit and the limits of a reading, or of a stream's column, in a device's registry values.
+
+`rms.unit` applies to the reading `rms` and to every column of that name. `vibration.rms.unit` applies only to the
+column in the stream `vibration`, and takes precedence there.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+__all__ = ["get_reading_setting", "list_registry_names"]
+
+
+def list_registry_names(stream: str, reading: str) -> list[str]:
+    """Return the names under which the registry may have the settings, the most specific first."""
+    return [f"{stream}.{reading}", reading] if stream else [reading]
+
+
+def get_reading_setting(values: Mapping[str, str], stream: str, reading: str, setting: str) -> str:
+    """Return `setting` (unit, low or high), or an empty string if it is not set. A reading has an empty `stream`."""
+    for name in list_registry_names(stream, reading):
+        if value := values.get(f"{name}.{setting}"):
+            return value
+    return ""
