@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 from zoneinfo import ZoneInfo
 
 from edgewater.errors import RejectError, SettingsError, quote_value
+from edgewater.protocol.streams import READINGS
 from edgewater.settings.display import load_timezone
 from edgewater.settings.loading import load_settings
 from edgewater.settings.sections import suggest_name
@@ -41,15 +42,16 @@ _FIELDS = ("name", "device", "site", "reading", "value", "unit", "bound", "since
 _WITHIN_S_MAX = 3600
 _TIMES_MAX = 60
 _FAST_QUERY_INTERVAL_S = 5.0
+_SOURCE_KEYS = ("reading", "stream")
 
 
 class _Condition(Enum):
     """A kind of condition. Its value is the keys that may be used with it."""
 
-    THRESHOLD = ("reading", "above", "below", "ends_below", "ends_above", "for", "times", "holds", "ends_after")
+    THRESHOLD = (*_SOURCE_KEYS, "above", "below", "ends_below", "ends_above", "for", "times", "holds", "ends_after")
     NO_DATA = ("silent", "together")
-    RISE = ("rises", "reading", "within", "for", "ends_after")
-    FALL = ("falls", "reading", "within", "for", "ends_after")
+    RISE = ("rises", *_SOURCE_KEYS, "within", "for", "ends_after")
+    FALL = ("falls", *_SOURCE_KEYS, "within", "for", "ends_after")
     QUERY = ("sql", "for", "ends_after")
     TABLE = ("table", "ends_after")
 
@@ -188,6 +190,7 @@ class AlarmConfig:
             "severity": table.text("severity", "warning", "info", "critical"),
             "watches": _parse_device_filter(table),
             "reading": table.text("reading"),
+            "stream": _parse_stream(table),
             "hours": self._parse_schedule(table, "hours"),
             "hold_s": parse_seconds(table, "for"),
             "ends_after_s": parse_seconds(table, "ends_after"),
@@ -207,6 +210,19 @@ def _identify_condition(table: TomlTable) -> _Condition:
         if key not in condition.value and key not in RULE_KEYS:
             table.fail(f"{key} cannot be used with {selecting_keys[-1]}", key)
     return condition
+
+
+def _parse_stream(table: TomlTable) -> str:
+    """Return the table whose column the rule watches, or an empty string if it watches a reading."""
+    stream = table.text("stream").lower()
+    if stream and not table.text("reading"):
+        table.fail('the column of the stream is missing; write reading = "..."', "stream")
+    return "" if stream == READINGS else stream
+
+
+def _describe_reading(table: TomlTable) -> str:
+    stream = _parse_stream(table)
+    return f"{stream}.{table.text('reading')}" if stream else table.text("reading")
 
 
 def _check_text_fields(table: TomlTable) -> None:
@@ -244,7 +260,7 @@ def _parse_threshold_condition(table: TomlTable) -> dict[str, Any]:
     if "times" in table:
         fields["times"] = _parse_times(table)
     words = [f"{key} {table.values[key]}" for key in ("above", "below", "for", "times") if key in table]
-    fields["condition"] = " ".join([table.text("reading"), *words])
+    fields["condition"] = " ".join([_describe_reading(table), *words])
     return fields
 
 

@@ -15,6 +15,7 @@ from edgewater.settings.toml_table import TomlTable
 from edgewater.text.durations import parse_duration_seconds
 from edgewater.text.tables import escape_text
 from lake.devices.expectation import is_retired
+from lake.devices.reading_settings import get_reading_setting
 
 from .schedules import WeeklySchedule
 
@@ -103,6 +104,8 @@ class AlarmRule:
     severity: str = "warning"
     watches: DeviceFilter = field(default_factory=DeviceFilter)
     reading: str = ""
+    stream: str = ""
+    """The table of which `reading` is a column, in lower case. It is empty for an ordinary reading."""
     text: str = ""
     hold_s: float = 0.0
     ends_after_s: float = 0.0
@@ -127,7 +130,8 @@ class AlarmRule:
         """Return this rule with the thresholds from a device's registry values filled in."""
         if not self.registered:
             return self
-        thresholds = {name: float(text) for name in self.registered if (text := details.get(f"{self.reading}.{name}"))}
+        texts = {name: get_reading_setting(details, self.stream, self.reading, name) for name in self.registered}
+        thresholds = {name: float(text) for name, text in texts.items() if text}
         return replace(
             self, above=thresholds.get("high", self.above), below=thresholds.get("low", self.below), registered=()
         )

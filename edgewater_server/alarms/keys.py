@@ -36,7 +36,8 @@ RULE_KEYS = {
 """The keys of every rule."""
 
 CONDITION_KEYS = {
-    "reading": "The name of the reading.",
+    "reading": "The name of the reading, or with `stream`, of the column.",
+    "stream": "The stream, or the job's table, that has `reading` as a numeric column.",
     "above": 'A value is over this number. `"high"` is the device\'s own limit in the registry.',
     "below": 'A value is under this number. `"low"` is the device\'s own limit in the registry.',
     "ends_below": "Hysteresis: the alarm of `above` clears only at this value or a lower one.",

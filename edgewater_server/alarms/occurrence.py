@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta, tzinfo
 
+from lake.devices.reading_settings import get_reading_setting
+
 from .config_types import FIELD, AlarmRule, RuleKind, fill_template, sanitize_field
 
 __all__ = [
@@ -70,7 +72,7 @@ class Occurrence:
             "since": format_alarm_time(self.since, zone),
             "value": _format_number(self.value),
             "bound": _format_number(self.bound),
-            "unit": details.get(f"{self.reading}.unit", ""),
+            "unit": get_reading_setting(details, self.alarm.stream, self.reading, "unit"),
             **self.more,
         }
         unit = " {unit}" if fields["unit"] else ""

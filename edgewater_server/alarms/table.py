@@ -58,6 +58,7 @@ SCHEMA = pa.schema(
         ),
         *(merged_column(name, TIME) for name in ("since", "until", "condition_since", "condition_until")),
         *(merged_column(name, pa.float64()) for name in ("value", "bound")),
+        merged_column("stream"),
         merged_column("told"),
         merged_column("confirmation_told", pa.bool_()),
         # The columns that users write:

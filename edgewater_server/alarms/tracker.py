@@ -27,7 +27,7 @@ from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits
 
 from .config import AlarmConfig
-from .config_types import DeviceDetails, RuleKind, sanitize_field
+from .config_types import AlarmRule, DeviceDetails, RuleKind, sanitize_field
 from .occurrence import NOT_WATCHED, RETIRED_DEVICE, RULE_CHANGED, AlarmKey, Occurrence, format_alarm_time
 from .table import ALARMS, MESSAGES, SCHEMA, get_change_time
 from .threshold_rules import SeriesEvaluation
@@ -57,6 +57,8 @@ class AlarmRecord(msgspec.Struct, kw_only=True, eq=False):
     device: str
     site: str
     reading: str
+    stream: str | None = None
+    """The table of which `reading` is a column, if it is one."""
     text: str
     subject: str
     since: datetime
@@ -119,7 +121,7 @@ class AlarmTracker:
         self._device_details = device_details
         for entry in [alarm for alarm in self._list_holding() if alarm.kind != RuleKind.BUILT_IN]:
             rule = rules.alarms.get(entry.rule)
-            same = rule is not None and rule.kind == entry.kind and rule.reading in ("", entry.reading)
+            same = rule is not None and rule.kind == entry.kind and _has_same_source(rule, entry)
             details = device_details(entry.device)
             # A no-data rule also watches the gateways of its devices, and only its evaluator knows those.
             is_unwatched = (
@@ -243,6 +245,7 @@ class AlarmTracker:
             device=occurrence.device,
             site=occurrence.site or details.get("site", ""),
             reading=occurrence.reading,
+            stream=rule.stream or None,
             text=text,
             subject=subject,
             since=occurrence.since,
@@ -315,6 +318,11 @@ class AlarmTracker:
         rows = [*map(msgspec.structs.asdict, self._changed)]
         self._changed = set()
         return {ALARMS: pa.Table.from_pylist(rows, SCHEMA)} if rows else {}
+
+
+def _has_same_source(rule: AlarmRule, entry: AlarmRecord) -> bool:
+    """Return True if `rule` still watches the reading or column for which `entry` was raised."""
+    return rule.reading in ("", entry.reading) and rule.stream == (entry.stream or "")
 
 
 def _has_closed_by(snapshot: InternalSnapshot) -> bool:
