@@ -14,6 +14,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from zoneinfo import ZoneInfo
 
+import msgspec
+
 from edgewater.errors import RejectError, SettingsError, quote_value
 from edgewater.protocol.streams import READINGS
 from edgewater.settings.display import load_timezone
@@ -24,9 +26,10 @@ from edgewater.settings.toml_table import TomlTable
 from edgewater.system.time_zones import resolve_timezone
 from edgewater_server.console.settings import ConsoleSettings
 from edgewater_server.gateway.call_rules import parse_call_rules
+from lake.devices.selector import Selector, read_selector
 from lake.query.saved_queries import parse_query
 
-from .config_types import FIELD, AlarmRule, DeviceFilter, Receiver, ResultExport, RuleKind, parse_seconds
+from .config_types import FIELD, AlarmRule, Receiver, ResultExport, RuleKind, parse_seconds
 from .keys import CONDITION_KEYS, HOME_ASSISTANT_KEYS, RESULT_KEYS, RULE_KEYS
 from .query_rules import build_change_query, build_recent_rows_query
 from .receiver_config import ReceiverParser
@@ -124,10 +127,10 @@ class AlarmConfig:
         self.results: list[ResultExport] = []
         for table in top.tables("results", tuple(RESULT_KEYS)):
             self.results += self._parse_results(table)
-        self.home_assistant: DeviceFilter | None = None
+        self.home_assistant: Selector | None = None
         if "home_assistant" in top:
             table = top.table("home_assistant", tuple(HOME_ASSISTANT_KEYS))
-            self.home_assistant = _parse_device_filter(table)
+            self.home_assistant = read_selector(table)
             prefix = table.text("prefix") or "homeassistant"
             self.receivers[HOME_ASSISTANT] = Receiver(
                 HOME_ASSISTANT, "mqtt", (prefix,), **receivers.parse_broker(table)
@@ -175,6 +178,12 @@ class AlarmConfig:
         receiver = self.receivers[name]
         return not (receiver.is_person or receiver.over)
 
+    def _parse_selector(self, table: TomlTable) -> Selector:
+        # Setting a gateway's site must not by itself move the valves of its children.
+        has_call = any(receiver in self.calls for receiver in table.texts("to"))
+        inherits = table.flag("inherit") if "inherit" in table else not has_call
+        return msgspec.structs.replace(read_selector(table), own_values_only=not inherits)
+
     def _parse_rule(self, table: TomlTable) -> AlarmRule:
         if not (name := table.text("name")):
             table.fail('this alarm has no name; write name = "..."')
@@ -188,7 +197,7 @@ class AlarmConfig:
             "name": name,
             "to": self._parse_receiver_names(table, name),
             "severity": table.text("severity", "warning", "info", "critical"),
-            "watches": _parse_device_filter(table),
+            "watches": self._parse_selector(table),
             "reading": table.text("reading"),
             "stream": _parse_stream(table),
             "hours": self._parse_schedule(table, "hours"),
@@ -338,13 +347,6 @@ def _parse_change_condition(table: TomlTable, *, rises: bool) -> dict[str, Any]:
         "condition": f"{reading} {description}",
         "text": table.text("text") or default_text,
     }
-
-
-def _parse_device_filter(table: TomlTable) -> DeviceFilter:
-    labels = table.table("label")
-    patterns = [(key, table.texts(key)) for key in ("device", "site")]
-    patterns += [(f"label.{name}", labels.texts(name)) for name in labels.values]
-    return DeviceFilter(tuple((key, texts) for key, texts in patterns if texts))
 
 
 def _parse_time_zone(table: TomlTable) -> ZoneInfo | None:

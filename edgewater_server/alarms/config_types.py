@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import fnmatch
-import functools
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
@@ -14,8 +12,8 @@ from typing import Any
 from edgewater.settings.toml_table import TomlTable
 from edgewater.text.durations import parse_duration_seconds
 from edgewater.text.tables import escape_text
-from lake.devices.expectation import is_retired
 from lake.devices.reading_settings import get_reading_setting
+from lake.devices.selector import ALL, Selector
 
 from .schedules import WeeklySchedule
 
@@ -23,7 +21,6 @@ __all__ = [
     "FIELD",
     "AlarmRule",
     "DeviceDetails",
-    "DeviceFilter",
     "Receiver",
     "ResultExport",
     "RuleKind",
@@ -58,33 +55,6 @@ def fill_template(pattern: str, fields: Mapping[str, str], sanitize: Callable[[s
     return FIELD.sub(lambda match: sanitize(fields[match[1]]) if match[1] in fields else match[0], pattern)
 
 
-@functools.cache
-def _compile_globs(patterns: tuple[str, ...]) -> Callable[[str], object]:
-    return re.compile("|".join(map(fnmatch.translate, patterns))).match
-
-
-@dataclass(frozen=True, slots=True)
-class DeviceFilter:
-    """Selects devices by glob patterns for `device`, `site` and `label.NAME`. Each given key must match."""
-
-    patterns: tuple[tuple[str, tuple[str, ...]], ...] = ()
-
-    def __call__(self, device: str, details: Mapping[str, str]) -> bool:
-        """Return True if `device`, whose registry values are `details`, is selected and not retired."""
-        return not is_retired(details) and self.matches(device, details)
-
-    def matches(self, device: str, details: Mapping[str, str]) -> bool:
-        """Return True if the patterns select `device`, even if it is retired."""
-        return all(
-            _compile_globs(any_of)(device if key == "device" else details.get(key, "")) for key, any_of in self.patterns
-        )
-
-    @property
-    def literal_names(self) -> set[str]:
-        """The device names that are given without wildcards."""
-        return {name for name in dict(self.patterns).get("device", ()) if not re.search(r"[*?\[]", name)}
-
-
 class RuleKind(StrEnum):
     """How a rule is evaluated. The values are stored in the column `kind` of the alarms table, and must stay."""
 
@@ -102,7 +72,7 @@ class AlarmRule:
     kind: RuleKind
     to: tuple[str, ...]
     severity: str = "warning"
-    watches: DeviceFilter = field(default_factory=DeviceFilter)
+    watches: Selector = ALL
     reading: str = ""
     stream: str = ""
     """The table of which `reading` is a column, in lower case. It is empty for an ordinary reading."""

@@ -19,12 +19,13 @@ from typing import Any, NamedTuple
 from edgewater.system.clock import Clock
 from edgewater_server.status.device_stats import PresenceList
 from lake.devices.expectation import is_retired
+from lake.devices.selector import Selector
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.future_rows import IS_AHEAD_SQL, SEEN_AT_SQL
 from lake.tables.sql_quoting import quote_literal
 
 from .config import HOME_ASSISTANT
-from .config_types import DeviceDetails, DeviceFilter
+from .config_types import DeviceDetails
 from .incremental_reader import IncrementalReader
 from .notification import Notification
 from .outbox import NotificationOutbox
@@ -72,9 +73,9 @@ class _Candidate(NamedTuple):
 class HomeAssistantPublisher:
     """Publishes the readings of the selected devices, starting with values received in the last 24 hours."""
 
-    def __init__(self, device_filter: DeviceFilter, prefix: str, now: datetime, clock: Clock) -> None:
+    def __init__(self, selector: Selector, prefix: str, now: datetime, clock: Clock) -> None:
         self._clock = clock
-        self._device_filter = device_filter
+        self._selector = selector
         self._prefix = prefix
         self._rows = IncrementalReader("readings", {})
         self._start = quote_literal((now - timedelta(days=1)).isoformat())
@@ -118,7 +119,7 @@ class HomeAssistantPublisher:
                 device = row["device"]
                 reading = row["name"]
                 details = device_details(device)
-                if not self._device_filter(device, details):
+                if not self._selector(device, details):
                     continue
                 topic = self._get_topic(device, reading)
                 latest = self._get_latest(topic)
@@ -151,7 +152,7 @@ class HomeAssistantPublisher:
         for device, is_offline in (is_silent | dict.fromkeys(silent_devices, True)).items():
             details = device_details(device)
             state = "offline" if is_offline or is_retired(details) else "online"
-            if self._availability.get(device) != state and self._device_filter.matches(device, details):
+            if self._availability.get(device) != state and self._selector.matches(device, details):
                 self._availability[device] = state
                 yield f"{self._get_topic(device)}/availability", state
 

@@ -5,6 +5,8 @@ The parsers accept exactly these keys, and `make reference` prints them in docs/
 
 from __future__ import annotations
 
+from lake.devices.selector import SELECTOR_KEYS
+
 __all__ = [
     "BROKER_KEYS",
     "CALL_KEYS",
@@ -17,15 +19,11 @@ __all__ = [
     "RULE_KEYS",
 ]
 
-_DEVICE_FILTER_KEYS = {
-    "device": "Only these devices: a name or a list, with `*` as a wildcard. The default is all.",
-    "site": "Only the devices of these sites, written like `device`.",
-    "label": 'Only the devices with these labels, as in `label.kind = "pump"`.',
-}
-
 RULE_KEYS = {
     "name": "Required. It identifies the rule.",
-    **_DEVICE_FILTER_KEYS,
+    **SELECTOR_KEYS,
+    "inherit": "Whether `site` and `label` also select the children that have them from their gateway. The default is "
+    "`true`, except for a rule with a call.",
     "hours": 'A schedule such as `"22:00-06:00"`, `"Sat-Sun"` or `"Mon-Fri 18:00-07:00"`, or a list of them, in the '
     "`timezone` of the section `[alarm]`.",
     "severity": '`"info"`, `"warning"` (the default) or `"critical"`.',
@@ -128,5 +126,5 @@ HOME_ASSISTANT_KEYS = {
     **BROKER_KEYS,
     "server": "Required. Home Assistant's broker as `mqtt://host`, or `mqtts://host` for TLS.",
     "prefix": "The prefix of MQTT discovery (`homeassistant`).",
-    **_DEVICE_FILTER_KEYS,
+    **SELECTOR_KEYS,
 }

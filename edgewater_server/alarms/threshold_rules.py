@@ -29,11 +29,12 @@ import pyarrow.compute as pc
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.streams import IMPORTED
 from edgewater.protocol.time_units import datetime_to_us, us_to_datetime
+from lake.devices.selector import Selector
 from lake.internal_snapshot import InternalSnapshot
 from lake.tables.sql_quoting import quote_literal
 from stream_jobs.jobs.state_store import StateEntries
 
-from .config_types import AlarmRule, DeviceDetails, DeviceFilter, RuleKind
+from .config_types import AlarmRule, DeviceDetails, RuleKind
 from .incremental_reader import IncrementalReader
 from .occurrence import Occurrence
 from .threshold_edits import Edit, EditDetector
@@ -130,7 +131,7 @@ class ThresholdEvaluator:
     def set_rules(self, alarms: Iterable[AlarmRule], device_details: DeviceDetails, registered: Iterable[str]) -> None:
         """Switch to these rules and registry values, and drop the state of rules that no longer apply."""
         self._device_details = device_details
-        self._rules_by_reading = defaultdict[str, dict[DeviceFilter, list[AlarmRule]]](dict)
+        self._rules_by_reading = defaultdict[str, dict[Selector, list[AlarmRule]]](dict)
         rules = [alarm for alarm in alarms if alarm.kind == RuleKind.THRESHOLD]
         for rule in rules:
             self._rules_by_reading[rule.reading].setdefault(rule.watches, []).append(rule)

@@ -28,6 +28,7 @@ from edgewater.errors import LimitError, RejectError, quote_value
 from edgewater.protocol.names import get_gateway
 from edgewater.text.suggestions import find_closest_name
 from lake.devices.expectation import RETIRED, is_retired, may_be_silent
+from lake.devices.inheritance import inherit_values
 from lake.devices.registry_tables import (
     ALL_DEVICES,
     DEVICE_FIELDS,
@@ -147,18 +148,23 @@ def add_units(snapshot: InternalSnapshot, rows: pa.Table, computed: Collection[s
 def make_metadata_lookup(entries: Mapping[str, RegistryEntry]) -> Callable[[str], Mapping[str, str]]:
     """Return a function that gives a device's metadata by its name, including the defaults for all devices.
 
-    While a gateway is retired or not expected, so are its children.
+    A child inherits from its gateway (see `inheritance.py`). While a gateway is retired or not expected, so are its
+    children.
     """
     defaults = entries[ALL_DEVICES].values if ALL_DEVICES in entries else {}
     by_device = {name: {**defaults, **entry.values} for name, entry in entries.items()}
 
     def get_values(device: str) -> Mapping[str, str]:
         values = by_device.get(device, defaults)
-        if (gateway := get_gateway(device)) and not is_retired(values):
-            gateway_values = by_device.get(gateway, defaults)
-            if may_be_silent(gateway_values):
-                return {**values, "expected": gateway_values["expected"]}
-        return values
+        gateway = get_gateway(device)
+        if not gateway:
+            return values
+
+        own = entries[device].values if device in entries else {}
+        gateway_values = by_device.get(gateway, defaults)
+        if may_be_silent(gateway_values) and not is_retired(values):
+            own = {**own, "expected": gateway_values["expected"]}
+        return inherit_values(own, entries[gateway].values if gateway in entries else {}, defaults)
 
     return get_values
 

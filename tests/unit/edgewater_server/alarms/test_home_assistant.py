@@ -9,12 +9,13 @@ import pyarrow as pa
 
 from edgewater.system.clock import ManualClock, read_utc
 from edgewater_server.alarms.config import HOME_ASSISTANT
-from edgewater_server.alarms.config_types import DeviceFilter, Receiver
+from edgewater_server.alarms.config_types import Receiver
 from edgewater_server.alarms.destinations import DestinationBook
 from edgewater_server.alarms.home_assistant import PUBLISH_INTERVAL_S, HomeAssistantPublisher
 from edgewater_server.alarms.outbox import NotificationOutbox
 from edgewater_server.alarms.timeline import Timeline
 from lake.commits import open_commits
+from lake.devices.selector import ALL
 from lake.tables.schema import READINGS
 
 
@@ -34,7 +35,7 @@ class Home:
         self._outbox = NotificationOutbox(
             self._snapshot, DestinationBook(folder / "book"), receivers, Timeline(self._clock)
         )
-        self._publisher = HomeAssistantPublisher(DeviceFilter(), "home", at, self._clock)
+        self._publisher = HomeAssistantPublisher(ALL, "home", at, self._clock)
         self._retained = {}
         self.expected = {}
 
