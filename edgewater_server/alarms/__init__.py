@@ -22,6 +22,7 @@ worker_thresholds.py  tells the worker which values to write without delay
 result_export.py    sends the rows of any table to a receiver
 home_assistant.py   publishes the latest values to Home Assistant
 rule_names.py       lists the tables and readings that the rules refer to
+coverage.py         works out which devices each rule watches; `rule_watch.py` repeats that for the status
 service.py          `edgewater alarms run`
 trial.py            `edgewater alarms try`
 backtest.py         `edgewater alarms test`

@@ -24,7 +24,7 @@ from stream_jobs.jobs.state_store import StateTakenError
 from stream_jobs.kafka_connection import KafkaConnection
 
 from .ownership import FileOwnership, Ownership, Role
-from .rule_names import RuleNameWatch
+from .rule_watch import RuleWatch
 from .rules_file import RulesFile
 from .service import INTERVAL_S, AlarmService
 
@@ -82,20 +82,20 @@ class _AlarmProcess:
         self._ownership = ownership
         self._status = status
         self._stopping = stopping
-        self._names = RuleNameWatch(lake, lambda: rules_file.rules)
+        self._rule_watch = RuleWatch(lake, lambda: rules_file.rules, directory)
         self._fields: dict[str, Any] = {}
         self._failed_s: float | None = None
         self._ownership_problem = ""
 
     def run(self) -> None:
-        self._names.start()
+        self._rule_watch.start()
         while self._wait_for_ownership():
             if reason := self._run_as_owner():
                 _log.warning("this service stands back: %s", reason)
                 self._write_standby_status("standby")
                 self._ownership.release()
                 self._stopping.wait(_STEP_BACK_S)
-        self._names.close()
+        self._rule_watch.close()
 
     def _wait_for_ownership(self) -> bool:
         """Return True as the owner, or False if the process is stopping."""
@@ -139,7 +139,7 @@ class _AlarmProcess:
     def _run_pass(self, service: AlarmService) -> None:
         service.run_once()
         self._failed_s = None
-        self._fields = service.get_status_fields() | self._names.fields()
+        self._fields = self._rule_watch.add_fields(service.get_status_fields())
         if self._ownership.problem != self._ownership_problem and self._ownership.problem:
             _log.warning("this service runs without having been chosen: %s", self._ownership.problem)
         self._ownership_problem = self._ownership.problem

@@ -16,7 +16,14 @@ from lake.internal_snapshot import InternalSnapshot
 from lake.tables.sql_quoting import quote_identifier, quote_literal
 from lake.transaction_log.records import Column
 
-__all__ = ["explain_unusable_column", "get_arrival_column", "is_sequenced", "is_stream", "select_values"]
+__all__ = [
+    "explain_unusable_column",
+    "get_arrival_column",
+    "is_sequenced",
+    "is_stream",
+    "list_value_columns",
+    "select_values",
+]
 
 _NUMBER_TYPES = ("double", "float", "long", "integer", "short", "byte", "boolean")
 """A boolean counts as 1 or 0, as it does in a reading."""
@@ -86,6 +93,16 @@ def _select_column(snapshot: InternalSnapshot, stream: str, name: str) -> str:
 
     return f"""SELECT s.device AS device, {quote_literal(name)} AS name, s.ts AS ts, {received_at} AS received_at,
         {value} AS value, {text} AS text, {", ".join(origin)} FROM {quote_identifier(stream)} s"""  # noqa: S608 - quoted
+
+
+def list_value_columns(snapshot: InternalSnapshot, stream: str, name: str) -> tuple[list[str], list[str]]:
+    """Return the stored columns that hold the numbers of the column `name`, and those that hold its other values."""
+    if not is_stream(snapshot, stream) or name.lower() not in (columns := _get_columns(snapshot, stream)):
+        return [], []
+
+    cells = _list_with_siblings(columns, name)
+    numbers = [cell.name for cell in cells if cell.type in _NUMBER_TYPES]
+    return numbers, [cell.name for cell in cells if cell.name not in numbers]
 
 
 def is_stream(snapshot: InternalSnapshot, table: str) -> bool:

@@ -7,18 +7,24 @@ import getpass
 import re
 import sys
 from collections import Counter
+from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from edgewater.errors import SettingsError, StopError, quote_value
 from edgewater.text.durations import parse_duration_seconds
+from edgewater.text.escaping import escape_text
 from edgewater.text.plurals import count_of
 from edgewater_server.status.cluster_source import find_cluster, find_cluster_log, follow_cluster
 from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
 from edgewater_server.status.reader import open_stack_lake
 from lake.query.connection_cache import start_closing_idle_databases
 from stream_jobs.shared_status.sharing import share_status
+
+if TYPE_CHECKING:
+    from edgewater_server.alarms.config import AlarmConfig
+    from edgewater_server.alarms.coverage import RuleCoverage
 
 __all__ = ["add_alarms_commands"]
 
@@ -30,7 +36,9 @@ _SERVICE_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
 def add_alarms_commands(parser: argparse.ArgumentParser) -> None:
     """Add the subcommands of `edgewater alarms`."""
     commands = parser.add_subparsers(dest="alarms_command", metavar="COMMAND", required=True)
-    _add_subcommand(commands, "check", _check_rules, "validate the alarm rules in a settings file, and list them", "")
+    check = _add_subcommand(
+        commands, "check", _check_rules, "validate the alarm rules in a settings file, and show what each watches", ""
+    )
     backtest = _add_subcommand(
         commands,
         "test",
@@ -87,7 +95,7 @@ def add_alarms_commands(parser: argparse.ArgumentParser) -> None:
         command.add_argument("--note", default="", help="a note for other users")
     for command in (ack, mute, close):
         command.add_argument("number", type=int, help="the alarm's number, from `edgewater alarms list`")
-    for command in (backtest, try_parser, run, list_parser, ack, mute, close):
+    for command in (check, backtest, try_parser, run, list_parser, ack, mute, close):
         command.add_argument("--dir", type=Path, default=DIRECTORY_DEFAULT, help="the stack's directory")
 
 
@@ -114,15 +122,40 @@ def _check_rules(arguments: argparse.Namespace) -> int:
     if rules.address_errors:
         raise SettingsError("; ".join(rules.address_errors))
     print(f"{count_of(len(rules.alarms), 'alarm')}, {count_of(len(rules.receivers | rules.calls), 'receiver')}")
+
+    coverages = _measure_coverage(rules, arguments.dir)
     for alarm in rules.alarms.values():
-        print(f"  {alarm.name}: {alarm.condition}, notifies {', '.join(alarm.to) or 'nobody'}")
+        watches = f", {coverages[alarm.name].text};" if coverages else ","
+        print(f"  {alarm.name}: {alarm.condition}{watches} notifies {', '.join(alarm.to) or 'nobody'}")
     for result in rules.results:
         print(f"  rows of {result.table} go to {result.receiver}")
+    _print_coverage_warnings(coverages)
     return 0
 
 
+def _measure_coverage(rules: AlarmConfig, directory: Path) -> dict[str, RuleCoverage]:
+    """Return what each rule watches. A file can be checked without a lake, so the result is empty then."""
+    from edgewater_server.alarms.coverage import measure_coverage
+    from edgewater_server.alarms.rule_watch import read_presence
+    from lake.location import locate_lake
+
+    if not rules.alarms:
+        return {}
+    if directory == DIRECTORY_DEFAULT and locate_lake(directory) is None:
+        print(f"note: {directory} has no lake yet, so it is unknown what the rules watch", file=sys.stderr)
+        return {}
+    with open_stack_lake(directory) as lake:
+        return measure_coverage(lake.snapshot(), rules, read_presence(directory, rules))
+
+
+def _print_coverage_warnings(coverages: Mapping[str, RuleCoverage]) -> None:
+    sys.stdout.flush()
+    for coverage in coverages.values():
+        if coverage.warning:
+            print(f"warning: {escape_text(coverage.warning)}", file=sys.stderr)
+
+
 def _run_backtest(arguments: argparse.Namespace) -> int:
-    from edgewater.text.escaping import escape_text
     from edgewater_server.alarms.backtest import backtest_rules
     from edgewater_server.alarms.config import AlarmConfig
     from edgewater_server.alarms.rule_names import list_rule_references

@@ -267,7 +267,7 @@ class ConsoleApp:
         alarms = list_alarms(self.get_snapshot(), since, request.query_params.get("device"))
         document = {"alarms": alarms, "more": len(alarms) == LISTED_MAX, "judged": is_alive}
         lists = {"rules": list(status.rules), "failing_receivers": list(status.failing_receivers)}
-        return _encode_response({**document, **lists})
+        return _encode_response({**document, **lists, "rule_count": status.alarms_watched})
 
     def _get_calls(self, _: Request) -> Response:
         gateway = observe_services(self._poller.directory).select_alive(GatewayStatus).get("gateway")

@@ -22,10 +22,10 @@ from lake.tables.schema import BUILTIN_TABLES, HOURS, STORED_HOURS
 from .readings import ReadingNames
 from .references import Kind, Reference, list_queryable_tables
 
-__all__ = ["READING_KINDS", "NameChecker", "check_names"]
+__all__ = ["READING_KINDS", "NameChecker", "check_names", "list_stream_tables"]
 
 _CHARACTERS_MAX = 130
-READING_KINDS = (Kind.READING, Kind.TEXT_READING, Kind.WIDE_COLUMN)
+READING_KINDS = (Kind.READING, Kind.TEXT_READING, Kind.ANY_READING, Kind.WIDE_COLUMN)
 _STREAM_KINDS = (Kind.STREAM, Kind.STREAM_TABLE)
 
 
@@ -37,7 +37,7 @@ def check_names(snapshot: InternalSnapshot, references: Sequence[Reference]) -> 
     return warnings
 
 
-def _list_stream_tables(snapshot: InternalSnapshot) -> set[str]:
+def list_stream_tables(snapshot: InternalSnapshot) -> set[str]:
     """Return the tables that hold rows as devices sent them."""
     provenance = {"device", "epoch", "seq"}
     return {table for table in snapshot.tables if provenance <= {column.name for column in snapshot.columns(table)}}
@@ -101,7 +101,7 @@ class _Catalog:
 
     @cached_property
     def has_rows(self) -> bool:
-        return bool(self._streams or _list_stream_tables(self._snapshot))
+        return bool(self._streams or list_stream_tables(self._snapshot))
 
     def has(self, reference: Reference) -> bool:
         name = reference.name
@@ -180,7 +180,7 @@ class _Catalog:
                 rollup = {HOURS, STORED_HOURS} - tables
                 return [*rollup, *(table for table in tables if find_time_column(snapshot.columns(table)))]
             case Kind.STREAM_TABLE:
-                return {READINGS, READINGS_TEXT, *_list_stream_tables(snapshot)}
+                return {READINGS, READINGS_TEXT, *list_stream_tables(snapshot)}
             case Kind.STREAM:
                 streams = self._get_names(Kind.STREAM_TABLE)
                 return (streams - {stream.lower() for stream in self._streams}) | self._streams
@@ -188,6 +188,8 @@ class _Catalog:
                 return self._numbers.names
             case Kind.TEXT_READING:
                 return self._texts.names
+            case Kind.ANY_READING:
+                return self._numbers.names | self._texts.names
             case Kind.WIDE_COLUMN:
                 columns = wide_columns([*self._numbers.names], [*self._texts.names])
                 sources = {column.source for column in columns}

@@ -38,6 +38,8 @@ class Kind(Enum):
     """A stream that is read from its table, as steps with a key do. Any other table or view will do too."""
     READING = auto()
     TEXT_READING = auto()
+    ANY_READING = auto()
+    """A reading with numbers or with texts."""
     WIDE_COLUMN = auto()
 
 

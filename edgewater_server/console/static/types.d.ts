@@ -158,7 +158,8 @@ declare namespace Api {
     alarms: Alarm[];
     more: boolean;
     judged: boolean;
-    rules: [name: string, condition: string, receivers: string][];
+    rules: [name: string, condition: string, receivers: string, coverage?: string, warning?: string][];
+    rule_count: number;
     failing_receivers: string[];
   }
 

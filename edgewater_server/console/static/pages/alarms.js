@@ -27,10 +27,18 @@ const MUTE = { route: "mute", verb: "mute", label: "Mute", done: "Muted for 8 ho
 const CLOSE = { route: "close", verb: "close", label: "Close", done: "Closed until its condition returns" };
 const EXAMPLE_RULE = '[[alarms]]\nname = "silent"\nsilent = "1m"\nto = []';
 
+/** @param {Api.Alarms["rules"][number]} rule */
+function describeCoverage([, , , coverage = "", warning]) {
+  return warning
+    ? html`<span class="line">${severityMark("warning")}<span>${safeText(warning)}</span></span>`
+    : safeText(coverage.replace(/^on /, ""));
+}
+
 /** @type {Column<Api.Alarms["rules"][number]>[]} */
 const RULE_COLUMNS = [
   { heading: "Rule", slot: "top-left", cell: ([name]) => safeText(name) },
   { heading: "Condition", slot: "bottom-left", cell: ([, condition]) => safeText(condition) },
+  { heading: "Watches", slot: "below", cell: describeCoverage },
   { heading: "Notifies", slot: "top-right", cell: ([, , receivers]) => safeText(receivers || "nobody") },
 ];
 
@@ -157,8 +165,10 @@ function Rules({ answer }) {
       <${StackCommand} text="edgewater up --config edgewater.toml" />
     `;
   }
+  const cut = `Showing ${answer.rules.length} of ${formatFixed(answer.rule_count)}. "edgewater alarms check" lists all.`;
   return html`
     <${Table} label="Rules" columns=${RULE_COLUMNS} rows=${answer.rules} />
+    ${answer.rule_count > answer.rules.length && html`<p class="soft">${cut}</p>`}
     <p class="soft">Rules are defined in the settings file. To backtest a change:</p>
     <${StackCommand} text="edgewater alarms test --since yesterday" />
   `;

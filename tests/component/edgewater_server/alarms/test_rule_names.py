@@ -8,7 +8,7 @@ import pytest
 
 from edgewater import Job
 from edgewater.cli.main import main
-from edgewater_server.alarms.rule_names import RuleNameWatch
+from edgewater_server.alarms.rule_watch import RuleWatch
 from stream_jobs.engine.registration import register_job
 from tests.component.edgewater_server.alarms.test_service import HOT, ME, AlarmSetup
 from tests.support.data.named_rows import readings_named, stream_rows
@@ -17,7 +17,7 @@ RULE = '[[alarms]]\nname = "rule"\nto = "me"\n'
 RESULT = '[[results]]\nto = "me"\n'
 
 
-def unmatched(stack: AlarmSetup, watch: RuleNameWatch) -> list[tuple[str, str]]:
+def unmatched(stack: AlarmSetup, watch: RuleWatch) -> list[tuple[str, str]]:
     stack.process.run_once()
     watch.check()
     return [(warning["name"], warning["nearest"]) for warning in watch.fields()["warnings"]]
@@ -38,7 +38,7 @@ def unmatched(stack: AlarmSetup, watch: RuleNameWatch) -> list[tuple[str, str]]:
 )
 def test_unknown_name_is_a_warning_and_no_problem_until_it_appears(tmp_path: Path, text: str, name: str) -> None:
     stack = AlarmSetup(tmp_path, text + "\n")
-    watch = RuleNameWatch(stack.lake, lambda: stack.process.rules)
+    watch = RuleWatch(stack.lake, lambda: stack.process.rules, stack.folder)
     stack.lake.write({"readings": readings_named("powers"), "doors": stream_rows()})
     assert unmatched(stack, watch) == [(name, f"{name}s")]
     assert stack.process.get_status_fields()["waiting_for"] == ""
@@ -48,7 +48,7 @@ def test_unknown_name_is_a_warning_and_no_problem_until_it_appears(tmp_path: Pat
 
 def test_warning_clears_when_the_rule_is_edited(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     stack = AlarmSetup(tmp_path, HOT.replace("temperature", "temprature"))
-    watch = RuleNameWatch(stack.lake, lambda: stack.process.rules)
+    watch = RuleWatch(stack.lake, lambda: stack.process.rules, stack.folder)
     stack.lake.write({"readings": readings_named("temperature")})
     assert unmatched(stack, watch) == [("temprature", "temperature")]
     assert main(["alarms", "test", "--config", str(stack.file), "--dir", stack.lake.location]) == 0
@@ -61,7 +61,7 @@ def test_warning_clears_when_the_rule_is_edited(tmp_path: Path, capsys: pytest.C
 def test_other_query_errors_stay_problems_and_hide_no_warning(tmp_path: Path, condition: str) -> None:
     stack = AlarmSetup(tmp_path, f"{RULE}{condition}\n{HOT}")
     stack.lake.write({"readings": readings_named("power")})
-    assert unmatched(stack, RuleNameWatch(stack.lake, lambda: stack.process.rules)) == [("temperature", "")]
+    assert unmatched(stack, RuleWatch(stack.lake, lambda: stack.process.rules, stack.folder)) == [("temperature", "")]
     assert stack.process.get_status_fields()["waiting_for"].startswith("alarm rule: ")
 
 

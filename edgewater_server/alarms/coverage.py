@@ -1,0 +1,301 @@
+"""Work out which devices each alarm rule watches, and why it cannot fire for the others that it selects.
+
+The devices are those in the registry and those that have rows in the lake. Only the lake is needed. If the services
+run, their list of present devices also shows whose silence cannot be noticed.
+
+Limits: see `lake.names.senders`. Besides the streams that rules name, STREAMS_MAX others are searched for devices.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import Enum
+
+import msgspec
+
+from edgewater.errors import quote_value
+from edgewater.protocol.streams import READINGS, READINGS_TEXT
+from edgewater.settings.unmatched_names import UnmatchedName, find_nearest, list_examples
+from edgewater.text.plurals import count_of
+from edgewater_server.status.device_stats import DevicePresence
+from lake.devices.expectation import may_be_silent
+from lake.devices.reading_settings import list_registry_names
+from lake.devices.registry import ALL_DEVICES, get_registry_version, make_metadata_lookup, read_registry
+from lake.devices.selector import ALL, Selector
+from lake.devices.selector_hints import explain_empty_selection
+from lake.internal_snapshot import InternalSnapshot
+from lake.names.checker import check_names, list_stream_tables
+from lake.names.senders import SenderIndex
+from lake.tables.schema import BUILTIN_TABLES
+
+from .config import AlarmConfig
+from .config_types import AlarmRule, RuleKind
+from .rule_names import format_rule_setting, list_rule_references
+from .value_sources import explain_unusable_column, is_sequenced, is_stream, list_value_columns
+
+__all__ = ["CoverageMeter", "Gap", "RuleCoverage", "measure_coverage"]
+
+STREAMS_MAX = 20
+
+_Source = tuple[str, str]
+"""A table, and the name of a reading or column in it."""
+
+
+class Gap(Enum):
+    """A reason why a rule cannot fire for a device. The value continues a sentence about one device and about many."""
+
+    INHERITS = (
+        "matches only through its gateway, which needs inherit = true",
+        "match only through their gateway, which needs inherit = true",
+    )
+    NOT_EXPECTED = ("has expected=no", "have expected=no")
+    SHUT_DOWN = ("was shut down", "were shut down")
+    IRREGULAR = ("has no usual interval", "have no usual interval")
+    ONLY_TEXT = ("sends it only as text", "send it only as text")
+    ONLY_NULL = ("sends it without a value", "send it without a value")
+    NOT_SENT = ("has not sent it", "have not sent it")
+    NOT_LIVE = ("has it only in a table that a job writes", "have it only in a table that a job writes")
+    NO_LIMIT = ("has no limit", "have no limit")
+
+    def describe(self, count: int) -> str:
+        """Return a clause such as "2 have no limit"."""
+        singular, plural = self.value
+        return f"{count:,} {singular if count == 1 else plural}"
+
+
+@dataclass(slots=True)
+class RuleCoverage:
+    """What a rule watches. Each device that it selects is either `watched` or in one of the `gaps`."""
+
+    watched: set[str]
+    gaps: dict[Gap, set[str]] = field(default_factory=dict)
+    text: str = ""
+    """Continues the rule's condition, as in "on 18 of 20 devices; 2 have no limit"."""
+    warning: str = ""
+    """A sentence that says why the rule watches nothing. It is empty until the lake has rows."""
+
+    def exclude(self, gap: Gap, devices: Iterable[str]) -> None:
+        """Record that the rule cannot fire for `devices`, unless an earlier reason applies."""
+        if excluded := self.watched.intersection(devices):
+            self.gaps[gap] = excluded
+            self.watched -= excluded
+
+
+def measure_coverage(
+    snapshot: InternalSnapshot, rules: AlarmConfig, presence: Iterable[DevicePresence] = ()
+) -> dict[str, RuleCoverage]:
+    """Return the coverage of each rule by its name. For commands that check once."""
+    return CoverageMeter().measure(snapshot, rules, presence, check_names(snapshot, list_rule_references(rules)))
+
+
+class CoverageMeter:
+    """Measures again and again. It reads only new files, and matches only new devices while the registry stays."""
+
+    def __init__(self) -> None:
+        self._indexes: dict[str, SenderIndex] = {}
+        self._registry_version: object = None
+        self._registered: set[str] = set()
+        self._device_details = make_metadata_lookup({})
+        self._devices: dict[str, Mapping[str, str]] = {}
+        self._selections: dict[Selector, set[str]] = {}
+        self._explanations: dict[Selector, str] = {}
+
+    def forget_devices(self) -> None:
+        """Read the tables again next time, since rows may have been deleted. Of a huge one, that would miss devices."""
+        self._indexes = {table: index for table, index in self._indexes.items() if index.is_partial}
+
+    def measure(
+        self,
+        snapshot: InternalSnapshot,
+        rules: AlarmConfig,
+        presence: Iterable[DevicePresence],
+        unmatched: Sequence[UnmatchedName],
+    ) -> dict[str, RuleCoverage]:
+        """Return the coverage of each rule by its name. `unmatched` are the names in `rules` that the lake lacks."""
+        alarms = rules.alarms.values()
+        present = {device["device"]: device for device in presence}
+        self._update_indexes(snapshot, alarms)
+        self._update_devices(snapshot, alarms, present)
+        has_rows = any(index.devices for index in self._indexes.values())
+        unmatched_by_setting = {name.setting: name for name in reversed(unmatched)}
+
+        coverages = {}
+        for rule in alarms:
+            coverage = self._find_gaps(snapshot, rule, present)
+            coverage.text = self._describe(rule, coverage)
+            if name := unmatched_by_setting.get(format_rule_setting(rule)):
+                coverage.warning = str(name)
+            elif has_rows and not coverage.watched and _depends_on_known_devices(rule):
+                reason = self._explain_blindness(snapshot, rule, coverage)
+                coverage.warning = f"{format_rule_setting(rule)} watches nothing: {reason}"
+            coverages[rule.name] = coverage
+        return coverages
+
+    def _update_indexes(self, snapshot: InternalSnapshot, rules: Iterable[AlarmRule]) -> None:
+        streams = sorted(list_stream_tables(snapshot).difference(BUILTIN_TABLES))[:STREAMS_MAX]
+        names_by_table = defaultdict[str, set[str]](
+            set, {table: set() for table in (READINGS, READINGS_TEXT, *streams)}
+        )
+        for rule in rules:
+            if rule.reading:
+                for table, name in itertools.chain(*_list_sources(snapshot, rule)):
+                    names_by_table[table].add(name)
+
+        previous, self._indexes = self._indexes, {}
+        for table, names in names_by_table.items():
+            if table in snapshot.tables and (table in BUILTIN_TABLES or is_stream(snapshot, table)):
+                index = previous.get(table)
+                self._indexes[table] = index if index and names <= index.names else SenderIndex(table, names)
+        for index in self._indexes.values():
+            index.update(snapshot)
+
+    def _update_devices(self, snapshot: InternalSnapshot, rules: Iterable[AlarmRule], present: Iterable[str]) -> None:
+        """Bring `_devices` and each rule's selection up to date."""
+        is_registry_new = get_registry_version(snapshot) != self._registry_version
+        if is_registry_new:
+            entries = read_registry(snapshot)
+            self._registry_version = get_registry_version(snapshot)
+            self._registered = entries.keys() - {ALL_DEVICES}
+            self._device_details = make_metadata_lookup(entries)
+
+        names = self._registered.union(present, *(index.devices for index in self._indexes.values()))
+        if is_registry_new or not names.issuperset(self._devices):
+            self._devices, self._selections, self._explanations = {}, {}, {}
+        new_devices = {name: self._device_details(name) for name in names.difference(self._devices)}
+        if new_devices:
+            self._devices |= new_devices
+            self._explanations = {}
+
+        previous, self._selections = self._selections, {}
+        selectors = {rule.watches for rule in rules}
+        for selector in selectors.union(map(_allow_inheritance, selectors)):
+            candidates = new_devices if selector in previous else self._devices
+            selected = {name for name, details in candidates.items() if selector(name, details)}
+            self._selections[selector] = selected.union(previous.get(selector, ()))
+
+    def _find_gaps(
+        self, snapshot: InternalSnapshot, rule: AlarmRule, present: Mapping[str, DevicePresence]
+    ) -> RuleCoverage:
+        selected = self._selections[rule.watches]
+        coverage = RuleCoverage(selected | self._selections[_allow_inheritance(rule.watches)])
+        coverage.exclude(Gap.INHERITS, coverage.watched - selected)
+        if rule.kind == RuleKind.NO_DATA:
+            self._exclude_excused_devices(rule, coverage, present)
+        if rule.reading:
+            self._exclude_devices_without_values(snapshot, rule, coverage)
+
+        if rule.registered and rule.above is None and rule.below is None:
+            with_limit = (self._select_with_limit(rule, limit, coverage.watched) for limit in rule.registered)
+            coverage.exclude(Gap.NO_LIMIT, coverage.watched.difference(*with_limit))
+        return coverage
+
+    def _exclude_excused_devices(
+        self, rule: AlarmRule, coverage: RuleCoverage, present: Mapping[str, DevicePresence]
+    ) -> None:
+        coverage.exclude(Gap.NOT_EXPECTED, [name for name in coverage.watched if may_be_silent(self._devices[name])])
+        if rule.reading:
+            return
+
+        # A device that the rule names is expected, even if it has never been seen.
+        for name in rule.watches.literal_names.difference(self._devices):
+            details = self._device_details(name)
+            if rule.watches(name, details) and not may_be_silent(details):
+                coverage.watched.add(name)
+
+        coverage.exclude(Gap.SHUT_DOWN, [name for name, device in present.items() if device["ended"]])
+        if rule.silent_s is None:
+            coverage.exclude(Gap.IRREGULAR, [name for name, device in present.items() if _is_irregular(device)])
+
+    def _exclude_devices_without_values(
+        self, snapshot: InternalSnapshot, rule: AlarmRule, coverage: RuleCoverage
+    ) -> None:
+        numbers, texts = map(self._list_senders, _list_sources(snapshot, rule))
+        nulls = set[str]()
+        if not rule.stream and READINGS in self._indexes:
+            nulls = self._indexes[READINGS].null_senders[rule.reading]
+
+        if rule.kind != RuleKind.NO_DATA:  # Texts and nulls can stop coming too.
+            coverage.exclude(Gap.ONLY_TEXT, texts - numbers)
+            coverage.exclude(Gap.ONLY_NULL, nulls - numbers)
+        coverage.exclude(Gap.NOT_SENT, coverage.watched.difference(numbers, texts, nulls))
+        if (
+            rule.kind == RuleKind.NO_DATA
+            and rule.stream
+            and coverage.watched
+            and not is_sequenced(snapshot, rule.stream)
+        ):
+            coverage.exclude(Gap.NOT_LIVE, coverage.watched)
+
+    def _list_senders(self, sources: Iterable[_Source]) -> set[str]:
+        senders = (self._indexes[table].senders[name] for table, name in sources if table in self._indexes)
+        return set[str]().union(*senders)
+
+    def _select_with_limit(self, rule: AlarmRule, limit: str, devices: Collection[str]) -> set[str]:
+        keys = [f"{name}.{limit}" for name in list_registry_names(rule.stream, rule.reading)]
+        return {device for key in keys for device in devices if key in self._devices[device]}
+
+    def _describe(self, rule: AlarmRule, coverage: RuleCoverage) -> str:
+        watched_count = len(coverage.watched)
+        selected_count = watched_count + sum(map(len, coverage.gaps.values()))
+        devices = count_of(selected_count, "device") if selected_count else "no device"
+        if rule.kind == "problem":
+            return f"on the server and {devices}"
+        if not _depends_on_known_devices(rule):
+            return "on any device"
+
+        clauses = [f"on {watched_count:,} of {devices}" if coverage.gaps else f"on {devices}"]
+        clauses += [gap.describe(len(names)) for gap, names in coverage.gaps.items()]
+        for limit in rule.registered:  # The rule's other limit may still apply to these devices.
+            if count := watched_count - len(self._select_with_limit(rule, limit, coverage.watched)):
+                clauses.append(f"{count:,} {'has' if count == 1 else 'have'} no {limit} limit")
+        return "; ".join(clauses)
+
+    def _explain_blindness(self, snapshot: InternalSnapshot, rule: AlarmRule, coverage: RuleCoverage) -> str:
+        if rule.stream and (reason := explain_unusable_column(snapshot, rule.stream, rule.reading)):
+            return reason
+        if not coverage.gaps:
+            if rule.watches not in self._explanations:
+                self._explanations[rule.watches] = explain_empty_selection(rule.watches, self._devices)
+            return self._explanations[rule.watches]
+
+        clauses = [f"{gap.describe(len(names))} ({list_examples(names)})" for gap, names in coverage.gaps.items()]
+        if Gap.NO_LIMIT in coverage.gaps:
+            clauses.append(self._suggest_limit(rule, coverage.gaps[Gap.NO_LIMIT]))
+        elif Gap.NOT_SENT in coverage.gaps and (senders := self._list_senders(_list_sources(snapshot, rule)[0])):
+            clauses.append(f"it comes from {list_examples(senders)}")
+        subject = f"it needs {quote_value(rule.reading)}, and " if rule.reading else ""
+        return f"{subject}of the devices that it selects, {'; '.join(clauses)}"
+
+    def _suggest_limit(self, rule: AlarmRule, devices: Collection[str]) -> str:
+        limit = rule.registered[0]
+        keys = {key for name in devices for key in self._devices[name] if key.endswith(f".{limit}")}
+        nearest = find_nearest(rule.reading, [key.removesuffix(f".{limit}") for key in keys])
+        advice = f"set one: edgewater devices set {min(devices)} {rule.reading}.{limit}=NUMBER"
+        return f"the registry has {nearest}.{limit}; {advice}" if nearest else advice
+
+
+def _depends_on_known_devices(rule: AlarmRule) -> bool:
+    """Return False for a rule that can fire without any device that has sent rows. A query may return any name."""
+    if rule.kind == "problem":
+        return False
+    return bool(rule.reading) or rule.kind != RuleKind.QUERY or _allow_inheritance(rule.watches) != ALL
+
+
+def _is_irregular(device: DevicePresence) -> bool:
+    return bool(device["usual_s"]) and not (device["regular"] or device["silent"])
+
+
+def _allow_inheritance(selector: Selector) -> Selector:
+    return msgspec.structs.replace(selector, own_values_only=False)
+
+
+def _list_sources(snapshot: InternalSnapshot, rule: AlarmRule) -> tuple[list[_Source], list[_Source]]:
+    """Return where the numbers of the rule's reading are stored, and where its other values are."""
+    if not rule.stream:
+        return [(READINGS, rule.reading)], [(READINGS_TEXT, rule.reading)]
+
+    numbers, others = list_value_columns(snapshot, rule.stream, rule.reading)
+    return [(rule.stream, name) for name in numbers], [(rule.stream, name) for name in others]
