@@ -52,7 +52,7 @@ class _Condition(Enum):
     """A kind of condition. Its value is the keys that may be used with it."""
 
     THRESHOLD = (*_SOURCE_KEYS, "above", "below", "ends_below", "ends_above", "for", "times", "holds", "ends_after")
-    NO_DATA = ("silent", "together")
+    NO_DATA = ("silent", *_SOURCE_KEYS, "together")
     RISE = ("rises", *_SOURCE_KEYS, "within", "for", "ends_after")
     FALL = ("falls", *_SOURCE_KEYS, "within", "for", "ends_after")
     QUERY = ("sql", "for", "ends_after")
@@ -188,7 +188,8 @@ class AlarmConfig:
         if not (name := table.text("name")):
             table.fail('this alarm has no name; write name = "..."')
         condition = _identify_condition(table)
-        if "reading" in condition.value and not table.text("reading"):
+        needs_reading = "reading" in condition.value and condition is not _Condition.NO_DATA
+        if (needs_reading or "reading" in table) and not table.text("reading"):
             table.fail('the reading is missing; write reading = "..."')
         if condition is not _Condition.QUERY:  # The text of a query may name any of its columns.
             _check_text_fields(table)
@@ -304,6 +305,8 @@ def _parse_no_data_condition(table: TomlTable) -> dict[str, Any]:
     else:
         silent_s = parse_seconds(table, "silent")
         description = f"silent for {silent_s:g} s"
+    if table.text("reading"):
+        description = f"{_describe_reading(table)} {description}"
     together = table.text("together") or "site"
     if together not in ("site", "none") and not together.startswith("label."):
         table.fail(f'together is {quote_value(together)}; write "site", "label.NAME" or "none"', "together")

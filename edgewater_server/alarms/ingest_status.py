@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import math
+from collections.abc import Callable, Collection
+from datetime import datetime, timedelta
 from pathlib import Path
 from typing import NotRequired, TypedDict
 
@@ -26,6 +28,7 @@ from stream_jobs.jobs.job import DEFAULT_JOB
 __all__ = [
     "IngestStatus",
     "StatusSource",
+    "allow_for_workers",
     "identify_ingest_processes",
     "list_disconnected_services",
     "read_ingest_status",
@@ -51,6 +54,8 @@ class IngestStatus(TypedDict):
     """On a cluster, the shards of each bridge."""
     partitions_age_s: NotRequired[float]
     """On a cluster, how long ago the workers reported `partitions`."""
+    workers_age_s: NotRequired[float]
+    """How long ago the default job's slowest worker reported. It is infinite while a partition has no worker."""
 
 
 StatusSource = Callable[[bool], IngestStatus]
@@ -75,7 +80,19 @@ def read_ingest_status(directory: Path, needs_devices: bool) -> IngestStatus:
         },
         "deployment_problems": _get_deployment_problems(report, bool(stack.files.get("controller", Status()).ready)),
     }
+    status["workers_age_s"] = _measure_workers_age_s(report, status["partitions"].keys())
     return _adapt_to_cluster(status, stack)
+
+
+def _measure_workers_age_s(report: StatusReport, reported: Collection[int]) -> float:
+    workers = {worker["name"]: worker for worker in report["workers"] if worker["job"] == DEFAULT_JOB}
+    known = {partition["partition"] for worker in workers.values() for partition in worker["partitions"]}
+    if not known.issubset(reported):
+        return math.inf
+
+    running = [process for process in report["processes"] if process["state"] == "running"]
+    ages_s = [report["at"] - (process["wrote"] or 0.0) for process in running if process["name"] in workers]
+    return max([0.0, *ages_s])
 
 
 def _adapt_to_cluster(status: IngestStatus, stack: StackObservation) -> IngestStatus:
@@ -117,6 +134,12 @@ def _get_deployment_problems(report: StatusReport, is_ready: bool) -> list[Deplo
     # Only supervised services have `restarts`. Without `--host`, the status file is left over from an earlier run.
     is_left_over = "up" in processes and processes["up"]["alive"] and controller["restarts"] is None
     return [] if is_left_over else None
+
+
+def allow_for_workers(document: IngestStatus, committed_until: datetime | None) -> datetime | None:
+    """Move `committed_until` back by the age of the workers' reports, since a worker that hangs reports no lag."""
+    age_s = document.get("workers_age_s", 0.0)
+    return None if committed_until is None or age_s == math.inf else committed_until - timedelta(seconds=age_s)
 
 
 def list_disconnected_services(document: IngestStatus) -> list[str]:

@@ -46,8 +46,8 @@ CONDITION_KEYS = {
     "holds": "If `true`, a value stays valid until the next one. Use it for sensors that send only on change, such as "
     "a door contact.",
     "ends_after": "The delay before the alarm clears. With `table`, how long a row keeps it open.",
-    "silent": 'A device sent nothing for that long, as in `"10m"`. With `"usual"`, it missed four of its usual '
-    "intervals.",
+    "silent": 'A device sent nothing for that long, as in `"10m"`, or with `reading`, no value of that. With '
+    '`"usual"`, it missed four of its usual intervals.',
     "together": 'Devices that fall silent together give one message for each `"site"` (the default) or '
     '`"label.NAME"`. `"none"` gives one for each device.',
     "rises": "The value rose by more than this number within the period `within`.",

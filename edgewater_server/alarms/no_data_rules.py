@@ -11,6 +11,8 @@ the timeouts of all its devices restart.
 Likewise, a child's alarm is delayed until its gateway is seen after the child was due, and its timeout restarts when
 the gateway returns. So a dead gateway raises one alarm. A rule that watches a child therefore watches its gateway too.
 
+Rules with a `reading` are left to `silent_readings.py`, which gets the `Sightings` from here.
+
 The input comes from status files. A service that does not report its status counts as disconnected.
 """
 
@@ -32,6 +34,7 @@ from edgewater.system.notices import Notice
 from edgewater.text.units import format_duration
 from edgewater_server.status.device_stats import DevicePresence
 from lake.devices.expectation import may_be_silent
+from lake.devices.inheritance import get_inherited_keys
 from stream_jobs.jobs.state_store import StateEntries
 from stream_jobs.presence.tracker import SILENT_MIN_US, SILENT_TIMES
 
@@ -41,24 +44,39 @@ from .known_devices import KnownDevices
 from .occurrence import NOT_EXPECTED, NOT_WATCHED, OUTSIDE_HOURS, RULE_CHANGED, AlarmKey, Occurrence
 from .timeline import Timeline
 
-__all__ = ["NoDataEvaluator"]
+__all__ = ["NoDataEvaluator", "Sightings", "SteadyTime", "begin_silence", "get_silence_start"]
 
 _PRECISION_S = 0.001
 _NEVER_SEEN_TIMEOUT_S = 3600.0
 """The usual timeout of a device that has never been seen."""
 
 
-class _Time(NamedTuple):
+class SteadyTime(NamedTuple):
     """A moment in seconds. Moments are compared by their steady time."""
 
     steady_s: float
     wall_s: float
 
 
+class Sightings(NamedTuple):
+    """What the status says about the devices at the time `at`."""
+
+    at: SteadyTime
+    devices: Mapping[str, DevicePresence]
+    seen: Mapping[str, SteadyTime]
+    """When each of `devices` was last seen."""
+    gateways: Collection[str]
+    registered: Collection[str]
+    """The devices that are expected even if they are not listed."""
+    is_complete: bool
+    listening_since_s: float | None
+    """The steady time since which every message would have been noticed, or None during an outage."""
+
+
 class _Listening(msgspec.Struct):
     """The period in which every message would have been noticed."""
 
-    since: _Time
+    since: SteadyTime
     processes: str
     """Identifies the processes that receive the messages. One that was restarted may have missed some."""
     recovered_s: dict[tuple[str, str], float] = {}
@@ -77,6 +95,10 @@ class _Watches:
     def __call__(self, device: str) -> bool:
         return device in self._gateways or self.rule.watches(device, self._device_details(device))
 
+    def has_own_site(self, device: str) -> bool:
+        """Return False for a child that only inherits it. A lone gateway and such children are not a whole site."""
+        return self.rule.together not in get_inherited_keys(self._device_details(device))
+
 
 class NoDataEvaluator:
     """Evaluates the no-data rules of one stack."""
@@ -87,11 +109,13 @@ class NoDataEvaluator:
         self._listening = msgspec.msgpack.decode(listening, type=prepare_type(_Listening | None)) if listening else None
         self._silent: dict[AlarmKey, Occurrence] = {}
         seen = stored["silence", "seen"].get("seen")
-        self._seen = msgspec.msgpack.decode(seen, type=prepare_type(dict[str, _Time])) if seen else {}
+        self._seen = msgspec.msgpack.decode(seen, type=prepare_type(dict[str, SteadyTime])) if seen else {}
         self._known = KnownDevices(stored["silence", "device"])
         self._rule_names: list[str] = []
         self._gateways_back_s: dict[str, float] = {}
         """The steady time at which a gateway with an alarm was seen again."""
+        self.sightings: Sightings | None = None
+        """The input of the last evaluation, or None if there are no rules."""
         self.notices: list[Notice] = []
         """A warning for each rule whose `silent` is too short for a device's send interval."""
         self._stored_listening = self._listening
@@ -101,16 +125,16 @@ class NoDataEvaluator:
 
     def set_alarms(self, holding: Iterable[Occurrence]) -> None:
         """Continue from the alarms whose condition has not ended, for example after the rules have changed."""
-        self._silent = {occurrence.key: occurrence for occurrence in holding}
+        self._silent = {occurrence.key: occurrence for occurrence in holding if not occurrence.alarm.reading}
         for occurrence in self._silent.values():
-            self._seen[occurrence.device] = _get_start(occurrence)
+            self._seen[occurrence.device] = get_silence_start(occurrence)
 
     def evaluate(
         self,
         document: IngestStatus,
         alarms: Iterable[AlarmRule],
         device_details: DeviceDetails,
-        registered: Iterable[str] = (),
+        registered: Collection[str] = (),
     ) -> list[Occurrence]:
         """Return the no-data alarms that are open, and those that have ended since the last evaluation.
 
@@ -118,8 +142,10 @@ class NoDataEvaluator:
         """
         rules = [alarm for alarm in alarms if alarm.kind == RuleKind.NO_DATA]
         self._update_listening(document, is_needed=bool(rules))
-        self._rule_names = [rule.name for rule in rules]
+        device_rules = [rule for rule in rules if not rule.reading]
+        self._rule_names = [rule.name for rule in device_rules]
         self.notices = []
+        self.sightings = None
         if not rules:
             return []
         now = self._convert(document["devices"]["at"])
@@ -135,10 +161,14 @@ class NoDataEvaluator:
         children = [name for name in last_seen if get_gateway(name) and not may_be_silent(device_details(name))]
         for child in set(children).difference(devices):  # It may be registered before its gateway has ever connected.
             last_seen.setdefault(get_gateway(child), last_seen[child])
+        gateways = {get_gateway(name) for name in children}
+        listening_since_s = listening.since.steady_s if listening else None
+        self.sightings = Sightings(now, devices, self._seen, gateways, registered, is_complete, listening_since_s)
+
         ended = []
-        for alarm in rules:
+        for alarm in device_rules:
             watches = _Watches(alarm, device_details, children)
-            sites = defaultdict[str, dict[str, _Time]](dict)
+            sites = defaultdict[str, dict[str, SteadyTime]](dict)
             for name, at in last_seen.items():
                 if not may_be_silent(device_details(name)) and not (name in devices and devices[name]["ended"]):
                     sites[device_details(name).get(alarm.together, "")][name] = at
@@ -163,10 +193,10 @@ class NoDataEvaluator:
             if name not in self._seen or abs(self._seen[name].wall_s - device["seen_at"]) > _PRECISION_S:
                 self._seen[name] = self._convert(device["seen_at"])
 
-    def _convert(self, wall_s: float) -> _Time:
+    def _convert(self, wall_s: float) -> SteadyTime:
         timeline = self._timeline
         era = timeline.find_era(_to_datetime(wall_s)) if timeline.has_steps else timeline.era
-        return _Time(wall_s + era.steady_offset.total_seconds(), wall_s)
+        return SteadyTime(wall_s + era.steady_offset.total_seconds(), wall_s)
 
     def _update_listening(self, document: IngestStatus, *, is_needed: bool) -> None:
         processes = None if list_disconnected_services(document) else identify_ingest_processes(document)
@@ -180,13 +210,13 @@ class NoDataEvaluator:
         occurrence: Occurrence,
         devices: Mapping[str, DevicePresence],
         members: Iterable[str] | None,
-        now: _Time,
+        now: SteadyTime,
         device_details: DeviceDetails,
     ) -> tuple[float, str | None] | None:
         """Return the wall time and the reason if the alarm has ended. `members` are its devices, if known."""
         alarm = watches.rule
         names = [occurrence.device] if occurrence.device else [*(members or ())]
-        since = _get_start(occurrence)
+        since = get_silence_start(occurrence)
         seen = max((self._seen[name] for name in names if name in devices), default=since)
         if seen.steady_s > since.steady_s + 1:
             if occurrence.site and self._listening is not None:
@@ -208,7 +238,7 @@ class NoDataEvaluator:
         self,
         watches: _Watches,
         site: str,
-        last_seen: Mapping[str, _Time],
+        last_seen: Mapping[str, SteadyTime],
         devices: Mapping[str, DevicePresence],
         now_s: float,
     ) -> None:
@@ -222,17 +252,17 @@ class NoDataEvaluator:
         if not late or (alarm.name, "", site, "") in self._silent:
             return
         newest = max(last_seen.values())
-        together = bool(site) and len(last_seen) > 1
+        together = bool(site) and sum(map(watches.has_own_site, last_seen)) > 1
         # A device that sends only on events has no deadline, so the site's alarm does not wait for it.
         if (
             together
             and newest.steady_s <= max(due[name] for name in late)
             and not any(now_s <= at < math.inf for at in due.values())
         ):
-            occurrences = [_begin_silence(alarm, "", site, newest)]
+            occurrences = [begin_silence(alarm, "", site, newest)]
         else:
             occurrences = [
-                _begin_silence(alarm, name, "", last_seen[name])
+                begin_silence(alarm, name, "", last_seen[name])
                 for name in late
                 if not together or newest.steady_s > due[name]
             ]
@@ -283,13 +313,15 @@ def _check_send_intervals(watches: _Watches, devices: Iterable[DevicePresence]) 
     return None
 
 
-def _begin_silence(alarm: AlarmRule, device: str, site: str, since: _Time) -> Occurrence:
+def begin_silence(alarm: AlarmRule, device: str, site: str, since: SteadyTime) -> Occurrence:
+    """Return the open alarm of a device, or of a whole site, that was last seen at `since`."""
     offset = timedelta(seconds=since.steady_s - since.wall_s)
     return Occurrence(alarm, device, "", _to_datetime(since.wall_s), site=site, offset=offset)
 
 
-def _get_start(occurrence: Occurrence) -> _Time:
-    return _Time((occurrence.since + occurrence.offset).timestamp(), occurrence.since.timestamp())
+def get_silence_start(occurrence: Occurrence) -> SteadyTime:
+    """Return the `since` that `begin_silence()` was given."""
+    return SteadyTime((occurrence.since + occurrence.offset).timestamp(), occurrence.since.timestamp())
 
 
 def _usual_timeout_s(device: DevicePresence | None) -> float:

@@ -79,11 +79,11 @@ class Occurrence:
         if self.site:
             subject = f"{self.alarm.together.removeprefix('label.').capitalize()} {{site}}: silent as a whole"
             headline = f"{subject} since {{since}}"
-        elif self.alarm.text:
+        elif self.alarm.text and (self.reading or not self.alarm.reading):  # It would misname a silent gateway.
             headline = subject = self.alarm.text
         elif self.alarm.kind == RuleKind.NO_DATA:
-            headline = "{name}: silent since {since}"
-            subject = "{name}: silent"
+            subject = "{name}: {reading} silent" if self.reading else "{name}: silent"
+            headline = f"{subject} since {{since}}"
         elif self.alarm.kind == RuleKind.THRESHOLD and self.value is not None and self.bound is not None:
             limit = f"{'above' if self.value > self.bound else 'below'} {{bound}}{unit}"
             headline = f"{{name}}: {{reading}} {{value}}{unit}, {limit}"

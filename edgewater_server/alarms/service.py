@@ -39,13 +39,14 @@ from .config_types import AlarmRule, RuleKind
 from .delivery_queue import NotificationSender, choose_substitutes
 from .destinations import DESTINATIONS_FILE, DestinationBook
 from .home_assistant import HomeAssistantPublisher
-from .ingest_status import IngestStatus, StatusSource, list_disconnected_services, read_ingest_status
+from .ingest_status import IngestStatus, StatusSource, allow_for_workers, list_disconnected_services, read_ingest_status
 from .no_data_rules import NoDataEvaluator
 from .occurrence import Occurrence
 from .outbox import NotificationOutbox
 from .query_rules import QueryEvaluator
 from .result_export import ROWS_MAX, SENT_ROWS, SENT_SCHEMA, ResultExporter
 from .rules_file import RulesFile
+from .silent_readings import SilentReadingEvaluator
 from .table import ALARMS, get_change_time
 from .threshold_rules import ThresholdEvaluator
 from .timeline import Timeline
@@ -122,6 +123,7 @@ class AlarmService:
         self._thresholds = ThresholdEvaluator(stored, self._timeline)
         self._timeline.load(stored, self._thresholds.last_seqs)
         self._no_data = NoDataEvaluator(stored, self._timeline)
+        self._silent_readings = SilentReadingEvaluator(stored, self._timeline)
         self._queries = QueryEvaluator(stored, self._timeline, self._clock)
         self._tracker = AlarmTracker(snapshot, self._first_run_at, self._timeline.now)
         self._outbox = NotificationOutbox(snapshot, self._destinations, self.rules.receivers, self._timeline)
@@ -142,7 +144,9 @@ class AlarmService:
         self._tracker.set_rules(rules, self._device_details, now)
         self._thresholds.set_rules(rules.alarms.values(), self._device_details, entries)
         self._share_thresholds(entries)
-        self._no_data.set_alarms(self._tracker.list_holding(RuleKind.NO_DATA))
+        silences = self._tracker.list_holding(RuleKind.NO_DATA)
+        self._no_data.set_alarms(silences)
+        self._silent_readings.set_rules(rules.alarms.values(), silences)
         self._queries.set_rules(rules.alarms.values(), self._device_details, self._tracker.list_holding(RuleKind.QUERY))
         self._home_assistant = None
         if rules.home_assistant is not None:
@@ -185,7 +189,8 @@ class AlarmService:
         for exporter in self._results:
             exporter.enqueue_rows(snapshot, self._outbox, now)
         if self._home_assistant is not None and document is not None:
-            silent = {entry.device for entry in self._tracker.open.values() if entry.kind == RuleKind.NO_DATA} - {""}
+            silences = (entry for entry in self._tracker.open.values() if entry.kind == RuleKind.NO_DATA)
+            silent = {entry.device for entry in silences if entry.device and not entry.reading}
             self._home_assistant.enqueue_updates(
                 snapshot, self._device_details, self._outbox, now, presence=document["devices"], silent_devices=silent
             )
@@ -213,9 +218,12 @@ class AlarmService:
         alarms = self.rules.alarms.values()
         tracker = self._tracker
         disconnected = list_disconnected_services(document)
-        tracker.update_kind(
-            RuleKind.NO_DATA, self._no_data.evaluate(document, alarms, self._device_details, self._expected), now
+        committed_until = None if disconnected else self._get_committed_until(document, now)
+        silences = self._no_data.evaluate(document, alarms, self._device_details, self._expected)
+        silences += self._silent_readings.evaluate(
+            snapshot, allow_for_workers(document, committed_until), self._no_data.sightings, self._device_details
         )
+        tracker.update_kind(RuleKind.NO_DATA, silences, now)
         tracker.update_kind(RuleKind.BUILT_IN, [*self._evaluate_builtin_rules(document, disconnected, now)], now)
         if self._alarms_table_version != snapshot.versions.get(ALARMS):
             self._alarms_table_version = snapshot.versions.get(ALARMS)
@@ -223,7 +231,6 @@ class AlarmService:
         self._next_status_check_s = started_s + INTERVAL_S * max(
             0.9, compute_period_s(self._clock.monotonic_s() - started_s)
         )
-        committed_until = None if disconnected else self._get_committed_until(document, now)
         if committed_until is not None and now - committed_until < DISCONNECTED_ALARM_DELAY:
             tracker.update_kind(RuleKind.QUERY, self._queries.evaluate(snapshot), now)
         return committed_until
@@ -306,7 +313,7 @@ class AlarmService:
         self._tracker.events.clear()
         appends = self._tracker.take_changes(self._timeline.now)
         appends |= self._outbox.take_changes(changed_at) | self._calls.take_changes(changed_at)
-        parts = self._timeline, self._thresholds, self._no_data, self._queries
+        parts = self._timeline, self._thresholds, self._no_data, self._silent_readings, self._queries
         everything |= any(part.is_changed for part in parts)
         delivered = [row for exporter in self._results for row in exporter.delivered]
         is_due = len(delivered) >= ROWS_MAX or (

@@ -322,6 +322,8 @@ class AlarmTracker:
 
 def _has_same_source(rule: AlarmRule, entry: AlarmRecord) -> bool:
     """Return True if `rule` still watches the reading or column for which `entry` was raised."""
+    if rule.kind == RuleKind.NO_DATA:  # The alarm of a gateway or site has no reading.
+        return not entry.reading or (rule.reading, rule.stream) == (entry.reading, entry.stream or "")
     return rule.reading in ("", entry.reading) and rule.stream == (entry.stream or "")
 
 

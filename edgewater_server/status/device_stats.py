@@ -28,7 +28,7 @@ class DevicePresence(TypedDict):
     send_interval_s: NotRequired[float]
     """The interval that a metered or sleeping device has reported."""
     back_at: NotRequired[float]
-    """When a gateway last returned after having been away."""
+    """When it last started after a clean shutdown or, for a gateway, returned after having been away."""
 
 
 class PresenceList(TypedDict):

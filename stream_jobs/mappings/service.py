@@ -316,13 +316,13 @@ class MappingService:
             for device, rows in activity.rows.items():
                 self._devices.record_batch(device, time_us, rows, 0, mapping)
             for device, rows in activity.indirect_rows.items():
-                self._devices.record_indirect_rows(device, time_us, rows)
+                self._devices.record_indirect_rows(device, time_us, rows, mapping)
             for device, offset_us in activity.clock_offsets_us.items():
                 self._devices.record_clock(device, time_us, offset_us)
             if self._devices.has_evicted and not had_evicted:
                 self._alert(
                     f"the mappings have had more than {self._settings.devices_max:,} devices, so the silence of some "
-                    "may go unnoticed; raise [mapping] devices_max"
+                    f"may go unnoticed; check the device names of mapping {mapping}, or raise [mapping] devices_max"
                 )
 
     def _flush_due_s(self) -> float:

@@ -57,6 +57,10 @@ class DeviceFloods:
         largest = max(self._by_mapping.values(), key=len, default=())
         return next(iter(largest)) if len(largest) >= FLOOD_NAMES_MIN else None
 
+    def find_oldest_of(self, mapping: str) -> str | None:
+        """Return the oldest name that `mapping` has seen only once, if there is one."""
+        return next(iter(self._by_mapping.get(mapping, ())), None)
+
     def list_warnings(self, all_devices: Mapping[str, TrackedDevice], now_us: int) -> list[Notice]:
         warnings: list[Notice] = []
         for mapping, devices in self._by_mapping.items():

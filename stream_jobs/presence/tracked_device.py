@@ -92,7 +92,7 @@ class TrackedDevice:
     recalled_us: int = 0
     """When it was loaded from the previous process's status, or its gateway returned. No silence starts earlier."""
     back_us: int = 0
-    """For a gateway, when it last returned after having been away, or 0."""
+    """When it last started after a clean shutdown or, for a gateway, returned after having been away, or 0."""
     problem_us: int = 0
     """Since when each of its reports has had a problem, or 0."""
     ended: bool = False
@@ -103,6 +103,8 @@ class TrackedDevice:
     """When its clock was last found far off, and by how much."""
     new_in: str = ""
     """The mapping that has seen it, until its second transmission (see `device_floods.py`)."""
+    mapping: str = ""
+    """The mapping among whose devices it is counted (see `eviction.py`)."""
     watched: bool = False
     forgotten: bool = False
 

@@ -16,8 +16,8 @@ backlog do not look like that, because they catch up.
 
 This is informational, and no row depends on it. Health reports may be lost, duplicated or late.
 
-Limits: at most `devices_max` devices are tracked, and the oldest of a flood or else the least recently seen one is
-evicted. Each takes about 400 bytes plus the text of its problem.
+Limits: at most `devices_max` devices are tracked, and `eviction.py` chooses the one that makes room for a new
+one. Each takes about 400 bytes plus the text of its problem.
 The status lists at most SHOWN_MAX devices in SHOWN_BYTES_MAX bytes: first the
 silent ones, then those with a problem, a warning or a backlog, and those seen most recently. A message costs one
 lookup, and building the status does not visit the healthy devices that it leaves out.
@@ -43,6 +43,7 @@ from edgewater.system.status_file import STATUS_BYTES_MAX
 from edgewater.text.name_patterns import compile_patterns
 
 from .device_floods import DeviceFloods
+from .eviction import EvictionOrder
 from .expectations import Expectations
 from .tracked_device import (
     BURST_US,
@@ -98,6 +99,7 @@ class PresenceTracker:
         """The retired devices that send again, as of the last status."""
         self._changed: set[str] | None = None
         self._floods = DeviceFloods()
+        self._eviction = EvictionOrder(self._floods)
         self._applied_deletions: Mapping[str, int] = {}
 
     def load_previous(self, fields: Mapping[str, Any], now_us: int) -> None:
@@ -187,7 +189,9 @@ class PresenceTracker:
     def __len__(self) -> int:
         return len(self._devices)
 
-    def _touch_device(self, name: str, time_us: int, gateway: TrackedDevice | None = None) -> TrackedDevice:
+    def _touch_device(
+        self, name: str, time_us: int, gateway: TrackedDevice | None = None, mapping: str = ""
+    ) -> TrackedDevice:
         if self._changed is not None:
             self._changed.add(name)
         device = self._devices.get(name)
@@ -196,7 +200,7 @@ class PresenceTracker:
         if device is None:
             device = self._devices[name] = TrackedDevice(name, time_us)
             if len(self._devices) > self._devices_max:
-                self.forget(self._floods.find_oldest() or next(iter(self._devices)))
+                self.forget(self._eviction.choose(mapping) or next(iter(self._devices)))
                 self.has_evicted = True
         else:
             if gateway is None:
@@ -209,6 +213,8 @@ class PresenceTracker:
             if self._silent:
                 self._silent.pop(name, None)
             self._schedule_silence_check(device, time_us)
+        if mapping:
+            self._eviction.note_message(device, mapping)
         if is_returning:
             device.back_us = time_us
         if is_returning or (is_gateway and name in self._awaited_gateways):
@@ -234,6 +240,7 @@ class PresenceTracker:
             self._changed.discard(name)
         device.forgotten = True
         self._floods.discard(device)
+        self._eviction.discard(device)
         self._silent.pop(name, None)
         self._wrong_clocks_us.pop(name, None)
         self._count_report(device, -1)
@@ -343,7 +350,7 @@ class PresenceTracker:
     def record_batch(self, name: str, time_us: int, rows: int, seq: int, mapping: str = "") -> None:
         """Record a new batch from the device, one that is not in the log yet, and the mapping that has decoded it."""
         is_new = name not in self._devices
-        device = self._touch_device(name, time_us)
+        device = self._touch_device(name, time_us, None, mapping)
         if is_new and mapping:
             self._floods.add(device, mapping)
         device.rows += rows
@@ -362,11 +369,11 @@ class PresenceTracker:
                 are_all_tracked = False
         return are_all_tracked
 
-    def record_indirect_rows(self, name: str, time_us: int, rows: int) -> None:
+    def record_indirect_rows(self, name: str, time_us: int, rows: int, mapping: str = "") -> None:
         """Count rows that are no sign of life, such as those of an import. A new device is listed as `indirect`."""
         device = self._devices.get(name)
         if device is None or device.indirect:
-            device = self._touch_device(name, time_us)
+            device = self._touch_device(name, time_us, None, mapping)
             device.indirect = True
         device.rows += rows
 
@@ -380,6 +387,8 @@ class PresenceTracker:
         device.problem_us = (device.problem_us or time_us) if report.problem else 0
         device.report = report
         device.reported_us = time_us
+        if device.ended and not report.ended:
+            device.back_us = time_us
         device.ended = report.ended
         self._count_report(device, 1)
         self._schedule_silence_check(device, time_us)

@@ -130,3 +130,9 @@ def test_rule_that_is_no_longer_than_a_send_interval_is_a_warning(tmp_path: Path
     plant = Plant(tmp_path, f'silent = "{silent}"')
     plant.run(600, "", interval_s=600)
     assert ["gw1 sends only every 10 min" in str(notice) for notice in plant.evaluator.notices] == [True] * warnings
+
+
+def test_lone_gateway_whose_children_inherit_its_site_raises_its_own_alarm(tmp_path: Path) -> None:
+    plant = Plant(tmp_path, MINUTE, {"gw1": {"site": "north"}})
+    plant.run(100, "ab")
+    assert plant.run(300, None) == {"gw1"}

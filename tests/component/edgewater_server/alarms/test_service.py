@@ -62,7 +62,7 @@ class TestConfig:
             (HOT.replace('to = "me"', ""), "edgewater.toml:2: 'too hot' has no receiver: add to = ... (defined: me)"),
             (HOT.replace('to = "me"', 'to = "mee"'), "there is no receiver 'mee'; did you mean me?"),
             (HOT + 'silent = "1m"', "one condition"),
-            (SILENT + 'reading = "t"', "reading cannot be used with silent"),
+            (SILENT + 'within = "1m"', "within cannot be used with silent"),
             (HOT + 'hours = "22:00-06:00"', "hours needs a time zone"),
             (HOT + 'hours = "nights"\n[alarm]\ntimezone = "UTC"', "invalid hours 'nights'"),
             (HOT + '[alarm]\ntimezone = "Vienna"', "there is no time zone 'Vienna'"),
