@@ -3,7 +3,9 @@
 config.py           parses the settings file into the types of `config_types.py` and `schedules.py`
 receiver_config.py  parses its receivers
 threshold_rules.py  finds readings beyond a threshold; `threshold_series.py` evaluates them value by value
+threshold_scan.py   summarizes the new values of each table
 threshold_values.py reads those values from the lake
+value_sources.py    gives readings and the columns of streams one shape
 threshold_edits.py  finds the threshold rules that an edit has changed
 no_data_rules.py    finds silent devices and sites, from the status that bridges report
 ingest_status.py    reads that status

@@ -9,6 +9,7 @@ Limits: the reader keeps one number for each (device, epoch), and the uncommitte
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 
 import msgspec
 import pyarrow as pa
@@ -56,19 +57,32 @@ class IncrementalReader:
         if self.table not in snapshot.tables:
             return False
         has_new_files = not self._read_files.issuperset(snapshot.files(self.table))
-        return has_new_files or snapshot.uncommitted_file_names != self._uncommitted_names
+        if has_new_files or snapshot.uncommitted_file_names == self._uncommitted_names:
+            return has_new_files
+        return snapshot.uncommitted_rows(self.table) is not None
 
-    def select_new(self, snapshot: InternalSnapshot, columns: str, suffix: str) -> Iterator[pa.RecordBatch]:
+    def select_new(
+        self, snapshot: InternalSnapshot, columns: str, suffix: str, source: str = "", *, has_positions: bool = True
+    ) -> Iterator[pa.RecordBatch]:
         """Select `columns` from the new rows, whose alias is `r`. `suffix` is SQL that follows the WHERE condition.
 
-        The caller must pass each batch to `mark_read()`.
+        `source` is a SELECT on the table, whose rows are used in place of the table's. The caller must pass each batch
+        to `mark_read()`. In a table without positions, all rows of a new file count as new, and none are marked.
         """
         if self.table not in snapshot.tables:
             return
         files = snapshot.files(self.table)
         if self.has_changed(snapshot):
-            new_files = [file for file in files if file not in self._read_files]
-            yield from self._select(snapshot, new_files, columns, f"(m.seq IS NULL OR r.seq > m.seq) {suffix}")
+            relation = snapshot.relation_with_files(
+                self.table, [file for file in files if file not in self._read_files]
+            )
+            if has_positions:
+                yield from self._select(relation, columns, f"(m.seq IS NULL OR r.seq > m.seq) {suffix}", source)
+            else:
+                if (appended := self.find_appended(snapshot)) is not None:
+                    relation = replace(relation, rows=appended)
+                sql = f"SELECT {columns} FROM {self._format_source(source)} r WHERE true {suffix}"  # noqa: S608 - the caller's
+                yield from stream_query_batches([relation], sql)
         self._read_files = {*files}
         self._note_uncommitted(snapshot)
 
@@ -97,11 +111,13 @@ class IncrementalReader:
     def select_read(self, snapshot: InternalSnapshot, suffix: str) -> Iterator[pa.RecordBatch]:
         """Select all columns of the rows that are already marked as read. `suffix` is as for `select_new()`."""
         if self.table in snapshot.tables:
-            yield from self._select(snapshot, snapshot.files(self.table), "r.*", f"r.seq <= m.seq {suffix}")
+            relation = snapshot.relation_with_files(self.table, snapshot.files(self.table))
+            yield from self._select(relation, "r.*", f"r.seq <= m.seq {suffix}")
 
-    def _select(
-        self, snapshot: InternalSnapshot, files: list[str], columns: str, where: str
-    ) -> Iterator[pa.RecordBatch]:
+    def _format_source(self, source: str) -> str:
+        return f"({source})" if source else quote_identifier(self.table)
+
+    def _select(self, relation: Relation, columns: str, where: str, source: str = "") -> Iterator[pa.RecordBatch]:
         positions = pa.table(
             {
                 "device": pa.array([device for device, _ in self._last_seqs], pa.string()),
@@ -109,14 +125,11 @@ class IncrementalReader:
                 "seq": pa.array([*self._last_seqs.values()], pa.int64()),
             }
         )
-        sql = f"""SELECT {columns} FROM {quote_identifier(self.table)} r LEFT JOIN edgewater_marks m
+        sql = f"""SELECT {columns} FROM {self._format_source(source)} r LEFT JOIN edgewater_marks m
             ON m.device IS NOT DISTINCT FROM r.device AND m.epoch = r.epoch
             WHERE r.epoch IS NOT NULL AND {where}"""  # noqa: S608 - the name is quoted, the rest is the caller's
-        relations = [
-            snapshot.relation_with_files(self.table, files),
-            Relation("edgewater_marks", _POSITION_COLUMNS, None, rows=positions),
-        ]
-        return stream_query_batches(relations, sql)
+        marks = Relation("edgewater_marks", _POSITION_COLUMNS, None, rows=positions)
+        return stream_query_batches([relation, marks], sql)
 
     def mark_read(self, batch: pa.RecordBatch) -> None:
         """Advance the position to the highest `seq` that `batch` has for each `device` and `epoch`."""

@@ -19,6 +19,7 @@ from typing import Any
 
 import pyarrow as pa
 
+from lake.devices.reading_settings import get_reading_setting
 from lake.internal_snapshot import InternalSnapshot
 
 from .config_types import DeviceDetails, Receiver
@@ -273,7 +274,7 @@ def _build_fields(entry: AlarmRecord, details: Mapping[str, str]) -> dict[str, s
         "severity": entry.severity,
         "value": entry.value,
         "bound": entry.bound,
-        "unit": details.get(f"{entry.reading}.unit"),
+        "unit": get_reading_setting(details, entry.stream or "", entry.reading, "unit"),
         "since": entry.since.isoformat(),
         "until": entry.until and entry.until.isoformat(),
     }

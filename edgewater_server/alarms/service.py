@@ -179,7 +179,7 @@ class AlarmService:
             offsets = {number: partition["offset"] or 0 for number, partition in document["partitions"].items()}
             self._lake.expect_offsets(DEFAULT_JOB, offsets)
         snapshot = self._lake.snapshot()
-        self._readings_version = snapshot.versions.get("readings"), snapshot.uncommitted_file_names
+        self._readings_version = self._thresholds.get_input_version(snapshot)
         if get_registry_version(snapshot) != self._registry_version:
             self._apply_registry(snapshot, now)
         self._sender.collect_outcomes(self._outbox, now)
@@ -343,8 +343,9 @@ class AlarmService:
         """Return True if readings have arrived since the last `run_once()`, or a message or call can now follow."""
         if self._calls.has_finished_attempts() or self._sender.has_unblocked_messages(self._outbox):
             return True
-        snapshot = self._lake.snapshot()
-        return self._readings_version != (snapshot.versions.get("readings"), snapshot.uncommitted_file_names)
+        if self._readings_version is None:
+            return True
+        return self._readings_version != self._thresholds.get_input_version(self._lake.snapshot())
 
     def get_status_fields(self) -> dict[str, Any]:
         """Return the fields for the status file. Call `run_once()` first."""

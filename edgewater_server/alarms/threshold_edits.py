@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 import msgspec
 
+from lake.devices.reading_settings import list_setting_keys
 from lake.devices.registry import ALL_DEVICES
 from stream_jobs.jobs.state_store import TOMBSTONE, StateEntries
 
@@ -96,11 +97,13 @@ class EditDetector:
 
 def _list_registry_keys(rule: AlarmRule) -> list[str]:
     filters = [key for key, _ in rule.watches.patterns if key != "device"]
-    return [*filters, *(f"{rule.reading}.{name}" for name in rule.registered)]
+    return [*filters, *list_setting_keys(rule.stream, rule.reading, rule.registered)]
 
 
 def _digest_condition(rule: AlarmRule) -> str:
     """Return a hash of the settings that decide when the rule's alarms are open."""
     limits = rule.above, rule.below, rule.registered, rule.ends_below, rule.ends_above
     timing = rule.times, rule.holds, rule.hold_s, rule.ends_after_s, rule.hours and rule.hours.describe()
-    return hashlib.sha256(msgspec.json.encode((rule.reading, rule.watches.patterns, limits, timing))).hexdigest()[:16]
+    # A rule on a reading keeps the digest that earlier releases stored, so an upgrade is not taken for an edit.
+    source = (rule.stream, rule.reading) if rule.stream else rule.reading
+    return hashlib.sha256(msgspec.json.encode((source, rule.watches.patterns, limits, timing))).hexdigest()[:16]

@@ -1,9 +1,9 @@
 """Evaluate all threshold rules whenever the readings, the rules or the time change their answer.
 
-Readings: one query returns the minimum, maximum and earliest time of the new values in each series (one reading of one
-device). Most series cannot change any alarm and are skipped. The values of the others are passed to
-`threshold_series.py`. After a late value, the series is evaluated again from before that value. A few new rows
-that clearly change no alarm need no query.
+Readings: a series is one reading of one device, or one column of its rows in a stream. `threshold_scan.py` gives the
+minimum, maximum and earliest time of the new values in each. Most series cannot change any alarm and are skipped. The
+values of the others are passed to `threshold_series.py`. After a late value, the series is evaluated again from before
+that value.
 
 Rules: a rule that is new or changed for a series is replayed over its latest values, to find out whether it holds now.
 
@@ -12,47 +12,34 @@ Time: a series whose state can change without a value has a deadline.
 Guarantees: the caller stores the evaluator's state in the same transaction as the alarms.
 
 Limits: Python code runs once per series with new rows, and once per value only for series beyond a threshold, or
-for up to _QUIET_ROWS_MAX uncommitted rows.
+for a few uncommitted rows.
 """
 
 from __future__ import annotations
 
-import math
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import msgspec
-import pyarrow.compute as pc
 
 from edgewater.protocol.decoding_types import prepare_type
-from edgewater.protocol.streams import IMPORTED
-from edgewater.protocol.time_units import datetime_to_us, us_to_datetime
+from edgewater.protocol.time_units import us_to_datetime
 from lake.devices.selector import Selector
 from lake.internal_snapshot import InternalSnapshot
-from lake.tables.sql_quoting import quote_literal
 from stream_jobs.jobs.state_store import StateEntries
 
 from .config_types import AlarmRule, DeviceDetails, RuleKind
-from .incremental_reader import IncrementalReader
 from .occurrence import Occurrence
 from .threshold_edits import Edit, EditDetector
+from .threshold_scan import FIRST_RUN_LOOKBACK, PARTITION_LAG_MAX, NewValues, TableScan
 from .threshold_series import Moment, SeriesRules, SeriesState, ThresholdRun
-from .threshold_values import EVENT_TIME_SQL, SeriesKey, SeriesSummary, ValueReader
+from .threshold_values import SeriesKey, SeriesSummary, ValueReader
 from .timeline import Timeline
 
 __all__ = ["SeriesEvaluation", "ThresholdEvaluator"]
 
-_SUMMARY_COLUMNS = f"""r.device, r.name, epoch_us(min({EVENT_TIME_SQL})) AS first, min(r.value) AS low,
-    max(r.value) AS high, r.epoch, max(r.seq) AS seq, max(r.received_at) AS received"""
-_QUIET_COLUMNS = ("device", "name", "value", "received_at", "epoch", "seq", "function")
-_QUIET_ROWS_MAX = 500
-"""For more rows, a query costs less than checking each."""
-_PARTITION_LAG_MAX = timedelta(days=1)
-"""How much later one partition of the message log may reach the lake than another."""
-_FIRST_RUN_LOOKBACK = timedelta(hours=1)
-"""On its first start, the service also evaluates readings that are up to this old."""
 _VALUE_AGE_MAX = timedelta(days=1)
 """A new or changed rule applies to a series' last value if that is at most this old."""
 _HELD_VALUE_AGE_MAX = timedelta(days=30)
@@ -70,6 +57,7 @@ class SeriesEvaluation(NamedTuple):
 
     device: str
     reading: str
+    stream: str
     rules: list[AlarmRule]
     start: datetime
     starts: Mapping[str, datetime]
@@ -96,51 +84,68 @@ class ThresholdEvaluator:
         self, stored: Mapping[tuple[str, str], StateEntries], timeline: Timeline, backtest_since: datetime | None = None
     ) -> None:
         self._timeline = timeline
-        self._rows = IncrementalReader("readings", stored["judge", "seq"])
+        self._positions = {step: entries for (step, kind), entries in stored.items() if kind == "seq"}
         self._values = ValueReader(timeline, with_history=backtest_since is not None)
         self._edits = EditDetector(stored)
         self._edit: Edit | None = None
-        self._start: datetime = backtest_since or timeline.now - _FIRST_RUN_LOOKBACK
+        start: datetime = backtest_since or timeline.now - FIRST_RUN_LOOKBACK
         series = [
             msgspec.msgpack.decode(value, type=prepare_type(SeriesState))
-            for value in stored["limits", "series"].values()
+            for value in (*stored["limits", "series"].values(), *stored["limits", "column"].values())
         ]
         if stored_start := stored["limits", "start"].get("start"):
-            self._start = msgspec.msgpack.decode(stored_start)
+            start = msgspec.msgpack.decode(stored_start)
         else:
             series = [*_load_legacy_series(stored["judge", "key"])]
         self._is_first = not (backtest_since or stored_start or stored["judge", "seq"])
-        self._series = {(item.device, item.reading): item for item in series}
+        self._series = {(item.device, item.reading, item.stream): item for item in series}
         self._changed = set[SeriesKey]() if stored_start else {*self._series}
         progress = stored["limits", "progress"].get("progress")
         self._progress = (
-            msgspec.msgpack.decode(progress, type=prepare_type(_Progress)) if progress else _Progress(self._start)
+            msgspec.msgpack.decode(progress, type=prepare_type(_Progress)) if progress else _Progress(start)
         )
+        self._scans: dict[str, TableScan] = {}
+        self._add_scan("", start)
+        if stream_starts := stored["limits", "streams"].get("streams"):
+            for stream, stream_start in msgspec.msgpack.decode(stream_starts).items():
+                self._add_scan(stream, stream_start)
         self._deadlines: dict[SeriesKey, datetime] = {}
 
     @property
     def last_seqs(self) -> Mapping[tuple[str | None, int], int]:
         """The last seq that has been read of each device and epoch."""
-        return self._rows.last_seqs
+        if len(self._scans) == 1:
+            return self._scans[""].rows.last_seqs
+
+        last_seqs: dict[tuple[str | None, int], int] = {}
+        for scan in self._scans.values():  # A device numbers the batches of all its streams in one sequence.
+            for session, seq in scan.rows.last_seqs.items():
+                last_seqs[session] = max(seq, last_seqs.get(session, seq))
+        return last_seqs
 
     @property
     def is_changed(self) -> bool:
         """Whether there is unsaved state that could not be rebuilt from the readings after a crash."""
         return self._edits.is_changed
 
+    def get_input_version(self, snapshot: InternalSnapshot) -> object:
+        """Return a value that changes when the readings, or a stream that a rule watches, may have new rows."""
+        versions = snapshot.versions
+        return [versions.get(scan.rows.table) for scan in self._scans.values()], snapshot.uncommitted_file_names
+
     def set_rules(self, alarms: Iterable[AlarmRule], device_details: DeviceDetails, registered: Iterable[str]) -> None:
         """Switch to these rules and registry values, and drop the state of rules that no longer apply."""
         self._device_details = device_details
-        self._rules_by_reading = defaultdict[str, dict[Selector, list[AlarmRule]]](dict)
+        self._rules_by_reading = defaultdict[tuple[str, str], dict[Selector, list[AlarmRule]]](dict)
         rules = [alarm for alarm in alarms if alarm.kind == RuleKind.THRESHOLD]
         for rule in rules:
-            self._rules_by_reading[rule.reading].setdefault(rule.watches, []).append(rule)
+            self._rules_by_reading[rule.reading, rule.stream].setdefault(rule.watches, []).append(rule)
         self._range_by_reading = {
-            name: SeriesRules.from_rules([rule for group in by_filter.values() for rule in group])
-            for name, by_filter in self._rules_by_reading.items()
+            source: SeriesRules.from_rules([rule for group in by_filter.values() for rule in group])
+            for source, by_filter in self._rules_by_reading.items()
         }
         self._rules_by_series: dict[SeriesKey, SeriesRules] = {}
-        self._needs_query = True  # Rows that the former rules ignored may count now.
+        self._update_scans(rules)
         self._edit = self._edits.compare(rules, device_details, registered)
         if self._is_first and (holding := {rule.name: rule for rule in rules if rule.holds}):
             self._edit = Edit(holding, holding, None, {})  # Their values may be older than the first rows to be read.
@@ -156,11 +161,25 @@ class ThresholdEvaluator:
             if series.is_active and self._get_rules(key).timed
         }
 
+    def _update_scans(self, rules: list[AlarmRule]) -> None:
+        """Follow the readings, and exactly the streams that `rules` name."""
+        names_by_stream = _group_names_by_stream(rules)
+        self._scans = {stream: scan for stream, scan in self._scans.items() if not stream or stream in names_by_stream}
+        for stream in sorted(names_by_stream.keys() - self._scans.keys()):
+            # The start of the readings does not advance while no rule watches one.
+            self._add_scan(stream, max(self._scans[""].start, self._progress.evaluated_at - PARTITION_LAG_MAX))
+        for stream, scan in self._scans.items():
+            scan.set_names(names_by_stream.get(stream, ()))
+
+    def _add_scan(self, stream: str, start: datetime) -> None:
+        positions = self._positions.pop(_name_position_step(stream), {})
+        self._scans[stream] = TableScan(stream, positions, start, self._values, self._timeline)
+
     def _get_rules(self, key: SeriesKey) -> SeriesRules:
         if key not in self._rules_by_series:
             details = self._device_details(key[0])
             matching = [
-                alarms for watches, alarms in self._rules_by_reading[key[1]].items() if watches(key[0], details)
+                alarms for watches, alarms in self._rules_by_reading[key[1:]].items() if watches(key[0], details)
             ]
             self._rules_by_series[key] = SeriesRules.from_rules(
                 [alarm.with_device_thresholds(details) for alarms in matching for alarm in alarms]
@@ -221,81 +240,37 @@ class ThresholdEvaluator:
     def _find_affected_series(self, snapshot: InternalSnapshot) -> dict[SeriesKey, datetime]:
         """Return the series whose new values may change an alarm, with the earliest new time of each."""
         first_times: dict[SeriesKey, datetime] = {}
-        timeline = self._timeline
-        if self._start > timeline.now:  # The clock was set back.
-            self._start = timeline.now - _FIRST_RUN_LOOKBACK
-        if not self._range_by_reading or self._skip_quiet_rows(snapshot):
-            return first_times
-        self._needs_query &= not self._rows.has_changed(snapshot)
-        tail = f"""AND r.name IN ({", ".join(map(quote_literal, self._range_by_reading))})
-            AND r.device IS NOT NULL AND {self._values.condition}
-            AND r.received_at >= {quote_literal(self._start.isoformat())}::TIMESTAMPTZ GROUP BY ALL"""
-        for batch in self._rows.select_new(snapshot, _SUMMARY_COLUMNS, tail):
-            self._rows.mark_read(batch)
-            self._advance_start(pc.max(batch["received"]).as_py())
-            columns = (column.to_pylist() for column in batch.columns[:5])
-            for index, (device, name, first_us, low, high) in enumerate(zip(*columns, strict=True)):
-                key = device, name
-                series = self._series.get(key)
-                is_beyond = self._is_beyond(key, low, high)
-                if not is_beyond and series is None:
-                    continue
-                first = us_to_datetime(first_us)
-                if timeline.has_steps:
-                    # The rows may be from both sides of a step. Starting too early does no harm.
-                    first += min(timeline.find_era(at).back for at in (first, batch["received"][index].as_py()))
-                if is_beyond or (series and (series.is_active or series.is_late(first))):
-                    first_times[key] = min(first, first_times.get(key, first))
+        for scan in self._scans.values():
+            for values in scan.read_new(snapshot, self._may_change_alarm):
+                first_times[values.key] = min(values.first, first_times.get(values.key, values.first))
         return first_times
 
-    def _advance_start(self, received: datetime) -> None:
-        self._start = max(self._start, min(received, self._timeline.now) - _PARTITION_LAG_MAX)
+    def _may_change_alarm(self, values: NewValues) -> bool:
+        series = self._series.get(values.key)
+        if series is not None and (series.is_active or series.is_late(values.first)):
+            return True
+        return self._is_beyond(values.key, values.low, values.high)
 
     def _is_beyond(self, key: SeriesKey, low: float, high: float) -> bool:
-        rules = self._range_by_reading[key[1]]
+        rules = self._range_by_reading[key[1:]]
         if low < rules.low or high > rules.high:
             rules = self._get_rules(key)
         return low < rules.low or high > rules.high
-
-    def _skip_quiet_rows(self, snapshot: InternalSnapshot) -> bool:
-        """Mark the new rows as read and return True, if they are few, uncommitted and cannot change an alarm."""
-        appended = None if self._needs_query else self._rows.find_appended(snapshot)
-        if appended is None or appended.num_rows > _QUIET_ROWS_MAX:
-            return False
-        # A device's time may be beyond the years that Python has.
-        values = appended.select(_QUIET_COLUMNS).append_column("ts_us", appended["ts"].cast("int64"))
-        rows = [row for row in values.to_pylist() if row["name"] in self._range_by_reading]
-        if not all(map(self._is_quiet, rows)):
-            return False
-        self._rows.skip_appended(snapshot, [((row["device"], row["epoch"]), row["seq"]) for row in rows])
-        if rows:
-            self._advance_start(max(row["received_at"] for row in rows))
-        return True
-
-    def _is_quiet(self, row: dict[str, Any]) -> bool:
-        """Return True if the query would count `row`, and find that it affects no series. Any doubt gives False."""
-        is_imported = row.pop("function") == IMPORTED
-        if is_imported or None in row.values() or math.isnan(row["value"]) or row["received_at"] < self._start:
-            return False
-        key = row["device"], row["name"]
-        if self._is_beyond(key, row["value"], row["value"]):
-            return False
-        if (series := self._series.get(key)) is None:
-            return True
-        earliest_us = min(row["ts_us"], datetime_to_us(row["received_at"]))
-        return not (series.is_active or self._timeline.has_steps or series.is_late(us_to_datetime(max(earliest_us, 0))))
 
     def _apply_edit(
         self, snapshot: InternalSnapshot, edit: Edit, first_times: dict[SeriesKey, datetime]
     ) -> Iterator[SeriesEvaluation]:
         """Replay the changed rules over the values from before the edit. Later ones are noted in `first_times`."""
-        readings = {rule.reading for rule in edit.rules.values()}
+        sources = {(rule.reading, rule.stream) for rule in edit.rules.values()}
         period = _HELD_VALUE_AGE_MAX if any(rule.holds for rule in edit.rules.values()) else _VALUE_AGE_MAX
-        summaries = self._values.summarize(snapshot, readings, edit.devices, period)
+        summaries: dict[SeriesKey, SeriesSummary] = {}
+        for stream, names in _group_names_by_stream(edit.rules.values()).items():
+            summaries |= self._values.summarize(snapshot, stream, names, edit.devices, period)
+
         changed: dict[SeriesKey, list[AlarmRule]] = {}
         replays: dict[SeriesKey, SeriesRules] = {}
         starts: dict[SeriesKey, datetime] = {}
-        for key in dict.fromkeys([*summaries, *(key for key in self._series if key[1] in readings)]):
+        for key in dict.fromkeys([*summaries, *(key for key in self._series if key[1:] in sources)]):
             alarms = [rule for rule in self._get_rules(key).alarms if edit.affects(rule, key[0])]
             if alarms and (plan := self._plan_replay(key, alarms, summaries.get(key))):
                 replays[key], starts[key] = plan
@@ -354,9 +329,29 @@ class ThresholdEvaluator:
         """Return the state that has changed since the last call, by step name."""
         changed, self._changed = self._changed, set()
         encode = msgspec.msgpack.encode
-        entries = {f"series {msgspec.json.encode(key).decode()}": encode(self._series[key]) for key in changed}
-        entries |= {"start": encode(self._start), "progress": encode(self._progress)}
-        return {"judge": self._rows.pop_changes(), "limits": entries, "edits": self._edits.take_changes()}
+        starts = {stream: scan.start for stream, scan in self._scans.items()}
+        entries = {_name_entry(key): encode(self._series[key]) for key in changed}
+        entries |= {"start": encode(starts.pop("")), "streams": encode(starts), "progress": encode(self._progress)}
+        positions = {_name_position_step(stream): scan.rows.pop_changes() for stream, scan in self._scans.items()}
+        return {**positions, "limits": entries, "edits": self._edits.take_changes()}
+
+
+def _group_names_by_stream(rules: Iterable[AlarmRule]) -> dict[str, set[str]]:
+    names_by_stream: dict[str, set[str]] = {}
+    for rule in rules:
+        names_by_stream.setdefault(rule.stream, set()).add(rule.reading)
+    return names_by_stream
+
+
+def _name_entry(key: SeriesKey) -> str:
+    """Return the name under which a series is stored. A reading keeps the name that earlier releases gave it."""
+    if key[2]:
+        return f"column {msgspec.json.encode(key).decode()}"
+    return f"series {msgspec.json.encode(key[:2]).decode()}"
+
+
+def _name_position_step(stream: str) -> str:
+    return f"judge {stream}" if stream else "judge"
 
 
 def _load_legacy_series(entries: StateEntries) -> Iterator[SeriesState]:
@@ -365,4 +360,6 @@ def _load_legacy_series(entries: StateEntries) -> Iterator[SeriesState]:
         position, state = msgspec.msgpack.decode(value)
         if runs := msgspec.convert(state["runs"], prepare_type(dict[str, ThresholdRun])):
             device, reading = msgspec.json.decode(name.removeprefix("key "))
-            yield SeriesState(device, reading, runs, [(min(run.since for run in runs.values()), position[0])])
+            yield SeriesState(
+                device, reading, runs=runs, spans=[(min(run.since for run in runs.values()), position[0])]
+            )

@@ -82,6 +82,7 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
 
     device: str
     reading: str
+    stream: str = ""
     runs: dict[str, ThresholdRun] = {}
     spans: list[tuple[datetime, datetime]] = []
     """The periods in which the series was active. There is no state between them, so evaluation can restart there."""

@@ -31,6 +31,7 @@ from .config_types import AlarmRule, DeviceDetails, RuleKind, sanitize_field
 from .occurrence import NOT_WATCHED, RETIRED_DEVICE, RULE_CHANGED, AlarmKey, Occurrence, format_alarm_time
 from .table import ALARMS, MESSAGES, SCHEMA, get_change_time
 from .threshold_rules import SeriesEvaluation
+from .threshold_values import SeriesKey
 
 __all__ = ["AlarmRecord", "AlarmTracker"]
 
@@ -93,7 +94,7 @@ class AlarmTracker:
         self.events: list[tuple[AlarmRecord, str, str]] = []
         """The changes that need a notification, as tuples of alarm, event name and text."""
         self._first_run_at = first_run_at
-        self._by_series = defaultdict[tuple[str, str], list[AlarmRecord]](list)
+        self._by_series = defaultdict[SeriesKey, list[AlarmRecord]](list)
         self._changed: set[AlarmRecord] = set()
         self._last_number = 0
         if ALARMS in snapshot.tables:
@@ -112,7 +113,7 @@ class AlarmTracker:
         elif entry.condition_until is None:
             self.closed[entry.key] = entry
         if entry.kind == RuleKind.THRESHOLD:
-            self._by_series[entry.device, entry.reading].append(entry)
+            self._by_series[entry.device, entry.reading, entry.stream or ""].append(entry)
         return entry
 
     def set_rules(self, rules: AlarmConfig, device_details: DeviceDetails, now: datetime) -> None:
@@ -165,7 +166,7 @@ class AlarmTracker:
         def is_past(occurrence: Occurrence) -> bool:
             return is_settled(occurrence.alarm.name, _get_period(occurrence)[1])
 
-        history = self._by_series[evaluation.device, evaluation.reading]
+        history = self._by_series[evaluation.device, evaluation.reading, evaluation.stream]
         history[:] = [
             record
             for record in history

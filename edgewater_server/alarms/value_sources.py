@@ -132,9 +132,10 @@ def explain_unusable_column(snapshot: InternalSnapshot, stream: str, name: str) 
     columns = _get_columns(snapshot, stream)
     if name.lower() not in columns:
         return f"the stream {stream} has no column {quote_value(name)} yet{_suggest(name.lower(), columns)}"
-    cells = _list_with_siblings(columns, name)
-    if not any(cell.type in _NUMBER_TYPES for cell in cells):
-        return f"the column {name} of {stream} has the type {cells[0].type}; send a number in a column of its own"
+    number_columns, _ = list_value_columns(snapshot, stream, name)
+    if not number_columns:
+        column_type = columns[name.lower()].type
+        return f"the column {name} of {stream} has the type {column_type}; send a number in a column of its own"
     return ""
 
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 
+from lake.devices.reading_settings import list_setting_keys
 from lake.devices.registry import ALL_DEVICES, RegistryEntry
-from stream_jobs.worker.threshold_watch import ReadingThresholds
+from stream_jobs.worker.threshold_watch import ReadingThresholds, name_column
 
 from .config_types import AlarmRule, RuleKind
 
@@ -14,16 +15,16 @@ __all__ = ["list_thresholds"]
 
 
 def list_thresholds(rules: Iterable[AlarmRule], registry: Mapping[str, RegistryEntry]) -> dict[str, ReadingThresholds]:
-    """Return the thresholds by reading. The rules' device filters are ignored, which costs only an early write."""
+    """Return the thresholds by reading or column. The rules' selectors are ignored, which costs only an early write."""
     by_reading = defaultdict[str, list[AlarmRule]](list)
     for rule in rules:
         if rule.kind == RuleKind.THRESHOLD:
-            by_reading[rule.reading].append(rule)
-    return {reading: _combine_rules(reading, group, registry) for reading, group in by_reading.items()}
+            by_reading[name_column(rule.stream, rule.reading) if rule.stream else rule.reading].append(rule)
+    return {reading: _combine_rules(group, registry) for reading, group in by_reading.items()}
 
 
-def _combine_rules(reading: str, rules: list[AlarmRule], registry: Mapping[str, RegistryEntry]) -> ReadingThresholds:
-    keys = {f"{reading}.{name}" for rule in rules for name in rule.registered}
+def _combine_rules(rules: list[AlarmRule], registry: Mapping[str, RegistryEntry]) -> ReadingThresholds:
+    keys = {key for rule in rules for key in list_setting_keys(rule.stream, rule.reading, rule.registered)}
     by_device = {
         device: sorted(float(entry.values[key]) for key in present)
         for device, entry in (registry.items() if keys else ())

@@ -6,14 +6,19 @@ column in the stream `vibration`, and takes precedence there.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
-__all__ = ["get_reading_setting", "list_registry_names"]
+__all__ = ["get_reading_setting", "list_registry_names", "list_setting_keys"]
 
 
 def list_registry_names(stream: str, reading: str) -> list[str]:
     """Return the names under which the registry may have the settings, the most specific first."""
     return [f"{stream}.{reading}", reading] if stream else [reading]
+
+
+def list_setting_keys(stream: str, reading: str, settings: Iterable[str]) -> list[str]:
+    """Return all registry keys from which `settings` can come."""
+    return [f"{name}.{setting}" for setting in settings for name in list_registry_names(stream, reading)]
 
 
 def get_reading_setting(values: Mapping[str, str], stream: str, reading: str, setting: str) -> str:

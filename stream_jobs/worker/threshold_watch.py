@@ -16,14 +16,17 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 import msgspec
 
 from edgewater.errors import DecodeError
 from edgewater.protocol.batch_to_rows import decode_column_values
 from edgewater.protocol.child_batches import is_child_batch, resolve_children
+from edgewater.protocol.columns import Column
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
+from edgewater.protocol.sibling_columns import find_siblings
 from edgewater.protocol.streams import DEVICE, READINGS
 from edgewater.protocol.wire import MULTI_DEVICE_VERSION, Kind, decode_columns, decode_header
 from edgewater.system.atomic_files import Sync, open_replacement
@@ -31,12 +34,13 @@ from edgewater.system.file_versions import FileVersion, file_version
 
 from .record_buffer import ConsumedRecord
 
-__all__ = ["ReadingThresholds", "ThresholdWatch", "write_thresholds"]
+__all__ = ["ReadingThresholds", "ThresholdWatch", "name_column", "write_thresholds"]
 
 _log = logging.getLogger("edgewater.worker")
 
 SERIES_MAX = 20_000
 _FILE_NAME = "alarms.thresholds"
+_STREAM_SEPARATOR = "\0"
 
 
 class ReadingThresholds(msgspec.Struct):
@@ -49,6 +53,11 @@ class ReadingThresholds(msgspec.Struct):
     by_device: dict[str, list[float]] = {}
     delays_s: list[float] = []
     values: int = 1
+
+
+def name_column(stream: str, column: str) -> str:
+    """Return the name under which the thresholds of a stream's column are listed among those of the readings."""
+    return f"{stream}{_STREAM_SEPARATOR}{column}".lower()
 
 
 def write_thresholds(run_dir: Path, thresholds: Mapping[str, ReadingThresholds]) -> None:
@@ -68,12 +77,13 @@ class _Series:
 
 
 class ThresholdWatch:
-    """Follows the readings that the thresholds in `run_dir` are about."""
+    """Follows the readings and columns that the thresholds in `run_dir` are about."""
 
     def __init__(self, run_dir: Path) -> None:
         self._file = run_dir / _FILE_NAME
         self._file_version: FileVersion = None
         self._thresholds: dict[str, ReadingThresholds] = {}
+        self._streams: set[str] = set()
         self._series: dict[tuple[str, str], _Series] = {}
 
     def reload(self) -> bool:
@@ -88,6 +98,7 @@ class ThresholdWatch:
                     self._thresholds = msgspec.msgpack.decode(content, type=prepare_type(dict[str, ReadingThresholds]))
             except (OSError, *DECODE_ERRORS) as error:
                 _log.warning("alarms may be up to two seconds late, because %s cannot be read: %s", self._file, error)
+            self._streams = {name.split(_STREAM_SEPARATOR)[0] for name in self._thresholds if _STREAM_SEPARATOR in name}
         return bool(self._thresholds)
 
     def is_urgent(self, records: Iterable[ConsumedRecord]) -> bool:
@@ -96,20 +107,20 @@ class ThresholdWatch:
         return sum(self._follow(*row) for record in records for row in self._list_watched_rows(record)) > 0
 
     def _list_watched_rows(self, record: ConsumedRecord) -> Iterator[tuple[str, str, int, float]]:
-        """Yield the device, name, timestamp and value of each reading that has thresholds."""
+        """Yield the device, name, timestamp and value of each reading or cell that has thresholds."""
         try:
             header, body = decode_header(record.value)
-            if header.kind is not Kind.BATCH or header.stream != READINGS:
+            is_watched = header.stream == READINGS or header.stream.lower() in self._streams
+            if header.kind is not Kind.BATCH or not is_watched:
                 return
 
-            # The names are decoded first, because the other columns are needed only if one of them is watched.
+            # These are decoded first, because the other columns are needed only if something is watched.
             columns = {column.name: column for column in decode_columns(header, body)}
-            names = decode_column_values(columns["name"])
-            if self._thresholds.keys().isdisjoint(names):
+            watched = self._decode_watched_values(header.stream, columns)
+            if not watched:
                 return
 
             times = decode_column_values(columns["ts"])
-            values = decode_column_values(columns["value"])
             if is_child_batch(header):
                 devices = decode_column_values(resolve_children(header, [*columns.values()]))
             elif header.body_version == MULTI_DEVICE_VERSION:
@@ -119,9 +130,27 @@ class ThresholdWatch:
         except (DecodeError, LookupError, UnicodeDecodeError):
             return  # The micro-batch stores this record as a dead letter, with the reason.
 
-        for device, name, at_us, value in zip(devices, names, times, values, strict=True):
-            if name in self._thresholds and type(at_us) is int and type(value) is float and not math.isnan(value):
-                yield device, name, at_us, value
+        for names, values in watched:
+            for device, name, at_us, value in zip(devices, names, times, values, strict=True):
+                is_number = isinstance(value, int | float) and not math.isnan(value)
+                if name in self._thresholds and type(at_us) is int and is_number:
+                    yield device, name, at_us, value
+
+    def _decode_watched_values(self, stream: str, columns: Mapping[str, Column]) -> list[tuple[list[Any], list[Any]]]:
+        """Return each row's name and value, once for readings and once for each watched column of another stream."""
+        if stream == READINGS:
+            names = decode_column_values(columns["name"])
+            return (
+                [] if self._thresholds.keys().isdisjoint(names) else [(names, decode_column_values(columns["value"]))]
+            )
+
+        siblings = find_siblings(columns)
+        watched = []
+        for column in columns.values():
+            name = name_column(stream, siblings.get(column.name, column.name))
+            if name in self._thresholds:
+                watched.append(([name] * column.rows, decode_column_values(column)))
+        return watched
 
     def _follow(self, device: str, name: str, at_us: int, value: float) -> bool:
         """Remember the value, and return True if a rule may decide on it."""

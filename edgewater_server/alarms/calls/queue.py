@@ -24,15 +24,13 @@ import msgspec
 import pyarrow as pa
 
 from edgewater.protocol.names import get_gateway
-from edgewater.protocol.streams import READINGS
 from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock
 from edgewater_server.alarms.config import AlarmConfig
 from edgewater_server.alarms.config_types import RuleKind, sanitize_field
-from edgewater_server.alarms.incremental_reader import iter_row_dicts, stream_query_batches
 from edgewater_server.alarms.receivers.payloads import fill_json_template
 from edgewater_server.alarms.table import CALLS
-from edgewater_server.alarms.threshold_values import EVENT_TIME_SQL, IS_LIVE_SQL
+from edgewater_server.alarms.threshold_values import read_latest_times
 from edgewater_server.alarms.tracker import AlarmRecord
 from edgewater_server.gateway.call_rules import CallRule
 from lake.internal_snapshot import InternalSnapshot
@@ -52,8 +50,6 @@ _BACKOFF = Backoff(1.0, 10.0)
 _FAILURES = ("failed", "unknown", "refused", "expired")
 _IN_PROGRESS = "no response so far"
 _STALE = "the latest reading is too old"
-_LATEST_VALUES_SQL = f"""SELECT device, name, max({EVENT_TIME_SQL}) AS latest FROM {READINGS} r
-    WHERE received_at >= ? AND device IN ? AND name IN ? AND NOT isnan(value) AND {IS_LIVE_SQL} GROUP BY ALL"""  # noqa: S608 - constants
 
 
 @dataclass(slots=True)
@@ -164,7 +160,7 @@ class CallQueue:
                 call.due_s, self._blocked_until_s.get(call.record.target, call.due_s)
             ):
                 ready.append(call)
-        self._refresh_measured_at([call.record for call in ready if _is_stale(call.record, now)], snapshot, now)
+        self._refresh_measured_at([call.record for call in ready if _is_stale(call.record, now)], rules, snapshot, now)
         for call in [call for call in ready if not _is_stale(call.record, now)][: ATTEMPTS_MAX - len(busy)]:
             self._prepare_attempt(call, rules)
         self._failures = {
@@ -257,20 +253,24 @@ class CallQueue:
         )
         return next(((outcome, reason) for applies, outcome, reason in reasons if applies), None)
 
-    def _refresh_measured_at(self, records: list[CallRecord], snapshot: InternalSnapshot, now: datetime) -> None:
+    def _refresh_measured_at(
+        self, records: list[CallRecord], rules: AlarmConfig, snapshot: InternalSnapshot, now: datetime
+    ) -> None:
         """Look for newer values. A backlog shows what was true earlier, and its next rows may end the alarm."""
         if not records:
             return
+
         since = now - max(record.expires_at - record.made_at for record in records)
-        relation = snapshot.relation(READINGS, [("received_at", ">=", since)])
-        parameters = [since, [record.alarm_device for record in records], [record.reading for record in records]]
-        latest = {
-            (row["device"], row["name"]): row["latest"]
-            for batch in stream_query_batches([relation], _LATEST_VALUES_SQL, parameters)
-            for row in iter_row_dicts(batch)
+        # A call whose rule is gone gets no newer value, since a reading may have the same name as its column.
+        keys = {
+            record: (record.alarm_device, record.reading, rules.alarms[record.rule].stream)
+            for record in records
+            if record.rule in rules.alarms
         }
+        latest = read_latest_times(snapshot, keys.values(), since)
+        for record, key in keys.items():
+            record.measured_at = latest.get(key, record.measured_at)
         for record in records:
-            record.measured_at = latest.get((record.alarm_device, record.reading), record.measured_at)
             if _is_stale(record, now) and record.detail != _STALE:
                 record.detail = _STALE
                 self._changed.add(record)
