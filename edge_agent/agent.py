@@ -44,6 +44,7 @@ from edge_agent.uplink.send_window import SendWindow, SendWindowSettings
 from edge_agent.uplink.spool_writer import SubmittedBatch
 from edgewater.errors import EdgewaterError, SettingsError, StopError
 from edgewater.protocol import acknowledgements, topics
+from edgewater.protocol.health_reports import join_problems
 from edgewater.protocol.mqtt_url import parse_mqtt_endpoints, parse_mqtt_url
 from edgewater.status.agent import AgentStatus
 from edgewater.system.clock import SystemClock
@@ -426,8 +427,8 @@ class Agent:
         certificate_problem = "" if self._identity is None else self._identity.problem
         deployment_problem = "" if self._deployments is None else self._deployments.problem
         run_problem = "" if self._single_run is None else self._single_run.problem
-        self.sender.health_reporter.other_problem = (
-            certificate_problem or self._supervisor.problem or deployment_problem or run_problem
+        self.sender.health_reporter.other_problem = join_problems(
+            (certificate_problem, deployment_problem, run_problem, self._supervisor.problem)
         )
         self._report_stuck_calls()
         self._status.write(self._build_status(state))

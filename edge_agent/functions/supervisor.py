@@ -29,6 +29,7 @@ from typing import Any, NamedTuple
 
 from edgewater.errors import DecodeError
 from edgewater.protocol.call_messages import Reply
+from edgewater.protocol.health_reports import join_problems
 from edgewater.status.agent import FunctionEntry
 from edgewater.system.clock import Clock
 
@@ -501,11 +502,9 @@ class FunctionSupervisor:
 
     @property
     def problem(self) -> str:
-        """The problem of the first unhealthy function, or an empty string if all are healthy."""
-        for function in self.functions:
-            if error := self._get_problem(function):
-                return f"function {function.label}: {error}"
-        return ""
+        """The problems of all unhealthy functions, or an empty string if all are healthy."""
+        errors = ((function.label, self._get_problem(function)) for function in self.functions)
+        return join_problems(f"function {label}: {error}" for label, error in errors if error)
 
     def _get_problem(self, function: FunctionProcess) -> str:
         return function.problem or self._reloads.problem(function.source)

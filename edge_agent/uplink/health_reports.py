@@ -73,7 +73,7 @@ class HealthReporter:
         self.next_report_s = float("inf")
         """When the next report is due, unless it can be skipped. The first one is sent on connecting."""
         self.other_problem = ""
-        """The current problem with the certificate or the functions. The main thread sets it."""
+        """The current problems with the certificate and the functions. The main thread sets it."""
         self.stuck_call = ""
         """Describes the calls that do not return. The main thread sets it."""
 
@@ -101,7 +101,7 @@ class HealthReporter:
         if not failover.usable:
             return
 
-        problem = self._problems.latest or self.other_problem
+        problem = health_reports.join_problems((self._problems.latest, self.other_problem))
         stuck_call = "" if ended else self.stuck_call
         state = (problem, bool(stuck_call))  # The text of a stuck call changes every second.
 

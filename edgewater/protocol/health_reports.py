@@ -1,13 +1,19 @@
-"""The health report that a device sends to the bridge, with its spool backlog and its current problem.
+"""The health report that a device sends to the bridge, with its spool backlog and its current problems.
 
 A device reports on connect, at its interval (10 s or `send_interval_s`), when its problem changes, and when its agent
 shuts down cleanly. Without a send interval, batches may take the place of unchanged reports for a minute. No row
 depends on a report, so reports may be lost, duplicated or delayed.
 
+All problems share one text (see `join_problems()`), so servers of every release show them, and a report is no larger
+for a device with many failing functions.
+
 Limits: a report has at most MESSAGE_BYTES_MAX, and each of its texts at most PROBLEM_CHARACTERS_MAX characters.
 """
 
 from __future__ import annotations
+
+import re
+from collections.abc import Iterable
 
 import msgspec
 
@@ -22,7 +28,10 @@ __all__ = [
     "HealthReport",
     "decode_report",
     "encode_report",
+    "get_failing_function",
+    "join_problems",
     "make_report",
+    "split_problems",
 ]
 
 _VERSION = 1
@@ -31,6 +40,11 @@ PROBLEM_CHARACTERS_MAX = 300
 INTERVAL_MAX_S = 7 * 86_400
 RECENT_DROP_S = 60.0
 """A device counts as dropping rows for this long after a report in which `rows_dropped` has grown."""
+
+_SEPARATOR = " | "
+_BEFORE_FUNCTION = re.compile(r" \| (?=functions? )")
+_FUNCTION = re.compile(r"function (.+?): ")
+_FIRST_PROBLEM_CHARACTERS_MIN = 80
 
 
 class HealthReport(msgspec.Struct, array_like=True, frozen=True):
@@ -58,6 +72,55 @@ class HealthReport(msgspec.Struct, array_like=True, frozen=True):
     reconnects: int = 0
 
 
+def join_problems(problems: Iterable[str]) -> str:
+    """Return one text with the problems of the agent itself, and then each "function NAME: ERROR"."""
+    distinct = dict.fromkeys(part for problem in problems for part in split_problems(problem))
+    of_agent = "; ".join(problem for problem in distinct if not get_failing_function(problem))
+    of_functions = [problem for problem in distinct if get_failing_function(problem)]
+    return _SEPARATOR.join(filter(None, (of_agent, *of_functions)))
+
+
+def split_problems(text: str) -> list[str]:
+    """Return the problems in a report's text. That of an older agent has at most one."""
+    return _BEFORE_FUNCTION.split(text) if text else []
+
+
+def get_failing_function(problem: str) -> str:
+    """Return the name of the function that has the problem, or "" if it is not a function's."""
+    match = _FUNCTION.match(problem)
+    return match[1] if match else ""
+
+
+def _shorten_problems(text: str) -> str:
+    """Fit the problems into a report. Shorten the longest errors first, and count the functions that find no room."""
+    problems = split_problems(text)
+    if len(text) <= PROBLEM_CHARACTERS_MAX or len(problems) == 1:
+        return text[:PROBLEM_CHARACTERS_MAX]
+
+    def fit(count: int, width: int) -> str:
+        parts = [_shorten_problem(problems[0], max(width, _FIRST_PROBLEM_CHARACTERS_MIN))]
+        parts += [_shorten_problem(problem, width) for problem in problems[1:count]]
+        if count < len(problems):
+            parts.append(f"functions that fail too: {len(problems) - count} more")
+        return _SEPARATOR.join(parts)
+
+    count = 1
+    while count < len(problems) and len(fit(count + 1, 0)) <= PROBLEM_CHARACTERS_MAX:
+        count += 1
+
+    width = PROBLEM_CHARACTERS_MAX
+    while width > 0 and len(fit(count, width)) > PROBLEM_CHARACTERS_MAX:
+        width -= 5
+    return fit(count, width)[:PROBLEM_CHARACTERS_MAX]
+
+
+def _shorten_problem(problem: str, width: int) -> str:
+    """Cut a problem to `width` characters, but keep the name of its function."""
+    subject = _FUNCTION.match(problem)
+    kept = max(width - len("..."), subject.end() if subject else 0)
+    return problem if len(problem) <= kept + len("...") else problem[:kept] + "..."
+
+
 def make_report(
     *,
     time_us: int,
@@ -78,7 +141,7 @@ def make_report(
         backlog_batches=backlog_batches,
         backlog_bytes=backlog_bytes,
         rows_dropped=rows_dropped,
-        problem=problem[:PROBLEM_CHARACTERS_MAX],
+        problem=_shorten_problems(problem),
         ended=ended,
         stuck_call=stuck_call[:PROBLEM_CHARACTERS_MAX],
         interval_s=interval_s,

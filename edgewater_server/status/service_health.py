@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 
+from edgewater.protocol.health_reports import join_problems
 from edgewater.status.agent import AgentStatus
 from edgewater.status.base import Status
 from edgewater.status.kinds import get_service_kind
@@ -73,16 +74,14 @@ def _derive_state(status: Status, *, alive: bool, is_stale: bool) -> str:
 
 
 def describe_agent_problem(agent: AgentStatus) -> str:
-    """Return an agent's problem with its connection, its clock or its first failing function, or ""."""
+    """Return an agent's problem with its connection, its clock or its failing functions, or ""."""
     if blocker := agent.describe_blocker():
         return blocker
     if agent.clock == "not set":
         return "the clock of this device is not set"
 
-    for function in agent.functions:
-        if function["last_error"]:
-            return f"function {function['name']}: {function['last_error']}"
-    return ""
+    failing = [function for function in agent.functions if function["last_error"]]
+    return join_problems(f"function {function['name']}: {function['last_error']}" for function in failing)
 
 
 def find_process_problems(
