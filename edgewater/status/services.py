@@ -102,8 +102,8 @@ class AlarmsStatus(Status):
         for name, reason in self.list_receiver_failures():
             yield Problem(part, f"receiver [to.{name}]", f"fails: {reason}", cause="fails", kind="receiver", name=name)
 
-        # `waiting_for` repeats the failing receivers. The service itself has a problem only if there is more.
-        if self.waiting_for != "; ".join(self.failing_receivers):
+        # `waiting_for` repeats the failing receivers, and may be cut. The service has a problem only if there is more.
+        if not "; ".join(self.failing_receivers).startswith(self.waiting_for):
             yield from super().find_problems(part)
 
 

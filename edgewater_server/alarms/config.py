@@ -24,6 +24,7 @@ from edgewater.settings.sections import suggest_name
 from edgewater.settings.toml_file import TomlFile
 from edgewater.settings.toml_table import TomlTable
 from edgewater.system.time_zones import resolve_timezone
+from edgewater.text.units import format_duration
 from edgewater_server.console.settings import ConsoleSettings
 from edgewater_server.gateway.call_rules import parse_call_rules
 from lake.devices.selector import Selector, read_selector
@@ -44,6 +45,8 @@ HOME_ASSISTANT = "[home_assistant]"
 _FIELDS = ("name", "device", "site", "reading", "value", "unit", "bound", "since")
 _WITHIN_S_MAX = 3600
 _TIMES_MAX = 60
+_PROBLEM_HOLD_S = 300.0
+_PROBLEM_ENDS_AFTER_S = 30.0
 _FAST_QUERY_INTERVAL_S = 5.0
 _SOURCE_KEYS = ("reading", "stream")
 
@@ -57,6 +60,7 @@ class _Condition(Enum):
     FALL = ("falls", *_SOURCE_KEYS, "within", "for", "ends_after")
     QUERY = ("sql", "for", "ends_after")
     TABLE = ("table", "ends_after")
+    PROBLEM = ("problems", "for", "ends_after")
 
 
 _CONDITIONS = {
@@ -67,6 +71,7 @@ _CONDITIONS = {
     "falls": _Condition.FALL,
     "sql": _Condition.QUERY,
     "table": _Condition.TABLE,
+    "problems": _Condition.PROBLEM,
 }
 """The condition that each key selects."""
 _KEYS = (*RULE_KEYS, *CONDITION_KEYS)
@@ -214,7 +219,9 @@ def _identify_condition(table: TomlTable) -> _Condition:
     selecting_keys = [key for key in _CONDITIONS if key in table]
     conditions = {_CONDITIONS[key] for key in selecting_keys}
     if len(conditions) != 1:
-        table.fail("an alarm needs exactly one condition: above and below, rises, falls, silent, sql or table")
+        table.fail(
+            "an alarm needs exactly one condition: above and below, rises, falls, silent, sql, table or problems"
+        )
     condition = conditions.pop()
     for key in table.values:
         if key not in condition.value and key not in RULE_KEYS:
@@ -236,9 +243,10 @@ def _describe_reading(table: TomlTable) -> str:
 
 
 def _check_text_fields(table: TomlTable) -> None:
+    fields = (*_FIELDS, "problem") if "problems" in table else _FIELDS
     for field in FIELD.findall(table.text("text")):
-        if field not in _FIELDS and not field.startswith("label."):
-            table.fail(f"there is no field {{{field}}}; {suggest_name(field, _FIELDS, 'there are')}", "text")
+        if field not in fields and not field.startswith("label."):
+            table.fail(f"there is no field {{{field}}}; {suggest_name(field, fields, 'there are')}", "text")
 
 
 def _parse_condition(table: TomlTable, condition: _Condition) -> dict[str, Any]:
@@ -251,6 +259,8 @@ def _parse_condition(table: TomlTable, condition: _Condition) -> dict[str, Any]:
         return _parse_query_condition(table)
     if condition is _Condition.TABLE:
         return _parse_table_condition(table)
+    if condition is _Condition.PROBLEM:
+        return _parse_problem_condition(table)
     return _parse_change_condition(table, rises=condition is _Condition.RISE)
 
 
@@ -331,6 +341,20 @@ def _parse_table_condition(table: TomlTable) -> dict[str, Any]:
         "every_s": _FAST_QUERY_INTERVAL_S,
         "ends_after_s": 0.0,  # The query already returns a row for that long.
         "condition": f"a row in {watched_table}",
+    }
+
+
+def _parse_problem_condition(table: TomlTable) -> dict[str, Any]:
+    if not table.flag("problems"):
+        table.fail("problems = false watches nothing; write problems = true, or remove the rule", "problems")
+
+    hold_s = parse_seconds(table, "for") if "for" in table else _PROBLEM_HOLD_S
+    return {
+        "kind": RuleKind.PROBLEM,
+        "hold_s": hold_s,
+        "ends_after_s": parse_seconds(table, "ends_after") if "ends_after" in table else _PROBLEM_ENDS_AFTER_S,
+        "condition": f"a problem for {format_duration(hold_s)}",
+        "text": table.text("text") or "{problem}",
     }
 
 

@@ -61,6 +61,7 @@ class RuleKind(StrEnum):
     THRESHOLD = "limit"
     NO_DATA = "silence"
     QUERY = "asked"
+    PROBLEM = "problem"
     BUILT_IN = "own"
 
 

@@ -29,7 +29,7 @@ from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock
 
 from .config import AlarmConfig
-from .config_types import AlarmRule, Receiver
+from .config_types import AlarmRule, Receiver, RuleKind
 from .destinations import Destination
 from .notification import Notification, Outcome
 from .outbox import NotificationOutbox
@@ -38,14 +38,14 @@ from .receivers.failures import RetryLaterError, describe_delivery_error
 from .receivers.payloads import format_topic
 from .tracker import AlarmTracker
 
-__all__ = ["DeliveryAttempt", "NotificationSender", "choose_substitutes"]
+__all__ = ["BACKOFF_RANGE_S", "DeliveryAttempt", "NotificationSender", "choose_substitutes", "run_in_thread"]
 
 _log = logging.getLogger("edgewater.alarms")
 
 BATCH_DELAY_S = 10.0
 BATCH_MESSAGES_MAX = 1000
 _STALLED_AFTER_S = 60.0
-_BACKOFF_RANGE_S = (1.0, 300.0)
+BACKOFF_RANGE_S = (1.0, 300.0)
 _HOUR_S = 3600.0
 
 
@@ -74,7 +74,7 @@ class DeliveryAttempt:
         self.finished.set()
 
 
-def _run_in_thread(attempt: DeliveryAttempt) -> None:
+def run_in_thread(attempt: DeliveryAttempt) -> None:
     threading.Thread(target=attempt.run, name=f"to-{attempt.receiver.name}", daemon=True).start()
 
 
@@ -89,7 +89,7 @@ class _Retry:
 
     def postpone(self, now_s: float, at_least_s: float = 0.0) -> None:
         self.count += 1
-        self.due_s = now_s + max(Backoff(*_BACKOFF_RANGE_S).after_s(self.count), at_least_s)
+        self.due_s = now_s + max(Backoff(*BACKOFF_RANGE_S).after_s(self.count), at_least_s)
 
 
 @dataclass(slots=True)
@@ -128,7 +128,7 @@ class NotificationSender:
     `start` must get an attempt's `run()` called. A simulation can do that at once, later or never, with any transport.
     """
 
-    def __init__(self, clock: Clock, start: Callable[[DeliveryAttempt], None] = _run_in_thread) -> None:
+    def __init__(self, clock: Clock, start: Callable[[DeliveryAttempt], None] = run_in_thread) -> None:
         self._clock = clock
         self._start = start
         self._queues: dict[Destination, _Queue] = {}
@@ -276,8 +276,8 @@ class NotificationSender:
 def choose_substitutes(rules: AlarmConfig, name: str) -> set[str]:
     """Return the receivers to notify when the receiver `name` keeps failing.
 
-    They are the other receivers of its rules, or those of all rules if there are none. A mail or chat receiver with
-    several addresses is notified itself too, because the other addresses may work.
+    They are the other receivers of its rules, or those of all rules if there are none, and those of the rules for
+    problems. A mail or chat receiver with several addresses is notified itself too, because the others may work.
     """
 
     def list_others(alarms: Iterable[AlarmRule]) -> set[str]:
@@ -285,7 +285,11 @@ def choose_substitutes(rules: AlarmConfig, name: str) -> set[str]:
         return {other for other in names - {name} if not rules.receivers[other].over}
 
     alarms = rules.alarms.values()
-    others = list_others(alarm for alarm in alarms if name in alarm.to) or list_others(alarms)
+    others = list_others(alarm for alarm in alarms if alarm.kind == RuleKind.PROBLEM)
+    own_rules = [alarm for alarm in alarms if name in alarm.to]
+    if own_rules or not others:
+        others |= list_others(own_rules) or list_others(alarms)
+
     receiver = rules.receivers.get(name)
     return others | {name} if receiver is not None and receiver.is_person and len(receiver.places) > 1 else others
 

@@ -8,17 +8,16 @@ from datetime import datetime, timedelta
 from pathlib import Path
 from typing import NotRequired, TypedDict
 
-from edgewater.status.base import Status
 from edgewater.status.ingest import BridgeStatus
 from edgewater.status.jobs import WorkerStatus
 from edgewater.status.kinds import get_service_kind
 from edgewater_server.status.device_stats import PresenceList, read_presence_list
 from edgewater_server.status.observation import StackObservation
+from edgewater_server.status.problem_list import ProblemList, list_all_problems
 from edgewater_server.status.reader import observe_stack
 from edgewater_server.status.report import build_status_report
 from edgewater_server.status.report_types import (
     BridgeStats,
-    DeploymentProblem,
     PartitionProgress,
     ProcessStatus,
     StatusReport,
@@ -46,8 +45,8 @@ class IngestStatus(TypedDict):
     bridges: list[BridgeStats]
     devices: PresenceList
     partitions: dict[int, PartitionProgress]
-    deployment_problems: list[DeploymentProblem] | None
-    """None while the controller cannot tell, because it is down or starting."""
+    problems: ProblemList
+    """It has the problems of devices only if the devices are listed."""
     gaps: NotRequired[list[str]]
     """On a cluster, the ways of data about which no service reports."""
     shards: NotRequired[str]
@@ -78,7 +77,7 @@ def read_ingest_status(directory: Path, needs_devices: bool) -> IngestStatus:
             if worker["name"] in running and worker["job"] == DEFAULT_JOB
             for partition in worker["partitions"]
         },
-        "deployment_problems": _get_deployment_problems(report, bool(stack.files.get("controller", Status()).ready)),
+        "problems": list_all_problems(stack, report, with_devices=needs_devices),
     }
     status["workers_age_s"] = _measure_workers_age_s(report, status["partitions"].keys())
     return _adapt_to_cluster(status, stack)
@@ -102,7 +101,7 @@ def _adapt_to_cluster(status: IngestStatus, stack: StackObservation) -> IngestSt
     from edgewater_server.status.coverage import count_missing_shards
 
     if stack.cluster.problem:
-        return status | {"processes": [], "bridges": [], "gaps": ["the message log"], "deployment_problems": None}
+        return status | {"processes": [], "bridges": [], "gaps": ["the message log"]}
     gone = {
         name
         for name, service in stack.cluster.services.items()
@@ -123,17 +122,6 @@ def _adapt_to_cluster(status: IngestStatus, stack: StackObservation) -> IngestSt
         "gaps": ["a bridge"] if count_missing_shards(stack) else [],
         "shards": " ".join(shard_ranges.get(bridge["name"], "") for bridge in bridges),
     }
-
-
-def _get_deployment_problems(report: StatusReport, is_ready: bool) -> list[DeploymentProblem] | None:
-    processes = {process["name"]: process for process in report["processes"]}
-    if (controller := processes.get("controller")) is None:
-        return []
-    if controller["alive"]:
-        return report["deployment_problems"] if is_ready and controller["state"] != "starting" else None
-    # Only supervised services have `restarts`. Without `--host`, the status file is left over from an earlier run.
-    is_left_over = "up" in processes and processes["up"]["alive"] and controller["restarts"] is None
-    return [] if is_left_over else None
 
 
 def allow_for_workers(document: IngestStatus, committed_until: datetime | None) -> datetime | None:

@@ -56,6 +56,8 @@ CONDITION_KEYS = {
     "sql": "The query, which runs once a minute, returns a row for the `device`. It may also return `reading`, `value` "
     "and `bound`. `FROM mean_of('power', '1h', ago := '7d')` gives `device` and `mean`.",
     "table": "This table, such as a job's, has a row for the `device` whose `ts` is within `ends_after`.",
+    "problems": 'If `true`, a problem of `edgewater status` has lasted for `for` (`"5m"`). Its alarm ends when it has '
+    'been gone for `ends_after` (`"30s"`). `text` may contain `{problem}`.',
 }
 """The keys that depend on the rule's condition."""
 

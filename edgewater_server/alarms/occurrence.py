@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta, tzinfo
 
+from edgewater.text.tables import escape_text
 from lake.devices.reading_settings import get_reading_setting
 
 from .config_types import FIELD, AlarmRule, RuleKind, fill_template, sanitize_field
@@ -27,6 +28,8 @@ NOT_WATCHED = "it is not watched any more"
 OUTSIDE_HOURS = "its hours are over"
 RETIRED_DEVICE = "it was retired"
 RULE_CHANGED = "its rule was changed"
+
+_PROBLEM_CHARACTERS_MAX = 600
 
 AlarmKey = tuple[str, str, str, str]
 """The rule, device, site (only if there is no device) and reading. At most one alarm is open for each key."""
@@ -92,12 +95,19 @@ class Occurrence:
             subject = f"{{name}}: {sanitize_field(self.alarm.name)}"
             headline = subject if self.value is None else f"{subject}, {{value}}{unit}"
         critical = "[critical] " if self.alarm.severity == "critical" else ""
-        return critical + fill_template(headline, fields).strip(), fill_template(subject, fields).strip()
+        sanitize = _sanitize_problem if self.alarm.kind == RuleKind.PROBLEM else sanitize_field
+        text = critical + fill_template(headline, fields, sanitize).strip()
+        return text, fill_template(subject, fields, sanitize).strip()
 
 
 def format_alarm_time(at: datetime, zone: tzinfo | None) -> str:
     """Format `at` in `zone`, or in the local time zone if `zone` is None."""
     return f"{at.astimezone(zone):%d %b %H:%M}"
+
+
+def _sanitize_problem(text: str) -> str:
+    """Keep more of a problem than of other fields, because the error and its remedy come last."""
+    return escape_text(text)[:_PROBLEM_CHARACTERS_MAX]
 
 
 def _format_number(value: float | None) -> str:

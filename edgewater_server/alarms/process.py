@@ -23,6 +23,7 @@ from lake.commits import Commits
 from stream_jobs.jobs.state_store import StateTakenError
 from stream_jobs.kafka_connection import KafkaConnection
 
+from .lake_outage import LakeOutageNotifier
 from .ownership import FileOwnership, Ownership, Role
 from .rule_watch import RuleWatch
 from .rules_file import RulesFile
@@ -86,6 +87,7 @@ class _AlarmProcess:
         self._fields: dict[str, Any] = {}
         self._failed_s: float | None = None
         self._ownership_problem = ""
+        self._outage = LakeOutageNotifier(SystemClock())
 
     def run(self) -> None:
         self._rule_watch.start()
@@ -110,6 +112,7 @@ class _AlarmProcess:
                 _log.info("another service runs the alarms; this one stands by")
                 has_stood_by = True
             self._rules_file.reload()
+            self._outage.note_standby(self._rules_file.rules)
             self._write_standby_status("standby" if has_stood_by else "starting")
             self._stopping.wait(_STANDBY_POLL_S)
         return False
@@ -138,6 +141,7 @@ class _AlarmProcess:
 
     def _run_pass(self, service: AlarmService) -> None:
         service.run_once()
+        self._outage.note_success(service.rules)
         self._failed_s = None
         self._fields = self._rule_watch.add_fields(service.get_status_fields())
         if self._ownership.problem != self._ownership_problem and self._ownership.problem:
@@ -162,6 +166,7 @@ class _AlarmProcess:
             _log.warning("alarm evaluation is delayed: %s", error)
             self._fields["waiting_for"] = waiting_for
         if is_persistent:
+            self._outage.note_failure(str(error), self._rules_file.rules)
             self._status.write(AlarmsStatus(**self._fields, ready=False, state="waiting"))
         elif self._fields:
             self._write_ready_status()

@@ -43,6 +43,7 @@ from .ingest_status import IngestStatus, StatusSource, allow_for_workers, list_d
 from .no_data_rules import NoDataEvaluator
 from .occurrence import Occurrence
 from .outbox import NotificationOutbox
+from .problem_rules import ProblemEvaluator
 from .query_rules import QueryEvaluator
 from .result_export import ROWS_MAX, SENT_ROWS, SENT_SCHEMA, ResultExporter
 from .rules_file import RulesFile
@@ -125,6 +126,7 @@ class AlarmService:
         self._no_data = NoDataEvaluator(stored, self._timeline)
         self._silent_readings = SilentReadingEvaluator(stored, self._timeline)
         self._queries = QueryEvaluator(stored, self._timeline, self._clock)
+        self._problems = ProblemEvaluator(stored, self._timeline)
         self._tracker = AlarmTracker(snapshot, self._first_run_at, self._timeline.now)
         self._outbox = NotificationOutbox(snapshot, self._destinations, self.rules.receivers, self._timeline)
         self._calls.load(snapshot, self.rules, self._tracker.open.values(), read_utc(self._clock))
@@ -210,7 +212,7 @@ class AlarmService:
     def _evaluate_periodic_rules(
         self, document: IngestStatus, snapshot: InternalSnapshot, now: datetime
     ) -> datetime | None:
-        """Evaluate the no-data, built-in and query rules, and apply users' acknowledgements and mutes.
+        """Evaluate the no-data, built-in, problem and query rules, and apply users' acknowledgements and mutes.
 
         Return the time up to which received rows are in the lake, or None if that is unknown.
         """
@@ -225,6 +227,8 @@ class AlarmService:
         )
         tracker.update_kind(RuleKind.NO_DATA, silences, now)
         tracker.update_kind(RuleKind.BUILT_IN, [*self._evaluate_builtin_rules(document, disconnected, now)], now)
+        problem_alarms = self._problems.evaluate(document, self.rules, self._device_details, tracker.is_holding)
+        tracker.update_kind(RuleKind.PROBLEM, problem_alarms, now)
         if self._alarms_table_version != snapshot.versions.get(ALARMS):
             self._alarms_table_version = snapshot.versions.get(ALARMS)
             tracker.load_user_actions(snapshot, now)
@@ -277,7 +281,7 @@ class AlarmService:
             to = {name for rule in silence_rules for name in rule.to if name in receivers and not receivers[name].over}
             yield from raise_after("Edgewater hears nothing", now, DISCONNECTED_ALARM_DELAY, to, text)
         for name, (since, reason) in self._sender.problems.items():
-            if any(name in alarm.to for alarm in alarms):
+            if any(name in alarm.to or alarm.kind == RuleKind.PROBLEM for alarm in alarms):
                 to = choose_substitutes(self.rules, name)
                 text = f"Alarms do not reach {name}: {reason}"
                 yield from raise_after(f"Edgewater cannot tell {name}", since, RECEIVER_ALARM_DELAY, to, text)
@@ -291,7 +295,7 @@ class AlarmService:
 
     def _describe_deployment_problems(self, document: IngestStatus) -> dict[str, str]:
         """Return the text of each alarm about a deployment, by the name of its rule."""
-        if (problems := document["deployment_problems"]) is None:
+        if not document["problems"].is_known("controller"):
             # A restart of the controller must not end these alarms and raise them again.
             entries = (*self._tracker.open.values(), *self._tracker.closed.values())
             return {
@@ -300,9 +304,9 @@ class AlarmService:
                 if entry.kind == RuleKind.BUILT_IN and entry.rule.startswith(_DEPLOYMENT_RULE_PREFIX)
             }
         texts: dict[str, str] = {}
-        for problem in problems:
-            name = problem["deployment"]
-            texts.setdefault(_DEPLOYMENT_RULE_PREFIX + name, f"Deployment {name} {problem['text']}")
+        for problem in document["problems"].problems:
+            if problem.kind == "deployment":
+                texts.setdefault(_DEPLOYMENT_RULE_PREFIX + problem.name, f"Deployment {problem.name} {problem.text}")
         return texts
 
     def _commit_changes(self, *, everything: bool) -> None:
@@ -313,7 +317,7 @@ class AlarmService:
         self._tracker.events.clear()
         appends = self._tracker.take_changes(self._timeline.now)
         appends |= self._outbox.take_changes(changed_at) | self._calls.take_changes(changed_at)
-        parts = self._timeline, self._thresholds, self._no_data, self._silent_readings, self._queries
+        parts = self._timeline, self._thresholds, self._no_data, self._silent_readings, self._queries, self._problems
         everything |= any(part.is_changed for part in parts)
         delivered = [row for exporter in self._results for row in exporter.delivered]
         is_due = len(delivered) >= ROWS_MAX or (
@@ -329,6 +333,7 @@ class AlarmService:
         state = {step: entries for part in parts for step, entries in part.take_changes().items()}
         encode = msgspec.msgpack.encode
         state["process"] = {"began": encode(self._first_run_at), "changed": encode(self._changed_at)}
+        self._committed_transaction = None  # If this commit fails, no pass succeeds before one has committed.
         self._state_store.commit(appends, state)
         self._saved_at_s = self._clock.monotonic_s()
         self._committed_transaction = self._state_store.transaction
@@ -336,8 +341,8 @@ class AlarmService:
             exporter.delivered.clear()
 
     def _read_stack_status(self) -> IngestStatus:
-        has_silence_rules = any(rule.kind == RuleKind.NO_DATA for rule in self.rules.alarms.values())
-        return self._read_status(has_silence_rules or self.rules.home_assistant is not None)
+        needs_devices = any(rule.kind in (RuleKind.NO_DATA, RuleKind.PROBLEM) for rule in self.rules.alarms.values())
+        return self._read_status(needs_devices or self.rules.home_assistant is not None)
 
     def has_work(self) -> bool:
         """Return True if readings have arrived since the last `run_once()`, or a message or call can now follow."""
@@ -351,6 +356,7 @@ class AlarmService:
         """Return the fields for the status file. Call `run_once()` first."""
         failing = [f"[to.{name}]: {reason}" for name, (_, reason) in self._sender.problems.items()]
         failing += [f"[to.{name}]: {reason}" for name, reason in self._calls.describe_problems().items()]
+        failing = [text[:500] for text in failing[:_FAILING_IN_STATUS_MAX]]
         problems = [
             *failing,
             self._rules_file.error,
@@ -365,7 +371,7 @@ class AlarmService:
             "open_alarms": self._describe_open_alarms(),
             "messages_waiting": sum(map(len, self._outbox.waiting.values())),
             "waiting_for": "; ".join(filter(None, problems))[:2000],
-            "failing_receivers": [text[:500] for text in failing[:_FAILING_IN_STATUS_MAX]],
+            "failing_receivers": failing,
             "notices": self._no_data.notices,
             "rules": [[text[:100] for text in (item.name, item.condition, ", ".join(item.to))] for item in rules],
         }

@@ -6,7 +6,7 @@ most NAMED_MAX devices are named; the rest are counted.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from edgewater.status.problems import Problem
 from edgewater.text.plurals import count_of
@@ -15,7 +15,7 @@ from edgewater.text.units import format_duration
 from .observation import StackObservation
 from .report_types import DeviceStats, ProblemEntry, StatusReport
 
-__all__ = ["describe_problem", "find_problems"]
+__all__ = ["describe_problem", "find_device_problems", "find_problems", "find_service_problems", "name_device_problems"]
 
 NAMED_MAX = 5
 _KIND_RANKS = {"function": 1, "step": 2, "table": 3, "deployment": 4}
@@ -37,9 +37,12 @@ def describe_problem(problem: Problem) -> ProblemEntry:
 
 def find_problems(observation: StackObservation, document: StatusReport) -> list[Problem]:
     """Return the problems that the services report, and then those of devices. `document` is of `observation`."""
+    return [*find_service_problems(observation, document), *name_device_problems(document)]
+
+
+def find_service_problems(observation: StackObservation, document: StatusReport) -> list[Problem]:
     problems = _drop_repetitions([*_find_reported_problems(observation, document)], document)
-    problems.sort(key=lambda problem: _KIND_RANKS.get(problem.kind, 0))
-    return [*problems, *_find_device_problems(document)]
+    return sorted(problems, key=lambda problem: _KIND_RANKS.get(problem.kind, 0))
 
 
 def _find_reported_problems(observation: StackObservation, document: StatusReport) -> Iterator[Problem]:
@@ -79,19 +82,23 @@ def _make_device_problem(device: DeviceStats, text: str, cause: str, since: floa
     )
 
 
-def _find_device_problems(document: StatusReport) -> Iterator[Problem]:
-    devices = document["devices"]
+def find_device_problems(devices: Iterable[DeviceStats], document: StatusReport) -> Iterator[Problem]:
+    """Yield one problem for each of `devices` that has any. A local agent reports its functions as a service."""
     local_devices = {function["device"] for function in document["functions"]}
-
-    problems = []
-    for device in devices["devices"]:
+    for device in devices:
         if device["silent"] and device["seen_at"] is not None:
             text = f"is silent: it was last seen {format_duration(document['at'] - device['seen_at'])} ago"
             text += f", and usually sends every {format_duration(device['usual_s'])}" if device["usual_s"] else ""
-            problems.append(_make_device_problem(device, text, "silent", device["seen_at"]))
+            yield _make_device_problem(device, text, "silent", device["seen_at"])
         elif device["problem"] and not device["ended"] and device["device"] not in local_devices:
             text = f"has a problem: {device['problem']}"
-            problems.append(_make_device_problem(device, text, "reported", device["problem_at"]))
+            yield _make_device_problem(device, text, "reported", device["problem_at"])
+
+
+def name_device_problems(document: StatusReport) -> Iterator[Problem]:
+    """Yield the problems of the first NAMED_MAX devices, and one that counts the other devices."""
+    devices = document["devices"]
+    problems = [*find_device_problems(devices["devices"], document)]
     yield from problems[:NAMED_MAX]
 
     # The report lists only some devices. Of the others, one may be counted both as silent and as having a problem.

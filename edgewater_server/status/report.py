@@ -13,20 +13,21 @@ from edgewater.status.base import Status
 from edgewater.status.brokers import MqttStatus
 from edgewater.status.ingest import DevicesStatus, SourceStatus
 from edgewater.status.jobs import TableHostStatus, WorkerStatus
+from edgewater.status.problems import Problem
 from edgewater.status.services import ControllerStatus, DeploymentProblem, UpStatus
 
 from .alarm_summary import find_alarm_status, list_failing_receivers
 from .device_stats import collect_device_stats
 from .device_warnings import list_drop_warnings, list_grace_warnings, list_stuck_call_warnings
 from .observation import StackObservation
-from .problems import describe_problem, find_problems
+from .problems import describe_problem, find_service_problems, name_device_problems
 from .report_types import AlertEntry, MaintenanceStats, ProcessStatus, StackSummary, StatusReport, TableEntry
 from .service_alerts import parse_alerts
 from .service_health import describe_process, find_process_problems
 from .throughput import get_bridge_stats, get_broker_stats, get_worker_stats, list_function_stats
 from .warnings import collect_notices, collect_warnings, list_disk_warnings, list_table_warnings
 
-__all__ = ["build_status_report"]
+__all__ = ["build_status_report", "find_server_problems"]
 
 S = TypeVar("S", bound=Status)
 
@@ -39,11 +40,7 @@ def build_status_report(now: StackObservation, before: StackObservation | None) 
     Each process writes a status file under its own name. The file "up" belongs to `edgewater up`, and lists the
     services that it supervises.
     """
-    stack = now.get_status("up", UpStatus)
-    if stack is not None and not stack.pid:
-        stack = None  # Its status is unreadable, which does not mean that nothing runs.
-    running = stack is not None and now.alive.get("up", False) and stack.state != "stopped"
-
+    stack, running = _find_stack(now)
     processes = _describe_processes(now, stack, running=running)
     statuses = {process["name"]: now.files[process["name"]] for process in processes if process["name"] in now.files}
     tables = _collect_tables(now)
@@ -87,13 +84,30 @@ def build_status_report(now: StackObservation, before: StackObservation | None) 
         "upkeep": _describe_maintenance(now),
     }
 
-    problems = find_process_problems(now, processes, stack, running=running)
+    problems = find_server_problems(now, document)
     if any(entry["alive"] for entry in processes):
-        problems += find_problems(now, document)
+        problems += name_device_problems(document)
     document["problems"] = [str(problem) for problem in problems]
     document["problem_details"] = [describe_problem(problem) for problem in problems]
     document["ok"] = not problems
     return document
+
+
+def find_server_problems(now: StackObservation, document: StatusReport) -> list[Problem]:
+    """Return the problems of the processes, and those that the services report. `document` is of `now`."""
+    stack, running = _find_stack(now)
+    problems = find_process_problems(now, document["processes"], stack, running=running)
+    if any(entry["alive"] for entry in document["processes"]):
+        problems += find_service_problems(now, document)
+    return problems
+
+
+def _find_stack(now: StackObservation) -> tuple[UpStatus | None, bool]:
+    """Return the status of `edgewater up`, if there is one, and whether it is running."""
+    stack = now.get_status("up", UpStatus)
+    if stack is None or not stack.pid:
+        return None, False  # If its status is unreadable, that does not mean that nothing runs.
+    return stack, now.alive.get("up", False) and stack.state != "stopped"
 
 
 def _describe_processes(now: StackObservation, stack: UpStatus | None, *, running: bool) -> list[ProcessStatus]:

@@ -33,6 +33,7 @@ from typing import TYPE_CHECKING
 
 from edgewater.limits import KIB
 from edgewater.protocol.mqtt_url import parse_broker_urls
+from edgewater.status.dead_letter_watch import DeadLetterWatch
 from edgewater.status.ingest import BrokerEntry, MappingEntry, MappingStatus
 from edgewater.system.clock import Clock, SystemClock
 from edgewater.system.status_file import StatusFile
@@ -132,6 +133,7 @@ class MappingService:
         self._turn_bytes = 0
         self._uses_log_writer = bool(self._sessions or http_handlers)
         self._status = StatusFile(settings.run_dir or None, settings.name)
+        self._dead_letter_watch = DeadLetterWatch()
         self._device_files = PresenceFiles(settings.run_dir, settings.name, self._devices, self._clock.time_us())
         self._durable_batches = self._durable_rows = 0
         self._stopping = False
@@ -415,6 +417,8 @@ class MappingService:
             mqtt_state = states.pop()
         else:
             mqtt_state = "partly connected"
+        mappings = self._describe_mappings()
+        dead_letters = {f"mapping {entry['mapping']}": entry["dead_letters"] for entry in mappings}
         status = MappingStatus(
             state=state,
             ready=self._is_ready(),
@@ -435,7 +439,8 @@ class MappingService:
             moves=sum(writer.moves for writer in writers),
             brokers=self._broker_statuses(),
             failed_appends=sum(writer.failed_appends for writer in writers),
-            mappings=self._describe_mappings(),
+            mappings=mappings,
+            notices=self._dead_letter_watch.update(dead_letters, time.monotonic()),
             upgrade_notes=self._upgrade_notes,
             http=http.get_status() if http else None,
             **self._alerts.get_status_fields(http.list_problems() if http else ()),

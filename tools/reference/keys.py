@@ -47,7 +47,7 @@ def _format_alarms() -> str:
     return _format_section(
         "Alarms",
         "Each `[[alarms]]` table is [a rule](../alarms.md). It has one condition: `above` and `below`, `rises`, "
-        "`falls`, `silent`, `sql` or `table`.",
+        "`falls`, `silent`, `sql`, `table` or `problems`.",
         _format_keys(keys.RULE_KEYS),
         format_table(("key", "in the conditions", "meaning"), conditions),
     )

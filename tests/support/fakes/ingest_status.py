@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from edgewater_server.status.problem_list import ProblemList
+
 __all__ = ["build_ingest_status"]
 
 
@@ -22,5 +24,5 @@ def build_ingest_status(now_s: float, seen_s: Mapping[str, float], *, is_connect
         "bridges": [],
         "devices": {"at": now_s, "known": len(devices), "devices": devices},
         "partitions": {0: {"offset": 0, "end": 0}},
-        "deployment_problems": [],
+        "problems": ProblemList(),
     }

@@ -29,6 +29,7 @@ from edgewater_server.alarms.receivers.payloads import format_topic
 from edgewater_server.alarms.service import AlarmService
 from edgewater_server.alarms.table import MESSAGES
 from edgewater_server.alarms.timeline import Timeline
+from edgewater_server.status.problem_list import ProblemList
 from lake.commits import Commits, open_commits
 from lake.devices.registry import update_registry
 from lake.tables.schema import READINGS
@@ -122,7 +123,7 @@ class SynchronousAlarmService(AlarmService):
             "processes": [{"name": "bridge", "kind": "bridge", "state": "running", "detail": ""}],
             "bridges": [],
             "devices": devices,
-            "deployment_problems": [],
+            "problems": ProblemList(),
         }
         return {**hearing, "partitions": {0: {"offset": 0, "end": 0}}}
 
@@ -301,7 +302,7 @@ class TestNoDataRules:
             "at": 1000.0,
             "processes": [{"name": "bridge", "kind": "bridge", "state": "running", "detail": ""}], "bridges": [],
             "devices": {"at": 1000.0, "devices": [{"device": "pump-7", "seen_at": 1000.0, "ended": False}], "known": 1},
-            "deployment_problems": [],
+            "problems": ProblemList(),
         }  # fmt: skip
         monkeypatch.setattr(SynchronousAlarmService, "_read_stack_status", lambda _: {**document, "partitions": {}})
         stack.file.write_text(SILENT + ME.format(stack.told))

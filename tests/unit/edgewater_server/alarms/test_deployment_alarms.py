@@ -8,9 +8,11 @@ import time
 
 import pytest
 
+from edgewater.status.services import ControllerStatus
 from edgewater.system.clock import ManualClock
 from edgewater_server.alarms import ingest_status
 from edgewater_server.alarms.service import AlarmService
+from edgewater_server.status.problem_list import ProblemList
 from edgewater_server.status.reader import StackObservation
 from lake.commits import open_commits
 from tests.support.data.statuses import parse_statuses
@@ -31,7 +33,8 @@ def test_lasting_problem_reaches_the_receivers_once_and_ends_with_it(tmp_path):
         return build_ingest_status(clock.time_us() / 1e6, {}) | status
 
     def run(problems, seconds: float) -> list[str]:
-        status["deployment_problems"] = problems
+        listed = ControllerStatus(deployment_problems=problems or ()).find_problems("controller")
+        status["problems"] = ProblemList(tuple(listed), frozenset(["controller"] if problems is None else []))
         clock.advance(seconds)
         service.run_once()
         service._sender.wait(DEADLINE_S)
@@ -49,7 +52,12 @@ def test_lasting_problem_reaches_the_receivers_once_and_ends_with_it(tmp_path):
 
 @pytest.mark.parametrize(
     ("is_supervised", "is_alive", "is_ready", "expected"),
-    [(True, True, True, [PAUSED]), (True, True, False, None), (True, False, True, None), (False, False, True, [])],
+    [
+        (True, True, True, [PAUSED["text"]]),
+        (True, True, False, None),
+        (True, False, True, None),
+        (False, False, True, []),
+    ],
 )
 def test_problems_are_unknown_while_the_controller_is_down_or_starting(
     tmp_path, monkeypatch, is_supervised, is_alive, is_ready, expected
@@ -63,4 +71,6 @@ def test_problems_are_unknown_while_the_controller_is_down_or_starting(
         str(tmp_path), time.time(), parse_statuses(files), {"up": True, "controller": is_alive}, {}, {}
     )
     monkeypatch.setattr(ingest_status, "observe_stack", lambda _directory: stack)
-    assert ingest_status.read_ingest_status(tmp_path, False)["deployment_problems"] == expected
+    listing = ingest_status.read_ingest_status(tmp_path, False)["problems"]
+    texts = [problem.text for problem in listing.problems if problem.kind == "deployment"]
+    assert (texts if listing.is_known("controller") else None) == expected

@@ -222,14 +222,17 @@ def test_unreachable_log_is_one_problem_and_keeps_silence_and_deployment_alarms_
     paused = [{"deployment": "pumps", "kind": "paused", "text": "is paused"}]
     cluster.start("controller", ready=True, deployment_problems=paused)
     reader = cluster.add_reader()
-    assert read_for_alarms(reader)["deployment_problems"] == paused
+    listing = read_for_alarms(reader)["problems"]
+    assert listing.is_known("controller")
+    assert "deployment:pumps:paused" in [problem.key for problem in listing.problems]
     reader.is_connected = False
     cluster.run(10)
     assert reader.report()["problems"] == [
         "the state of the services on other machines is unknown: the log has not answered for 10 s"
     ]
     status = read_for_alarms(reader)
-    assert (list_disconnected_services(status), status["deployment_problems"]) == (["the message log"], None)
+    assert list_disconnected_services(status) == ["the message log"]
+    assert not status["problems"].is_known("controller")
 
 
 def test_topic_replaces_a_local_file_whose_pid_is_of_another_container(cluster: FakeCluster) -> None:

@@ -1,0 +1,119 @@
+"""List every problem of a stack for the alarm service, and say where a missing problem proves nothing.
+
+Unlike the report, the list names all devices and each of their functions. It also has the warnings that mean that data
+is being lost or soon will be.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+import msgspec
+
+from edgewater.protocol.health_reports import get_failing_function, split_problems
+from edgewater.status.dead_letter_watch import DEAD_LETTERS
+from edgewater.status.problems import Problem
+from edgewater.status.services import AlarmsStatus
+
+from .device_stats import collect_all_devices
+from .observation import StackObservation
+from .problems import find_device_problems
+from .report import find_server_problems
+from .report_types import DeviceStats, ProcessStatus, StatusReport
+
+__all__ = ["ProblemList", "list_all_problems"]
+
+
+@dataclass(frozen=True, slots=True)
+class ProblemList:
+    """The current problems.
+
+    Attributes:
+        unsure_parts: The services that cannot tell their problems now, because they are down, starting or blocked.
+        is_blind: Whether no service can tell, because the cluster's log is unreachable.
+    """
+
+    problems: tuple[Problem, ...] = ()
+    unsure_parts: frozenset[str] = frozenset()
+    is_blind: bool = False
+
+    def is_known(self, part: str) -> bool:
+        """Return True if a problem of the service `part` has cleared when it is not listed."""
+        return not self.is_blind and part not in self.unsure_parts
+
+
+def list_all_problems(observation: StackObservation, report: StatusReport, *, with_devices: bool) -> ProblemList:
+    """Return the problems of the stack. `report` is of `observation`."""
+    problems = [_rename_alarm_service(problem, observation) for problem in find_server_problems(observation, report)]
+    problems += _list_severe_warnings(report)
+    if with_devices:
+        problems += _list_device_problems(observation, report)
+
+    unsure_parts = {process["name"] for process in report["processes"] if _is_unsure(process, observation)}
+    is_blind = observation.cluster is not None and bool(observation.cluster.problem)
+    return ProblemList(tuple(problems), frozenset(unsure_parts), is_blind)
+
+
+def _rename_alarm_service(problem: Problem, observation: StackObservation) -> Problem:
+    """Give a rule that fails the same key, whichever alarm service runs it."""
+    if problem.cause == "blocked" and observation.get_status(problem.part, AlarmsStatus) is not None:
+        return msgspec.structs.replace(problem, part="alarms")
+    return problem
+
+
+def _list_severe_warnings(report: StatusReport) -> Iterator[Problem]:
+    for warning in report["warnings"]:
+        part, kind, name, text = warning["part"], warning["kind"], warning["name"], warning["text"]
+        if kind == "disk":
+            # This is the key of the problem that replaces the warning when the status cannot be written either.
+            yield Problem(part, "", text, cause="full", kind=kind, name=name)
+        elif kind in (DEAD_LETTERS, "alert", "maintenance"):
+            yield Problem(part, "", text, cause="warning", kind=kind, name=name)
+
+
+def _list_device_problems(observation: StackObservation, report: StatusReport) -> Iterator[Problem]:
+    devices = _list_relevant_devices(observation, report)
+    for problem in find_device_problems(devices, report):
+        if problem.cause == "silent":
+            yield problem
+        else:
+            yield from _split_by_function(problem)
+
+    for device in devices:
+        if device["stuck_call"] and not (device["silent"] or device["ended"]):
+            name = device["device"]
+            text = f"has a problem: function {device['stuck_call']}"
+            yield Problem(device["part"], f"device {name}", text, cause="stuck", kind="device", name=name, device=name)
+
+
+def _list_relevant_devices(observation: StackObservation, report: StatusReport) -> list[DeviceStats]:
+    """Return the devices of the report, or all devices if it has left out one that has a problem."""
+    section = report["devices"]
+    listed = section["devices"]
+    is_complete = (
+        section["silent"] <= sum(device["silent"] for device in listed)
+        and section["with_problem"] <= sum(bool(device["problem"]) for device in listed)
+        and section["with_stuck_call"] <= sum(bool(device["stuck_call"]) for device in listed)
+    )
+    return listed if is_complete else [*collect_all_devices(observation).values()]
+
+
+def _split_by_function(problem: Problem) -> Iterator[Problem]:
+    for reported in split_problems(problem.text.removeprefix("has a problem: ")):
+        function = get_failing_function(reported)
+        cause = f"function-{function}" if function else problem.cause
+        # The device's `since` may be that of another function.
+        yield msgspec.structs.replace(problem, text=f"has a problem: {reported}", cause=cause, since=None)
+
+
+def _is_unsure(process: ProcessStatus, observation: StackObservation) -> bool:
+    name = process["name"]
+    if process["alive"]:
+        is_working = process["state"] in ("running", "waiting", "standby")
+        return not is_working or observation.files[name].ready is False
+
+    if (remote := observation.get_remote_service(name)) is not None:
+        return not remote.is_replaced
+    # Only supervised services have `restarts`. Beside a running `up`, another status is left over from an earlier run.
+    return not (observation.alive.get("up") and process["restarts"] is None)
