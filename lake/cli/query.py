@@ -237,9 +237,8 @@ class _ResultWriter:
         """Format the first rows as a table. A `width` of -1 means the terminal's width."""
         import pyarrow as pa
 
-        from lake.devices.registry import add_units
-        from lake.query.computed_columns import list_computed_columns
         from lake.query.result import Result
+        from lake.query.units import add_units
 
         head = []
         head_rows = rows = 0
@@ -252,7 +251,7 @@ class _ResultWriter:
                 break
         total = f"more than {ROWS_COUNTED_MAX:,}" if rows > ROWS_COUNTED_MAX else f"{rows:,}"
         first_rows = pa.Table.from_batches(head, self._result.schema)
-        return Result(add_units(self._snapshot, first_rows, list_computed_columns(self._sql))).render(
+        return Result(add_units(self._snapshot, first_rows, self._sql)).render(
             ROWS_SHOWN_MAX,
             width=get_terminal_width() if width == -1 else width,
             ellipsis=mark or get_ellipsis(),

@@ -17,7 +17,7 @@ from __future__ import annotations
 import math
 import re
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
@@ -47,7 +47,6 @@ __all__ = [
     "ALL_DEVICES",
     "DEVICE_FIELDS",
     "RegistryEntry",
-    "add_units",
     "get_registry_version",
     "make_metadata_lookup",
     "read_registered_names",
@@ -114,35 +113,6 @@ def read_registered_names(snapshot: InternalSnapshot) -> set[str]:
 def get_registry_version(snapshot: InternalSnapshot) -> tuple[int | None, ...]:
     """Return a value that changes whenever the registry changes."""
     return tuple(map(snapshot.versions.get, (DEVICES, LIMITS)))
-
-
-def add_units(snapshot: InternalSnapshot, rows: pa.Table, computed: Collection[str] = ()) -> pa.Table:
-    """Add units to a query result for display.
-
-    Rows of readings get a column `unit`. A column that is named after a reading gets the unit in its name. The
-    columns in `computed` get none, since arithmetic may have changed it.
-    """
-    if LIMITS not in snapshot.tables or "unit" in rows.column_names or len({*rows.column_names}) < rows.num_columns:
-        return rows
-    units = defaultdict[str, dict[str, str]](dict)
-    for row in snapshot.query(f"SELECT reading, device, unit FROM {LIMITS} WHERE unit != ''").dicts():  # noqa: S608
-        units[row["reading"]][row["device"]] = row["unit"]
-    devices = [*map(str, rows["device"].to_pylist())] if "device" in rows.column_names else [None] * rows.num_rows
-
-    def unit(device: str | None, reading: str) -> str | None:
-        if device is None:  # Without a device, use a unit only if all entries agree on it.
-            return units[reading].get(ALL_DEVICES) if len({*units[reading].values()}) == 1 else None
-        return units[reading].get(device) or units[reading].get(ALL_DEVICES)
-
-    if {"name", "value"} <= {*rows.column_names}:
-        if "value" in computed:
-            return rows
-        row_units = [*map(unit, devices, map(str, rows["name"].to_pylist()))]
-        return rows.add_column(rows.column_names.index("value") + 1, "unit", [row_units]) if any(row_units) else rows
-    units_by_column = {name: {unit(device, name) for device in {*devices}} for name in rows.column_names}
-    return rows.rename_columns(
-        [f"{n} ({u.pop()})" if len(u) == 1 and all(u) and n not in computed else n for n, u in units_by_column.items()]
-    )
 
 
 def make_metadata_lookup(entries: Mapping[str, RegistryEntry]) -> Callable[[str], Mapping[str, str]]:

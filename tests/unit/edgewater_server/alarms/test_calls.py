@@ -372,6 +372,16 @@ def test_alarm_from_a_backlog_calls_only_once_its_series_has_a_current_reading(p
     assert plant.sent == [CLOSE]
 
 
+def test_alarm_on_a_column_from_a_backlog_waits_for_that_column_and_not_for_a_reading(plant: Plant) -> None:
+    plant.configure('stream = "boilers"\n' + VALVE)
+    plant.receive_reading()
+    plant.start_alarm(ago_s=3600)
+    assert plant.sent == []
+    plant.lake.write({"boilers": pa.table({"device": ["boiler-1"], "ts": [plant.now], "temperature": [95.0]})})
+    plant.run()
+    assert plant.sent == [CLOSE]
+
+
 def test_end_from_a_backlog_expires_without_a_current_reading(plant: Plant) -> None:
     alarm = plant.start_alarm()
     plant.respond(DONE)

@@ -11,7 +11,7 @@ from edgewater.protocol import wire
 from edgewater.protocol.columns import Column, float_column, string_column, timestamp_column
 from stream_jobs.worker import threshold_watch
 from stream_jobs.worker.record_buffer import ConsumedRecord
-from stream_jobs.worker.threshold_watch import ReadingThresholds, ThresholdWatch, write_thresholds
+from stream_jobs.worker.threshold_watch import ReadingThresholds, ThresholdWatch, name_column, write_thresholds
 
 
 def start_watch(folder: Path, thresholds: ReadingThresholds) -> ThresholdWatch:
@@ -53,6 +53,24 @@ def test_only_values_on_which_a_rule_may_decide_are_urgent(
     tmp_path: Path, thresholds: ReadingThresholds, values: list[float], urgent: list[int]
 ) -> None:
     assert list_urgent(start_watch(tmp_path, thresholds), values) == urgent
+
+
+def test_cells_of_a_watched_column_are_followed_apart_from_a_reading_of_that_name(tmp_path: Path) -> None:
+    write_thresholds(
+        tmp_path, {"rms": ReadingThresholds([80]), name_column("vibration", "rms"): ReadingThresholds([2])}
+    )
+    watch = ThresholdWatch(tmp_path)
+    assert watch.reload()
+
+    def is_urgent(column: Column, stream: str = "Vibration") -> bool:
+        return watch.is_urgent([encode_record(timestamp_column("ts", [0]), column, stream=stream)])
+
+    assert [is_urgent(float_column("RMS", [value])) for value in (1, 1.5, 3, None, 4)] == [1, 0, 1, 0, 0]
+    assert not is_urgent(string_column("rms", ["fault"]))
+    assert not is_urgent(float_column("peak", [1]))
+    assert not is_urgent(float_column("rms", [1]), stream="supply")
+    assert watch.is_urgent([encode_record(*build_columns(1, name="rms"))])
+    assert is_urgent(float_column("rms", [1]))
 
 
 def test_values_after_an_urgent_one_are_remembered_too(tmp_path: Path) -> None:
