@@ -6,6 +6,7 @@ A service lists these under `warnings` in its status file, or writes null there 
 
 from __future__ import annotations
 
+import heapq
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
@@ -61,4 +62,4 @@ def find_nearest(name: str, candidates: Iterable[str]) -> str:
 
 def list_examples(names: Collection[str]) -> str:
     """Return the first few of `names`, separated by commas."""
-    return ", ".join(sorted(names)[:_EXAMPLES_MAX]) + (", ..." if len(names) > _EXAMPLES_MAX else "")
+    return ", ".join(heapq.nsmallest(_EXAMPLES_MAX, names)) + (", ..." if len(names) > _EXAMPLES_MAX else "")

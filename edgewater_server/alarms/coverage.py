@@ -102,6 +102,7 @@ class CoverageMeter:
         self._devices: dict[str, Mapping[str, str]] = {}
         self._selections: dict[Selector, set[str]] = {}
         self._explanations: dict[Selector, str] = {}
+        self._devices_by_key: dict[str, set[str]] = {}
 
     def forget_devices(self) -> None:
         """Read the tables again next time, since rows may have been deleted. Of a huge one, that would miss devices."""
@@ -163,11 +164,11 @@ class CoverageMeter:
 
         names = self._registered.union(present, *(index.devices for index in self._indexes.values()))
         if is_registry_new or not names.issuperset(self._devices):
-            self._devices, self._selections, self._explanations = {}, {}, {}
+            self._devices, self._selections = {}, {}
         new_devices = {name: self._device_details(name) for name in names.difference(self._devices)}
-        if new_devices:
+        if new_devices or not names:
             self._devices |= new_devices
-            self._explanations = {}
+            self._explanations, self._devices_by_key = {}, {}
 
         previous, self._selections = self._selections, {}
         selectors = {rule.watches for rule in rules}
@@ -188,7 +189,7 @@ class CoverageMeter:
             self._exclude_devices_without_values(snapshot, rule, coverage)
 
         if rule.registered and rule.above is None and rule.below is None:
-            with_limit = (self._select_with_limit(rule, limit, coverage.watched) for limit in rule.registered)
+            with_limit = (self._list_with_limit(rule, limit) for limit in rule.registered)
             coverage.exclude(Gap.NO_LIMIT, coverage.watched.difference(*with_limit))
         return coverage
 
@@ -233,9 +234,15 @@ class CoverageMeter:
         senders = (self._indexes[table].senders[name] for table, name in sources if table in self._indexes)
         return set[str]().union(*senders)
 
-    def _select_with_limit(self, rule: AlarmRule, limit: str, devices: Collection[str]) -> set[str]:
-        keys = [f"{name}.{limit}" for name in list_registry_names(rule.stream, rule.reading)]
-        return {device for key in keys for device in devices if key in self._devices[device]}
+    def _list_with_limit(self, rule: AlarmRule, limit: str) -> set[str]:
+        """Return all devices for whose reading the registry has this limit, "high" or "low"."""
+        devices = set[str]()
+        for name in list_registry_names(rule.stream, rule.reading):
+            key = f"{name}.{limit}"
+            if key not in self._devices_by_key:
+                self._devices_by_key[key] = {device for device, details in self._devices.items() if key in details}
+            devices |= self._devices_by_key[key]
+        return devices
 
     def _describe(self, rule: AlarmRule, coverage: RuleCoverage) -> str:
         watched_count = len(coverage.watched)
@@ -249,7 +256,7 @@ class CoverageMeter:
         clauses = [f"on {watched_count:,} of {devices}" if coverage.gaps else f"on {devices}"]
         clauses += [gap.describe(len(names)) for gap, names in coverage.gaps.items()]
         for limit in rule.registered:  # The rule's other limit may still apply to these devices.
-            if count := watched_count - len(self._select_with_limit(rule, limit, coverage.watched)):
+            if count := len(coverage.watched - self._list_with_limit(rule, limit)):
                 clauses.append(f"{count:,} {'has' if count == 1 else 'have'} no {limit} limit")
         return "; ".join(clauses)
 
@@ -271,9 +278,10 @@ class CoverageMeter:
 
     def _suggest_limit(self, rule: AlarmRule, devices: Collection[str]) -> str:
         limit = rule.registered[0]
-        keys = {key for name in devices for key in self._devices[name] if key.endswith(f".{limit}")}
+        device = min(devices)
+        keys = [key for key in self._devices[device] if key.endswith(f".{limit}")]
         nearest = find_nearest(rule.reading, [key.removesuffix(f".{limit}") for key in keys])
-        advice = f"set one: edgewater devices set {min(devices)} {rule.reading}.{limit}=NUMBER"
+        advice = f"set one: edgewater devices set {device} {rule.reading}.{limit}=NUMBER"
         return f"the registry has {nearest}.{limit}; {advice}" if nearest else advice
 
 

@@ -67,7 +67,6 @@ DEPLOYMENT_ALARM_DELAY = timedelta(minutes=1)
 """A paused rollout, or a device that cannot run its revision, raises a built-in alarm after this long."""
 _DEPLOYMENT_RULE_PREFIX = "Edgewater cannot deploy "
 _SAVE_INTERVAL_S = 60.0
-_RULES_IN_STATUS_MAX = 100
 _FAILING_IN_STATUS_MAX = 10
 _OPEN_IN_STATUS_MAX = 5
 _SEVERITY_RANKS = {"critical": 2, "warning": 1}
@@ -364,7 +363,6 @@ class AlarmService:
             *self._queries.problems.values(),
             *(item.problem for item in self._results),
         ]
-        rules = [*self.rules.alarms.values()][:_RULES_IN_STATUS_MAX]
         return {
             "alarms_watched": len(self.rules.alarms),
             "alarms_open": len(self._tracker.open),
@@ -373,7 +371,6 @@ class AlarmService:
             "waiting_for": "; ".join(filter(None, problems))[:2000],
             "failing_receivers": failing,
             "notices": self._no_data.notices,
-            "rules": [[text[:100] for text in (item.name, item.condition, ", ".join(item.to))] for item in rules],
         }
 
     def _describe_open_alarms(self) -> list[OpenAlarm]:
