@@ -38,7 +38,7 @@ class ServiceAlertLog:
 
     def raise_alert(self, text: str, at_s: float, logger: logging.Logger) -> None:
         """Log an alert with the service's logger, and keep it."""
-        logger.error("ALARM %s", text)
+        logger.error("ALERT %s", text)
         self.record(text, at_s)
 
     def get_status_fields(self, conditions: Sequence[str] = ()) -> dict[str, Any]:

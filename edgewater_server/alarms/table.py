@@ -6,7 +6,9 @@ alarm never conflicts with ending it.
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
+from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -28,10 +30,12 @@ __all__ = [
     "acknowledge_alarm",
     "close_alarm",
     "get_change_time",
+    "get_state_name",
     "list_alarms",
     "list_open_alarms_by_device",
     "merged_column",
     "mute_alarm",
+    "remove_start_time",
 ]
 
 ALARMS = "edgewater_alarms"
@@ -41,6 +45,8 @@ TIME = pa.timestamp("us", tz="UTC")
 LISTED_MAX = 1000
 MOVED = "moved"
 """The `answer` of a message that was handed to other destinations after an edit of the settings."""
+_START_TIME = re.compile(r" since \d\d \S+ \d\d:\d\d\b")
+"""Matches what `format_alarm_time()` writes into the text of an alarm."""
 
 
 def merged_column(name: str, kind: pa.DataType | None = None, fold: str = "last(changed_at)") -> pa.Field:
@@ -72,7 +78,7 @@ def list_alarms(snapshot: InternalSnapshot, since: datetime, device: str | None 
     """Return the open alarms, then those that changed after `since`, up to LISTED_MAX in total.
 
     With a `device`, only its alarms are returned. The `told` value of each lists its receivers, with the delivery
-    state of those that have not been notified.
+    state of those that have not been notified. Its `text` does not repeat the time in `since`.
     """
     if ALARMS not in snapshot.tables:
         return []
@@ -98,8 +104,21 @@ def list_alarms(snapshot: InternalSnapshot, since: datetime, device: str | None 
     for number, row in alarms.items():
         if row["state"] == "raised" and row.get("closed_by"):  # The service has not ended it yet, or is not running.
             row.update(state="ended", until=row["closed"], reason=f"closed by {row['closed_by']}")
+        row["text"] = remove_start_time(row["text"] or "")
         row["told"] = _describe_deliveries(deliveries[number]) or ", ".join((row["told"] or "").splitlines())
     return [*alarms.values()]
+
+
+def get_state_name(alarm: Mapping[str, Any]) -> str:
+    """Return the name by which people know the state of a row: open, acknowledged, ended or retracted."""
+    if alarm["state"] == "raised":
+        return "acknowledged" if alarm["confirmed_by"] else "open"
+    return "ended" if alarm["state"] == "ended" else "retracted"
+
+
+def remove_start_time(text: str) -> str:
+    """Return an alarm's text for a listing. That has a column for the start, which may be in another time zone."""
+    return _START_TIME.sub("", text)
 
 
 def list_open_alarms_by_device(snapshot: InternalSnapshot) -> dict[str, tuple[int, str]]:

@@ -191,7 +191,7 @@ class AlarmTracker:
             else:
                 entry.reason = "readings that came late"
                 entry.condition_until = entry.condition_since
-                self._announce_end(entry, "taken back", f"Taken back, by {entry.reason}: {entry.text}")
+                self._announce_end(entry, "taken back", f"Retracted, by {entry.reason}: {entry.text}")
         for occurrence in new:
             self._create_alarm(occurrence, now)
 
@@ -305,7 +305,7 @@ class AlarmTracker:
                 entry.confirmation_told = True
                 self._changed.add(entry)
                 self.events.append(
-                    (entry, "confirmed", f"Confirmed by {sanitize_field(row['confirmed_by'])}: {entry.subject}")
+                    (entry, "confirmed", f"Acknowledged by {sanitize_field(row['confirmed_by'])}: {entry.subject}")
                 )
             if row.get("closed_by"):
                 entry.closed_by = row["closed_by"]

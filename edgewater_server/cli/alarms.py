@@ -231,13 +231,23 @@ def _run(arguments: argparse.Namespace) -> int:
 
 
 def _list_alarms(arguments: argparse.Namespace) -> int:
-    from edgewater_server.alarms.table import list_alarms
+    from edgewater_server.alarms.table import get_state_name, list_alarms
     from lake.cli.shared_options import print_table
 
     with open_stack_lake(arguments.dir) as lake:
-        rows = list_alarms(lake.snapshot(), datetime.now(UTC) - timedelta(days=1))
-    columns = ("alarm", "state", "since", "text", "told", "confirmed_by")
-    print_table([{name: row[name] for name in columns} for row in rows], "no alarm is open or changed in the last day")
+        alarms = list_alarms(lake.snapshot(), datetime.now(UTC) - timedelta(days=1))
+    rows = [
+        {
+            "alarm": alarm["alarm"],
+            "state": get_state_name(alarm),
+            "since": alarm["since"],
+            "text": alarm["text"],
+            "notified": alarm["told"],
+            "acknowledged_by": alarm["confirmed_by"],
+        }
+        for alarm in alarms
+    ]
+    print_table(rows, "no alarm is open or changed in the last day")
     return 0
 
 

@@ -120,4 +120,4 @@ def _check_receivers(file: Path) -> Iterator[Finding]:
         except EdgewaterError as error:
             yield _describe_failure(error, f"receiver {name}")
         else:
-            yield Finding(_CHECK, "ok", f"receiver {name}: connected; `edgewater alarms test` also tries its topic")
+            yield Finding(_CHECK, "ok", f"receiver {name}: connected; `edgewater alarms try` also tries its topic")

@@ -267,12 +267,12 @@ def _grade_device_management(evidence: SecurityEvidence) -> Iterator[tuple[str, 
         known = count_of(evidence.devices_known, "device")
         yield (
             WEAK,
-            f"{len(evidence.devices_silent):,} of {known} silent for a day: {names}",
+            f"{len(evidence.devices_silent):,} of {known} not seen for a day: {names}",
             "find them; one that is gone for good: `edgewater ca revoke NAME`",
         )
     else:
         devices = count_of(evidence.devices_known, "device")
-        yield OK, f"{devices} known, none silent for a day; `edgewater status` lists them", ""
+        yield OK, f"{devices} known, all seen within a day; `edgewater status` lists them", ""
     if not evidence.identities:
         yield (
             WEAK,

@@ -282,7 +282,7 @@ class EmbeddedBroker(AmqttBroker):
             await asyncio.sleep(1)
             for _, handler in list(self.sessions.values()):
                 if handler.session is not None and handler.idle_too_long:
-                    handler.cut("silent for longer than its keep-alive, or stopped within a packet")
+                    handler.cut("idle for longer than its keep-alive, or stopped within a packet")
 
     async def add_subscription(self, subscription: tuple[str, int], session: Any) -> int:
         """Subscribe a session to a (filter, QoS) pair, and return SUBACK's code: the granted QoS or a failure."""

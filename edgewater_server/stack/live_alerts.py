@@ -117,7 +117,7 @@ class LiveAlerts:
         """Return the new lines. With `troubles=False`, as during startup, return only service alerts."""
         observation = observe_stack(self._directory)
         lines = [
-            f"ALARM {alert.part}: {alert.text}"
+            f"ALERT {alert.part}: {alert.text}"
             for name, file in observation.files.items()
             if observation.alive.get(name)
             for alert in self._alerts.get_new_alerts(name, file)

@@ -449,7 +449,7 @@ class UpCommand:
         if self._log_forwarder is None:
             self._print(f"{time.strftime('%H:%M:%S')}  {text}")
         else:
-            level = logging.WARNING if text.startswith(("warning: ", "ALARM ")) else logging.INFO
+            level = logging.WARNING if text.startswith(("warning: ", "ALERT ")) else logging.INFO
             logging.getLogger("edgewater.up").log(level, "%s", text)
         with contextlib.suppress(OSError), self._stack.supervisor.log_path("up").open("a", encoding="utf-8") as log:
             log.write(format_log_line(text))

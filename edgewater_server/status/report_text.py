@@ -109,7 +109,7 @@ class StatusRenderer:
             line = escape_text(f"alarm {alarm['alarm']}: {alarm['text']}")
             self._lines.append(self._colourize(line, _RED if alarm["severity"] == "critical" else _YELLOW))
         if self.document["alarms_open"] > len(alarms):
-            self._lines.append("(edgewater alarms lists all open alarms)")
+            self._lines.append("(edgewater alarms list shows all open alarms)")
 
     def _add_table(self, titles: Sequence[str], rows: Sequence[Sequence[str | TableCell]], right: str) -> None:
         """Add a table. `right` has one letter for each column's alignment: `l` or `r`."""

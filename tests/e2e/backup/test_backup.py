@@ -81,7 +81,7 @@ def test_backup_of_a_running_stack_restores_each_row_exactly_once(
         copied_spools = sorted((second / "agent").glob("*/spool.sqlite"))
         assert compare_with_ledgers(copied_spools, again / "lake").accepted
         until(lambda: not compare_with_ledgers(copied_spools, again / "lake").missing, what="the copied spool's rows")
-        assert "ALARM" not in restored.output
+        assert "ALERT" not in restored.output
     finally:
         restored.interrupt()
     # A stack that stops sends its last rows only if that is quick. The next start does, here without adding any.

@@ -74,7 +74,7 @@ def _accepted(chain: ShardsChain) -> Seqs:
 def _alarmed(product: Product, pattern: str, after: int) -> None:
     """Wait for a matching alarm in the process's stderr. Its status file keeps only the latest alarms."""
     until(
-        lambda: re.search(f"ALARM .*{pattern}", product.stderr_path.read_text()[after:]),
+        lambda: re.search(f"ALERT .*{pattern}", product.stderr_path.read_text()[after:]),
         what=f"{pattern!r} as an alarm of {product.name}",
     )  # fmt: skip
 

@@ -174,7 +174,7 @@ def test_killed_controller_rolls_back_when_it_returns_and_up_prints_the_alert(tm
         os.kill(read_status(fleet)["pid"], signal.SIGKILL)
 
         output = fleet.services["up"].stderr_path
-        alert = "ALARM controller: deployment boiler was rolled back"
+        alert = "ALERT controller: deployment boiler was rolled back"
         until(lambda: alert in output.read_text("utf-8"), 2 * DEADLINE_S, "the alert")
         until(lambda: client.get_deployment("boiler").states == {"running": 1}, what="revision 1")
         assert [line.state for line in client.get_history("boiler")] == ["rolled back", "complete"]

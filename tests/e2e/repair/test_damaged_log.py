@@ -156,7 +156,7 @@ def test_trimmed_log_loses_no_row_with_its_catalog_checkpoints_and_shard_table(d
     run(edgewater("repair", "--dir", data), check=True)
 
     assert count_lost_rows(data) == 0
-    assert "ALARM" not in (data / "run" / "up.stderr").read_text()
+    assert "ALERT" not in (data / "run" / "up.stderr").read_text()
 
 
 @pytest.mark.extended

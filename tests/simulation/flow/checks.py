@@ -101,7 +101,7 @@ class Checks:
 
     def alarmed(self, name: str, text: str) -> None:
         """A worker tells people something."""
-        self._world.note("%s ALARM %s", name, text)
+        self._world.note("%s ALERT %s", name, text)
         self.alarms.append(text)
 
     def stopped(self, name: str, text: str) -> None:

@@ -179,13 +179,15 @@ function Title({ answer: { judged, alarms } }) {
   const { text } = useNoAlarmText();
   const tabs = alarms.map(getTab);
   const open = tabs.filter((tab) => tab === "open").length;
+  const acknowledged = tabs.filter((tab) => tab === "confirmed").length;
   if (!judged) {
     return "The alarms service is not running";
   }
   if (open) {
-    return countOf(open, "open alarm");
+    const total = countOf(open + acknowledged, "open alarm");
+    return acknowledged ? `${total}, ${formatFixed(acknowledged)} acknowledged` : total;
   }
-  return tabs.includes("confirmed") ? "All alarms are acknowledged" : text;
+  return acknowledged ? "All alarms are acknowledged" : text;
 }
 
 function AlarmsPage() {

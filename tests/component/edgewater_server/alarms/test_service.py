@@ -194,7 +194,7 @@ class TestThresholdRules:
         stack.lake.write({"readings": readings(60, 60, 60, ago_s=590, every_s=20, seq=20)})
         stack.process.run_once()
         (first, second) = stack.texts()
-        assert second == f"Taken back, by readings that came late: {first}"
+        assert second == f"Retracted, by readings that came late: {first}"
 
     def test_stored_notification_is_sent_with_the_same_id_after_a_crash(self, stack: AlarmSetup) -> None:
         stack.lake.write({"readings": readings(95, 95, 95, 95, 95)})

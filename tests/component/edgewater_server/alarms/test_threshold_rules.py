@@ -190,7 +190,7 @@ def test_programs_are_notified_once_of_an_acknowledgement_and_of_a_removed_rule(
     stack.start_service().run_once()
     stack.file.write_text(HOT + ME.format(stack.told))
     stack.start_service().run_once()
-    assert [text.split()[0] for text in stack.texts()] == ["boiler-1:", "Confirmed", "Over:"]
+    assert [text.split()[0] for text in stack.texts()] == ["boiler-1:", "Acknowledged", "Over:"]
     assert alarms(stack, "note, reason") == [("on my way", "it is not watched any more")]
     assert main(["alarms", "list", *where]) == 0
     assert "ended" in capsys.readouterr().out

@@ -169,7 +169,7 @@ def test_service_alerts_are_printed_once_and_escaped(tmp_path: Path) -> None:
     for _ in range(2):
         up._status_at_s = 0.0
         up._on_check()
-    assert re.fullmatch(r"\d\d:\d\d:\d\d  ALARM bridge: lost \\x1b\[2J\n", out.getvalue())
+    assert re.fullmatch(r"\d\d:\d\d:\d\d  ALERT bridge: lost \\x1b\[2J\n", out.getvalue())
 
 
 def test_second_stack_in_a_directory_is_rejected(tmp_path: Path) -> None:

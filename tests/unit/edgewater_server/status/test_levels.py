@@ -76,7 +76,7 @@ def test_open_alarms_are_listed_most_severe_first_and_are_no_problem(tmp_path: P
     assert lines[0].endswith("7 open alarms")
     assert lines[1].startswith("alarm 1: [critical] fire")
     assert "\x1b" not in lines[1]
-    assert lines[6] == "(edgewater alarms lists all open alarms)"
+    assert lines[6] == "(edgewater alarms list shows all open alarms)"
 
 
 def test_failing_receiver_hides_no_other_problem_of_the_alarm_service() -> None:
