@@ -4,6 +4,7 @@ The devices are those in the registry and those that have rows in the lake. Only
 run, their list of present devices also shows whose silence cannot be noticed.
 
 Limits: see `lake.names.senders`. Besides the streams that rules name, STREAMS_MAX others are searched for devices.
+A device counts by any row that it has, even an old or imported one.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ from lake.tables.schema import BUILTIN_TABLES
 from .config import AlarmConfig
 from .config_types import AlarmRule, RuleKind
 from .rule_names import format_rule_setting, list_rule_references
-from .value_sources import explain_unusable_column, is_sequenced, is_stream, list_value_columns
+from .value_sources import explain_unusable_column, is_stream, list_value_columns
 
 __all__ = ["CoverageMeter", "Gap", "RuleCoverage", "measure_coverage"]
 
@@ -57,7 +58,6 @@ class Gap(Enum):
     ONLY_TEXT = ("sends it only as text", "send it only as text")
     ONLY_NULL = ("sends it without a value", "send it without a value")
     NOT_SENT = ("has not sent it", "have not sent it")
-    NOT_LIVE = ("has it only in a table that a job writes", "have it only in a table that a job writes")
     NO_LIMIT = ("has no limit", "have no limit")
 
     def describe(self, count: int) -> str:
@@ -98,6 +98,7 @@ class CoverageMeter:
         self._indexes: dict[str, SenderIndex] = {}
         self._registry_version: object = None
         self._registered: set[str] = set()
+        self._only_present: set[str] = set()
         self._device_details = make_metadata_lookup({})
         self._devices: dict[str, Mapping[str, str]] = {}
         self._selections: dict[Selector, set[str]] = {}
@@ -130,8 +131,9 @@ class CoverageMeter:
             if name := unmatched_by_setting.get(format_rule_setting(rule)):
                 coverage.warning = str(name)
             elif has_rows and not coverage.watched and _depends_on_known_devices(rule):
+                remainder = "only the server" if rule.kind == RuleKind.PROBLEM else "nothing"
                 reason = self._explain_blindness(snapshot, rule, coverage)
-                coverage.warning = f"{format_rule_setting(rule)} watches nothing: {reason}"
+                coverage.warning = f"{format_rule_setting(rule)} watches {remainder}: {reason}"
             coverages[rule.name] = coverage
         return coverages
 
@@ -162,7 +164,9 @@ class CoverageMeter:
             self._registered = entries.keys() - {ALL_DEVICES}
             self._device_details = make_metadata_lookup(entries)
 
-        names = self._registered.union(present, *(index.devices for index in self._indexes.values()))
+        stored = self._registered.union(*(index.devices for index in self._indexes.values()))
+        names = stored.union(present)
+        self._only_present = names - stored
         if is_registry_new or not names.issuperset(self._devices):
             self._devices, self._selections = {}, {}
         new_devices = {name: self._device_details(name) for name in names.difference(self._devices)}
@@ -182,6 +186,8 @@ class CoverageMeter:
     ) -> RuleCoverage:
         selected = self._selections[rule.watches]
         coverage = RuleCoverage(selected | self._selections[_allow_inheritance(rule.watches)])
+        if rule.reading and coverage.watched - self._only_present:
+            coverage.watched -= self._only_present  # A gateway without rows counts the same whether or not it runs.
         coverage.exclude(Gap.INHERITS, coverage.watched - selected)
         if rule.kind == RuleKind.NO_DATA:
             self._exclude_excused_devices(rule, coverage, present)
@@ -222,13 +228,6 @@ class CoverageMeter:
             coverage.exclude(Gap.ONLY_TEXT, texts - numbers)
             coverage.exclude(Gap.ONLY_NULL, nulls - numbers)
         coverage.exclude(Gap.NOT_SENT, coverage.watched.difference(numbers, texts, nulls))
-        if (
-            rule.kind == RuleKind.NO_DATA
-            and rule.stream
-            and coverage.watched
-            and not is_sequenced(snapshot, rule.stream)
-        ):
-            coverage.exclude(Gap.NOT_LIVE, coverage.watched)
 
     def _list_senders(self, sources: Iterable[_Source]) -> set[str]:
         senders = (self._indexes[table].senders[name] for table, name in sources if table in self._indexes)
@@ -248,7 +247,7 @@ class CoverageMeter:
         watched_count = len(coverage.watched)
         selected_count = watched_count + sum(map(len, coverage.gaps.values()))
         devices = count_of(selected_count, "device") if selected_count else "no device"
-        if rule.kind == "problem":
+        if rule.kind == RuleKind.PROBLEM:
             return f"on the server and {devices}"
         if not _depends_on_known_devices(rule):
             return "on any device"
@@ -287,9 +286,8 @@ class CoverageMeter:
 
 def _depends_on_known_devices(rule: AlarmRule) -> bool:
     """Return False for a rule that can fire without any device that has sent rows. A query may return any name."""
-    if rule.kind == "problem":
-        return False
-    return bool(rule.reading) or rule.kind != RuleKind.QUERY or _allow_inheritance(rule.watches) != ALL
+    needs_devices = bool(rule.reading) or rule.kind not in (RuleKind.QUERY, RuleKind.PROBLEM)
+    return needs_devices or _allow_inheritance(rule.watches) != ALL
 
 
 def _is_irregular(device: DevicePresence) -> bool:

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 
+import msgspec
 import pyarrow as pa
 import pytest
 
@@ -80,6 +82,9 @@ def plant(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Commits]:
         ),
         ('silent = "1m"', "on 7 of 8 devices; 1 has expected=no"),
         ('silent = "1m"\ndevice = "ordered-yesterday"', "on 1 device"),
+        ('silent = "1m"\nreading = "temperature"', "on 4 of 8 devices; 1 has expected=no; 3 have not sent it"),
+        ('silent = "1m"\nstream = "vibration"\nreading = "note"\ndevice = ["fan", "motor"]', "on 2 devices"),
+        ("problems = true", "on the server and 8 devices"),
         ('sql = "SELECT device FROM vibration"', "on any device"),
         ('table = "vibration"\nends_after = "1d"\nsite = "North"', "on 1 device"),
     ],
@@ -114,6 +119,8 @@ def test_text_counts_the_watched_devices_and_the_gaps(plant: Commits, tmp_path: 
         ('stream = "vibraton"\nreading = "rms"\nabove = 1', "did you mean vibration?"),
         ('stream = "vibration"\nreading = "rsm"\nabove = 1', "did you mean rms?"),
         ('stream = "vibration"\nreading = "note"\nabove = 1', "send a number in a column of its own"),
+        ('silent = "1m"\nreading = "dor"', "did you mean 'door'?"),
+        ('problems = true\nsite = "north"', "only the server: no device matches site = 'north'; did you mean 'North'?"),
         ('silent = "1m"\nsite = "South"', "1 has expected=no (fridge-2)"),
         ('sql = "SELECT device FROM vibration"\nsite = "north"', "did you mean 'North'?"),
     ],
@@ -137,6 +144,22 @@ def test_watched_devices_are_those_for_which_the_service_fires(tmp_path: Path, c
     assert measure_coverage(snapshot, stack.process.rules)["warm"].watched == fired
 
 
+def test_silent_rule_on_a_reading_that_is_always_text_gets_no_warning(tmp_path: Path) -> None:
+    with open_commits(tmp_path / "lake", create=True) as lake:
+        lake.write({"readings_text": rows_of("state", {"pump": "on"}, READINGS_TEXT)})
+        coverage = measure_coverage(lake.snapshot(), write_rules(tmp_path, 'silent = "1m"\nreading = "state"'))["r0"]
+    assert (coverage.watched, coverage.warning) == ({"pump"}, "")
+
+
+def test_rule_with_a_call_reports_the_children_that_it_skips(plant: Commits, tmp_path: Path) -> None:
+    rules = write_rules(tmp_path, WARM + 'site = "East"')
+    rule = rules.alarms["r0"]
+    rules.alarms["r0"] = replace(rule, watches=msgspec.structs.replace(rule.watches, own_values_only=True))
+    coverage = measure_coverage(plant.snapshot(), rules)["r0"]
+    assert coverage.gaps == {Gap.INHERITS: {"gw~meter-1"}, Gap.NOT_SENT: {"gw"}}
+    assert "needs inherit = true (gw~meter-1)" in coverage.warning
+
+
 def test_presence_shows_the_devices_whose_silence_is_not_noticed(plant: Commits, tmp_path: Path) -> None:
     steady = {"seen_at": 0.0, "ended": False, "silent": False, "regular": True, "usual_s": 10.0}
     presence = [
@@ -148,6 +171,9 @@ def test_presence_shows_the_devices_whose_silence_is_not_noticed(plant: Commits,
     usual, fixed = measure_coverage(plant.snapshot(), rules, presence).values()
     assert usual.gaps == {Gap.SHUT_DOWN: {"x-stopped"}, Gap.IRREGULAR: {"x-button"}}
     assert fixed.watched == {"x-without-rows", "x-button"}
+
+    rules = write_rules(tmp_path, WARM)
+    assert measure_coverage(plant.snapshot(), rules, presence) == measure_coverage(plant.snapshot(), rules)
 
 
 def test_check_prints_the_coverage_with_a_lake_and_passes_without(plant: Commits, tmp_path: Path, capsys, monkeypatch):
