@@ -183,10 +183,12 @@ class AlarmConfig:
         receiver = self.receivers[name]
         return not (receiver.is_person or receiver.over)
 
+    def _has_call(self, table: TomlTable) -> bool:
+        return any(receiver in self.calls for receiver in table.texts("to"))
+
     def _parse_selector(self, table: TomlTable) -> Selector:
         # Setting a gateway's site must not by itself move the valves of its children.
-        has_call = any(receiver in self.calls for receiver in table.texts("to"))
-        inherits = table.flag("inherit") if "inherit" in table else not has_call
+        inherits = table.flag("inherit") if "inherit" in table else not self._has_call(table)
         return msgspec.structs.replace(read_selector(table), own_values_only=not inherits)
 
     def _parse_rule(self, table: TomlTable) -> AlarmRule:
@@ -202,6 +204,7 @@ class AlarmConfig:
         common: dict[str, Any] = {
             "name": name,
             "to": self._parse_receiver_names(table, name),
+            "has_call": self._has_call(table),
             "severity": table.text("severity", "warning", "info", "critical"),
             "watches": self._parse_selector(table),
             "reading": table.text("reading"),

@@ -72,6 +72,8 @@ class AlarmRule:
     name: str
     kind: RuleKind
     to: tuple[str, ...]
+    has_call: bool = False
+    """Whether one of `to` calls a function, which needs an alarm for each device."""
     severity: str = "warning"
     watches: Selector = ALL
     reading: str = ""

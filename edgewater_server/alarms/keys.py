@@ -49,7 +49,7 @@ CONDITION_KEYS = {
     "silent": 'A device sent nothing for that long, as in `"10m"`, or with `reading`, no value of that. With '
     '`"usual"`, it missed four of its usual intervals.',
     "together": 'Devices that fall silent together give one message for each `"site"` (the default) or '
-    '`"label.NAME"`. `"none"` gives one for each device.',
+    '`"label.NAME"`, and five or more children give one for their gateway. `"none"` gives one for each device.',
     "rises": "The value rose by more than this number within the period `within`.",
     "falls": "The value fell by more than this number within the period `within`.",
     "within": 'A period of at most an hour, as in `"10m"`.',

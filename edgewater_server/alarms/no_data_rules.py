@@ -10,6 +10,7 @@ the timeouts of all its devices restart.
 
 Likewise, a child's alarm is delayed until its gateway is seen after the child was due, and its timeout restarts when
 the gateway returns. So a dead gateway raises one alarm. A rule that watches a child therefore watches its gateway too.
+Many children that fall silent together share an alarm; see `silent_buses.py`.
 
 Rules with a `reading` are left to `silent_readings.py`, which gets the `Sightings` from here.
 
@@ -42,6 +43,7 @@ from .config_types import AlarmRule, DeviceDetails, RuleKind
 from .ingest_status import IngestStatus, identify_ingest_processes, list_disconnected_services
 from .known_devices import KnownDevices
 from .occurrence import NOT_EXPECTED, NOT_WATCHED, OUTSIDE_HOURS, RULE_CHANGED, AlarmKey, Occurrence
+from .silent_buses import Child, SilentBuses
 from .timeline import Timeline
 
 __all__ = ["NoDataEvaluator", "Sightings", "SteadyTime", "begin_silence", "get_silence_start"]
@@ -108,6 +110,7 @@ class NoDataEvaluator:
         listening = stored["silence", "listening"].get("listening")
         self._listening = msgspec.msgpack.decode(listening, type=prepare_type(_Listening | None)) if listening else None
         self._silent: dict[AlarmKey, Occurrence] = {}
+        self._buses = SilentBuses()
         seen = stored["silence", "seen"].get("seen")
         self._seen = msgspec.msgpack.decode(seen, type=prepare_type(dict[str, SteadyTime])) if seen else {}
         self._known = KnownDevices(stored["silence", "device"])
@@ -125,7 +128,9 @@ class NoDataEvaluator:
 
     def set_alarms(self, holding: Iterable[Occurrence]) -> None:
         """Continue from the alarms whose condition has not ended, for example after the rules have changed."""
-        self._silent = {occurrence.key: occurrence for occurrence in holding if not occurrence.alarm.reading}
+        own = [occurrence for occurrence in holding if not occurrence.alarm.reading]
+        self._silent = {occurrence.key: occurrence for occurrence in own if not occurrence.reading}
+        self._buses = SilentBuses(occurrence for occurrence in own if occurrence.reading)
         for occurrence in self._silent.values():
             self._seen[occurrence.device] = get_silence_start(occurrence)
 
@@ -178,14 +183,49 @@ class NoDataEvaluator:
                     members = {occurrence.device: now}
                 if end := self._find_end(watches, occurrence, devices, members, now, device_details):
                     ended.append(replace(self._silent.pop(occurrence.key), until=_to_datetime(end[0]), reason=end[1]))
+            by_gateway = self._group_children(alarm, children, devices)
+            if is_complete:
+                ended += self._end_bus_alarms(watches, by_gateway, now)
+            earlier = {*self._silent}
             for site in sites if alarm.is_active_at(_to_datetime(now.wall_s)) else ():
                 self._evaluate_site(watches, site, sites[site], devices, now.steady_s)
+            self._merge_bus_alarms(watches, by_gateway, earlier)
             if len(self.notices) < WARNINGS_MAX and (notice := _check_send_intervals(watches, devices.values())):
                 self.notices.append(notice)
         if is_complete:
             self._seen = {name: self._seen[name] for name in devices}
             self._gateways_back_s = {name: at_s for name, at_s in self._gateways_back_s.items() if name in devices}
-        return [*self._silent.values(), *ended]
+        return [*self._silent.values(), *self._buses.open.values(), *ended]
+
+    def _group_children(
+        self, alarm: AlarmRule, children: Iterable[str], devices: Mapping[str, DevicePresence]
+    ) -> dict[str, list[Child]]:
+        """Return the listed children that have no alarm of their own, by gateway."""
+        by_gateway = defaultdict[str, list[Child]](list)
+        for name in children:
+            if name in devices and (alarm.name, name, "", "") not in self._silent:
+                timeout_s = alarm.silent_s or _usual_timeout_s(devices[name])
+                by_gateway[get_gateway(name)].append(Child(name, self._seen[name].steady_s, timeout_s))
+        return by_gateway
+
+    def _end_bus_alarms(
+        self, watches: _Watches, by_gateway: Mapping[str, list[Child]], now: SteadyTime
+    ) -> list[Occurrence]:
+        ended = self._buses.end_alarms(watches.rule, by_gateway, watches, _to_datetime(now.wall_s))
+        # The last children of a bus that is back may not have been polled yet.
+        self._gateways_back_s |= {bus.device: now.steady_s for bus in ended if bus.reason is None}
+        return ended
+
+    def _merge_bus_alarms(
+        self, watches: _Watches, by_gateway: Mapping[str, list[Child]], earlier: Collection[AlarmKey]
+    ) -> None:
+        """Replace the alarms that are not among the `earlier` ones by those of their buses."""
+        new = [occurrence for key, occurrence in self._silent.items() if key not in earlier]
+        if not new or watches.rule.together == "none" or watches.rule.has_call:
+            return
+        watched = {name: [child for child in children if watches(child.name)] for name, children in by_gateway.items()}
+        for name in self._buses.absorb(new, watched):
+            self._silent.pop((watches.rule.name, name, "", ""), None)
 
     def _update_seen(self, devices: Mapping[str, DevicePresence]) -> None:
         """Convert each last-seen time while it is new. Later it could belong to either side of a step back."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import string
 from collections import defaultdict
 from pathlib import Path
 from typing import Any
@@ -63,7 +64,8 @@ class Plant:
         status = build_ingest_status(self._now_s, {}) | {"devices": read_presence_list(observation)}
         details = make_metadata_lookup({name: RegistryEntry(values=values) for name, values in self.registry.items()})
         occurrences = self.evaluator.evaluate(status, self._rules, details, self.registry)
-        return {item.device or item.site for item in occurrences if item.until is None}
+        self.alarms = [item for item in occurrences if item.until is None]
+        return {item.device or item.site for item in self.alarms}
 
 
 @pytest.mark.parametrize("rule", [MINUTE, 'silent = "usual"', f'{MINUTE}\ndevice = "gw1~*"'])
@@ -136,3 +138,28 @@ def test_lone_gateway_whose_children_inherit_its_site_raises_its_own_alarm(tmp_p
     plant = Plant(tmp_path, MINUTE, {"gw1": {"site": "north"}})
     plant.run(100, "ab")
     assert plant.run(300, None) == {"gw1"}
+
+
+METERS = string.ascii_letters[:30]
+
+
+@pytest.mark.parametrize("rule", [MINUTE, 'silent = "usual"', f'{MINUTE}\ndevice = "gw1~*"'])
+def test_dead_bus_raises_one_alarm_and_a_meter_that_stays_away_then_gets_its_own(tmp_path: Path, rule: str) -> None:
+    plant = Plant(tmp_path, rule)
+    plant.run(300, METERS + "12")
+    assert plant.run(10, METERS[:10] + "12") | plant.run(300, "12") == {"gw1"}
+    (alarm,) = plant.alarms
+    assert alarm.format_texts({}, None)[0].startswith("gw1: 30 devices behind it are silent (gw1~A, ")
+
+    plant.evaluator.set_alarms(plant.alarms)
+    assert plant.run(300, "1") == {"gw1~2"}
+    assert plant.run(10, METERS[3:] + "1") == set()
+    assert plant.run(300, METERS[1:] + "1") == {"gw1~a"}
+    assert plant.open == {"gw1~2", "gw1~a"}
+
+
+@pytest.mark.parametrize(("rule", "dead"), [(MINUTE, METERS[:4]), (f'{MINUTE}\ntogether = "none"', METERS)])
+def test_few_children_and_those_that_are_not_grouped_get_an_alarm_each(tmp_path: Path, rule: str, dead: str) -> None:
+    plant = Plant(tmp_path, rule)
+    plant.run(300, METERS)
+    assert plant.run(75, METERS.removeprefix(dead)) == {f"gw1~{name}" for name in dead}
