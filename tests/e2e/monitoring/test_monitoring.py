@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import shutil
 import subprocess
@@ -15,6 +16,7 @@ import yaml
 from tests.support.pages import blocks_of
 from tests.support.processes import ROOT
 from tests.support.required import requires
+from tests.support.services.receivers import WebServer, web_server
 from tests.support.services.running_stack import RunningStack
 from tests.support.wait import DEADLINE_S, until
 
@@ -27,16 +29,37 @@ from edgewater import every
 @every(0.2)
 def boiler():
     return {"temperature": 71.5, "pressure": 1.8}
+
+@every(1)
+def outdoor():
+    raise OSError("no probe")
 """
 
 
 @pytest.fixture(scope="module")
-def folder(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    """Yield a folder with the page's files and the downloads of its commands, from a stack that has written rows."""
+def outside() -> Iterator[WebServer]:
+    """Yield the mock of the receiver and of the service that expects heartbeats."""
+    with web_server() as server:
+        yield server
+
+
+def send_heartbeat(folder: Path, url: str) -> bool:
+    environment = os.environ | {"no_proxy": "*"}
+    done = subprocess.run(["sh", "heartbeat.sh", url], cwd=folder, env=environment, timeout=DEADLINE_S, check=False)
+    return done.returncode == 0
+
+
+@pytest.fixture(scope="module")
+def folder(tmp_path_factory: pytest.TempPathFactory, outside: WebServer) -> Path:
+    """Return a folder with the page's files and the downloads of its commands, from a stack that has written rows."""
     requires("curl")
     folder = tmp_path_factory.mktemp("monitoring")
     (folder / "boiler.py").write_text(FUNCTION)
-    up = RunningStack(folder / "data", str(folder / "boiler.py"), "--device", "cellar", "--mqtt-port", "0")
+    settings = next(block.text for block in blocks_of(PAGE) if block.title == "edgewater.toml")
+    settings = settings.replace("env:ADMIN_URL", f"http://{outside.address}/alarm")
+    (folder / "quick.toml").write_text(settings.replace("problems = true", 'problems = true\nfor = "1s"'))
+    options = ("--device", "cellar", "--mqtt-port", "0", "--config", str(folder / "quick.toml"))
+    up = RunningStack(folder / "data", str(folder / "boiler.py"), *options)
     try:
         up.start()
         found = re.search(r"console http://(127\.0\.0\.1:\d+)$", up.output, re.MULTILINE)
@@ -57,9 +80,23 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
         for command in re.findall(r"^    (curl .*)$", PAGE, re.MULTILINE):
             fetch(command)
         until(has_rows, what="rows of both parts in the metrics")
-        yield folder
+        until(lambda: any(b"no probe" in request.body for request in outside.requests), what="the problem's alarm")
+        until(lambda: send_heartbeat(folder, f"http://{outside.address}/while-up"), what="a heartbeat")
+        up.interrupt()
     finally:
         up.product.kill()
+    return folder
+
+
+def test_documented_rule_sends_a_failing_function_once(folder: Path, outside: WebServer) -> None:
+    messages = [json.loads(request.body) for request in outside.requests if b"no probe" in request.body]
+    assert [(message["event"], message["device"]) for message in messages] == [("raised", "cellar")]
+    assert messages[0]["text"].startswith("function outdoor fails: OSError: no probe")
+
+
+def test_documented_heartbeat_stops_with_the_server(folder: Path, outside: WebServer) -> None:
+    assert not send_heartbeat(folder, f"http://{outside.address}/while-down")
+    assert [request.path for request in outside.requests if request.path != "/alarm"] == ["/while-up"]
 
 
 def test_documented_prometheus_configuration_is_valid_and_names_the_fetched_rules(folder: Path) -> None:

@@ -3,94 +3,35 @@
 from __future__ import annotations
 
 import errno
-import json
-import os
-import time
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from edgewater.errors import RetryError, SettingsError
 from edgewater.protocol.health_reports import join_problems
-from edgewater.system.clock import ManualClock
 from edgewater_server.alarms import ingest_status
 from edgewater_server.alarms.config import AlarmConfig
-from edgewater_server.alarms.delivery_queue import DeliveryAttempt, NotificationSender
+from edgewater_server.alarms.delivery_queue import DeliveryAttempt
 from edgewater_server.alarms.lake_outage import STANDBY_RECOVERY_S, LakeOutageNotifier
-from edgewater_server.alarms.service import AlarmService
-from edgewater_server.status.observation import StackObservation
-from lake.commits import Commits, open_commits
+from lake.commits import open_commits
 from lake.stores.storage import to_retry_error
-from tests.support.data.statuses import parse_statuses
+from tests.support.fakes.problem_stack import RULE, ProblemStack
 
-RULE = '[[alarms]]\nname = "problems"\nproblems = true\nto = "admin"\n'
 SILENT_RULE = '[[alarms]]\nname = "silent"\nsilent = "1h"\nto = "{}"\n'
 STEP = {"step": "ratio", "batches": 4, "last_error": "ZeroDivisionError"}
 METERS = [f"gw~meter-{number:02}" for number in range(30)]
 
 
-class Stack:
-    """An alarm service that reads the statuses which a test sets. Messages are delivered at once."""
-
-    def __init__(self, folder: Path, lake: Commits) -> None:
-        self.folder = folder
-        self.lake = lake
-        self.clock = ManualClock(time.time_ns() // 1000)
-        self.statuses: dict[str, dict[str, Any]] = {"bridge": {"ready": True}, "worker": {"job": "flow"}, "alarms": {}}
-        self.devices: dict[str, dict[str, Any]] = {}
-        self.dead: set[str] = set()
-        self.free_bytes = 10**10
-        self.configure(RULE)
-        self.restart()
-
-    @property
-    def now_s(self) -> float:
-        return self.clock.time_us() / 1e6
-
-    def configure(self, rules: str, admin: str = "admin.jsonl") -> None:
-        receivers = f'[to.admin]\nfile = "{self.folder / admin}"\n[to.shift]\nfile = "{self.folder}/shift.jsonl"\n'
-        (self.folder / "edgewater.toml").write_text(rules + receivers)
-
-    def restart(self) -> None:
-        """Replace the service without closing it, as after a kill or a takeover."""
-        sender = NotificationSender(self.clock, DeliveryAttempt.run)
-        file = self.folder / "edgewater.toml"
-        self.service = AlarmService(file, self.folder, self.lake, clock=self.clock, sender=sender)
-
-    def observe(self, _directory: Path) -> StackObservation:
-        devices = [{"device": name, "seen_at": self.now_s, "usual_s": 10} | rest for name, rest in self.devices.items()]
-        statuses = self.statuses | {"bridge-devices": {"known": len(devices), "devices": devices}}
-        files = {name: {"at": self.now_s, "pid": os.getpid()} | status for name, status in statuses.items()}
-        alive = {name: name not in self.dead for name in files}
-        return StackObservation(str(self.folder), self.now_s, parse_statuses(files), alive, {}, {}, self.free_bytes)
-
-    def run(self, *pauses_s: float, receiver: str = "admin") -> list[str]:
-        """Make a pass now and after each pause, and return the receiver's new messages."""
-        before = len(self.read_messages(receiver))
-        for pause_s in (1, *pauses_s, 0):
-            self.clock.advance(pause_s)
-            self.service.run_once()
-        return [f"{message['event']}: {message['text']}" for message in self.read_messages(receiver)[before:]]
-
-    def read_messages(self, receiver: str = "admin") -> list[dict[str, str]]:
-        file = self.folder / f"{receiver}.jsonl"
-        return [json.loads(line) for line in file.read_text().splitlines()] if file.exists() else []
-
-    def silence(self, *names: str) -> None:
-        self.devices |= {name: {"silent": True, "seen_at": self.now_s - 40} for name in names}
-
-
 @pytest.fixture
-def stack(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stack]:
+def stack(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ProblemStack]:
     with open_commits(tmp_path / "lake", create=True) as lake:
-        stack = Stack(tmp_path, lake)
+        stack = ProblemStack(tmp_path, lake)
         monkeypatch.setattr(ingest_status, "observe_stack", stack.observe)
         yield stack
 
 
-def test_problem_is_sent_after_five_minutes_and_ends_when_it_has_cleared(stack: Stack) -> None:
+def test_problem_is_sent_after_five_minutes_and_ends_when_it_has_cleared(stack: ProblemStack) -> None:
     stack.statuses["worker"]["failing"] = [STEP]
     assert stack.run(299) == []
     assert stack.run() == ["raised: step ratio of job flow fails: ZeroDivisionError (4 dead letters)"]
@@ -105,7 +46,7 @@ def test_problem_is_sent_after_five_minutes_and_ends_when_it_has_cleared(stack: 
     assert [text[:24] for text in stack.run()] == ["ended: Over: step ratio "]
 
 
-def test_second_function_of_a_device_gets_its_own_alarm(stack: Stack) -> None:
+def test_second_function_of_a_device_gets_its_own_alarm(stack: ProblemStack) -> None:
     outdoor, freezer = "function outdoor: OSError: no probe", "function freezer: OSError: a | b"
     stack.devices["pi"] = {"problem": outdoor}
     assert stack.run(300) == [f"raised: device pi has a problem: {outdoor}"]
@@ -119,7 +60,7 @@ def test_second_function_of_a_device_gets_its_own_alarm(stack: Stack) -> None:
 
 
 @pytest.mark.parametrize("duration", ["5m", "5s"])
-def test_dead_bus_with_thirty_meters_is_one_message(stack: Stack, duration: str) -> None:
+def test_dead_bus_with_thirty_meters_is_one_message(stack: ProblemStack, duration: str) -> None:
     stack.configure(f'{RULE}for = "{duration}"\n')
     stack.devices = {name: {} for name in METERS} | {"gw": {"problem": "function bus: TimeoutError"}}
     messages = stack.run(40)
@@ -137,7 +78,7 @@ def test_dead_bus_with_thirty_meters_is_one_message(stack: Stack, duration: str)
     assert [text[:5] for text in stack.run(60)] == ["ended"]
 
 
-def test_selector_narrows_only_the_problems_of_devices_and_all_devices_are_named(stack: Stack) -> None:
+def test_selector_narrows_only_the_problems_of_devices_and_all_devices_are_named(stack: ProblemStack) -> None:
     stack.configure(RULE + 'device = "pump-*"\n')
     pumps = [f"pump-{number}" for number in range(8)]
     stack.devices = {name: {"problem": "the spool is full"} for name in ("fan", *pumps)}
@@ -147,7 +88,7 @@ def test_selector_narrows_only_the_problems_of_devices_and_all_devices_are_named
     assert any("is full (10 bytes free)" in message["text"] for message in stack.read_messages())
 
 
-def test_silence_outlasts_a_restart_of_the_bridge_and_is_left_to_a_silent_rule(stack: Stack) -> None:
+def test_silence_outlasts_a_restart_of_the_bridge_and_is_left_to_a_silent_rule(stack: ProblemStack) -> None:
     stack.silence("pi")
     assert [text[:27] for text in stack.run(300)] == ["raised: device pi is silent"]
 
@@ -163,7 +104,7 @@ def test_silence_outlasts_a_restart_of_the_bridge_and_is_left_to_a_silent_rule(s
 @pytest.mark.parametrize(
     ("receiver", "expected"), [("admin", "No data arrives through bridge"), ("shift", "bridge is down")]
 )
-def test_dead_bridge_is_one_message_for_each_receiver(stack: Stack, receiver: str, expected: str) -> None:
+def test_dead_bridge_is_one_message_for_each_receiver(stack: ProblemStack, receiver: str, expected: str) -> None:
     stack.configure(RULE + SILENT_RULE.format(receiver) + 'device = "other"\n')
     stack.silence("pi")
     stack.dead.add("bridge")
@@ -171,13 +112,13 @@ def test_dead_bridge_is_one_message_for_each_receiver(stack: Stack, receiver: st
     assert message.startswith(f"raised: {expected}")
 
 
-def test_paused_rollout_is_left_to_the_built_in_alarm(stack: Stack) -> None:
+def test_paused_rollout_is_left_to_the_built_in_alarm(stack: ProblemStack) -> None:
     paused = {"deployment": "boiler", "kind": "paused", "text": "is paused"}
     stack.statuses["controller"] = {"ready": True, "deployment_problems": [paused, paused]}
     assert stack.run(300, 300) == ["raised: Deployment boiler is paused"]
 
 
-def test_failing_receiver_does_not_feed_itself_and_is_told_to_the_rule_once(stack: Stack) -> None:
+def test_failing_receiver_does_not_feed_itself_and_is_told_to_the_rule_once(stack: ProblemStack) -> None:
     (stack.folder / "folder").mkdir()
     stack.configure(RULE + RULE.replace('"problems"', '"second"').replace("admin", "shift"), admin="folder")
     stack.statuses["worker"]["failing"] = [STEP]
@@ -190,7 +131,7 @@ def test_failing_receiver_does_not_feed_itself_and_is_told_to_the_rule_once(stac
     assert stack.service.get_status_fields()["messages_waiting"] == 1
 
 
-def test_problem_of_the_alarm_service_keeps_its_alarm_after_a_takeover(stack: Stack) -> None:
+def test_problem_of_the_alarm_service_keeps_its_alarm_after_a_takeover(stack: ProblemStack) -> None:
     stack.statuses["alarms"] = {"waiting_for": "rule hot: no such column"}
     assert len(stack.run(300)) == 1
 
@@ -199,7 +140,9 @@ def test_problem_of_the_alarm_service_keeps_its_alarm_after_a_takeover(stack: St
     assert stack.run(300, 300) == []
 
 
-def test_no_pass_succeeds_on_a_full_disk_until_one_can_commit(stack: Stack, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_pass_succeeds_on_a_full_disk_until_one_can_commit(
+    stack: ProblemStack, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def fail(*_arguments: object, **_keywords: object) -> None:
         raise to_retry_error(OSError(errno.ENOSPC, "No space left on device"), "write")
 
@@ -217,7 +160,7 @@ def test_no_pass_succeeds_on_a_full_disk_until_one_can_commit(stack: Stack, monk
 
 
 @pytest.mark.parametrize("is_standby", [False, True])
-def test_outage_of_the_lake_is_sent_without_being_stored_and_is_retried(stack: Stack, is_standby: bool) -> None:
+def test_outage_of_the_lake_is_sent_without_being_stored_and_is_retried(stack: ProblemStack, is_standby: bool) -> None:
     rules = AlarmConfig(stack.folder / "edgewater.toml")
     notifier = LakeOutageNotifier(stack.clock, DeliveryAttempt.run)
     obstacle = stack.folder / "admin.jsonl"

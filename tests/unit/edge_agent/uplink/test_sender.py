@@ -642,9 +642,9 @@ class TestCommitsTogether:
 
 @pytest.mark.parametrize(
     ("certificate", "told"),
-    [("", "function host: no sensor"), ("the certificate has expired", "the certificate has expired")],
+    [("", "function host: no sensor"), ("it has expired", "it has expired | function host: no sensor")],
 )
-def test_health_report_prefers_a_certificate_problem_to_a_function_problem(
+def test_health_report_has_a_certificate_problem_before_a_function_problem(
     tmp_path: Path, certificate: str, told: str
 ) -> None:
     agent = Agent(AgentSettings(device="pump", dir=tmp_path, mqtt="mqtt://a"), ())

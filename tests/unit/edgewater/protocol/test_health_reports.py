@@ -62,3 +62,20 @@ def test_report_topic_is_parsed_and_covered_by_bridge_filters() -> None:
 
 def test_built_in_streams_start_with_ts() -> None:
     assert next(iter(READINGS_COLUMNS)) == next(iter(DEAD_LETTER_COLUMNS)) == "ts"
+
+
+def test_joined_problems_are_split_again_with_those_of_the_agent_first() -> None:
+    functions = ["function a: OSError: x | y; z", "function b: Timeout"]
+    text = health_reports.join_problems([functions[0], "", "no bridge", functions[1], "spool full", functions[0]])
+    assert health_reports.split_problems(text) == ["no bridge; spool full", *functions]
+
+
+@pytest.mark.parametrize(("count", "named"), [(2, 2), (10, 10), (30, 9), (1000, 9)])
+def test_report_names_or_counts_every_failing_function_within_its_limit(count: int, named: int) -> None:
+    text = health_reports.join_problems(f"function f{number:03}: OSError: {'ä' * 400}" for number in range(count))
+    sent = health_reports.decode_report(health_reports.encode_report(report(text))).problem
+
+    names = [health_reports.get_failing_function(problem) for problem in health_reports.split_problems(sent)]
+    assert [*filter(None, names)] == [f"f{number:03}" for number in range(named)]
+    assert sent.startswith("function f000: OSError: ää")
+    assert sent.endswith("..." if named == count else f"functions that fail too: {count - named} more")
