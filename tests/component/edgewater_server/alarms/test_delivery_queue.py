@@ -36,7 +36,7 @@ FIRE = HOT.replace("hot", "fire").replace("80", "500") + 'severity = "critical"\
 @pytest.fixture(autouse=True)
 def _no_pauses(monkeypatch):
     monkeypatch.setattr(delivery_queue, "BATCH_DELAY_S", 0.0)
-    monkeypatch.setattr(delivery_queue, "_BACKOFF_RANGE_S", (0.0, 0.0))
+    monkeypatch.setattr(delivery_queue, "BACKOFF_RANGE_S", (0.0, 0.0))
 
 
 @pytest.fixture

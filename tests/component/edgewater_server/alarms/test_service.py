@@ -359,7 +359,7 @@ class TestSending:
     def test_failed_webhook_is_retried_with_the_same_id_and_no_redirect(
         self, stack: AlarmSetup, server: Server, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr(delivery_queue, "_BACKOFF_RANGE_S", (0.0, 0.0))
+        monkeypatch.setattr(delivery_queue, "BACKOFF_RANGE_S", (0.0, 0.0))
         server.answers = [500, 302]
         process = self.hot(stack, f'[to.me]\nhttp = "http://127.0.0.1:{server.server_port}/hook"')
         process.run_once()
