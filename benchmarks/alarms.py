@@ -1,12 +1,16 @@
 """Measure the cost of evaluating alarm rules and the latency of webhook notifications.
 
     python benchmarks/alarms.py [--rules 1000] [--devices 10000] [--readings 1000000] [--seconds 80]
+    python benchmarks/alarms.py --only rises
     python benchmarks/alarms.py --only latency
     python benchmarks/alarms.py --only standby [--kafka]
     python benchmarks/alarms.py --quick
 
 `rules` evaluates many rules over a lake with many devices. Each rule covers a tenth of the devices, and a device's
 rules are resolved at its first reading. `registry` changes and lists a large device registry.
+
+`rises` compares the CPU time of 10 and of 100 `rises` rules, each with an amount and a period of its own, while 100
+devices send a value each second. One device jumps, and must raise an alarm for each rule.
 
 `latency` runs `edgewater up` with default settings, at 10 readings/s and with `--rate` more. It first measures the CPU
 time of the whole stack while all values are normal. Then about five alarms start or end each second. The latency of
@@ -44,6 +48,7 @@ import numpy as np
 import pyarrow as pa
 
 from benchmarks.support.measure import Meter, median, percentile, row
+from edgewater.system.clock import ManualClock, read_utc
 from edgewater.system.status_file import read_status
 from edgewater_server.alarms.service import AlarmService
 from edgewater_server.alarms.table import ALARMS
@@ -53,6 +58,7 @@ from lake.devices.registry import read_registry, update_registry
 from lake.tables.aggregate import partials_from
 from lake.tables.schema import READINGS
 from stream_jobs.kafka_client import ensure_topics
+from tests.support.fakes.ingest_status import build_ingest_status
 from tests.support.services.alarm_services import alarm_services
 from tests.support.services.log_server import LogServer
 from tests.support.services.servers import Kafka
@@ -67,6 +73,17 @@ above = {2}
 ends_below = 50
 to = []
 """
+RISE_RULE = """
+[[alarms]]
+name = "jump {0}"
+reading = "temperature"
+rises = {1}
+within = "{2}s"
+to = []
+"""
+RISE_DEVICES = 100
+RISE_EVERY_S = 5
+"""The time between two evaluations of a rule with `rises`."""
 VALVES = 20
 FUNCTION = f"""
 import itertools
@@ -155,6 +172,51 @@ def _rows(numbers: Any, values: Any, devices: int, now: datetime) -> pa.Table:
         for field in READINGS
     ]
     return pa.table(arrays, schema=READINGS)
+
+
+def measure_rises(rules: int, passes: int) -> tuple[float, bool]:
+    """Return the CPU seconds for each second of simulated time, and whether exactly the jump has raised alarms."""
+    clock = ManualClock(time.time_ns() // 1000)
+    random = np.random.default_rng(7)
+
+    def build_rows(first_s: int, seconds: int, jump: float) -> pa.Table:
+        numbers = np.arange(first_s * RISE_DEVICES, (first_s + seconds) * RISE_DEVICES)
+        values = random.random(len(numbers)) + np.where(numbers % RISE_DEVICES == 0, jump, 0)
+        rows = _rows(numbers, values, RISE_DEVICES, read_utc(clock))
+        times = pa.array(clock.time_us() + (numbers // RISE_DEVICES - first_s - seconds + 1) * 1_000_000)
+        for name in ("ts", "received_at"):
+            rows = rows.set_column(rows.schema.get_field_index(name), READINGS.field(name), times.cast(rows[name].type))
+        return rows
+
+    with tempfile.TemporaryDirectory(prefix="edgewater-bench-") as name, open_commits(f"{name}/lake", True) as lake:
+        file = Path(name, "edgewater.toml")
+        file.write_text("".join(RISE_RULE.format(n, 5 + n / rules, 600 - 300 * n // rules) for n in range(rules)))
+        lake.write({"readings": build_rows(0, 600, 0)})
+        service = AlarmService(
+            file, Path(name), lake, clock=clock, read_status=lambda _: build_ingest_status(clock.time_us() / 1e6, {})
+        )
+        service.run_once()
+
+        cpu_s = 0.0
+        for number in range(passes):
+            clock.advance(RISE_EVERY_S)
+            jump = 10 if number >= passes // 2 else 0
+            lake.write({"readings": build_rows(600 + number * RISE_EVERY_S, RISE_EVERY_S, jump)})
+            before_s = time.process_time()
+            service.run_once()
+            cpu_s += time.process_time() - before_s
+        devices = lake.snapshot().query(f"SELECT device FROM {ALARMS}").arrow()["device"].to_pylist()  # noqa: S608
+    return cpu_s / (passes * RISE_EVERY_S), devices == ["device-0"] * rules
+
+
+def compare_rises(passes: int) -> bool:
+    """Print the row, and return True if the alarms were right."""
+    few_share, few_are_right = measure_rises(10, passes)
+    many_share, many_are_right = measure_rises(100, passes)
+    print(row("% of a core, 10 rises rules", "100 rules", "ratio"))
+    print(row(*["---"] * 3))
+    print(row(100 * few_share, 100 * many_share, many_share / few_share), flush=True)
+    return few_are_right and many_are_right
 
 
 def register(devices: int) -> bool:
@@ -318,7 +380,7 @@ def main() -> int:
     parser.add_argument("--readings", type=int, default=1_000_000)
     parser.add_argument("--seconds", type=float, default=80, help="how long alarms start and end, at each load")
     parser.add_argument("--rate", type=int, nargs="+", default=[0, 100_000], help="the additional readings a second")
-    parser.add_argument("--only", choices=("rules", "registry", "latency", "standby"))
+    parser.add_argument("--only", choices=("rules", "rises", "registry", "latency", "standby"))
     parser.add_argument("--kafka", action="store_true", help="use Apache Kafka for `standby`")
     parser.add_argument("--quick", action="store_true", help="a few seconds, to see that it works")
     arguments = parser.parse_args()
@@ -331,6 +393,9 @@ def main() -> int:
     is_correct = True
     if arguments.only in (None, "rules"):
         is_correct &= measure_rules(arguments.rules, arguments.devices, arguments.readings)
+        print()
+    if arguments.only in (None, "rises"):
+        is_correct &= compare_rises(2 if arguments.quick else 24)
         print()
     if arguments.only in (None, "registry"):
         is_correct &= register(10 * arguments.devices)

@@ -10,7 +10,10 @@ threshold_edits.py  finds the threshold rules that an edit has changed
 no_data_rules.py    finds silent devices and sites, from the status that bridges report
 ingest_status.py    reads that status
 known_devices.py    remembers the devices that the bridges of a cluster may forget
-query_rules.py      evaluates rules that are SQL queries
+query_rules.py      evaluates `sql`, `rises`, `falls` and `table` at intervals
+change_rules.py     reads the values for `rises` and `falls`; `change_series.py` finds the changes in them
+table_rules.py      finds the devices with a recent row in a table
+lateness.py         says how late a row may be by design
 timeline.py         keeps order and durations right when the clock steps
 occurrence.py       an alarm as an evaluator reports it, and its notification text
 tracker.py          numbers the alarms, and turns their changes into events
@@ -27,5 +30,5 @@ rule_names.py       lists the tables and readings that the rules refer to
 coverage.py         works out which devices each rule watches; `rule_watch.py` repeats that for the status
 service.py          `edgewater alarms run`
 trial.py            `edgewater alarms try`
-backtest.py         `edgewater alarms test`
+backtest.py         `edgewater alarms test`; `periods.py` turns replayed conditions into alarms
 """

@@ -1,32 +1,41 @@
 """Backtest alarm rules on the rows that are already in the lake (`edgewater alarms test`).
 
-Threshold rules use the same code as the running service, but include imported rows. No-data rules look for gaps between
-the arrival times of rows that were not imported. An outage of the pipeline cannot be recognized here, so it counts as a
-gap too. Query rules are evaluated once, at the current time. Nothing is written and nobody is notified.
+Thresholds, `rises`, `falls` and `table` use the same code as the running service, but include imported rows. No-data
+rules look for gaps between the arrival times of rows that were not imported. An outage of the pipeline cannot be
+recognized here, so it counts as a gap too. Nothing is written and nobody is notified.
 
-Limits: the readings of the requested period are read once for all threshold rules, and once for each no-data rule.
+Limits: the values of the requested period are read once for all thresholds, once for all `rises` and `falls`, and once
+for each other rule.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Iterator
 from datetime import datetime
 from typing import TYPE_CHECKING
 
-from edgewater.system.clock import SystemClock
+from edgewater.errors import RejectError, quote_value
+from edgewater.system.clock import Clock, SystemClock
+from lake.names.references import is_missing_name_error
 
+from .change_rules import replay_changes
 from .config import AlarmConfig
-from .config_types import DeviceDetails, RuleKind
+from .config_types import AlarmRule, DeviceDetails, RuleKind
+from .lateness import SendIntervals
 from .occurrence import Occurrence
-from .query_rules import run_rule_query
+from .periods import Period, list_alarms_in
+from .silent_readings import replay_silent_reading
+from .table_rules import TableRule
 from .threshold_rules import ThresholdEvaluator
 from .threshold_values import IS_LIVE_SQL
 from .timeline import Timeline
 
 if TYPE_CHECKING:
     from lake.commits import Commits
+    from lake.internal_snapshot import InternalSnapshot
 
-__all__ = ["backtest_rules"]
+__all__ = ["backtest_rules", "can_replay"]
 
 _ARRIVAL_GAPS_SQL = f"""SELECT device, came, next_came FROM (
     SELECT device, came, lead(came) OVER (PARTITION BY device ORDER BY came) AS next_came, max(came) OVER () AS newest
@@ -35,26 +44,66 @@ _ARRIVAL_GAPS_SQL = f"""SELECT device, came, next_came FROM (
         > coalesce(?::DOUBLE, greatest(30, 4 * median(epoch(next_came - came)) OVER (PARTITION BY device)))"""  # noqa: S608
 
 
+def can_replay(rule: AlarmRule) -> bool:
+    """Return False if the lake does not show what the rule saw, as for a query or for the problems of `status`."""
+    return rule.kind in (RuleKind.THRESHOLD, RuleKind.NO_DATA) or rule.change is not None or bool(rule.table)
+
+
 def backtest_rules(
-    lake: Commits, rules: AlarmConfig, device_details: DeviceDetails, since: datetime
+    lake: Commits,
+    rules: AlarmConfig,
+    device_details: DeviceDetails,
+    since: datetime,
+    send_intervals: SendIntervals,
+    clock: Clock | None = None,
 ) -> list[Occurrence]:
     """Return the alarms that rows received since `since` would have raised, ordered by their start."""
     snapshot = lake.snapshot()
-    timeline = Timeline(SystemClock())
-    thresholds = ThresholdEvaluator(defaultdict(dict), timeline, since)
+    timeline = Timeline(clock or SystemClock())
     now = timeline.now
-    thresholds.set_rules(rules.alarms.values(), device_details, ())
+    alarms = rules.alarms.values()
+
+    thresholds = ThresholdEvaluator(defaultdict(dict), timeline, since)
+    thresholds.set_rules(alarms, device_details, ())
     occurrences = [
         occurrence for evaluation in thresholds.evaluate(snapshot, now) for occurrence in evaluation.occurrences
     ]
-    for alarm in rules.alarms.values():
-        if alarm.kind == RuleKind.QUERY:
-            occurrences += run_rule_query(snapshot, alarm, device_details, now)
-        if alarm.kind == RuleKind.NO_DATA and "readings" in snapshot.tables:
-            gaps = snapshot.query(_ARRIVAL_GAPS_SQL, [since, alarm.silent_s]).arrow().to_pylist()
-            occurrences += [
-                Occurrence(alarm, row["device"], "", row["came"], row["next_came"])
-                for row in gaps
-                if alarm.watches(row["device"], device_details(row["device"]))
-            ]
+
+    histories = [*replay_changes(snapshot, alarms, device_details, send_intervals, since)]
+    for alarm in alarms:
+        if alarm.table:
+            histories += _replay_table(snapshot, alarm, device_details, send_intervals, (since, now))
+        elif alarm.kind == RuleKind.NO_DATA and alarm.reading:
+            occurrences += replay_silent_reading(snapshot, alarm, device_details, since, send_intervals)
+        elif alarm.kind == RuleKind.NO_DATA:
+            occurrences += _replay_silence(snapshot, alarm, device_details, since)
+    for periods in histories:
+        occurrences += [alarm for alarm in list_alarms_in(periods, now) if alarm.until is None or alarm.until > since]
     return sorted(occurrences, key=lambda occurrence: occurrence.since)
+
+
+def _replay_table(
+    snapshot: InternalSnapshot,
+    rule: AlarmRule,
+    device_details: DeviceDetails,
+    send_intervals: SendIntervals,
+    period: tuple[datetime, datetime],
+) -> Iterator[list[Period]]:
+    try:
+        yield from TableRule(snapshot, rule, device_details, send_intervals).replay(*period)
+    except RejectError as error:
+        if not is_missing_name_error(snapshot, rule.sql, error):  # A table that does not exist has no rows.
+            raise RejectError(f"alarm {quote_value(rule.name)}: {error}") from None
+
+
+def _replay_silence(
+    snapshot: InternalSnapshot, rule: AlarmRule, device_details: DeviceDetails, since: datetime
+) -> list[Occurrence]:
+    if "readings" not in snapshot.tables:
+        return []
+    gaps = snapshot.query(_ARRIVAL_GAPS_SQL, [since, rule.silent_s]).arrow().to_pylist()
+    return [
+        Occurrence(rule, row["device"], "", row["came"], row["next_came"])
+        for row in gaps
+        if rule.watches(row["device"], device_details(row["device"]))
+    ]

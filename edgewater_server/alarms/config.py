@@ -29,10 +29,10 @@ from edgewater_server.console.settings import ConsoleSettings
 from edgewater_server.gateway.call_rules import parse_call_rules
 from lake.devices.selector import Selector, read_selector
 from lake.query.saved_queries import parse_query
+from lake.tables.sql_quoting import quote_identifier
 
-from .config_types import FIELD, AlarmRule, Receiver, ResultExport, RuleKind, parse_seconds
+from .config_types import FIELD, AlarmRule, Change, Receiver, ResultExport, RuleKind, parse_seconds
 from .keys import CONDITION_KEYS, HOME_ASSISTANT_KEYS, RESULT_KEYS, RULE_KEYS
-from .query_rules import build_change_query, build_recent_rows_query
 from .receiver_config import ReceiverParser
 from .schedules import WeeklySchedule
 
@@ -340,9 +340,11 @@ def _parse_table_condition(table: TomlTable) -> dict[str, Any]:
     watched_table = table.text("table")
     return {
         "kind": RuleKind.QUERY,
-        "sql": build_recent_rows_query(watched_table, duration_s),
+        "sql": f"SELECT device, ts FROM {quote_identifier(watched_table)}",  # noqa: S608 - quoted
+        "table": watched_table,
+        "lasts_s": duration_s,
         "every_s": _FAST_QUERY_INTERVAL_S,
-        "ends_after_s": 0.0,  # The query already returns a row for that long.
+        "ends_after_s": 0.0,  # The condition already holds for that long.
         "condition": f"a row in {watched_table}",
     }
 
@@ -367,14 +369,13 @@ def _parse_change_condition(table: TomlTable, *, rises: bool) -> dict[str, Any]:
     within_s = parse_seconds(table, "within")
     if not (0 < within_s <= _WITHIN_S_MAX and 0 <= amount < math.inf):
         table.fail(f'write {key} = 5 and within = "10m" (at most one hour)', key)
-    reading = table.text("reading")
     description = f"{key} by more than {amount:g} within {table.text('within')}"
     default_text = f"{{name}}: {{reading}} {description}, to {{value}} {{unit}}"
     return {
         "kind": RuleKind.QUERY,
-        "sql": build_change_query(reading, amount, within_s, rises=rises),
+        "change": Change(rises, amount, within_s, parse_seconds(table, "for")),
         "every_s": min(_FAST_QUERY_INTERVAL_S, within_s / 4),
-        "condition": f"{reading} {description}",
+        "condition": f"{_describe_reading(table)} {description}",
         "text": table.text("text") or default_text,
     }
 

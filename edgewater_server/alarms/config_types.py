@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from enum import StrEnum
-from typing import Any
+from typing import Any, NamedTuple
 
 from edgewater.settings.toml_table import TomlTable
 from edgewater.text.durations import parse_duration_seconds
@@ -20,6 +20,7 @@ from .schedules import WeeklySchedule
 __all__ = [
     "FIELD",
     "AlarmRule",
+    "Change",
     "DeviceDetails",
     "Receiver",
     "ResultExport",
@@ -65,6 +66,15 @@ class RuleKind(StrEnum):
     BUILT_IN = "own"
 
 
+class Change(NamedTuple):
+    """The condition of a rule with `rises` or `falls`. `hold_s` is the rule's `for`."""
+
+    rises: bool
+    amount: float
+    within_s: float
+    hold_s: float
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AlarmRule:
     """An `[[alarms]]` entry, or one of Edgewater's built-in rules. keys.py explains the settings."""
@@ -95,6 +105,11 @@ class AlarmRule:
     """How long a device may be silent. None derives the time from the device's usual interval."""
     together: str = "site"
     sql: str = ""
+    """The rule's query. With `table`, it only shows which table and columns the rule needs."""
+    change: Change | None = None
+    table: str = ""
+    lasts_s: float = 0.0
+    """How long a row of `table` keeps the alarm open."""
     every_s: float = 60.0
     condition: str = ""
     """A description of the condition, for display."""

@@ -54,6 +54,8 @@ class Occurrence:
     """What must be added to `since` and `until` to compare them across steps of the clock (see `timeline.py`)."""
     reason: str | None = None
     """Why it has ended, if the device did not end it."""
+    measured_at: datetime | None = None
+    """The time of its last row, if the condition is over and counts only because that row was late by design."""
 
     @property
     def key(self) -> AlarmKey:

@@ -22,6 +22,7 @@ from typing import Any
 import msgspec
 import pyarrow as pa
 
+from edgewater.settings.unmatched_names import WARNINGS_MAX
 from edgewater.status.services import OpenAlarm
 from edgewater.system.clock import Clock, SystemClock, read_utc
 from edgewater.system.pacing import compute_period_s
@@ -40,6 +41,7 @@ from .delivery_queue import NotificationSender, choose_substitutes
 from .destinations import DESTINATIONS_FILE, DestinationBook
 from .home_assistant import HomeAssistantPublisher
 from .ingest_status import IngestStatus, StatusSource, allow_for_workers, list_disconnected_services, read_ingest_status
+from .lateness import update_send_intervals
 from .no_data_rules import NoDataEvaluator
 from .occurrence import Occurrence
 from .outbox import NotificationOutbox
@@ -105,6 +107,7 @@ class AlarmService:
         self._committed_transaction: int | None = None
         """State from any other transaction is committed again before anything is sent, which fences its writer."""
         self._readings_version: object = None
+        self._send_intervals: dict[str, float] = {}
         self._catch_up_target: tuple[datetime, dict[int, float]] | None = None
         self._next_status_check_s = self._saved_at_s = 0.0
 
@@ -219,6 +222,7 @@ class AlarmService:
         alarms = self.rules.alarms.values()
         tracker = self._tracker
         disconnected = list_disconnected_services(document)
+        update_send_intervals(self._send_intervals, document["devices"]["devices"])
         committed_until = None if disconnected else self._get_committed_until(document, now)
         silences = self._no_data.evaluate(document, alarms, self._device_details, self._expected)
         silences += self._silent_readings.evaluate(
@@ -235,7 +239,7 @@ class AlarmService:
             0.9, compute_period_s(self._clock.monotonic_s() - started_s)
         )
         if committed_until is not None and now - committed_until < DISCONNECTED_ALARM_DELAY:
-            tracker.update_kind(RuleKind.QUERY, self._queries.evaluate(snapshot), now)
+            tracker.update_kind(RuleKind.QUERY, self._queries.evaluate(snapshot, self._send_intervals), now)
         return committed_until
 
     def _get_committed_until(self, document: IngestStatus, now: datetime) -> datetime | None:
@@ -340,7 +344,10 @@ class AlarmService:
             exporter.delivered.clear()
 
     def _read_stack_status(self) -> IngestStatus:
-        needs_devices = any(rule.kind in (RuleKind.NO_DATA, RuleKind.PROBLEM) for rule in self.rules.alarms.values())
+        needs_devices = any(
+            rule.kind in (RuleKind.NO_DATA, RuleKind.PROBLEM) or rule.change or rule.table
+            for rule in self.rules.alarms.values()
+        )
         return self._read_status(needs_devices or self.rules.home_assistant is not None)
 
     def has_work(self) -> bool:
@@ -370,7 +377,7 @@ class AlarmService:
             "messages_waiting": sum(map(len, self._outbox.waiting.values())),
             "waiting_for": "; ".join(filter(None, problems))[:2000],
             "failing_receivers": failing,
-            "notices": self._no_data.notices,
+            "notices": [*self._no_data.notices, *self._queries.notices][:WARNINGS_MAX],
         }
 
     def _describe_open_alarms(self) -> list[OpenAlarm]:

@@ -73,6 +73,8 @@ class AlarmRecord(msgspec.Struct, kw_only=True, eq=False):
     condition_until: datetime | None = None
     closed_by: str | None = None
     changed_at: datetime | None = None
+    measured_at: datetime | None = None
+    """See `Occurrence`. It is for the calls that are made when the alarm is raised, and is not stored."""
 
     @property
     def key(self) -> AlarmKey:
@@ -255,6 +257,7 @@ class AlarmTracker:
             told="\n".join(rule.to) if should_notify else "",
             condition_since=condition_since,
             condition_until=condition_until,
+            measured_at=occurrence.measured_at,
         )
         self._changed.add(self._add(entry))
         if occurrence.until is None:

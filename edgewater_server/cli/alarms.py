@@ -156,7 +156,7 @@ def _print_coverage_warnings(coverages: Mapping[str, RuleCoverage]) -> None:
 
 
 def _run_backtest(arguments: argparse.Namespace) -> int:
-    from edgewater_server.alarms.backtest import backtest_rules
+    from edgewater_server.alarms.backtest import backtest_rules, can_replay
     from edgewater_server.alarms.config import AlarmConfig
     from edgewater_server.alarms.rule_names import list_rule_references
     from lake.cli.shared_options import print_table
@@ -168,7 +168,8 @@ def _run_backtest(arguments: argparse.Namespace) -> int:
         device_details = make_metadata_lookup(read_registry(lake.snapshot()))
         for warning in check_names(lake.snapshot(), list_rule_references(rules)):
             print(f"warning: {escape_text(str(warning))}", file=sys.stderr)
-        occurrences = backtest_rules(lake, rules, device_details, _parse_start_time(arguments.since))
+        since = _parse_start_time(arguments.since)
+        occurrences = backtest_rules(lake, rules, device_details, since, _read_send_intervals(arguments.dir))
     rows = [
         {
             "since": occurrence.since,
@@ -180,10 +181,24 @@ def _run_backtest(arguments: argparse.Namespace) -> int:
     ]
     print_table(rows, "no alarm would have been raised")
     counts = Counter(occurrence.alarm.name for occurrence in occurrences)
-    for name in rules.alarms:
+    for name, rule in rules.alarms.items():
+        if not can_replay(rule):
+            print(f"{name}: cannot be replayed, because the lake does not record what it would have found")
+            continue
         open_count = sum(occurrence.until is None for occurrence in occurrences if occurrence.alarm.name == name)
         print(f"{name}: {count_of(counts[name], 'time')}" + (f", {open_count:,} still open" if open_count else ""))
     return 0
+
+
+def _read_send_intervals(directory: Path) -> dict[str, float]:
+    """Return the intervals that devices last reported. The status files have them also while the stack is stopped."""
+    from edgewater_server.status.device_stats import collect_all_devices
+    from edgewater_server.status.reader import observe_stack
+
+    if not (directory / "run").is_dir():
+        return {}
+    devices = collect_all_devices(observe_stack(directory))
+    return {name: interval_s for name, device in devices.items() if (interval_s := device["send_interval_s"])}
 
 
 def _parse_start_time(text: str) -> datetime:

@@ -172,6 +172,9 @@ class CallQueue:
     def _add_starts(self, rules: AlarmConfig, entry: AlarmRecord, text: str, now: datetime) -> None:
         for receiver in filter(None, map(rules.calls.get, entry.told.splitlines())):
             rule = rules.alarms[entry.rule]
+            measured_at = entry.measured_at
+            if entry.kind == RuleKind.THRESHOLD:
+                measured_at = entry.since + timedelta(seconds=rule.hold_s)
             record = CallRecord(
                 call=0,
                 alarm=entry.alarm,
@@ -183,7 +186,7 @@ class CallQueue:
                 arguments=_format_arguments(receiver.start, entry, text),
                 alarm_device=entry.device,
                 reading=entry.reading,
-                measured_at=entry.since + timedelta(seconds=rule.hold_s) if entry.kind == RuleKind.THRESHOLD else None,
+                measured_at=measured_at,
                 made_at=now,
                 expires_at=now + timedelta(seconds=receiver.expires_s),
             )
@@ -262,10 +265,11 @@ class CallQueue:
 
         since = now - max(record.expires_at - record.made_at for record in records)
         # A call whose rule is gone gets no newer value, since a reading may have the same name as its column.
+        # Only a threshold is confirmed by newer values. They say nothing about a change that is over.
         keys = {
             record: (record.alarm_device, record.reading, rules.alarms[record.rule].stream)
             for record in records
-            if record.rule in rules.alarms
+            if record.rule in rules.alarms and rules.alarms[record.rule].kind == RuleKind.THRESHOLD
         }
         latest = read_latest_times(snapshot, keys.values(), since)
         for record, key in keys.items():

@@ -39,7 +39,8 @@ class CallRecord(msgspec.Struct, kw_only=True, eq=False):
     """A row of the table. `call` and `alarm` are numbers, `event` is "start" or "end", and `arguments` is JSON.
 
     `status` and `trace` belong to the last attempt; `status` is 0 without a response. For a threshold alarm,
-    `measured_at` is the time of the latest known value of `reading` on `alarm_device`.
+    `measured_at` is the time of the latest known value of `reading` on `alarm_device`. For an alarm that only rows
+    which were late by design have raised, it is the time of the last of those.
     """
 
     call: int

@@ -5,5 +5,5 @@
 A seed gives a list of `operations` (`scenarios`). `model` applies each one to the real service on a real lake (`world`)
 and to the replay (`oracle`), and compares their events after each pass of the service. `network` plays the receivers,
 and `deliveries` checks what each address has received. `sabotages` break the product on purpose, to show that the
-checks can fail.
+checks can fail. `remote_sites` has the scenarios with metered gateways and their children.
 """

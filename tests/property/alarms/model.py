@@ -13,12 +13,12 @@ from lake.commits import Commits
 from . import operations as op
 from .deliveries import DeliveryChecker
 from .network import Message, Network
-from .operations import DEVICES, RECEIVER_OF, WITNESS, Behavior
+from .operations import CHILDREN, DEVICES, GATEWAYS, RECEIVER_OF, WITNESS, Behavior
 from .oracle import Alarm, Oracle, Period, Reading
 from .row_rules import Row
 from .world import World, open_lake, to_seconds
 
-_DEVICE = re.compile("|".join(DEVICES))
+_DEVICE = re.compile("|".join((*DEVICES, *CHILDREN, *GATEWAYS)))
 _ALARM = re.compile(rf"(\w+)/({_DEVICE.pattern})")
 UNSPECIFIED = "stopped where the manual allows two results"
 _CANNOT_TELL = "Edgewater cannot tell "
@@ -50,7 +50,7 @@ def run_scenario(operations: Iterable[op.Operation]) -> Counter[str]:
 
 def _format_history(history: list[str], failure: str) -> str:
     """Return the lines of the history, without those that concern only other devices than the failure does."""
-    devices = {*_DEVICE.findall(failure)} or {*DEVICES}
+    devices = {*_DEVICE.findall(failure)} or {*DEVICES, *CHILDREN, *GATEWAYS}
     lines = (line for line in history if not (named := _DEVICE.findall(line)) or devices.intersection(named))
     return "\n".join((f"The history of {', '.join(sorted(devices))}, by true seconds:", *lines))
 
@@ -107,6 +107,8 @@ class Model:
             case op.Register(device, key, value):
                 oracle.registry[device][key] = value
                 world.register(device, key, value)
+            case op.SetSendInterval(device, seconds):
+                oracle.send_intervals_s[device] = world.send_intervals_s[device] = seconds
             case op.Close(choice):
                 alarms = [alarm for alarm in oracle.list_open() if alarm.rule.kind not in op.ROW_KINDS]
                 if alarms := [alarm for alarm in alarms if alarm.number and alarm not in oracle.closing]:

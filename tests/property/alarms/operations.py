@@ -11,6 +11,9 @@ START = datetime(2030, 1, 7, tzinfo=UTC)
 DEVICES = ("pump", "door", "tank", "mixer", "oven", "kiln")
 OWN_CLOCKS = ("oven", "kiln")
 """The devices whose clocks keep the true time when the server's clock is stepped. The others follow the server."""
+GATEWAYS = ("barn", "shed")
+CHILDREN = ("barn~cow", "barn~pig", "shed~saw")
+"""These and the GATEWAYS occur only in the scenarios of `remote_sites`."""
 ADDRESSES = {
     "hook": ("http://a.example", "http://b.example", "http://c.example"),
     "shift": ("anna@plant.example", "ben@plant.example", "cleo@plant.example"),
@@ -93,6 +96,14 @@ class Register:
 
 
 @dataclass(frozen=True)
+class SetSendInterval:
+    """A device reports its `send_interval_s`."""
+
+    device: str
+    seconds: int
+
+
+@dataclass(frozen=True)
 class Close:
     """A user closes an open alarm, if there is one. `choice` picks it."""
 
@@ -124,4 +135,17 @@ class Stop:
     is_killed: bool
 
 
-Operation = Wait | Send | SetRule | RemoveRule | SetAddresses | Register | Close | StepClock | Behave | Run | Stop
+Operation = (
+    Wait
+    | Send
+    | SetRule
+    | RemoveRule
+    | SetAddresses
+    | Register
+    | SetSendInterval
+    | Close
+    | StepClock
+    | Behave
+    | Run
+    | Stop
+)

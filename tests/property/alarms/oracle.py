@@ -9,7 +9,7 @@ from collections import Counter, defaultdict
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
-from .operations import DEVICES, Rule
+from .operations import Rule
 from .row_rules import CONDITIONS, Row
 
 
@@ -124,9 +124,10 @@ class Oracle:
 
     def __init__(self) -> None:
         self.rules: dict[str, Rule] = {}
-        self.registry = {device: {} for device in DEVICES}
-        self.readings: dict[str, list[Reading]] = {device: [] for device in DEVICES}
-        self.rows: dict[str, list[Row]] = {device: [] for device in DEVICES}
+        self.registry = defaultdict[str, dict[str, str]](dict)
+        self.readings = defaultdict[str, list[Reading]](list)
+        self.rows = defaultdict[str, list[Row]](list)
+        self.send_intervals_s: dict[str, int] = {}
         self.closing: list[Alarm] = []
         self.events: list[Event] = []
         self.counts = Counter[str]()
@@ -155,7 +156,7 @@ class Oracle:
             alarm.is_closed = True
         self.closing.clear()
         for name in sorted({*self.rules, *(name for name, _ in self._watches)}):
-            for device in DEVICES:
+            for device in dict.fromkeys([*self.registry, *self.rows]):
                 watch, condition = self._watches[name, device], self._get_condition(name, device)
                 if condition is None:
                     self._end(watch, now_s, "no longer watched")
@@ -169,7 +170,8 @@ class Oracle:
     def _get_condition(self, name: str, device: str) -> Rule | None:
         """Return the parts of a rule that decide when it is true for the device, or None if it does not watch it."""
         rule, entry = self.rules.get(name), self.registry[device]
-        if rule is None or rule.site not in ("", entry["site"]):
+        site = entry.get("site") or self.registry[device.partition("~")[0]].get("site")
+        if rule is None or rule.site not in ("", site):
             return None
         if rule.above == "high":
             rule = replace(rule, above=int(entry["heat.high"]), is_resolved=True)
@@ -226,7 +228,10 @@ class Oracle:
         if rule.kind == "query":
             is_true = self.registry[device]["label.due"] == "yes"
         else:
-            is_true = CONDITIONS[rule.kind](self.rows[device], now_s)
+            interval_s = self.send_intervals_s.get(device.partition("~")[0], 0)
+            is_true = CONDITIONS[rule.kind](self.rows[device], now_s, interval_s and interval_s + 60)
+            if is_true and not watch.open and not CONDITIONS[rule.kind](self.rows[device], now_s, 0):
+                self.counts[f"{rule.kind} late by design"] += 1
         if not is_true or not is_in_hours(rule, now_s):
             watch.true_since_s = None
             self._end(watch, now_s, f"{rule.kind} ended")
@@ -239,6 +244,7 @@ class Oracle:
 
     def _begin(self, watch: _Watch, rule: Rule, device: str, period: Period) -> None:
         self.counts["returned after close"] += any(alarm.is_closed for alarm in watch.alarms)
+        self.counts["raised by an inherited site"] += bool(rule.site and not self.registry[device].get("site"))
         watch.alarms.append(alarm := Alarm(self.rules[rule.name], device, period))
         if period.until_s is None:
             self._tell(alarm, "raised", f"{rule.kind} raised")

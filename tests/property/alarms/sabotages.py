@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from tests.property.alarms.scenarios import REMOTE_SEEDS_FROM
 from tests.simulation.lake_transaction.sabotages import Edit
 
 
@@ -46,9 +47,29 @@ SABOTAGES = {
     "steps-forward-are-time": _replace(3, "timeline:Timeline.advance", "abs(size) <= _TOLERANCE", "size > -_TOLERANCE"),
     "steps-back-are-time": _replace(3, "timeline:Timeline.advance", "abs(size) <= _TOLERANCE", "size < _TOLERANCE"),
     # Timestamps from the future
-    "future-rows-hide-a-rise": _replace(46, "config:build_change_query", " WHERE NOT {IS_AHEAD_SQL}", ""),
-    "future-rows-hold-a-table-alarm": _replace(0, "config:build_recent_rows_query", "{SEEN_AT_SQL} >", "ts >"),
+    "future-rows-hide-a-rise": _replace(46, "change_series:ChangeSeries.add", "> received_s + _AHEAD_S", "> math.inf"),
+    "future-rows-hold-a-table-alarm": _replace(0, "table_rules:TableRule._select_rows", "{SEEN_AT_SQL}", "ts"),
     "future-rows-stay-latest": Sabotage(46, (Edit("lake.query.latest_view:_combine", "{WINNER_FIRST}", "ts DESC"),)),
+    # Remote sites
+    "send-intervals-are-ignored": _replace(
+        REMOTE_SEEDS_FROM,
+        "service:AlarmService._evaluate_periodic_rules",
+        "snapshot, self._send_intervals)",
+        "snapshot, {})",
+    ),
+    "children-are-never-late": _replace(
+        REMOTE_SEEDS_FROM,
+        "table_rules:TableRule._find_end_s",
+        "get_send_interval_s(self._send_intervals, device)",
+        "self._send_intervals.get(device, 0)",
+    ),
+    "backlogs-are-late-by-design": _replace(
+        REMOTE_SEEDS_FROM, "change_series:ChangeSeries.find", "+ self.lateness_s <=", "+ 10 * self.lateness_s <="
+    ),
+    "children-inherit-nothing": Sabotage(
+        REMOTE_SEEDS_FROM,
+        (Edit("lake.devices.inheritance:inherit_values", "    own = ", "    gateway = {}\n    own = "),),
+    ),
     # Restarts
     "steps-are-forgotten": _replace(3, "timeline:Timeline.take_changes", "if self.is_changed:", "if False:"),
     "pending-queries-are-forgotten": _replace(2, "query_rules:QueryEvaluator.take_changes", "in changed", "in ()"),

@@ -18,7 +18,10 @@ from typing import get_args
 
 from . import operations as op
 from .operations import ADDRESSES, DEVICES, OWN_CLOCKS, Rule
+from .remote_sites import generate_remote_sites
 
+REMOTE_SEEDS_FROM = 1_000_000
+"""The seeds from this one on give the scenarios of `remote_sites`."""
 ROUNDS = 10
 _KINDS = {"hot": "limit", "warm": "limit", "glowing": "limit", "silent": "silence", "due": "query"}
 _VALUES = (20, 20, 60, 70, 80, 90, 90, 100)
@@ -32,6 +35,8 @@ _REGISTRY = {
 
 
 def generate_scenario(seed: int) -> list[op.Operation]:
+    if seed >= REMOTE_SEEDS_FROM:
+        return list(generate_remote_sites(random.Random(seed)))
     return list(_Generator(seed).generate())
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from tests.property.alarms.model import UNSPECIFIED, run_scenario
 from tests.property.alarms.sabotages import SABOTAGES
-from tests.property.alarms.scenarios import generate_scenario
+from tests.property.alarms.scenarios import REMOTE_SEEDS_FROM, generate_scenario
 from tests.simulation.lake_transaction.sabotages import edited
 
 CI_SEEDS = (3, 46, 52)
@@ -24,6 +24,7 @@ EVENTS = {
     *("works", "fails", "refuses", "hangs", "loses replies"),
     *("visibly failing", "others told of a failure", "sent to a removed address"),
 }
+REMOTE_EVENTS = {"rise late by design", "table late by design", "raised by an inherited site", "no longer watched"}
 
 
 def run_seeds(seeds: Iterable[int]) -> Counter[str]:
@@ -47,6 +48,18 @@ def test_alarms_equal_a_replay_in_many_seeds(seed: int) -> None:
     counts = run_seeds(range(seed, seed + 60))
     assert counts.pop(UNSPECIFIED, 0) <= 15
     assert counts.keys() == EVENTS
+
+
+def test_alarms_equal_a_replay_for_metered_gateways_and_their_children() -> None:
+    assert run_seeds([REMOTE_SEEDS_FROM]).keys() >= REMOTE_EVENTS
+
+
+@pytest.mark.extended
+@pytest.mark.timeout(3600)
+def test_alarms_equal_a_replay_for_remote_sites_in_many_seeds(seed: int) -> None:
+    counts = run_seeds(range(REMOTE_SEEDS_FROM + seed, REMOTE_SEEDS_FROM + seed + 20))
+    assert counts[UNSPECIFIED] <= 5
+    assert counts.keys() >= REMOTE_EVENTS
 
 
 @pytest.mark.extended

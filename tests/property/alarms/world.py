@@ -52,6 +52,7 @@ class World:
     def __init__(self, folder: Path, lake: Commits, network: Network) -> None:
         self.lake = lake
         self.service: AlarmService | None = None
+        self.send_intervals_s: dict[str, int] = {}
         self._folder = folder
         self._file = folder / "edgewater.toml"
         self._network = network
@@ -83,7 +84,7 @@ class World:
             | {"epoch": 1, "seq": self._seq, "row": 0, "function": "import" if reading.is_imported else "measure"}
         )
         if not reading.is_imported:
-            self._seen_s[reading.device] = now.timestamp()
+            self._seen_s[reading.device] = self._seen_s[reading.device.partition("~")[0]] = now.timestamp()
 
     def register(self, device: str, key: str, value: str) -> None:
         self._registry.setdefault(device, {})[key] = value
@@ -154,7 +155,7 @@ class World:
 
     def _read_status(self, _needs_devices: bool) -> Any:
         self._evaluated_at = self._true_time
-        return build_ingest_status(self._clock.time_us() / 1e6, self._seen_s)
+        return build_ingest_status(self._clock.time_us() / 1e6, self._seen_s, send_intervals_s=self.send_intervals_s)
 
     def stop(self, *, is_killed: bool) -> None:
         if self.service is not None and not is_killed:

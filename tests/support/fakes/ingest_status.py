@@ -10,12 +10,21 @@ from edgewater_server.status.problem_list import ProblemList
 __all__ = ["build_ingest_status"]
 
 
-def build_ingest_status(now_s: float, seen_s: Mapping[str, float], *, is_connected: bool = True) -> Any:
+def build_ingest_status(
+    now_s: float,
+    seen_s: Mapping[str, float],
+    *,
+    is_connected: bool = True,
+    send_intervals_s: Mapping[str, float] | None = None,
+) -> Any:
     """Return the status of a bridge and of a worker that has caught up. `seen_s` says when devices were last seen."""
     devices = [
         {"device": name, "seen_at": at_s, "ended": False, "silent": False, "regular": True, "usual_s": 0.0}
         for name, at_s in seen_s.items()
     ]
+    for device in devices:
+        if send_intervals_s and device["device"] in send_intervals_s:
+            device["send_interval_s"] = send_intervals_s[device["device"]]
     return {
         "at": now_s,
         "processes": [
