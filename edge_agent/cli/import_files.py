@@ -17,7 +17,14 @@ from edge_agent.cli.import_sources import check_source_options, open_file_source
 from edge_agent.cli.import_target import DIRECTORY_DEFAULT, find_import_target, open_importer
 from edge_agent.cli.server_features import open_query
 from edgewater.errors import RejectError, SettingsError, StopError, quote_value
-from edgewater.protocol.names import check_device, describe_name_hazard, sanitize_device_name
+from edgewater.protocol.names import (
+    CHILD_SEPARATOR,
+    check_device,
+    child_device,
+    describe_name_hazard,
+    get_gateway,
+    sanitize_device_name,
+)
 from edgewater.system.clock import SystemClock
 from edgewater.text.escaping import escape_lines, escape_text
 from edgewater.text.plurals import count_of, format_days
@@ -61,6 +68,7 @@ def add_import_command(parser: argparse.ArgumentParser) -> None:
     add("--preview", action="store_true", help="show what would be imported, without writing anything")
     add("--device", default="", metavar="NAME", help="the device of these readings (default: the file's name)")
     add("--device-column", default="", metavar="COLUMN", help="the column that names each row's device")
+    add("--gateway", default="", metavar="NAME", help="import the devices as children of this gateway")
     add("--timezone", default="", metavar="NAME", help="zone of naive timestamps, such as Europe/Berlin (default: UTC)")
     add("--mapping", default="", metavar="NAME", help="read the files through this mapping of --config")
     add("--topic", default="", help="the topic for --mapping, if the files have none and its names need one")
@@ -92,15 +100,36 @@ def add_import_command(parser: argparse.ArgumentParser) -> None:
 def _run_import(arguments: argparse.Namespace) -> int:
     if not arguments.timeout_s > 0:
         raise SettingsError(f"--timeout-s is {arguments.timeout_s:g}; give seconds above 0")
-    if arguments.device:
-        try:
-            check_device(arguments.device)
-        except RejectError as error:
-            raise SettingsError(f"--device: {error}") from None
+    arguments.device = _check_device_options(arguments.device, arguments.gateway)
     check_source_options(arguments)
     files = list(_expand_paths(arguments.files, arguments.dir)) or [_QUERY]
     command = _PreviewCommand(arguments) if arguments.preview else _ImportCommand(arguments, len(files))
     return command.process_files(files)
+
+
+def _check_device_options(device: str, gateway: str) -> str:
+    """Return the full name of the device that the user has named, if any. Raise SettingsError if a name is invalid."""
+    if not gateway and get_gateway(device):
+        raise SettingsError(f"--device: {quote_value(device)} names a child; add --gateway {get_gateway(device)}")
+
+    try:
+        if gateway:
+            check_device(gateway)
+    except RejectError as error:
+        raise SettingsError(f"--gateway: {error}") from None
+    try:
+        if device and gateway and device != gateway:
+            return child_device(gateway, device.removeprefix(gateway + CHILD_SEPARATOR))
+        return device and check_device(device)
+    except RejectError as error:
+        raise SettingsError(f"--device: {error}") from None
+
+
+def _preview_device(name: str, gateway: str) -> str:
+    if not gateway or name == gateway:
+        return sanitize_device_name(name)
+    prefix = gateway + CHILD_SEPARATOR
+    return prefix + sanitize_device_name(name.removeprefix(prefix))
 
 
 def _expand_paths(paths: Sequence[Path], directory: Path) -> Iterator[Path]:
@@ -237,16 +266,19 @@ class _PreviewCommand(_FileCommand):
         while isinstance(plan := source.plan(options) if source else plan_file(path, options), Question):
             options = self.answers.resolve(path, plan, options)
         print(("\n" if index else "") + escape_text(str(path)), flush=True)
-        device = self.arguments.device or sanitize_device_name(default_device_name(path))
+        gateway = self.arguments.gateway
+        device = self.arguments.device or _preview_device(default_device_name(path), gateway)
         if source:
             print(_format_source_preview(source, plan, device), flush=True)
             return
         print(escape_lines(describe_plan(plan)))
-        for line in _format_preview_rows(plan, path, device):
+        for line in _format_preview_rows(plan, path, device, gateway):
             print(escape_text(line))
         words = ["edgewater", "import", str(path), *plan_to_arguments(plan, options)]
         if plan.device_index is None:
             words += ["--device", device]
+        if gateway:
+            words += ["--gateway", gateway]
         if self.arguments.dir != DIRECTORY_DEFAULT:
             words += ["--dir", str(self.arguments.dir)]
         print(f"equivalent command with explicit options:\n  {escape_text(shlex.join(words))}", flush=True)
@@ -263,7 +295,7 @@ def _format_source_preview(source: RowSource, plan: Plan, device: str) -> str:
     return "\n".join(map(escape_text, lines))
 
 
-def _format_preview_rows(plan: Plan, path: Path, device: str) -> list[str]:
+def _format_preview_rows(plan: Plan, path: Path, device: str, gateway: str) -> list[str]:
     """Format the first rows of the file with one column per reading, as in the `wide` view."""
     from edgewater.file_formats import read_batches
     from edgewater.file_formats.planning.plan_description import format_timestamp
@@ -272,7 +304,7 @@ def _format_preview_rows(plan: Plan, path: Path, device: str) -> list[str]:
     rows: list[tuple[str, int, dict[str, str]]] = []
     for batch in read_batches(plan, path):
         for part in (*batch.numbers, *batch.texts):
-            row_device = device if part.device is None else sanitize_device_name(part.device)
+            row_device = device if part.device is None else _preview_device(part.device, gateway)
             for ts_us, code, value in zip(part.ts_us, part.codes, part.values, strict=True):
                 name = part.names[code]
                 row = next(
@@ -361,7 +393,7 @@ class _ImportCommand(_FileCommand):
         from edgewater.file_formats import Question
 
         if self.arguments.sql is not None:
-            return plan_query(self.arguments.sql, open_query(self.arguments.sql))
+            return plan_query(self.arguments.sql, open_query(self.arguments.sql), self.arguments.gateway)
         options = self.answers.options()
         source = open_file_source(self.arguments, path, options)
         device = self.arguments.device
@@ -370,6 +402,7 @@ class _ImportCommand(_FileCommand):
                 path=path,
                 device=device or default_device_name(path),
                 named=bool(device),
+                gateway=self.arguments.gateway,
                 options=options,
                 again=self._again,
                 source=source,
@@ -417,7 +450,8 @@ class _ImportCommand(_FileCommand):
         warnings = [escape_text(f"  note: {note}") for note in result.source.list_notes()] if result.source else []
         warnings += format_retention_warnings(counts.expired, self._retention_s)
         warnings += [escape_text(f"  {line}") for line in counts.live.format_warnings(counts.import_id)]
-        for line in (*describe_assumptions(file.plan), *_format_renamed_devices(renamed, counts.devices), *warnings):
+        short_names = {device.rpartition(CHILD_SEPARATOR)[2] for device in counts.devices}
+        for line in (*describe_assumptions(file.plan), *_format_renamed_devices(renamed, short_names), *warnings):
             print(line, flush=True)
 
 
@@ -428,6 +462,8 @@ def _format_renamed_devices(renamed: Sequence[tuple[str, str]], devices: Contain
         return []
     (name, device), *others = own
     more = f", and {count_of(len(others), 'other name is', 'other names are')} changed too" if others else ""
+    if gateway := get_gateway(name):
+        more += f"; --gateway {gateway} imports the history of its children"
     lines = [f"{quote_value(name)} is not a valid device name, so its device is {device}{more}"]
     composed_names = {unicodedata.normalize("NFC", name) for name, _ in own}
     for name, _ in renamed:

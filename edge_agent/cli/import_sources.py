@@ -30,6 +30,8 @@ def check_source_options(arguments: argparse.Namespace) -> None:
         raise SettingsError("--mapping needs --config, the settings file that has the mapping")
     elif arguments.mapping and arguments.device:
         raise SettingsError("--device does not apply to --mapping, which names the devices itself")
+    elif arguments.mapping and arguments.gateway:
+        raise SettingsError("--gateway does not apply to --mapping, whose devices are never children")
     elif arguments.topic and not arguments.mapping:
         raise SettingsError("--topic is for --mapping; name a mapping, or leave it out")
 

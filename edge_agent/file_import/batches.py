@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 from array import array
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TypeVar
@@ -12,9 +13,16 @@ from edgewater import limits
 from edgewater.errors import quote_value
 from edgewater.file_formats import DeviceReadings, RejectedRow
 from edgewater.protocol import columns, wire
-from edgewater.protocol.streams import DEAD_LETTER_CHARACTERS_MAX, DEAD_LETTERS, READINGS, READINGS_TEXT
+from edgewater.protocol.streams import DEAD_LETTER_CHARACTERS_MAX, DEAD_LETTERS, DEVICE, READINGS, READINGS_TEXT
 
-__all__ = ["build_dead_letter_batches", "build_readings_batch", "limit_names", "split_readings", "to_storable_text"]
+__all__ = [
+    "assign_to_child",
+    "build_dead_letter_batches",
+    "build_readings_batch",
+    "limit_names",
+    "split_readings",
+    "to_storable_text",
+]
 
 BATCH_READINGS = 16_384
 TEXT_CHARACTERS_MAX = 96 * limits.KIB
@@ -25,8 +33,8 @@ _NAME_OFFSET_BYTES = 4
 _ROW_BYTES = 20
 """A row takes this much besides its strings: its timestamp, and its value and name code or three string offsets."""
 
-# Every batch fits uncompressed. A character takes up to 4 bytes.
-assert BATCH_READINGS * _ROW_BYTES + _NAMES_BYTES_MAX < limits.BATCH_BYTES_MAX
+# Every batch fits uncompressed. A character takes up to 4 bytes, and the code of a child's name 1.
+assert BATCH_READINGS * (_ROW_BYTES + 1) + _NAMES_BYTES_MAX < limits.BATCH_BYTES_MAX
 assert 4 * TEXT_CHARACTERS_MAX + 2 * limits.STRING_BYTES_MAX <= limits.BATCH_BYTES_MAX
 assert 4 * (DEAD_LETTER_BATCH_CHARACTERS_MAX + 3 * DEAD_LETTER_CHARACTERS_MAX) < limits.BATCH_BYTES_MAX
 
@@ -98,6 +106,12 @@ def _merge_dictionaries(parts: Sequence[DeviceReadings]) -> tuple[array[int], tu
         is_same_order = new_codes == list(range(len(new_codes)))
         codes.extend(part.codes if is_same_order else map(new_codes.__getitem__, part.codes))
     return array("B", codes) if len(code_by_name) <= 256 else codes, tuple(code_by_name)
+
+
+def assign_to_child(batch: NewBatch, child: str) -> NewBatch:
+    """Return `batch` as one in which a gateway sends the rows of `child`, which is a short name."""
+    device = columns.dictionary_column(DEVICE, array("B", bytes(batch.rows)), (child,))
+    return dataclasses.replace(batch, body=wire.encode_columns([device, *wire.decode_body(batch.body, batch.rows)]))
 
 
 def to_storable_text(text: str) -> str:

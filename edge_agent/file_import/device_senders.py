@@ -28,6 +28,7 @@ from edge_agent.uplink.spool_writer import SubmittedBatch
 from edgewater.errors import EdgewaterError, StopError
 from edgewater.protocol import acknowledgements
 from edgewater.protocol.mqtt_url import parse_mqtt_endpoints, parse_mqtt_url
+from edgewater.protocol.names import get_gateway
 from edgewater.system.clock import Clock
 from edgewater.system.crash_points import crash_point
 from edgewater.text.plurals import count_of
@@ -138,7 +139,7 @@ class DeviceSenderPool:
         settings = self._settings
         return Spool(
             self._directory / device,
-            device,
+            get_gateway(device) or device,  # A child's rows travel in the name of its gateway.
             # Never drop rows when the spool is full: reading the file can wait.
             SpoolSettings(settings.spool_bytes_max, "reject", settings.compress, settings.ledger),
             self._clock,

@@ -159,13 +159,13 @@ class BridgeMessageHandler:
         is_live = header.function != IMPORTED
         if isinstance(decision, AppendTicket):
             rows = header.rows if header.kind is _BATCH else 0
-            if rows and header.body_version == CHILDREN_VERSION:
+            if rows and is_live and header.body_version == CHILDREN_VERSION:
                 # The batch shows that the gateway is online, but the rows count for its children.
                 self._devices.record_batch(device, self._clock.time_us(), 0, header.seq_last)
                 self._track_children(device, payload)
             elif is_live:
                 self._devices.record_batch(device, self._clock.time_us(), rows, header.seq_last)
-            else:
+            elif header.body_version != CHILDREN_VERSION:  # A child's history is no sign of life, nor its gateway's.
                 self._devices.record_indirect_rows(device, self._clock.time_us(), rows)
             self._bridge_log.append_message(partition, payload, decision)
             return

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from edgewater.errors import StopError
 from edgewater.protocol.decoding_types import prepare_type
-from edgewater.protocol.names import check_device
+from edgewater.protocol.names import check_device_or_child
 
 from .import_store import ImportRecord, ImportStore
 from .row_changes import RowChanges
@@ -55,6 +55,6 @@ def _remove_quoted_cells(store: ImportStore, device: str) -> None:
 
 if __name__ == "__main__":
     try:
-        _erase_device(Path(sys.argv[1]), check_device(sys.argv[2]))
+        _erase_device(Path(sys.argv[1]), check_device_or_child(sys.argv[2]))
     except (StopError, OSError, sqlite3.Error) as error:
         sys.exit(str(error))

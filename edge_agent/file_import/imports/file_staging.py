@@ -132,6 +132,8 @@ def _convert_batch(
         for part in parts:
             if part.device is None:
                 device = file.device
+            elif file.gateway:
+                device = store.resolve_child(file.gateway, part.device)
             elif file.plan.source:
                 device = part.device  # It must stay the device of the live rows, whatever other files called so.
             else:

@@ -15,13 +15,14 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
-from edge_agent.file_import.batches import BATCH_READINGS, build_readings_batch, limit_names
+from edge_agent.file_import.batches import BATCH_READINGS, assign_to_child, build_readings_batch, limit_names
 from edge_agent.file_import.device_senders import DeviceSender
 from edge_agent.spool.sessions import SpoolSession
 from edge_agent.spool.spool import NewBatch, Spool
 from edgewater import limits
 from edgewater.file_formats import DeviceReadings
 from edgewater.protocol.decoding_types import prepare_type
+from edgewater.protocol.names import CHILD_SEPARATOR
 from edgewater.protocol.streams import DEAD_LETTERS, IMPORTED, READINGS, READINGS_TEXT
 from edgewater.system.crash_points import crash_point
 
@@ -114,9 +115,10 @@ class ImportBacklog:
         chunks = self._store.next_chunks(device, self._submitted_ids.get(device, 0), BATCH_READINGS)
         if chunks:
             last_id = chunks[-1][0]
-            sender.submit(
-                _build_batches([chunk for _, chunk in chunks]), {_LAST_CHUNK_PROPERTY: f"{self._store.id} {last_id}"}
-            )
+            batches = _build_batches([chunk for _, chunk in chunks])
+            if child := device.partition(CHILD_SEPARATOR)[2]:
+                batches = [assign_to_child(batch, child) for batch in batches]
+            sender.submit(batches, {_LAST_CHUNK_PROPERTY: f"{self._store.id} {last_id}"})
             self._submitted_ids[device] = self._in_flight_ids[sender] = last_id
             self.pending_rows[device] -= sum(chunk.rows for _, chunk in chunks)
         if not chunks or self.pending_rows[device] <= 0:

@@ -30,6 +30,8 @@ class ImportRequest(msgspec.Struct, frozen=True, kw_only=True):
     path: Path
     device: str
     named: bool = False
+    gateway: str = ""
+    """If set, the devices are its children, and a `device` that is named is a full name."""
     options: FileOptions = FileOptions()
     again: bool = False
     source: FileSource | None = None
@@ -55,11 +57,13 @@ class PlannedImport(NamedTuple):
     source: RowSource | None = None
 
 
-def plan_query(sql: str, source: RowSource) -> PlannedImport:
+def plan_query(sql: str, source: RowSource, gateway: str = "") -> PlannedImport:
     """Return a new import of a query. No fingerprint matches its record, so a query always runs again."""
     plan = build_source_plan("sql", TableFormat(format="query"))
     path = f"--sql {' '.join(sql.split())}"
-    record = ImportRecord(path=path, device="query", options=FileOptions(), plan=plan, extent=0, digest="")
+    record = ImportRecord(
+        path=path, device="query", options=FileOptions(), plan=plan, extent=0, digest="", gateway=gateway
+    )
     return PlannedImport(record, source=source)
 
 
@@ -165,7 +169,8 @@ class _FileHistory:
             return plan
         record = ImportRecord(
             path=self._path,
-            device=request.device if request.named else self._store.resolve_device(request.device),
+            device=self._name_device(),
+            gateway=request.gateway,
             options=options,
             plan=plan,
             extent=self._whole_file.extent,
@@ -177,6 +182,14 @@ class _FileHistory:
             if _is_correction(plan, previous, is_same_device=_is_same_device(request, previous))
         )
         return PlannedImport(record, tuple(corrects))
+
+    def _name_device(self) -> str:
+        request = self._request
+        if request.named:
+            return request.device
+        if request.gateway:
+            return self._store.resolve_child(request.gateway, request.device)
+        return self._store.resolve_device(request.device)
 
     def _resume(self, file_id: int, previous: ImportRecord) -> PlannedImport:
         entry = self._store.read_import(previous.import_id)
@@ -241,6 +254,8 @@ def _is_same_device(request: ImportRequest, previous: ImportRecord) -> bool:
     Unless the user names the device, a file at another path belongs to another device. The exception is a renamed file,
     recognized by its old path being gone.
     """
+    if request.gateway != previous.gateway:
+        return False
     if request.named:
         return request.device == previous.device
     return previous.path == str(request.path.absolute()) or not Path(previous.path).exists()

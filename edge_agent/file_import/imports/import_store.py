@@ -22,11 +22,11 @@ from typing import Any, NamedTuple
 import msgspec
 
 from edgewater import limits
-from edgewater.errors import StopError
+from edgewater.errors import RejectError, StopError
 from edgewater.file_formats import FileOptions, FilePosition, Plan
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.imported_rows import Sessions
-from edgewater.protocol.names import sanitize_device_name
+from edgewater.protocol.names import CHILD_SEPARATOR, child_device, get_gateway, sanitize_device_name
 from edgewater.system.import_folders import STORE_NAME, lock_import_folder
 
 __all__ = ["ImportEntry", "ImportRecord", "ImportStore", "PendingChunk"]
@@ -127,6 +127,8 @@ class ImportRecord(msgspec.Struct, frozen=True, kw_only=True):
     tail_rows: int = 0
     overlaps_live: bool = False
     """Whether the lake had live readings of the same series and period."""
+    gateway: str = ""
+    """The gateway whose children the file's devices are, if any."""
 
 
 def _to_entry(row: Sequence[Any]) -> ImportEntry:
@@ -294,7 +296,7 @@ class ImportStore:
     def read_sessions(self, devices: Iterable[str]) -> Sessions:
         """Return the last batches that were sent for `devices`. The earlier ones precede them in the log."""
         return {
-            (device, epoch): seq
+            (get_gateway(device) or device, epoch): seq
             for device in devices
             for epoch, seq in self.execute("SELECT epoch, seq FROM sessions WHERE device = ?", (device,))
         }
@@ -339,6 +341,15 @@ class ImportStore:
     def list_renamed_devices(self) -> list[tuple[str, str]]:
         """Return each name from a file that is not a valid device name, with the device that it became."""
         return self._database.execute("SELECT name, device FROM devices WHERE name <> device ORDER BY name").fetchall()
+
+    def resolve_child(self, gateway: str, name: str) -> str:
+        """Return the full name for a child's short or full name in a file. Raise StopError if it is too long."""
+        if name == gateway:
+            return gateway
+        try:
+            return child_device(gateway, self.resolve_device(name.removeprefix(gateway + CHILD_SEPARATOR)))
+        except RejectError as error:
+            raise StopError(str(error)) from None
 
     def resolve_device(self, name: str) -> str:
         """Return the valid device name for a name found in a file.

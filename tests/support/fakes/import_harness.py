@@ -90,13 +90,20 @@ class ImportHarness:
             self.warnings = importer.deletions.list_warnings()
 
     def run_import(
-        self, path: Path, overlap: str = "", device: str = "pump", source: FileSource | None = None, **options: Any
+        self,
+        path: Path,
+        overlap: str = "",
+        device: str = "pump",
+        source: FileSource | None = None,
+        gateway: str = "",
+        **options: Any,
     ) -> ImportCounts | Question:
         with self._open_importer() as importer:
             request = ImportRequest(
                 path=path,
                 device=device or default_device_name(path),
                 named=bool(device),
+                gateway=gateway,
                 options=FileOptions(**options),
                 again=overlap == "again" and not importer.had_backlog,
                 source=source,

@@ -9,8 +9,11 @@ from typing import Any
 
 import pytest
 
+from edge_agent.file_import.batches import assign_to_child
 from edge_agent.file_import.device_senders import DeviceSenderPool
 from edge_agent.settings import AgentSettings
+from edge_agent.spool.spool import NewBatch
+from edgewater.protocol import wire
 from edgewater.protocol.acknowledgements import encode, make_hello, make_visitor_nonce
 from edgewater.protocol.health_reports import make_report
 from edgewater.protocol.streams import IMPORTED
@@ -27,7 +30,7 @@ from stream_jobs.mqtt_client.persistent_session import SessionMessage
 from stream_jobs.presence.files import PresenceFiles
 from stream_jobs.presence.tracker import PresenceTracker
 from tests.support.fakes.bridge_harness import BridgeHarness
-from tests.support.fakes.worker_fakes import readings_message
+from tests.support.fakes.worker_fakes import epoch, readings_body, readings_message
 
 
 class MappingSetup:
@@ -94,6 +97,9 @@ def test_import_under_the_name_of_a_silent_device_is_no_sign_of_life() -> None:
         bridge.receive(hello_topic(name), encode(make_hello(make_visitor_nonce(), ())))
         for _ in range(2):  # The second one is a duplicate.
             bridge.receive(batch_topic(name), readings_message(name, 1, function=IMPORTED))
+        history = assign_to_child(NewBatch("readings", 3, readings_body(name, 2, 3), IMPORTED), "meter")
+        header = {"device": name, "epoch": epoch(), "seq": 2, "rows": 3, "stream": "readings", "function": IMPORTED}
+        bridge.receive(batch_topic(name), wire.encode_batch(history.body, children=True, **header))
         assert [(device["seen_at"], device["rows"]) for device in bridge._devices.list_all()] == [(seen_at, 3)]
 
 
