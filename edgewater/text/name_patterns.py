@@ -5,13 +5,24 @@ A flood is a large number of names that are each used only once, because they co
 
 from __future__ import annotations
 
+import fnmatch
+import functools
 import re
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 
 from edgewater.errors import RejectError, quote_value
+from edgewater.text.plurals import count_of
 
-__all__ = ["FLOOD_AGE_MAX_US", "FLOOD_NAMES_MIN", "compile_patterns", "is_pattern", "suggest_patterns"]
+__all__ = [
+    "FLOOD_AGE_MAX_US",
+    "FLOOD_NAMES_MIN",
+    "advise_narrowing",
+    "compile_patterns",
+    "is_pattern",
+    "make_matcher",
+    "suggest_patterns",
+]
 
 FLOOD_NAMES_MIN = 1000
 FLOOD_AGE_MAX_US = 7 * 86_400_000_000
@@ -25,6 +36,12 @@ _VARIABLE_PART = re.compile(rf"{_ID}(?:[-_:T ]{_ID})*(?:\.[0-9]{{1,9}}(?![0-9]))
 
 def is_pattern(text: str) -> bool:
     return any(character in text for character in "*?[")
+
+
+@functools.lru_cache(maxsize=4096)
+def make_matcher(patterns: tuple[str, ...]) -> Callable[[str], object]:
+    """Return a function whose result is true for a name that matches any pattern. It does not backtrack."""
+    return re.compile("|".join(map(fnmatch.translate, patterns))).match
 
 
 def compile_patterns(patterns: Iterable[str]) -> re.Pattern[str]:
@@ -68,6 +85,14 @@ def suggest_patterns(flood: Collection[str], others: Collection[str]) -> tuple[l
 
     patterns = sorted({_choose_pattern(names, others) for names in groups})
     return patterns, sorted(filter(compile_patterns(patterns).fullmatch, others))
+
+
+def advise_narrowing(command: str, also_matched: Sequence[str]) -> str:
+    """Return the command that deletes a flood, with a warning if its patterns match other names too."""
+    if not also_matched:
+        return command
+    others = count_of(len(also_matched), "other")
+    return f"{command} (narrow it first: it matches {others}, as {quote_value(also_matched[0])})"
 
 
 def _choose_pattern(names: Sequence[str], others: Collection[str]) -> str:

@@ -11,6 +11,8 @@ from dataclasses import dataclass
 
 import msgspec
 
+from edgewater.protocol.names import get_gateway
+from lake.devices.inheritance import get_own_values, inherit_values
 from lake.devices.reading_settings import list_setting_keys
 from lake.devices.registry import ALL_DEVICES
 from stream_jobs.jobs.state_store import TOMBSTONE, StateEntries
@@ -31,14 +33,14 @@ class Edit:
     edited: Collection[str]
     """The names of those that are new or have changed themselves."""
     devices: Collection[str] | None
-    """The devices that may be affected, or None for all."""
+    """The devices that may be affected together with their children, or None for all."""
     previous: _Registry
 
     def affects(self, rule: AlarmRule, device: str) -> bool:
         """Return True if `rule`, which watches `device` and has its thresholds filled in, is new or changed for it."""
         if rule.name in self.edited or rule.name not in self.rules:
             return rule.name in self.edited
-        details = self.previous.get(device, self.previous.get(ALL_DEVICES, {}))
+        details = _look_up(self.previous, device)
         before = self.rules[rule.name].with_device_thresholds(details)
         return not rule.watches(device, details) or (before.above, before.below) != (rule.above, rule.below)
 
@@ -65,7 +67,7 @@ class EditDetector:
         digests = {rule.name: _digest_condition(rule) for rule in rules}
         keys = {key for rule in rules for key in _list_registry_keys(rule)}
         registry = {
-            device: {key: value for key, value in device_details(device).items() if key in keys}
+            device: {key: value for key, value in get_own_values(device_details(device)).items() if key in keys}
             for device in ({ALL_DEVICES, *registered} if keys else ())
         }
         previous_digests = self._digests
@@ -95,9 +97,15 @@ class EditDetector:
         return changes
 
 
+def _look_up(registry: _Registry, device: str) -> Mapping[str, str]:
+    """Return a device's values in a stored registry, whose entries include the defaults but nothing inherited."""
+    defaults = registry.get(ALL_DEVICES, {})
+    own, gateway = (dict(registry.get(name, {}).items() - defaults.items()) for name in (device, get_gateway(device)))
+    return inherit_values(own, gateway, defaults)
+
+
 def _list_registry_keys(rule: AlarmRule) -> list[str]:
-    filters = [key for key, _ in rule.watches.patterns if key != "device"]
-    return [*filters, *list_setting_keys(rule.stream, rule.reading, rule.registered)]
+    return [*rule.watches.registry_keys, *list_setting_keys(rule.stream, rule.reading, rule.registered)]
 
 
 def _digest_condition(rule: AlarmRule) -> str:

@@ -13,6 +13,7 @@ import pyarrow as pa
 
 from edgewater.protocol.streams import IMPORTED, READINGS
 from edgewater.protocol.time_units import us_to_datetime
+from lake.devices.inheritance import build_gateway_sql
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import Relation
 from lake.tables.sql_quoting import quote_literal
@@ -137,7 +138,7 @@ class ValueReader:
         devices: Collection[str] | None,
         period: timedelta,
     ) -> dict[SeriesKey, SeriesSummary]:
-        """Summarize the values of the last `period` for at least `devices`, or for all if that is None.
+        """Summarize the values of the last `period` for at least `devices` and their children, or for all if None.
 
         In a large lake the period is shortened to about _SUMMARY_ROWS_MAX rows, since no alarm is raised meanwhile.
         """
@@ -151,7 +152,8 @@ class ValueReader:
         since = self._timeline.find_earliest(since)
         selected = "true"
         if devices is not None and len(devices) <= _DEVICES_IN_SQL_MAX:
-            selected = f"r.device IN ({', '.join(map(quote_literal, devices))})"
+            listed = ", ".join(map(quote_literal, devices))
+            selected = f"(r.device IN ({listed}) OR {build_gateway_sql('r.device')} IN ({listed}))"
         sql = f"""SELECT device, name, min(value) AS low, max(value) AS high, max(time) AS last,
                 list_min(max(time, {_RECENT_VALUES})) AS recent, max(received_at) AS received
             FROM (SELECT device, name, value, received_at, {EVENT_TIME_SQL} AS time

@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from edgewater_server.controller.client import ControllerClient
 
 __all__ = [
-    "TARGETS_HELP",
     "add_dir_option",
     "add_json_option",
     "add_rollout_options",
@@ -30,8 +29,6 @@ __all__ = [
     "print_line",
     "print_rows",
 ]
-
-TARGETS_HELP = "all, names such as pump-7,pump-8, or conditions such as 'site=north label.kind=pi4'"
 
 
 def add_subcommand(

@@ -12,9 +12,9 @@ from edgewater.errors import RejectError
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.text.escaping import escape_text
 from edgewater.text.units import format_size
+from lake.devices.selector import SELECTOR_HELP
 
 from .controller_options import (
-    TARGETS_HELP,
     add_dir_option,
     add_rollout_options,
     connect,
@@ -52,7 +52,7 @@ def add_deploy_command(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "file", type=Path, help="the function file, after which the deployment is named, or a bundle (.pyz)"
     )
-    parser.add_argument("--to", metavar="TARGETS", help=f"{TARGETS_HELP} (default: the present targets)")
+    parser.add_argument("--to", metavar="TARGETS", help=f"{SELECTOR_HELP} (default: the present targets)")
     add_rollout_options(parser)
     parser.add_argument(
         "--overwrite", action="store_true", help="after a restore, discard the changes that only the devices still have"
@@ -97,7 +97,7 @@ def _run(arguments: argparse.Namespace) -> int:
     client = connect(arguments)
     releases = _list_releases(client, source.name)
     if arguments.to is None and not releases:
-        raise RejectError(f"{source.name} is not deployed anywhere; add --to with {TARGETS_HELP}")
+        raise RejectError(f"{source.name} is not deployed anywhere; add --to with {SELECTOR_HELP}")
     devices = client.list_targets(source.name, arguments.to)
     manifests = _read_manifests(client, releases)
     # The pins are those that the targeted devices run, so that a trial of --upgrade elsewhere does not spread.

@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Any
 
 from edgewater.errors import RejectError, quote_value
 from edgewater.text.escaping import escape_text
+from lake.devices.selector import SELECTOR_HELP
 
 from .controller_options import (
-    TARGETS_HELP,
     add_json_option,
     add_rollout_options,
     add_subcommand,
@@ -70,7 +70,7 @@ def add_secrets_commands(parser: argparse.ArgumentParser) -> None:
 
 
 def _add_change_options(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--to", default="all", metavar="TARGETS", help=f"{TARGETS_HELP} (default: all)")
+    parser.add_argument("--to", default="all", metavar="TARGETS", help=f"{SELECTOR_HELP} (default: all)")
     add_rollout_options(parser)
 
 

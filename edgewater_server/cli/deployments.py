@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING
 from edgewater.system.clock import format_utc_minute
 from edgewater.text.plurals import count_of
 from edgewater.text.units import format_duration
+from lake.devices.selector import SELECTOR_HELP
 
 from .controller_options import (
-    TARGETS_HELP,
     add_json_option,
     add_subcommand,
     connect,
@@ -51,7 +51,7 @@ def add_deployments_commands(parser: argparse.ArgumentParser) -> None:
     add("pause", _pause, "give the revisions that are being rolled out to no further device", "boiler")
     add("resume", _resume, "continue a paused rollout, and follow it", "boiler")
     remove = add("remove", _remove, "stop the functions on devices; their rows stay", "boiler --from pump-8")
-    remove.add_argument("--from", dest="targets", required=True, metavar="TARGETS", help=TARGETS_HELP)
+    remove.add_argument("--from", dest="targets", required=True, metavar="TARGETS", help=SELECTOR_HELP)
 
 
 def _list(arguments: argparse.Namespace) -> int:

@@ -17,12 +17,15 @@ from typing import TYPE_CHECKING, Any
 
 from edgewater.errors import RejectError, quote_value
 from edgewater.limits import MIB
+from edgewater.protocol.names import get_gateway
 from edgewater.text.escaping import escape_text
+from edgewater.text.name_patterns import is_pattern
 from edgewater.text.plurals import count_of
 from edgewater.text.suggestions import find_closest_name
-from edgewater_server.status.cluster_source import find_cluster, follow_cluster
-from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
-from edgewater_server.status.reader import observe_stack, open_stack_lake
+from edgewater_server.cli.device_selection import list_connected_devices, select_devices
+from edgewater_server.status.reader import open_stack_lake
+from lake.devices.expectation import RETIRED
+from lake.devices.selector import SELECTOR_HELP, parse_selector
 
 if TYPE_CHECKING:
     from lake.commits import Commits
@@ -35,6 +38,7 @@ _FORMULA_PREFIXES = ("=", "+", "-", "@", "\t", "\r")
 """A spreadsheet treats a cell that starts with one of these as a formula. A leading apostrophe prevents that."""
 _DATE = re.compile(r"\d{1,2}[.\- ]+\w{3,4}|\w{3,4}[.\- ]+\d{1,4}|\d+[./]\d+[./]\d+")
 _CHANGED_AT_COLUMN = "changed_at"
+_NAMES_SHOWN = 5
 
 
 def add_registry_commands(commands: Any) -> None:
@@ -45,9 +49,14 @@ def add_registry_commands(commands: Any) -> None:
         _set,
         "set a device's name, site, owner, labels, units or thresholds",
         "  edgewater devices set pump-7 site=north label.kind=pump temperature.unit=°C\n"
-        "  edgewater devices set pump-7 name='Pump in hall 2' owner=\n",
+        "  edgewater devices set pump-7 name='Pump in hall 2' owner=\n"
+        "  edgewater devices set 'fridge-* site=north' temperature.high=8\n",
     )
-    set_parser.add_argument("device", help="the device's id, or '*' to set units for all devices")
+    set_parser.add_argument(
+        "device",
+        help=f"a device's id, or a selector as one argument: {SELECTOR_HELP}. '*' sets defaults, such as units, for "
+        "all present and future devices",
+    )
     set_parser.add_argument(
         "changes",
         nargs="+",
@@ -64,6 +73,7 @@ def add_registry_commands(commands: Any) -> None:
         commands, "export", _export, "export the device registry as CSV", "  edgewater devices export devices.csv\n"
     )
     export_parser.add_argument("file", type=Path, metavar="FILE.csv")
+    export_parser.add_argument("selector", nargs="*", metavar="DEVICES", help=f"{SELECTOR_HELP} (default: all)")
     import_parser = add_subcommand(
         commands,
         "import",
@@ -75,7 +85,9 @@ def add_registry_commands(commands: Any) -> None:
     import_parser.add_argument("--new", action="store_true", help="allow devices that have never sent anything")
 
 
-def add_subcommand(commands: Any, name: str, run: Any, summary: str, examples: str) -> argparse.ArgumentParser:
+def add_subcommand(
+    commands: Any, name: str, run: Any, summary: str, examples: str, *, takes_lake: bool = True
+) -> argparse.ArgumentParser:
     """Add a subcommand of `edgewater devices` that has the option `--dir`, and return its parser."""
     parser: argparse.ArgumentParser = commands.add_parser(
         name,
@@ -84,7 +96,9 @@ def add_subcommand(commands: Any, name: str, run: Any, summary: str, examples: s
         epilog=f"examples:\n{examples}",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument("--dir", type=Path, default=DIRECTORY_DEFAULT, help="the stack's directory, or a lake")
+    directory_help = "the stack's directory, or a lake" if takes_lake else "the stack's directory"
+    # The default is that of `edgewater devices`. One here would undo a --dir before the subcommand.
+    parser.add_argument("--dir", type=Path, default=argparse.SUPPRESS, help=directory_help)
     parser.set_defaults(run=run)
     return parser
 
@@ -99,10 +113,33 @@ def _set(arguments: argparse.Namespace) -> int:
             raise RejectError(f"{quote_value(text)} has no value; write KEY=VALUE, like site=north")
         changes[key.strip()] = value.strip()
     with open_stack_lake(arguments.dir) as lake:
-        check_devices_exist(arguments.dir, lake, {arguments.device: ""}, arguments.new)
-        change_registry(arguments.dir, lake, {arguments.device: changes})
-    print(f"{arguments.device}: {count_of(len(changes), 'change')}")
+        devices = _choose_devices_to_set(arguments.dir, lake, arguments.device, is_new=arguments.new)
+        if devices != [arguments.device] and changes.get("expected", "").lower() == RETIRED:
+            raise RejectError("devices are retired one by one: edgewater devices remove NAME")
+        change_registry(arguments.dir, lake, dict.fromkeys(devices, changes))
+
+    summary = f"{arguments.device}: {count_of(len(changes), 'change')}"
+    if devices != [arguments.device]:
+        more = f" and {len(devices) - _NAMES_SHOWN:,} more" if len(devices) > _NAMES_SHOWN else ""
+        summary += f" to {count_of(len(devices), 'device')} ({', '.join(devices[:_NAMES_SHOWN])}{more})"
+    print(escape_text(summary))
     return 0
+
+
+def _choose_devices_to_set(directory: Path, lake: Commits, text: str, *, is_new: bool) -> list[str]:
+    """Return the devices that `text` selects. The name of an entry in the registry, such as `*`, means that entry."""
+    from lake.devices.registry import ALL_DEVICES, read_registered_names
+
+    snapshot = lake.snapshot()
+    is_search = "=" in text or is_pattern(text) or (text == "all" and not is_new)
+    if not (is_search or "," in text) or text in {ALL_DEVICES, *read_registered_names(snapshot), *snapshot.devices()}:
+        names = [text]
+    elif is_search:
+        return select_devices(directory, snapshot, [text])
+    else:
+        names = [*parse_selector(text).names]
+    check_devices_exist(directory, lake, dict.fromkeys(names, ""), is_new)
+    return names
 
 
 def check_devices_exist(
@@ -125,7 +162,7 @@ def check_devices_exist(
     if not devices.keys() <= existing:
         existing |= {*snapshot.devices()}
     if not devices.keys() <= existing:
-        existing |= _list_connected_devices(directory)
+        existing |= list_connected_devices(directory)
     for device, where in devices.items():
         if device in existing:
             continue
@@ -136,26 +173,21 @@ def check_devices_exist(
         raise RejectError(f"{where}{quote_value(device)} has never sent anything{suggestion} {advice}")
 
 
-def _list_connected_devices(directory: Path) -> set[str]:
-    """Return the devices that the stack's services know, which includes those that have sent no row yet."""
-    from edgewater_server.status.device_stats import collect_all_devices
-
-    cluster = find_cluster(directory, None)
-    if cluster is None and not (directory / "run").is_dir():
-        return set()
-    with follow_cluster(directory, cluster, reads_registry=False):
-        return set(collect_all_devices(observe_stack(directory)))
-
-
 def _show(arguments: argparse.Namespace) -> int:
-    from edgewater.text.tables import escape_text
-    from lake.devices.registry import read_registry
+    from lake.devices.inheritance import get_inherited_keys
+    from lake.devices.registry import make_metadata_lookup, read_registry
 
+    device = arguments.device
     with open_stack_lake(arguments.dir) as lake:
-        entry = read_registry(lake.snapshot(), arguments.device).get(arguments.device)
-        if entry is None:
-            check_devices_exist(arguments.dir, lake, {arguments.device: ""}, new=False)
-    lines = [f"{escape_text(key)}={escape_text(value)}" for key, value in (entry.values if entry else {}).items()]
+        entries = read_registry(lake.snapshot(), device)
+        if device not in entries:
+            check_devices_exist(arguments.dir, lake, {device: ""}, new=False)
+
+    own = entries[device].values if device in entries else {}
+    lines = [escape_text(f"{key}={value}") for key, value in own.items()]
+    values = make_metadata_lookup(entries)(device)
+    inherited = sorted(get_inherited_keys(values))
+    lines += [escape_text(f"{key}={values[key]} (from {get_gateway(device)})") for key in inherited]
     print("\n".join(lines) or f"nothing is registered for {escape_text(arguments.device)}")
     return 0
 
@@ -168,6 +200,9 @@ def _export(arguments: argparse.Namespace) -> int:
         entries: dict[str, RegistryEntry] = {name: RegistryEntry() for name in snapshot.devices()} | read_registry(
             snapshot
         )
+        if arguments.selector:
+            selected = select_devices(arguments.dir, snapshot, arguments.selector)
+            entries = {name: entries.get(name, RegistryEntry()) for name in selected}
     keys = dict.fromkeys([*DEVICE_FIELDS, *sorted({key for entry in entries.values() for key in entry.values})])
     # With the byte order mark, spreadsheets recognize UTF-8 without asking.
     with arguments.file.open("w", encoding="utf-8-sig", newline="") as file:

@@ -6,6 +6,7 @@ Guarantees: both show what they would remove, and change nothing without a confi
 from __future__ import annotations
 
 import argparse
+import glob
 import heapq
 import subprocess
 import sys
@@ -20,13 +21,15 @@ from edgewater.errors import RejectError, SettingsError, StopError, quote_value
 from edgewater.limits import TIME_US_MAX, TIME_US_MIN
 from edgewater.protocol.names import check_device_or_child, get_gateway
 from edgewater.system.import_folders import DeletionNote, find_import_folders, noting_deletion
-from edgewater.text.name_patterns import compile_patterns, is_pattern
+from edgewater.text.name_patterns import is_pattern, make_matcher
 from edgewater.text.plurals import count_of
 from edgewater.text.suggestions import find_closest_name
 from edgewater.text.tables import escape_text
 from edgewater_server.cli.device_lifecycle import collect_live_devices
 from edgewater_server.cli.device_registry import add_subcommand
+from edgewater_server.cli.device_selection import select_devices
 from edgewater_server.status.reader import open_stack_lake
+from lake.devices.selector import parse_selector
 
 if TYPE_CHECKING:
     from lake.devices.period_deletion import DevicePeriod
@@ -49,7 +52,12 @@ def add_removal_commands(commands: Any) -> None:
         "  edgewater devices delete-readings pump-7 --name 'level_[0-9]*'\n"
         "  edgewater devices delete-readings 'message-*'\n",
     )
-    delete.add_argument("devices", nargs="+", metavar="device", help="a device's id, or a pattern with *, ? and [0-9]")
+    delete.add_argument(
+        "devices",
+        nargs="+",
+        metavar="device",
+        help="ids, patterns with *, ? and [0-9], and conditions such as site=north",
+    )
     delete.add_argument("--from", dest="start", metavar="TIME", help=f"the start: {_TIME_FORMATS}")
     delete.add_argument("--to", dest="end", metavar="TIME", help="the end, which is not included")
     delete.add_argument(
@@ -82,17 +90,17 @@ def _delete_readings(arguments: argparse.Namespace) -> int:
     listed_devices = []
     if deletes_devices:
         # Their rows may have expired, or an interrupted run may have deleted only those.
-        listed_devices = [*filter(compile_patterns(arguments.devices).fullmatch, collect_live_devices(arguments.dir))]
+        listed_devices = [*filter(make_matcher(period.devices), collect_live_devices(arguments.dir))]
 
     with open_stack_lake(arguments.dir) as lake:
         snapshot = lake.snapshot(merged=False)
         counts = count_period_rows(snapshot, period)
-        subject = _describe_selection(period)
+        subject = _describe_selection(period, arguments.devices)
         if not counts and not listed_devices:
-            print(f"There are no rows of {subject}.{_suggest_device(snapshot, arguments.devices[0])}")
+            print(f"There are no rows of {subject}.{_suggest_device(snapshot, period.devices[0])}")
             return 0
 
-        _print_selected_names(snapshot, period, listed_devices)
+        _print_selected_names(snapshot, period, arguments.devices, listed_devices)
         if counts:
             print(f"Rows of {subject}:")
             _print_counts(counts)
@@ -102,7 +110,7 @@ def _delete_readings(arguments: argparse.Namespace) -> int:
         with noting_deletion(arguments.dir, *_build_import_notes(period)):
             number = delete_period(lake, period)
         if deletes_devices:
-            record_deleted_patterns(lake, arguments.devices, deleted_at_us)
+            record_deleted_patterns(lake, period.devices, deleted_at_us)
             share_expectations(arguments.dir, lake)
     print("No rows were left to delete." if number is None else f"Deleted in transaction {number}.")
     return 0
@@ -112,9 +120,10 @@ def _parse_selection(arguments: argparse.Namespace) -> DevicePeriod:
     from lake.cli.since_option import parse_since
     from lake.devices.period_deletion import DevicePeriod
 
-    devices = tuple(device if is_pattern(device) else check_device_or_child(device) for device in arguments.devices)
+    devices = _resolve_devices(arguments.dir, arguments.devices)
     names = tuple(arguments.names)
-    if arguments.start is None and arguments.end is None and (names or all(map(is_pattern, devices))):
+    has_only_patterns = all(map(is_pattern, devices)) and not _has_conditions(arguments.devices)
+    if arguments.start is None and arguments.end is None and (names or has_only_patterns):
         return DevicePeriod(devices, names=names)
     if arguments.start is None or arguments.end is None:
         raise SettingsError("give both --from and --to; they can be left out only with --name or a pattern of devices")
@@ -126,8 +135,23 @@ def _parse_selection(arguments: argparse.Namespace) -> DevicePeriod:
     return DevicePeriod(devices, start, end, names)
 
 
-def _describe_selection(period: DevicePeriod) -> str:
-    text = ", ".join(period.devices)
+def _has_conditions(words: list[str]) -> bool:
+    return any("=" in word for word in words)
+
+
+def _resolve_devices(directory: Path, words: list[str]) -> tuple[str, ...]:
+    """Return the names and patterns that the lake can match. Conditions are replaced by the devices that meet them."""
+    if _has_conditions(words):
+        with open_stack_lake(directory) as lake:
+            selected = select_devices(directory, lake.snapshot(), words)
+        return tuple(map(glob.escape, selected))  # The name of an entry in the registry may look like a pattern.
+
+    # Here `all` is only a device's name. The whole fleet must be asked for with '*'.
+    return tuple(name for word in words for name in parse_selector([word]).names or (check_device_or_child(word),))
+
+
+def _describe_selection(period: DevicePeriod, words: list[str]) -> str:
+    text = (" " if _has_conditions(words) else ", ").join(words)
     if period.names:
         text += f" with the name {' or '.join(period.names)}"
     if period.start is not None and period.end is not None:
@@ -135,12 +159,14 @@ def _describe_selection(period: DevicePeriod) -> str:
     return escape_text(text)
 
 
-def _print_selected_names(snapshot: InternalSnapshot, period: DevicePeriod, listed_devices: Sequence[str]) -> None:
+def _print_selected_names(
+    snapshot: InternalSnapshot, period: DevicePeriod, words: list[str], listed_devices: Sequence[str]
+) -> None:
     """Print what the patterns match. Names with the most rows come first, since they are the likeliest mistakes."""
     from lake.devices.period_deletion import count_by_name
 
     matches = {}
-    if len(period.devices) > 1 or is_pattern(period.devices[0]):
+    if words != [*period.devices] or len(words) > 1 or is_pattern(words[0]):
         matches["device"] = count_by_name(snapshot, period, "device")
         matches["device"].update(dict.fromkeys(listed_devices, 0))
     if period.names:

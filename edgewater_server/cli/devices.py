@@ -14,13 +14,15 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from edgewater.cli.parser import Parser
+from edgewater.text.escaping import escape_text
 from edgewater_server.cli.device_lifecycle import add_lifecycle_commands
-from edgewater_server.cli.device_registry import add_registry_commands
+from edgewater_server.cli.device_registry import add_registry_commands, add_subcommand
 from edgewater_server.cli.device_removal import add_removal_commands
 from edgewater_server.cli.gateway import add_support_command
 from edgewater_server.status.cluster_source import add_cluster_options, follow_cluster, resolve_cluster
 from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
 from lake.devices.expectation import is_retired
+from lake.devices.selector import SELECTOR_HELP, parse_selector
 
 if TYPE_CHECKING:
     from edgewater_server.status.device_list import ListedDevice
@@ -29,6 +31,7 @@ __all__ = ["add_devices_command"]
 
 DEVICES_SHOWN = 200
 _NAMES_SHOWN = 3
+_JSON_HELP = "print one JSON object per line"
 _EXAMPLES = """\
 examples:
   edgewater devices
@@ -48,14 +51,24 @@ def add_devices_command(parser: Parser) -> None:
     parser.add_argument(
         "--dir", type=Path, default=DIRECTORY_DEFAULT, help="the stack's directory (default: %(default)s)"
     )
-    parser.add_argument("--json", action="store_true", help="print one JSON object per line")
+    parser.add_argument("--json", action="store_true", help=_JSON_HELP)
     add_cluster_options(parser)
-    parser.set_defaults(run=_run)
+    parser.set_defaults(run=_run, selector=[])
     commands = parser.add_subparsers(dest="devices_command", metavar="COMMAND")
     parser.subcommand_hints = {
-        "list": "`edgewater devices` lists them",
         "rename": "a device keeps its id, and `edgewater devices set ID name=NAME` changes the name that is shown",
     }
+    list_parser = add_subcommand(
+        commands,
+        "list",
+        _run,
+        "list the devices that a selector chooses",
+        "  edgewater devices list 'pump-*' site=north\n",
+        takes_lake=False,
+    )
+    list_parser.add_argument("selector", nargs="*", metavar="DEVICES", help=f"{SELECTOR_HELP} (default: all)")
+    # Without SUPPRESS, this default would undo a --json before the subcommand.
+    list_parser.add_argument("--json", action="store_true", default=argparse.SUPPRESS, help=_JSON_HELP)
     add_registry_commands(commands)
     add_lifecycle_commands(commands)
     add_removal_commands(commands)
@@ -66,8 +79,17 @@ def _run(arguments: argparse.Namespace) -> int:
     from edgewater_server.status.device_list import device_list
     from lake.cli.shared_options import print_json
 
+    needs_all_values = arguments.json or arguments.selector
     with follow_cluster(arguments.dir, resolve_cluster(arguments)):
-        devices, since = device_list(arguments.dir, None if arguments.json else DEVICES_SHOWN)
+        devices, since = device_list(arguments.dir, None if needs_all_values else DEVICES_SHOWN)
+    if arguments.selector:
+        known_values = {item for device in devices for item in device.get("register", {}).items()}
+        selector = parse_selector(arguments.selector, known_values)
+        devices = [device for device in devices if selector.matches(device["device"], device.get("register", {}))]
+        if not devices and not arguments.json:
+            print(f"no device matches {escape_text(str(selector))}")
+            return 0
+
     if arguments.json:
         print_json(devices)
         return 0
@@ -80,7 +102,7 @@ def _run(arguments: argparse.Namespace) -> int:
 
 
 def _print_device_table(devices: list[ListedDevice], now_s: float) -> None:
-    from edgewater.text.tables import escape_text, format_table
+    from edgewater.text.tables import format_table
     from edgewater.text.units import format_duration
     from lake.cli.shared_options import get_ellipsis, get_terminal_width
 
@@ -115,8 +137,6 @@ def _print_device_table(devices: list[ListedDevice], now_s: float) -> None:
 
 
 def _format_reading_names(readings: list[str]) -> str:
-    from edgewater.text.tables import escape_text
-
     more = len(readings) - _NAMES_SHOWN
     names = readings if more <= 1 else readings[:_NAMES_SHOWN]
     return escape_text(", ".join(names)) + (f" and {more} more" if more > 1 else "")

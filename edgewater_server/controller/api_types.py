@@ -2,8 +2,7 @@
 
 Times are Unix seconds. A digest is a SHA-256 in hexadecimal, and a release is named by the digest of its manifest.
 
-Targets (`to`) are written as on the command line: `all`, `pump-7,pump-8`, or conditions on the device registry that
-must all hold, such as `site=north label.kind=pi4`.
+Targets (`to`) are the text form of a selector (see `lake/devices/selector.py`).
 """
 
 from __future__ import annotations

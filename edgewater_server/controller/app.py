@@ -32,7 +32,7 @@ from .api_types import ConfigRequest, DeployRequest, ErrorResponse, RemoveReques
 from .fleet import Fleet
 from .registry import RegistryWatcher
 from .specs import Spec
-from .targets import ALL, parse_selector
+from .targets import parse_targets
 
 __all__ = ["ControllerApp"]
 
@@ -199,9 +199,11 @@ class ControllerApp:
         return views.describe_device(await self._get_fleet(), check_device(request.name))
 
     async def _list_targets(self, request: _Request) -> object:
-        to = parse_selector(request.query["to"][0]) if "to" in request.query else None
-        # Only `all` matches the devices that have sent rows without being registered.
-        fleet = await (self._get_fleet(_SEEN_DEVICES_AGE_MAX_S) if to == ALL else self._get_fleet())
+        fleet = await self._get_fleet()
+        to = parse_targets(fleet, request.name, request.query["to"][0]) if "to" in request.query else None
+        # Only `all` and patterns of names match the devices that have sent rows without being registered.
+        if to is not None and not to.devices and not to.registry_keys:
+            fleet = await self._get_fleet(_SEEN_DEVICES_AGE_MAX_S)
         present = fleet.deployments[request.name].head_spec if request.name in fleet.deployments else Spec()
         return views.list_targets(fleet, request.name, to, present if to is None else None)
 

@@ -24,13 +24,14 @@ from edgewater.protocol.deployments import (
 )
 from edgewater.protocol.releases import Blob, check_deployment_name, decode_manifest, release_version
 from edgewater.text.suggestions import find_closest_name
+from lake.devices.selector import Selector
 
 from .api_types import Change, ChangeResult, ConfigRequest, DeployRequest, RemoveRequest, RollbackRequest
 from .files import check_digest
 from .fleet import Fleet
 from .revisions import SPECS_KEPT, Deployment, Revision, start_rollout
 from .specs import Spec, SpecIndex
-from .targets import Selector, parse_selector
+from .targets import parse_targets
 from .views import list_targets
 
 __all__ = ["configure", "deploy", "pause", "remove", "resume", "roll_back"]
@@ -56,7 +57,7 @@ def deploy(fleet: Fleet, name: str, user: str, request: DeployRequest) -> Change
             raise
         release = Blob(request.release, 0)
     head = _get_head_spec(fleet, name)
-    to = None if request.to is None else parse_selector(request.to)
+    to = None if request.to is None else parse_targets(fleet, name, request.to)
     if to is None and not head.releases:
         raise RejectError(f"{name} has no targets yet; name them with --to: all, device names, or site=NAME")
     _make_room(fleet, name, request)
@@ -77,7 +78,7 @@ def configure(fleet: Fleet, name: str, user: str, request: ConfigRequest) -> Cha
     """Roll out changed values and secrets."""
     if name == AGENT_DEPLOYMENT:
         raise RejectError(f"{name} is the agent itself, which takes no values; its settings are in agent.toml")
-    to = parse_selector(request.to)
+    to = parse_targets(fleet, name, request.to)
     _check_values(request.values | request.secrets)
     head = _get_head_spec(fleet, name)
     _make_room(fleet, name, request)
@@ -123,7 +124,7 @@ def _suggest(name: str, candidates: list[str], otherwise: str) -> str:
 def remove(fleet: Fleet, name: str, user: str, request: RemoveRequest) -> ChangeResult:
     """Remove a deployment from devices, all at once. Its configuration stays, for a rollback or a later `deploy`."""
     deployment = fleet.require_deployment(name)
-    to = parse_selector(request.to)
+    to = parse_targets(fleet, name, request.to)
     number = fleet.choose_number(name)
     edit = Spec().with_release(to, None, number).overwriting(number)
     return _revise(fleet, _draft(fleet, name, user, f"removed from {to}", edit, _NOW), to, among=deployment.head_spec)

@@ -19,8 +19,7 @@ from msgspec.structs import replace
 
 from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.releases import Blob
-
-from .targets import ALL, Selector
+from lake.devices.selector import ALL, Selector
 
 __all__ = ["CODE_ORIGIN", "CodeRule", "Content", "Spec", "SpecIndex", "ValueRule"]
 

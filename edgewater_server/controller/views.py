@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 
 from edgewater.protocol import deployments as protocol
+from lake.devices.selector import Selector
 
 from .api_types import (
     MISSED_STATES,
@@ -31,7 +32,6 @@ from .plans import is_changed_by_rollout
 from .revisions import Deployment, Revision
 from .rollout import list_devices
 from .specs import Spec, SpecIndex
-from .targets import Selector
 
 __all__ = [
     "describe_deployment",

@@ -160,6 +160,8 @@ class Plan:
     def fingerprint(self) -> str:
         """A value that changes whenever stored results of this plan can differ from those of an earlier one."""
         inputs = [(source.name, source.time, source.device, source.version) for source in self.sources.values()]
+        if any(source.children for source in self.sources.values()):
+            inputs.append(("inherited", None, None, ""))  # In the results of earlier releases, children have no site.
         text = self._list_names()
         types = [
             (name, kind)

@@ -13,6 +13,7 @@ from lake.derived.plan import Neighbors, Plan, Scan, Shift
 from lake.derived.progress import Progress, Retention
 from lake.derived.result_types import explain_overflow, find_storable_columns
 from lake.derived.sources import Source
+from lake.devices.inheritance import add_children
 from lake.query.engine import QueryLimits, Relation
 from lake.query.row_limits import limit_rows_by_bytes
 from lake.tables.row_regions import find_changed_region, region_condition, span_condition
@@ -22,6 +23,7 @@ from lake.transaction_log.records import Column
 from lake.transaction_log.regions import (
     AFTER_ALL,
     BEFORE_ALL,
+    DEVICES_MAX,
     EVERYTHING,
     SPANS_MAX,
     Region,
@@ -183,6 +185,9 @@ class Slicer:
         return " UNION ALL ".join(f"FROM ({rows}) WHERE {condition}" for condition in conditions)
 
     def _map_change(self, scan: Scan, span: Span) -> Span:
+        if scan.source.children and span.devices is not None:
+            devices = add_children(span.devices, scan.source.children)
+            span = Span(span.start, span.end, tuple(sorted(devices)) if len(devices) <= DEVICES_MAX else None)
         span = Span(span.start - span.start % scan.source.step_us, span.end, span.devices if scan.by_device else None)
         if scan.reach is None:
             return Span(BEFORE_ALL, AFTER_ALL, span.devices)

@@ -7,6 +7,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
+from edgewater.protocol.names import get_gateway
 from edgewater.protocol.streams import PARTIALS_SUFFIX, READINGS, READINGS_TEXT, UNSET_CLOCK
 from lake.derived.catalog import find_owners
 from lake.derived.pinned_columns import list_reader_columns
@@ -57,6 +58,7 @@ class Source:
         types: The types of the columns, if they can change.
         step_us: A change to `tables` changes its rows from the last multiple of this many microseconds on.
         readings: For `wide`, the reading that each column shows.
+        children: For `devices`, the devices whose rows also change with those of their gateway.
     """
 
     name: str
@@ -72,6 +74,7 @@ class Source:
     types: tuple[str, ...] = ()
     step_us: int = 1
     readings: tuple[WideColumn, ...] = ()
+    children: tuple[str, ...] = ()
 
     @property
     def input_name(self) -> str:
@@ -107,7 +110,9 @@ def describe_source(snapshot: InternalSnapshot, name: str, reader: str | None = 
         # The view also has a row for each device that has readings but no entry in the registry.
         version = hashlib.sha256(repr(snapshot.devices()).encode()).hexdigest()
         columns = ("device", *DEVICE_FIELDS, *labels)
-        return Source(name, columns, "FROM devices", (DEVICES,), device="device", version=version)
+        registered = snapshot.distinct_values(DEVICES, "device") if DEVICES in snapshot.tables else ()
+        children = tuple(sorted(filter(get_gateway, {*snapshot.devices(), *registered})))
+        return Source(name, columns, "FROM devices", (DEVICES,), device="device", version=version, children=children)
     if name == LIMITS:
         return Source(name, tuple(limits_schema().names), f"FROM {LIMITS}", (LIMITS,), device="device")
     return describe_missing(name)

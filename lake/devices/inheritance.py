@@ -1,21 +1,22 @@
 """Decide what a child inherits from its gateway: the site and each label, unless the child has its own.
 
-What is set for all devices (`*`) comes last. The module has the decision twice, for Python and for SQL.
+What is set for all devices (`*`) comes last. Inherited values are never stored.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Iterable, Mapping
 
-from edgewater.protocol.names import CHILD_SEPARATOR
+from edgewater.protocol.names import CHILD_SEPARATOR, get_gateway
 
 __all__ = [
     "InheritedValues",
+    "add_children",
     "build_gateway_sql",
-    "build_value_sql",
     "get_inherited_keys",
     "get_own_values",
     "inherit_values",
+    "is_inheritable",
 ]
 
 
@@ -27,7 +28,8 @@ class InheritedValues(dict[str, str]):
     own: Mapping[str, str]
 
 
-def _is_inheritable(key: str) -> bool:
+def is_inheritable(key: str) -> bool:
+    """Return True for the site and for labels. `label.x.unit` is the unit of a reading."""
     return key == "site" or (key.startswith("label.") and key.count(".") == 1)
 
 
@@ -36,7 +38,7 @@ def inherit_values(
 ) -> Mapping[str, str]:
     """Return the values that apply to a child, given the registry's entries for it, its gateway and all devices."""
     own = {**defaults, **child}
-    inherited = {key: value for key, value in gateway.items() if _is_inheritable(key) and key not in child}
+    inherited = {key: value for key, value in gateway.items() if is_inheritable(key) and key not in child}
     if not inherited:
         return own
 
@@ -56,11 +58,12 @@ def get_inherited_keys(values: Mapping[str, str]) -> frozenset[str]:
     return values.inherited_keys if isinstance(values, InheritedValues) else frozenset()
 
 
+def add_children(changed: Collection[str], devices: Iterable[str]) -> set[str]:
+    """Return the devices that an edit of `changed` can affect: those, and their children in `devices`."""
+    gateways = set(changed)
+    return gateways | {device for device in devices if get_gateway(device) in gateways}
+
+
 def build_gateway_sql(device: str) -> str:
     """Return SQL for the gateway of the device in the column `device`. It is null for a device that is not a child."""
     return f"nullif(split_part({device}, '{CHILD_SEPARATOR}', 1), {device})"
-
-
-def build_value_sql(own: str, gateway: str) -> str:
-    """Return SQL for an inheritable value, given the device's column and its gateway's."""
-    return f"coalesce(nullif({own}, ''), nullif({gateway}, ''))"

@@ -6,6 +6,7 @@ from collections.abc import Container, Iterable
 
 import pyarrow as pa
 
+from lake.devices.inheritance import build_gateway_sql, is_inheritable
 from lake.query.relations import Relation
 from lake.tables.schema import MERGE_RULE_KEY, columns_from_schema
 from lake.tables.sql_quoting import quote_identifier, quote_literal
@@ -101,12 +102,18 @@ def build_registry_relations(
 
 
 def _devices_sql(labels: Iterable[str]) -> str:
-    plain = ", ".join(f"nullif(r.{name}, '') AS {name}" for name in DEVICE_FIELDS[1:])
-    struct = ", ".join(
-        f"{quote_literal(name)}: nullif(r.{quote_identifier(f'label_{name}')}, '')" for name in sorted(labels)
-    )
+    fields = ", ".join(f"{_build_field_sql(name)} AS {name}" for name in DEVICE_FIELDS[1:])
+    struct = ", ".join(f"{quote_literal(name)}: {_build_field_sql(f'label_{name}')}" for name in sorted(labels))
     label = f", {{{struct}}} AS label" if struct else ""
     return (
-        f"SELECT device, coalesce(nullif(r.name, ''), device) AS name, {plain}{label} "  # noqa: S608 - names are quoted
-        f"FROM {_SEEN_DEVICES_TABLE} FULL JOIN {DEVICES} r USING (device)"
+        f"SELECT r.device, coalesce(nullif(r.name, ''), r.device) AS name, {fields}{label} "  # noqa: S608 - names are quoted
+        f"FROM (FROM {_SEEN_DEVICES_TABLE} FULL JOIN {DEVICES} USING (device)) r "
+        f"LEFT JOIN {DEVICES} gateway ON gateway.device = {build_gateway_sql('r.device')}"
     )
+
+
+def _build_field_sql(column: str) -> str:
+    own = f"nullif(r.{quote_identifier(column)}, '')"
+    if not is_inheritable(column.replace("label_", "label.", 1)):
+        return own
+    return f"coalesce({own}, nullif(gateway.{quote_identifier(column)}, ''))"

@@ -6,8 +6,6 @@ Every key must match, and one of a key's values is enough. The module is pure, a
 
 from __future__ import annotations
 
-import fnmatch
-import functools
 import glob
 import re
 import shlex
@@ -18,7 +16,7 @@ import msgspec
 
 from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.names import check_device_or_child
-from edgewater.text.name_patterns import compile_patterns, is_pattern
+from edgewater.text.name_patterns import compile_patterns, is_pattern, make_matcher
 from lake.devices.expectation import is_retired
 from lake.devices.inheritance import get_own_values
 
@@ -36,6 +34,8 @@ SELECTOR_KEYS = {
 
 _DEVICE = "device"
 _CONDITION_KEY = re.compile(r"name|site|owner|position|label\.[a-z][a-z0-9_]{0,40}")
+_NAME = re.compile(r"(?:\[[^\[\]]+\]|[^\s,])+")
+"""Commas and spaces separate names, except in the brackets of a pattern."""
 _FORMS = 'write all, device names such as pump-7,pump-8, or a pattern and conditions such as "pump-* site=north"'
 _ESCAPED_WILDCARD = re.compile(r"\[([*?\[])\]")
 
@@ -67,7 +67,7 @@ class Selector(msgspec.Struct, frozen=True, omit_defaults=True):
             values = get_own_values(values)
 
         for key, any_of in self.patterns:
-            if not _compile(any_of)(device if key == _DEVICE else values.get(key, "")):
+            if not make_matcher(any_of)(device if key == _DEVICE else values.get(key, "")):
                 return False
         return all(values.get(key) == value for key, value in self.conditions)
 
@@ -116,13 +116,13 @@ def parse_selector(text: str | Sequence[str], known_values: Container[tuple[str,
 
     A condition's value is a pattern if it has a `*`, unless it is among the `known_values` (key, value).
     """
-    words = _split_words(text) if isinstance(text, str) else list(text)
+    words = _split_words(text)
     if words == ["all"]:
         return ALL
 
     invalid = f"the selector {quote_value(text if isinstance(text, str) else ' '.join(text))} is invalid"
     first_condition = next((index for index, word in enumerate(words) if "=" in word), len(words))
-    names = sorted(set(" ".join(words[:first_condition]).replace(",", " ").split()))
+    names = sorted(set(_NAME.findall(" ".join(words[:first_condition]))))
     values_by_key = _parse_conditions(words[first_condition:], invalid)
     if "all" in names or not (names or values_by_key):
         raise RejectError(f"{invalid}; {_FORMS}")
@@ -142,7 +142,15 @@ def parse_selector(text: str | Sequence[str], known_values: Container[tuple[str,
     return Selector(conditions=tuple(conditions), patterns=tuple(patterns))
 
 
-def _split_words(text: str) -> list[str]:
+def _split_words(text: str | Sequence[str]) -> list[str]:
+    if not isinstance(text, str):
+        # A command also takes the whole selector in one argument, as `--to` does. But `site=North Hall`
+        # is one condition whose quotes the shell has removed.
+        is_one_condition = len(text) == 1 and re.fullmatch(r"[^\s=]+=[^='\"][^=]*", text[0])
+        if len(text) != 1 or is_one_condition:
+            return list(text)
+        text = text[0]
+
     try:
         return shlex.split(text)
     except ValueError:
@@ -176,9 +184,3 @@ def _check_name(name: str) -> None:
 def _format_pattern(pattern: str) -> str:
     """Return a pattern as the value of a condition, in which `?` and `[` need no escape unless there is a `*`."""
     return pattern if "*" in pattern else _ESCAPED_WILDCARD.sub(r"\1", pattern)
-
-
-@functools.lru_cache(maxsize=4096)
-def _compile(patterns: tuple[str, ...]) -> Callable[[str], object]:
-    # Unlike `compile_patterns`, whose text DuckDB must understand, fnmatch does not backtrack over many wildcards.
-    return re.compile("|".join(map(fnmatch.translate, patterns))).match

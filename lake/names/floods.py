@@ -20,8 +20,7 @@ from edgewater.errors import quote_value
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from edgewater.settings.unmatched_names import WARNINGS_MAX
 from edgewater.system.notices import Notice
-from edgewater.text.name_patterns import FLOOD_AGE_MAX_US, FLOOD_NAMES_MIN, suggest_patterns
-from edgewater.text.plurals import count_of
+from edgewater.text.name_patterns import FLOOD_AGE_MAX_US, FLOOD_NAMES_MIN, advise_narrowing, suggest_patterns
 from lake.query.engine import QueryLimits
 from lake.query.relations import Relation
 from lake.tables.sql_quoting import quote_literal
@@ -138,8 +137,4 @@ def describe_flood(flood: NameFlood) -> str:
         f"such as {quote_value(flood.names[len(flood.names) // 2])}, and they slow down queries. Keep times and ids "
         f"out of its names, and run: edgewater devices delete-readings {shlex.quote(flood.device)} {options}"
     )
-    if also_matched:
-        text += (
-            f" (narrow it first: it matches {count_of(len(also_matched), 'other')}, as {quote_value(also_matched[0])})"
-        )
-    return text
+    return advise_narrowing(text, also_matched)

@@ -14,8 +14,7 @@ from collections import OrderedDict
 from collections.abc import Mapping
 
 from edgewater.system.notices import Notice
-from edgewater.text.name_patterns import FLOOD_AGE_MAX_US, FLOOD_NAMES_MIN, suggest_patterns
-from edgewater.text.plurals import count_of
+from edgewater.text.name_patterns import FLOOD_AGE_MAX_US, FLOOD_NAMES_MIN, advise_narrowing, suggest_patterns
 
 from .tracked_device import BURST_US, TrackedDevice
 
@@ -86,6 +85,4 @@ def _advise_cleanup(flood: OrderedDict[str, int], all_devices: Mapping[str, Trac
     patterns, also_matched = suggest_patterns(sample, all_devices.keys() - flood.keys())
 
     command = shlex.join(["edgewater", "devices", "delete-readings", *patterns])
-    if also_matched:
-        return f"{command} (narrow it first: it matches {count_of(len(also_matched), 'other')}, as {also_matched[0]})"
-    return command
+    return advise_narrowing(command, also_matched)

@@ -40,7 +40,7 @@ from edgewater.settings.unmatched_names import WARNINGS_MAX
 from edgewater.status.base import COUNT_MAX
 from edgewater.status.ingest import DeviceEntry, WrongClockEntry
 from edgewater.system.status_file import STATUS_BYTES_MAX
-from edgewater.text.name_patterns import compile_patterns
+from edgewater.text.name_patterns import make_matcher
 
 from .device_floods import DeviceFloods
 from .eviction import EvictionOrder
@@ -253,7 +253,7 @@ class PresenceTracker:
     def _forget_deleted_devices(self) -> None:
         deletions = self.expectations.deleted_us
         for pattern, deleted_us in deletions.items() - self._applied_deletions.items():
-            for name in [*filter(compile_patterns([pattern]).fullmatch, self._devices)]:
+            for name in [*filter(make_matcher((pattern,)), self._devices)]:
                 if self._devices[name].seen_us <= deleted_us:
                     self.forget(name)
         self._applied_deletions = deletions

@@ -17,7 +17,7 @@ from edgewater.protocol.imported_rows import RowKey
 from edgewater.protocol.streams import DEAD_LETTERS, READINGS, READINGS_TEXT
 from edgewater.system.durable_folders import sync_folder
 from edgewater.system.import_folders import DeletionNote, read_deletion_notes
-from edgewater.text.name_patterns import compile_patterns
+from edgewater.text.name_patterns import make_matcher
 
 from .import_store import ImportStore
 from .overlap import Conflict, compare_series
@@ -234,16 +234,16 @@ class RowChanges:
                 self._rows.delete(self._rows.find(role, device=note.device))
             return
 
-        devices = compile_patterns([note.device])
+        is_selected = make_matcher((note.device,))
         for role in ("sent", "shared", "live"):
             for block in self._rows.find(role, within=note.period_us):
-                if block.label.stream != DEAD_LETTERS and devices.fullmatch(block.label.device):
+                if block.label.stream != DEAD_LETTERS and is_selected(block.label.device):
                     self._forget_readings(block, note.period_us, note.names)
 
     def _forget_readings(self, block: Block, period_us: tuple[int, int], names: tuple[str, ...]) -> None:
         if names and block.label.stream not in (READINGS, READINGS_TEXT):
             return
-        is_deleted = compile_patterns(names or ["*"]).fullmatch
+        is_deleted = make_matcher(tuple(names) or ("*",))
         stored = self._rows.read(block)
         deleted = [series for series in stored if is_deleted(series.name)]
         if not deleted:

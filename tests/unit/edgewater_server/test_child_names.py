@@ -15,7 +15,7 @@ from edgewater.protocol import wire
 from edgewater.protocol.dedup import PartitionDedup
 from edgewater_server.ca.sensor_passwords import add_sensor
 from edgewater_server.ca.x509 import generate_key
-from edgewater_server.controller.targets import parse_selector
+from edgewater_server.controller.targets import parse_targets
 from stream_jobs.jobs.loader import load_job
 from stream_jobs.worker.step import PhaseTimer, process_micro_batch
 from tests.support.data.child_batches import children_body, children_message
@@ -73,4 +73,6 @@ def test_child_gets_no_certificate_password_or_deployment(tmp_path: Path) -> Non
     with pytest.raises(RejectError, match="names a child of the gateway gw1"):
         add_sensor(tmp_path / "passwords", CHILD)
     with pytest.raises(RejectError, match="names a child of the gateway gw1"):
-        parse_selector(f"pump-7,{CHILD}")
+        parse_targets(None, "f", f"pump-7,{CHILD}")
+    with pytest.raises(RejectError, match="selects children, which take no deployments"):
+        parse_targets(None, "f", "gw1~meter-?")

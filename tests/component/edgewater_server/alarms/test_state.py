@@ -161,6 +161,13 @@ class TestEdits:
         assert plant.register("a", {"expected": "no"}) == []
         assert plant.register("a", {"t.high": "90"}) == [CHANGED]
 
+    def test_site_of_a_gateway_applies_at_once_to_its_children(self, tmp_path) -> None:
+        plant = Plant(tmp_path, HOT + 'site = "north"\n')
+        assert plant.send(95, device="gw~m1") == []
+        assert plant.register("gw", {"site": "north"}) == ["raised"]
+        assert plant.restart(1) == []
+        assert plant.register("gw~m1", {"site": "south"}) == ["ended (it is not watched any more)"]
+
     def test_new_rule_finds_a_value_that_has_been_held_for_days(self, tmp_path) -> None:
         plant = Plant(tmp_path, SILENT.replace("10m", "30d"))
         assert plant.send(95) == plant.advance(5 * 86_400) == []

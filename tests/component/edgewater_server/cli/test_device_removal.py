@@ -142,3 +142,14 @@ def test_delete_readings_suggests_a_device_for_a_misspelled_name(
 ) -> None:
     assert _run(here, "delete-readings", "ana", *_period(0, 300)) == 0
     assert "Did you mean 'anna'?" in capsys.readouterr().out
+
+
+def test_delete_readings_by_site_needs_a_period_and_spares_other_sites(here: lake.Lake) -> None:
+    assert _run(here, "set", "anna", "site=north") == 0
+    assert _run(here, "delete-readings", "site=north", "--yes") != 0
+    assert _run(here, "delete-readings", "all", *_period(0, 300), "--yes") == 0
+    assert _run(here, "erase", "site=north", "--yes") != 0
+
+    assert _run(here, "delete-readings", "*", "site=north", *_period(0, 280), "--yes") == 0
+    assert _seconds(here, "readings", "anna") == [280, 290]
+    assert len(_seconds(here, "readings", "bob")) == 30

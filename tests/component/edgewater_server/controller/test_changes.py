@@ -45,6 +45,23 @@ def test_deploy_without_targets_keeps_the_present_ones_and_the_removals(fleet):
     assert fleet.get_sources() == {"north-1": "v2"}
 
 
+def test_pattern_targets_survive_a_restart_and_reach_later_devices(fleet):
+    fleet.deploy("v1", to="*-1 site=nor*", now=True)
+    assert fleet.get_sources() == {"north-1": "v1"}
+
+    fleet.kill()
+    fleet.start()
+    fleet.add("later-1", site="north-west")
+    fleet.run()
+    assert fleet.get_sources() == {"later-1": "v1", "north-1": "v1"}
+
+
+def test_site_with_a_star_in_its_name_is_no_pattern(fleet):
+    fleet.add("star", site="north*")
+    fleet.deploy("v1", to="site=north*", now=True)
+    assert fleet.get_sources() == {"star": "v1"}
+
+
 def test_repeated_request_and_dry_run_make_no_revision(fleet):
     fleet.deploy("v1", to="all")
     assert not fleet.deploy("v1", to="all").changed

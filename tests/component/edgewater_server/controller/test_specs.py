@@ -10,7 +10,7 @@ import pytest
 from edgewater.errors import RejectError
 from edgewater.protocol.releases import describe_blob
 from edgewater_server.controller.specs import Spec, SpecIndex, ValueRule
-from edgewater_server.controller.targets import ALL, parse_selector
+from lake.devices.selector import ALL, parse_selector
 
 A, B = describe_blob(b"a"), describe_blob(b"b")
 NORTH_PI = {"site": "north", "label.kind": "pi4"}
@@ -32,7 +32,7 @@ def test_targets_have_one_canonical_form(text, canonical):
 
 @pytest.mark.parametrize(
     "text",
-    ["", " , ", "all,pump-7", "site=", "site=a site=b", "site=a,owner=b", "pump-7 site=a", "sit=a", "a/b", "site='a"],
+    ["", " , ", "all,pump-7", "site=", "site=a,owner=b", "site=a pump-7", "sit=a", "a/b", "site='a"],
 )
 def test_invalid_targets_are_rejected_and_never_mean_all(text):
     with pytest.raises(RejectError):

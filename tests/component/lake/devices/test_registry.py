@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 from pathlib import Path
 
@@ -9,8 +10,10 @@ import pytest
 
 import lake
 from edgewater.cli.main import main
-from lake.devices.registry import read_registry
+from lake.commits import open_commits
+from lake.devices.registry import make_metadata_lookup, read_registry
 from tests.support.data.lake_rows import readings
+from tests.support.data.minutes import ingest
 from tests.support.data.workbooks import write_workbook
 
 
@@ -165,3 +168,67 @@ class TestSpreadsheets:
         status, output = devices("import", tmp_path / "devices.csv")
         assert (status, why in output) == (1, True), output
         assert "nothing is registered" in devices("show", "pump-7")[1]
+
+
+@pytest.fixture
+def gateway(place: Path, devices: Callable[..., tuple[int, str]]) -> None:
+    """Add the gateway gw in the north, with one child that has a site of its own and one that has no entry."""
+    with lake.open(place) as here:
+        for name in ("gw~m1", "gw~m2", "gw2~m1"):
+            ingest(here, readings(1, device=name, names=("power",)))
+    assert devices("set", "gw", "site=north", "label.kind=meter", "owner=Ada", "power.high=5", "--new")[0] == 0
+    assert devices("set", "gw~m2", "site=south")[0] == 0
+
+
+@pytest.mark.usefixtures("gateway")
+def test_child_inherits_site_and_labels_in_sql_as_in_python(place, devices) -> None:
+    expected = {"gw~m1": ("north", "meter", None), "gw~m2": ("south", "meter", None), "gw2~m1": (None, None, None)}
+    with lake.open(place) as here:
+        for view in ("devices", "device_readings"):
+            rows = here.query(f"SELECT device, site, label.kind AS kind, owner FROM {view} WHERE '~' IN device").dicts()
+            assert {row["device"]: (row["site"], row["kind"], row["owner"]) for row in rows} == expected
+    with open_commits(place) as commits:
+        get_values = make_metadata_lookup(read_registry(commits.snapshot()))
+
+    assert {name: tuple(map(get_values(name).get, ("site", "label.kind", "owner"))) for name in expected} == expected
+    assert "power.high" not in get_values("gw~m1")
+    assert devices("show", "gw~m2")[1] == "site=south\nlabel.kind=meter (from gw)\n"
+
+
+@pytest.mark.usefixtures("gateway")
+def test_export_and_import_leave_inherited_values_with_the_gateway(tmp_path, devices) -> None:
+    file = tmp_path / "north.csv"
+    assert devices("export", file, "site=north") == (0, f"{file}: 2 devices\n")
+    assert devices("import", file) == (0, "0 of 2 devices changed\n")
+
+    devices("set", "gw", "site=east")
+    assert "site=east (from gw)" in devices("show", "gw~m1")[1]
+
+
+@pytest.mark.usefixtures("gateway")
+@pytest.mark.parametrize(
+    ("selector", "expected"),
+    [
+        ("site=north", ["gw", "gw~m1"]),
+        ("gw~* label.kind=meter", ["gw~m1", "gw~m2"]),
+        ("gw2~m1,gw", ["gw", "gw2~m1"]),
+        ("site=south site=nor*", ["gw", "gw~m1", "gw~m2"]),
+    ],
+)
+def test_list_and_set_choose_the_same_devices(place, devices, capsys, selector, expected) -> None:
+    (place.parent / "run").mkdir()
+    for words in ([selector], selector.split()):
+        assert main(["devices", "--dir", str(place.parent), "list", *words, "--json"]) == 0
+        listed = capsys.readouterr().out.splitlines()
+        assert sorted(json.loads(line)["device"] for line in listed) == expected
+
+    assert devices("set", selector, "position=roof")[0] == 0
+    with lake.open(place) as here:
+        rows = here.query("SELECT device FROM devices WHERE position = 'roof'").dicts()
+    assert sorted(row["device"] for row in rows) == expected
+
+
+def test_set_refuses_a_selector_that_matches_nothing_or_retires_devices(devices) -> None:
+    assert "no device matches site=nowhere" in devices("set", "site=nowhere", "owner=Ada")[1]
+    assert "retired one by one" in devices("set", "pump-*", "expected=retired")[1]
+    assert devices("show", "pump-7")[1] == "nothing is registered for pump-7\n"

@@ -14,6 +14,7 @@ from edgewater.errors import StopError
 from lake.derived.planner import _build_plan, _plan_node
 from lake.derived.progress import Progress
 from lake.derived.replacement import commit_replacements
+from lake.devices.registry import update_registry
 from stream_jobs.engine.registration import register_job
 from stream_jobs.engine.table_status import describe_tables
 from tests.support.data.keyed_steps import FIRST
@@ -175,6 +176,15 @@ class TestDevices:
         harness.run(job)
         assert read_progress(harness).definition == definition
         assert query(harness.lake, "SELECT n FROM t") == [(1,), (1,)]
+
+    def test_site_of_a_gateway_changes_the_results_of_its_children(self, harness: RetentionHarness) -> None:
+        job = build_job(t="SELECT device, site, ts::DATE AS day, count(*) AS n FROM device_readings GROUP BY ALL")
+        for device in ("gw", "gw~m1"):
+            harness.send(99 * DAY, device=device)
+        for day, site in enumerate(("north", "south")):
+            update_registry(harness.lake, {"gw": {"site": site}}, FIRST + timedelta(days=day))
+            harness.run(job)
+            assert query(harness.lake, "SELECT site FROM t") == [(site,), (site,)]
 
     @pytest.mark.parametrize(
         "sql",
