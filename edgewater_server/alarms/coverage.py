@@ -18,6 +18,7 @@ from enum import Enum
 import msgspec
 
 from edgewater.errors import quote_value
+from edgewater.protocol.names import get_gateway
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from edgewater.settings.unmatched_names import UnmatchedName, find_nearest, list_examples
 from edgewater.text.plurals import count_of
@@ -212,7 +213,9 @@ class CoverageMeter:
             if rule.watches(name, details) and not may_be_silent(details):
                 coverage.watched.add(name)
 
-        coverage.exclude(Gap.SHUT_DOWN, [name for name, device in present.items() if device["ended"]])
+        if ended := {name for name, device in present.items() if device["ended"]}:
+            children = [name for name in coverage.watched if get_gateway(name) in ended]
+            coverage.exclude(Gap.SHUT_DOWN, ended.union(children))
         if rule.silent_s is None:
             coverage.exclude(Gap.IRREGULAR, [name for name, device in present.items() if _is_irregular(device)])
 

@@ -158,27 +158,24 @@ def _print_coverage_warnings(coverages: Mapping[str, RuleCoverage]) -> None:
 def _run_backtest(arguments: argparse.Namespace) -> int:
     from edgewater_server.alarms.backtest import backtest_rules, can_replay
     from edgewater_server.alarms.config import AlarmConfig
-    from edgewater_server.alarms.rule_names import list_rule_references
+    from edgewater_server.alarms.table import remove_start_time
     from lake.cli.shared_options import print_table
     from lake.devices.registry import make_metadata_lookup, read_registry
-    from lake.names.checker import check_names
 
     rules = AlarmConfig(arguments.config)
     with open_stack_lake(arguments.dir) as lake:
         device_details = make_metadata_lookup(read_registry(lake.snapshot()))
-        for warning in check_names(lake.snapshot(), list_rule_references(rules)):
-            print(f"warning: {escape_text(str(warning))}", file=sys.stderr)
+        _print_coverage_warnings(_measure_coverage(rules, arguments.dir))
         since = _parse_start_time(arguments.since)
         occurrences = backtest_rules(lake, rules, device_details, since, _read_send_intervals(arguments.dir))
-    rows = [
-        {
-            "since": occurrence.since,
-            "until": occurrence.until,
-            "text": occurrence.format_texts(device_details(occurrence.device), rules.message_zone)[0],
-            "to": ", ".join(occurrence.alarm.to),
-        }
-        for occurrence in occurrences[:_BACKTEST_ROWS_MAX]
-    ]
+
+    rows = []
+    for occurrence in occurrences[:_BACKTEST_ROWS_MAX]:
+        text, _ = occurrence.format_texts(device_details(occurrence.device), rules.message_zone)
+        receivers = ", ".join(occurrence.alarm.to)
+        rows.append(
+            {"since": occurrence.since, "until": occurrence.until, "text": remove_start_time(text), "to": receivers}
+        )
     print_table(rows, "no alarm would have been raised")
     counts = Counter(occurrence.alarm.name for occurrence in occurrences)
     for name, rule in rules.alarms.items():

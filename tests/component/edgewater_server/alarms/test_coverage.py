@@ -165,11 +165,12 @@ def test_presence_shows_the_devices_whose_silence_is_not_noticed(plant: Commits,
     presence = [
         steady | {"device": "x-without-rows"},
         steady | {"device": "x-stopped", "ended": True},
+        steady | {"device": "x-stopped~child"},
         steady | {"device": "x-button", "regular": False},
     ]
     rules = write_rules(tmp_path, 'silent = "usual"\ndevice = "x-*"', 'silent = "1m"\ndevice = "x-*"')
     usual, fixed = measure_coverage(plant.snapshot(), rules, presence).values()
-    assert usual.gaps == {Gap.SHUT_DOWN: {"x-stopped"}, Gap.IRREGULAR: {"x-button"}}
+    assert usual.gaps == {Gap.SHUT_DOWN: {"x-stopped", "x-stopped~child"}, Gap.IRREGULAR: {"x-button"}}
     assert fixed.watched == {"x-without-rows", "x-button"}
 
     rules = write_rules(tmp_path, WARM)
@@ -186,6 +187,9 @@ def test_check_prints_the_coverage_with_a_lake_and_passes_without(plant: Commits
         "  r1: temperature above 8, on no device; notifies nobody",
     ]
     assert printed.err.startswith("warning: alarm 'r1' watches nothing: no device matches site")
+
+    assert main(["alarms", "test", "--dir", plant.location]) == 0
+    assert capsys.readouterr().err == printed.err
 
     assert main(["alarms", "check"]) == 0
     assert "  r1: temperature above 8, notifies nobody\n" in capsys.readouterr().out
