@@ -170,7 +170,7 @@ def read_latest_times(
     snapshot: InternalSnapshot, keys: Collection[SeriesKey], since: datetime
 ) -> dict[SeriesKey, datetime]:
     """Return the time of the latest live value of those series that have received one since `since`."""
-    latest = {}
+    latest: dict[SeriesKey, datetime] = {}
     for stream in {key[2] for key in keys if _is_readable(snapshot, key[2])}:
         table = stream or READINGS
         devices = [key[0] for key in keys if key[2] == stream]

@@ -12,12 +12,16 @@ from unittest.mock import patch
 import pyarrow as pa
 import pytest
 
+from edgewater import Job
+from edgewater.system.clock import SystemClock
 from edgewater_server.alarms import incremental_reader
 from edgewater_server.alarms.value_sources import explain_unusable_column
 from lake.devices.registry import update_registry
 from lake.tables.schema import READINGS
 from lake.tables.staging import PositionUpdate
 from lake.user_transactions.commit import publish_all
+from stream_jobs.engine.erasure import erase_device
+from stream_jobs.engine.registration import register_job
 from tests.component.edgewater_server.alarms.test_service import ME, AlarmSetup, readings
 from tests.component.edgewater_server.alarms.test_threshold_rules import alarms
 from tests.support.data.keyed_steps import table_of
@@ -132,6 +136,32 @@ def test_table_without_positions_raises_each_alarm_once_despite_restarts_and_odd
     motor.send_result(motor.first + minute, 1.0)
     assert alarms(motor, "until") == [(motor.first + minute,), (None,)]
     assert len(motor.texts()) == 3
+
+
+@pytest.mark.extended
+def test_erased_device_gets_no_alarm_from_its_former_rows(motor: Motor) -> None:
+    assert motor.send(rms=3.0) == ["raised"]
+    update_registry(motor.lake, {"motor": {"expected": "retired"}}, datetime.now(UTC))
+    assert motor.evaluate() == ["ended"]
+    erase_device(motor.lake, "motor", SystemClock())
+    told = motor.texts()
+
+    update_registry(motor.lake, {"motor": {"expected": "yes"}}, datetime.now(UTC))
+    assert "raised" not in motor.edit(ROUGH)
+    assert motor.texts() == told
+    assert "raised" in motor.send(rms=4.0)
+
+
+@pytest.mark.parametrize("is_stored", [False, True])
+def test_query_of_a_job_is_explained_as_unusable(motor: Motor, is_stored: bool) -> None:
+    job = Job("hourly")
+    sql = "SELECT device, time_bucket(INTERVAL 1 HOUR, ts) AS ts, max(value) AS top FROM readings GROUP BY ALL"
+    job.sql("hourly", sql, stored=is_stored)
+    register_job(motor.lake, job)
+    publish_all(motor.lake)
+    assert explain_unusable_column(motor.lake.snapshot(), "hourly", "top").startswith(
+        "hourly is a query whose rows can"
+    )
 
 
 def test_uncommitted_rows_need_a_query_only_if_they_may_change_an_alarm(motor: Motor) -> None:
