@@ -9,6 +9,7 @@
     GET  /api/device            one device; ?id=
     GET  /api/newest            the newest pictures, arrays and other bytes of one device; ?id=
     GET  /api/series            chart data; ?device= &from= &to= (Unix seconds) &points= &name=
+    GET  /api/columns           the same for the numeric columns of a device's streams; ?device= &from= &to= &points=
     GET  /api/alarms            open alarms, those of the last 30 days, the rules, and the receivers that fail;
                                 with ?device= only that device's, and with ?from= those since that time
     GET  /api/calls             the gateway's latest calls, and the devices that serve each function
@@ -111,6 +112,7 @@ class ConsoleApp:
             Route("/api/device", self._get_device),
             Route("/api/newest", self._get_newest_values),
             Route("/api/series", self._get_series),
+            Route("/api/columns", self._get_stream_columns),
             Route("/api/alarms", self._get_alarms),
             *(
                 Route(f"/api/do/{action}", self._post_change, methods=["POST"])
@@ -229,7 +231,7 @@ class ConsoleApp:
         name = request.query_params.get("id", "")
         device = self._devices.get_device(name)
         if device is None:
-            return JSONResponse({"error": f"no device called {quote_value(name)} has ever sent data"}, 404)
+            return _build_unknown_device_response(name)
         document = self._poller.get_status()
         live_status = [item for item in document["devices"]["devices"] if item["device"] == name] if document else []
         functions = [item for item in document["functions"] if item["device"] == name] if document else []
@@ -253,6 +255,21 @@ class ConsoleApp:
         )
         units = self._devices.get_units(params.get("device", ""))
         return JSONResponse({**chart, "units": units} if units else chart)
+
+    def _get_stream_columns(self, request: Request) -> Response:
+        from .device_history import POINTS_MAX
+        from .stream_columns import list_streams, query_stream_columns
+
+        name = request.query_params.get("device", "")
+        span = _get_number_param(request, "from"), _get_number_param(request, "to")
+        points = int(_get_number_param(request, "points", POINTS_MAX))
+        device = self._devices.get_device(name)
+        if device is None:
+            return _build_unknown_device_response(name)
+
+        snapshot = self._get_local_snapshot()
+        streams = list_streams(snapshot, device["readings"])
+        return JSONResponse(query_stream_columns(snapshot, name, streams, device.get("register", {}), span, points))
 
     def _get_alarms(self, request: Request) -> Response:
         from edgewater_server.alarms.table import LISTED_MAX, list_alarms
@@ -366,6 +383,10 @@ class ConsoleApp:
 async def _serve_dashboard_request(handler: DashboardHandler, request: Request) -> Response:
     response = await handler(DashboardRequest(request.query_params, request.stream(), request.scope["user"]))
     return Response(response.body, response.status, response.headers, "application/json")
+
+
+def _build_unknown_device_response(name: str) -> Response:
+    return JSONResponse({"error": f"no device called {quote_value(name)} has ever sent data"}, 404)
 
 
 def _encode_response(document: object) -> Response:

@@ -5,11 +5,13 @@ from __future__ import annotations
 from typing import Annotated, Literal
 
 import msgspec
-from msgspec import Meta
+from msgspec import UNSET, Meta, UnsetType
 
 from edgewater.errors import RejectError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
+
+from .selection import Selection
 
 __all__ = [
     "LINES_MAX",
@@ -26,29 +28,37 @@ __all__ = [
     "decode_dashboard",
 ]
 
-VERSION = 2
+VERSION = 3
 PANELS_MAX = 24
 LINES_MAX = 12
 
 _Name = Annotated[str, Meta(max_length=500)]
 _Reading = Annotated[str, Meta(min_length=1, max_length=500)]
+_SelectorText = Annotated[str, Meta(min_length=1)] | UnsetType
+"""It is left out of a document that does not use it, because releases before version 3 refuse the key."""
 
 
 class _Panel(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, tag_field="kind"):
     title: Annotated[str, Meta(max_length=100)] = ""
     width: Annotated[int, Meta(ge=1, le=12)] = 6
     height: Annotated[int, Meta(ge=1, le=4)] = 2
+    devices: _SelectorText = UNSET
+
+    @property
+    def selection(self) -> Selection:
+        """The panel's own devices. If it has none, it follows the dashboard's selection."""
+        return Selection(getattr(self, "device", ""), devices=self.devices or "")
 
 
 class ChartPanel(_Panel, frozen=True, tag="chart"):
-    """A line for each reading of each selected device, or of `device` if it is set."""
+    """A line for each reading of each selected device."""
 
     readings: Annotated[tuple[_Reading, ...], Meta(min_length=1, max_length=LINES_MAX)]
     device: _Name = ""
 
 
 class ValuePanel(_Panel, frozen=True, tag="value"):
-    """The current value of a reading for each selected device, or for `device` if it is set."""
+    """The current value of a reading for each selected device."""
 
     reading: _Reading
     device: _Name = ""
@@ -86,25 +96,48 @@ Panel = ChartPanel | ValuePanel | GaugePanel | StatePanel | SqlPanel | AlarmsPan
 class Dashboard(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A page of panels, and the time range and selection with which it opens."""
 
-    version: Literal[1, 2]
+    version: Literal[1, 2, 3]
     name: Annotated[str, Meta(max_length=100)]
     last_s: Annotated[int, Meta(ge=60, le=3660 * 86_400)] = 86_400
     device: _Name = ""
     site: _Name = ""
+    devices: _SelectorText = UNSET
     panels: Annotated[tuple[Panel, ...], Meta(max_length=PANELS_MAX)] = ()
 
     def __post_init__(self) -> None:
         if not self.name.strip():
             raise ValueError("it needs a name")
-        if self.device and self.site:
-            raise ValueError("it selects both a device and a site; leave one out")
+
+    @property
+    def selection(self) -> Selection:
+        return Selection(self.device, self.site, self.devices or "")
 
 
 class _Versioned(msgspec.Struct):
     version: int
 
 
-def _get_version(panel: Panel) -> int:
+def _check_selections(dashboard: Dashboard) -> None:
+    places = {"$": dashboard.selection}
+    for index, panel in enumerate(dashboard.panels):
+        places[f"$.panels[{index}]"] = panel.selection
+
+    for place, selection in places.items():
+        try:
+            selection.to_selector()
+        except RejectError as error:
+            raise RejectError(f"this is not a valid dashboard: {error} - at `{place}`") from None
+
+
+def _get_version(dashboard: Dashboard) -> int:
+    if dashboard.devices:
+        return 3
+    return max(map(_get_panel_version, dashboard.panels), default=1)
+
+
+def _get_panel_version(panel: Panel) -> int:
+    if panel.devices:
+        return 3
     if isinstance(panel, SqlPanel):
         return 1 if panel.show in ("table", "chart") else 2
     return 2 if isinstance(panel, GaugePanel | StatePanel) else 1
@@ -117,9 +150,13 @@ def decode_dashboard(text: bytes | str) -> Dashboard:
     """
     try:
         version = msgspec.json.decode(text, type=prepare_type(_Versioned)).version
-        if version <= VERSION:
-            dashboard = msgspec.json.decode(text, type=prepare_type(Dashboard))
-            return msgspec.structs.replace(dashboard, version=max(map(_get_version, dashboard.panels), default=1))
+        if version > VERSION:
+            raise RejectError(
+                f"the dashboard has version {version}, and this release reads up to {VERSION}; upgrade Edgewater"
+            )
+        dashboard = msgspec.json.decode(text, type=prepare_type(Dashboard))
     except DECODE_ERRORS as error:
         raise RejectError(f"this is not a valid dashboard: {error}") from None
-    raise RejectError(f"the dashboard has version {version}, and this release reads up to {VERSION}; upgrade Edgewater")
+
+    _check_selections(dashboard)
+    return msgspec.structs.replace(dashboard, version=_get_version(dashboard))

@@ -5,18 +5,24 @@ Dashboards refer to a device by its id, so they follow a change of its name or s
 
 from __future__ import annotations
 
-import math
-from collections.abc import Mapping
+from collections import Counter
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 from edgewater.errors import quote_value
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
+from edgewater_server.console.device_history import parse_limit
 from lake.devices.expectation import is_retired
 from lake.devices.registry import ALL_DEVICES, RegistryEntry, get_registry_version, make_metadata_lookup, read_registry
+from lake.devices.selector import Selector
 from lake.internal_snapshot import InternalSnapshot
 from lake.tables.schema import STORED_HOURS
 
+from .selection import Selection
+
 __all__ = ["Fleet", "FleetReader"]
+
+LABELS_LISTED_MAX = 200
 
 
 class Fleet:
@@ -27,20 +33,51 @@ class Fleet:
         self._registry = registry
         self._get_values = make_metadata_lookup(registry)
 
-    def select(self, device: str, site: str = "") -> list[str]:
-        """Return `device` if it is set, or else the devices of `site` or all devices, in the order of their labels."""
-        if device:
-            return [device]
-        members = [name for name in self._devices if not site or self._get_values(name).get("site") == site]
-        return sorted(members, key=lambda name: (self.get_label(name).casefold(), name))
+    def __len__(self) -> int:
+        return len(self._devices)
 
-    def explain(self, device: str, site: str = "") -> str:
-        """Return the reason why a selection has no current data, or "" if none is known."""
-        if device and device not in self._devices:
-            return f"There is no device {quote_value(device)}. It has not sent readings yet, or it was erased."
-        if device and self.is_retired(device):
-            return f"The device {quote_value(self.get_label(device))} is retired."
-        return f"No device belongs to the site {quote_value(site)}." if site and site not in self.list_sites() else ""
+    def select(self, selector: Selector) -> list[str]:
+        """Return the selected devices in the order of their labels. Those that it names need not be known."""
+        members = selector.select(selector.devices or self._devices, self._get_values)
+        return sorted(members, key=lambda name: self.get_label(name).casefold())
+
+    def count(self, selector: Selector) -> int:
+        """Return the number of known devices that are selected."""
+        return sum(self.is_selected(selector, device) for device in self._devices)
+
+    def is_selected(self, selector: Selector, device: str) -> bool:
+        return selector.matches(device, self._get_values(device))
+
+    def explain(self, selection: Selection) -> str:
+        """Return the reason why a selection, or a device that it names, has no current data, or "" if none is known."""
+        selector = selection.to_selector()
+        for device in sorted(selector.devices or selector.literal_names):
+            if device not in self._devices:
+                return f"There is no device {quote_value(device)}. It has not sent readings yet, or it was erased."
+            if self.is_retired(device):
+                return f"The device {quote_value(self.get_label(device))} is retired."
+
+        if not selection or self.count(selector):
+            return ""
+        if selection.site:
+            return f"No device belongs to the site {quote_value(selection.site)}."
+        return f"No device matches {quote_value(selection.devices)}."
+
+    def list_labels(self) -> list[str]:
+        """Return a selector for each value of each label, such as `label.kind=pump`, up to LABELS_LISTED_MAX."""
+        labels = {item for item in self._iterate_registry() if item[0].startswith("label.")}
+        counts = Counter(key for key, _ in labels)
+        # A label with a value for each device, such as a serial number, must not push out those that form groups.
+        ordered = sorted(labels, key=lambda label: (counts[label[0]], label))
+        return [str(Selector(conditions=(label,))) for label in ordered[:LABELS_LISTED_MAX]]
+
+    def list_limited_readings(self) -> set[str]:
+        """Return the names of the readings that have a limit on some device."""
+        return {key.rpartition(".")[0] for key, _ in self._iterate_registry() if key.endswith((".low", ".high"))}
+
+    def _iterate_registry(self) -> Iterator[tuple[str, str]]:
+        for entry in self._registry.values():
+            yield from entry.values.items()
 
     def list_sites(self) -> list[str]:
         return sorted({self._get_values(name).get("site", "") for name in self._devices} - {""})
@@ -52,20 +89,19 @@ class Fleet:
     def is_retired(self, device: str) -> bool:
         return is_retired(self._get_values(device))
 
+    def get_unit(self, device: str, name: str) -> str:
+        return self._get_values(device).get(f"{name}.unit", "")
+
+    def get_limits(self, device: str, name: str) -> tuple[float | None, float | None]:
+        """Return the low and the high limit of a device's reading."""
+        values = self._get_values(device)
+        return parse_limit(values.get(f"{name}.low", "")), parse_limit(values.get(f"{name}.high", ""))
+
     def describe_reading(self, device: str, name: str) -> dict[str, Any]:
         """Return the device's label, and the unit and limits of one of its readings."""
-        values = self._get_values(device)
-        limits = {key: _parse_limit(values.get(f"{name}.{key}", "")) for key in ("low", "high")}
-        unit = values.get(f"{name}.unit", "")
-        return {"device": device, "label": self.get_label(device), "name": name, "unit": unit, **limits}
-
-
-def _parse_limit(text: str) -> float | None:
-    try:
-        limit = float(text)
-    except ValueError:  # It is not set, or a user's own transaction has written something else than a number.
-        return None
-    return limit if math.isfinite(limit) else None
+        low, high = self.get_limits(device, name)
+        unit = self.get_unit(device, name)
+        return {"device": device, "label": self.get_label(device), "name": name, "unit": unit, "low": low, "high": high}
 
 
 class FleetReader:

@@ -1,7 +1,7 @@
 """Compute the data of all panels of a dashboard from one snapshot, for one time range and one selection of devices.
 
 All charts share their queries, and so do all current values. A panel whose query fails gets an `error`, and the others
-are not affected.
+are not affected. A panel that has no room for all its devices shows the most urgent ones (see `urgency.py`).
 
 Limits: a chart has LINES_MAX lines of about POINTS_MAX buckets, and the other panels list VALUES_MAX values or
 ALARMS_MAX alarms. An SQL panel may take SQL_TIMEOUT_S, and all of a dashboard's together SQL_TOTAL_S. Of that,
@@ -10,28 +10,27 @@ SQL_RESERVED_S is kept for each panel, so that slow ones cannot use up the time 
 
 from __future__ import annotations
 
-import math
 import time
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from edgewater.errors import EdgewaterError, RejectError
-from edgewater_server.alarms.table import ALARMS
-from edgewater_server.console.device_history import choose_step, finite_or_none, query_lines, round_range
+from edgewater_server.console.device_history import choose_step, query_lines, round_range
 from edgewater_server.console.query_api import BATCH_ROWS, MEMORY_BYTES, preview_result
+from lake.devices.selector import ALL, Selector
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.confined.client import check_tree_size
-from lake.query.engine import QueryLimits, run_query
+from lake.query.engine import QueryLimits
 from lake.query.errors import QueryTimeoutError
 from lake.query.fixed_interval import FixedInterval
-from lake.query.future_rows import SEEN_AT_SQL
-from lake.query.latest_view import LATEST, build_latest_relations
 from lake.query.syntax_tree import list_parameters
 
+from .current_values import LIMITS, CurrentValues, query_open_alarms
 from .document import LINES_MAX, AlarmsPanel, ChartPanel, Dashboard, Panel, SqlPanel, StatePanel, ValuePanel
 from .fleet import Fleet
 from .timelines import STEP_MIN_S, query_timelines
+from .urgency import Candidate, choose_most_urgent, count_urgent
 from .view import View
 
 __all__ = ["query_dashboard"]
@@ -44,7 +43,6 @@ SQL_CHART_ROWS_MAX = 5000
 SQL_TIMEOUT_S = 10.0
 SQL_TOTAL_S = 20.0
 SQL_RESERVED_S = 0.75
-_LIMITS = QueryLimits(20.0, MEMORY_BYTES)
 _ALARM_COLUMNS = ("alarm", "severity", "rule", "device", "site", "reading", "text", "confirmed_by")
 
 _Reading = tuple[str, str]
@@ -59,15 +57,18 @@ def query_dashboard(
     start, end = round_range(end_s - view.length_s, end_s)
     reader = _PanelReader(snapshot, fleet, view, start, end)
     reader.prefetch(dashboard.panels)
+    selection = view.selection
     return {
         "from": start,
         "to": end,
         "step": reader.step,
-        "device": view.device,
-        "site": view.site,
-        "label": fleet.get_label(view.device) if view.device else view.site,
-        "note": fleet.explain(view.device, view.site),
+        "device": selection.device,
+        "site": selection.site,
+        "devices": selection.devices,
+        "label": fleet.get_label(selection.device) if selection.device else selection.site or selection.devices,
+        "note": fleet.explain(selection),
         "sites": fleet.list_sites(),
+        "labels": fleet.list_labels(),
         "transaction": snapshot.transaction,
         "at": now_s,
         "panels": [{"kind": panel.__struct_config__.tag, **reader.read(panel)} for panel in dashboard.panels],
@@ -83,9 +84,9 @@ class _PanelReader:
         self._fleet = fleet
         self._view = view
         self._start, self._end = start, end
-        self._devices = fleet.select(view.device, view.site)
-        self._latest: dict[_Reading, dict[str, Any]] = {}
-        self._candidates: dict[ChartPanel, list[_Reading]] = {}
+        self._devices: dict[Selector, list[str]] = {}
+        self._current = CurrentValues(snapshot, fleet)
+        self._candidates: dict[ChartPanel, list[Candidate]] = {}
         self._lines: dict[_Reading, dict[str, list[Any]]] = {}
         self._errors: dict[Panel, str] = {}
         self._sql_left_s = SQL_TOTAL_S
@@ -120,71 +121,68 @@ class _PanelReader:
                 case SqlPanel():
                     return self._read_sql(panel)
                 case AlarmsPanel():
-                    return self._read_alarms()
+                    return self._read_alarms(panel)
         except EdgewaterError as error:
             return {"error": str(error)}
 
-    def _get_devices(self, panel: ChartPanel | ValuePanel) -> list[str]:
-        return [panel.device] if panel.device else self._devices
+    def _get_selector(self, panel: Panel) -> Selector:
+        return (panel.selection or self._view.selection).to_selector()
+
+    def _get_devices(self, panel: Panel) -> list[str]:
+        selector = self._get_selector(panel)
+        if selector not in self._devices:
+            self._devices[selector] = self._fleet.select(selector)
+        return self._devices[selector]
 
     def _may_overflow(self, panel: ChartPanel) -> bool:
         return len(self._get_devices(panel)) * len(panel.readings) > LINES_MAX
 
     def _fetch_latest(self, panels: list[ChartPanel | ValuePanel]) -> None:
-        devices = sorted({device for panel in panels for device in self._get_devices(panel)})
-        if not devices:
-            return
+        devices = {device for panel in panels for device in self._get_devices(panel)}
         names = {name for p in panels for name in (p.readings if isinstance(p, ChartPanel) else [p.reading])}
-        sql = (
-            "SELECT device, name, value, text, epoch(if(unset_clock IS NULL, ts, received_at)) AS at, "  # noqa: S608 - constants
-            f"epoch(if(unset_clock IS NULL, {SEEN_AT_SQL}, received_at)) AS seen_at "
-            f"FROM {LATEST} WHERE device IN ? AND name IN ?"
-        )
-        relations = build_latest_relations(self._snapshot)  # A user's table may have taken the name of the view.
-        rows = run_query(relations, sql, [devices, sorted(names)], _LIMITS, is_checked=True).dicts()
-        self._latest = {(row["device"], row["name"]): row for row in rows}
+        self._current.fetch(devices, names)
+        if any(isinstance(panel, ChartPanel) for panel in panels):
+            self._current.fetch_earlier_alarms(self._start, self._end)
 
     def _fetch_lines(self, panels: list[ChartPanel]) -> None:
         self._candidates = {panel: self._list_candidates(panel) for panel in panels}
-        readings = [reading for candidates in self._candidates.values() for reading in candidates[:LINES_MAX]]
+        readings = [reading for panel in panels for reading in self._choose_lines(panel)]
         if readings:
             devices = sorted({device for device, _ in readings})
             names = sorted({name for _, name in readings})
             device_range = devices, self._start, self._end
             self.step, self._lines = query_lines(self._snapshot, device_range, self.step, names, only=readings)
 
-    def _list_candidates(self, panel: ChartPanel) -> list[_Reading]:
-        """Return the readings that may have a line. Of too many, return those that were sent since the range began."""
+    def _list_candidates(self, panel: ChartPanel) -> list[Candidate]:
+        """Return the readings that may have a line. Of too many, return those with a number since the range began."""
         readings = [(device, name) for device in self._get_devices(panel) for name in dict.fromkeys(panel.readings)]
-        if not self._may_overflow(panel):
-            return readings
-        rows = filter(None, map(self._latest.get, readings))
-        return [
-            (row["device"], row["name"]) for row in rows if row["value"] is not None and (row["at"] or 0) >= self._start
-        ]
+        if self._may_overflow(panel):
+            return self._current.list_lines(readings, self._start)
+        return [Candidate(*reading) for reading in readings]
+
+    def _choose_lines(self, panel: ChartPanel) -> list[_Reading]:
+        return [(item.device, item.name) for item in choose_most_urgent(self._candidates[panel], LINES_MAX)]
 
     def _read_chart(self, panel: ChartPanel) -> dict[str, Any]:
-        candidates = self._candidates[panel]
         lines = [
             {**self._fleet.describe_reading(*reading), **self._lines[reading]}
-            for reading in candidates[:LINES_MAX]
+            for reading in self._choose_lines(panel)
             if reading in self._lines
         ]
-        return {"lines": lines, "more": len(candidates[LINES_MAX:]), "note": self._fleet.explain(panel.device)}
+        return {"lines": lines, **self._describe_cut(panel, self._candidates[panel], LINES_MAX)}
 
     def _read_values(self, panel: ValuePanel) -> dict[str, Any]:
-        values = []
-        for device in self._get_devices(panel):
-            row = self._latest.get((device, panel.reading))
-            if row is None or (self._fleet.is_retired(device) and device not in (panel.device, self._view.device)):
-                continue
-            reading = self._fleet.describe_reading(device, panel.reading)
-            value = row["text"] if row["value"] is None else finite_or_none(row["value"])
-            state = _compare_with_limits(row["value"], reading["low"], reading["high"])
-            values.append({**reading, "value": value, "at": finite_or_none(row["seen_at"]), "state": state})
-        values.sort(key=lambda item: item["state"] not in ("low", "high"))
-        note = self._fleet.explain(panel.device)
-        return {"values": values[:VALUES_MAX], "more": len(values[VALUES_MAX:]), "note": note}
+        named = self._get_selector(panel).devices
+        candidates = self._current.list_values(self._get_devices(panel), panel.reading, named)
+        values = [self._current.describe(item) for item in choose_most_urgent(candidates, VALUES_MAX)]
+        return {"values": values, **self._describe_cut(panel, candidates, VALUES_MAX)}
+
+    def _describe_cut(self, panel: Panel, candidates: list[Candidate], shown_max: int) -> dict[str, Any]:
+        return {
+            "more": len(candidates[shown_max:]),
+            "urgent": count_urgent(candidates),
+            "note": self._fleet.explain(panel.selection),
+        }
 
     def _read_states(self, panel: StatePanel) -> dict[str, Any]:
         result = self._read_values(panel)
@@ -192,7 +190,7 @@ class _PanelReader:
         step = max(self.step, STEP_MIN_S)
         if devices:
             device_range = devices, self._start, self._end
-            timelines = query_timelines(self._snapshot, device_range, step, panel.reading, _LIMITS)
+            timelines = query_timelines(self._snapshot, device_range, step, panel.reading, LIMITS)
             for item in result["values"]:
                 item["timeline"] = timelines.get(item["device"], [])
         return {**result, "step": step}
@@ -204,7 +202,7 @@ class _PanelReader:
 
         try:
             check_tree_size(panel.sql, QueryLimits(timeout_s))
-            parameters = self._choose_parameters(panel.sql)
+            parameters = self._choose_parameters(panel)
             with self._snapshot.stream(
                 panel.sql,
                 parameters,
@@ -213,7 +211,8 @@ class _PanelReader:
                 batch_rows=BATCH_ROWS,
                 is_confined=True,
             ) as result:
-                return {**preview_result(result, SQL_CHART_ROWS_MAX), "parameters": list(parameters)}
+                preview = preview_result(result, SQL_CHART_ROWS_MAX)
+            return {**preview, "parameters": list(parameters), "note": self._fleet.explain(panel.selection)}
         except QueryTimeoutError:
             raise RejectError(
                 f"the query ran out of time: a panel has {SQL_TIMEOUT_S:g} s, and all SQL panels together "
@@ -222,39 +221,26 @@ class _PanelReader:
         finally:
             self._sql_left_s -= time.monotonic() - started_s
 
-    def _choose_parameters(self, sql: str) -> dict[str, object]:
+    def _choose_parameters(self, panel: SqlPanel) -> dict[str, object]:
         # Only in UTC does every day have the same length.
         step = FixedInterval(self.step) if self._snapshot.timezone == "UTC" else timedelta(seconds=self.step)
         offered = {
             "from": datetime.fromtimestamp(self._start, UTC),
             "to": datetime.fromtimestamp(self._end, UTC),
             "step": step,
-            "devices": self._devices,
+            "devices": self._get_devices(panel),
         }
         try:
-            used = sorted(list_parameters(sql))
+            used = sorted(list_parameters(panel.sql))
         except RecursionError:
             raise RejectError("the query is nested too deeply; simplify it") from None
         if unknown := [name for name in used if name not in offered]:
             raise RejectError(f"there is no parameter ${unknown[0]}; a panel has $from, $to, $step and $devices")
         return {name: offered[name] for name in used}
 
-    def _read_alarms(self) -> dict[str, Any]:
-        if ALARMS not in self._snapshot.tables:
-            return {"alarms": [], "more": 0}
-        sql = f"FROM {ALARMS} WHERE state = 'raised' ORDER BY severity IS DISTINCT FROM 'critical', alarm DESC"
-        view = self._view
-        devices = set(self._devices)
-        rows = [
-            row
-            for row in self._snapshot.query_with([], sql, [ALARMS], _LIMITS).dicts()
-            if not row.get("closed_by")
-            # An alarm without a device may be about a whole site.
-            and (
-                not (view.device or view.site)
-                or (row["device"] in devices if row["device"] else view.site and row["site"] == view.site)
-            )
-        ]
+    def _read_alarms(self, panel: AlarmsPanel) -> dict[str, Any]:
+        selector = self._get_selector(panel)
+        rows = [row for row in query_open_alarms(self._snapshot) if self._is_alarm_selected(selector, row)]
         alarms = [
             {
                 **{column: row[column] for column in _ALARM_COLUMNS},
@@ -263,15 +249,10 @@ class _PanelReader:
             }
             for row in rows[:ALARMS_MAX]
         ]
-        return {"alarms": alarms, "more": len(rows) - len(alarms)}
+        return {"alarms": alarms, "more": len(rows) - len(alarms), "note": self._fleet.explain(panel.selection)}
 
-
-def _compare_with_limits(value: float | None, low: float | None, high: float | None) -> str:
-    """Return "low", "high" or "ok", or "" if there is no number or no limit."""
-    if value is None or math.isnan(value) or (low is None and high is None):
-        return ""
-    if low is not None and value < low:
-        return "low"
-    if high is not None and value > high:
-        return "high"
-    return "ok"
+    def _is_alarm_selected(self, selector: Selector, alarm: dict[str, Any]) -> bool:
+        if alarm["device"]:
+            return self._fleet.is_selected(selector, alarm["device"])
+        # An alarm without a device may be about a whole site.
+        return selector == ALL or (bool(alarm["site"]) and selector.matches("", {"site": alarm["site"]}))

@@ -3,8 +3,11 @@
     GET  /api/dashboards           the names and ids of all dashboards
     GET  /api/dashboard            one document and its revision; ?id=
     GET  /api/dashboard-export     the document as a file; ?id=
-    GET  /api/dashboard-data       the document and its panels' data; ?id= &last= or &from= &to= &device= or &site=;
-                                   with &panels= only some, without waiting for slow ones; see groups.py
+    GET  /api/dashboard-data       the document and its panels' data; ?id= &last= or &from= &to=, and one of
+                                   &device= &site= &devices=; with &panels= only some, without waiting for slow ones;
+                                   see groups.py
+    GET  /api/selection            the number of devices that a selector matches, or its `problem`; ?devices=
+    GET  /api/current-values       the values that the overview shows; see fleet_summary.py
     POST /api/dashboard-preview    the same for the unsaved {"dashboard": ...}
     POST /api/do/save-dashboard    create or import {"dashboard": ...}, or replace it if "id" and "revision" are given
     POST /api/do/delete-dashboard  delete {"id": ..., "revision": ...}
@@ -36,6 +39,7 @@ from .document import Dashboard, Panel, decode_dashboard
 from .errors import StaleRevisionError, UnknownDashboardError
 from .groups import answer_in_groups
 from .pacing import RefreshPacer
+from .selection import Selection
 from .view import parse_view
 
 if TYPE_CHECKING:
@@ -87,6 +91,8 @@ def list_dashboard_routes(
         ("GET", "/api/dashboard", api.get_document),
         ("GET", "/api/dashboard-export", api.get_file),
         ("GET", "/api/dashboard-data", api.get_data),
+        ("GET", "/api/selection", api.get_selection),
+        ("GET", "/api/current-values", api.get_current_values),
         ("POST", "/api/dashboard-preview", api.post_preview),
         ("POST", "/api/do/save-dashboard", api.post_save),
         ("POST", "/api/do/delete-dashboard", api.post_delete),
@@ -147,6 +153,26 @@ class _DashboardApi:
         stored = await self._run_in_thread(lambda: self._read_one(request))
         answer = await self._query(request, stored.id, decode_dashboard(stored.document))
         return _respond({**_describe_revision(stored), **answer})
+
+    async def get_selection(self, request: DashboardRequest) -> DashboardResponse:
+        try:
+            selector = Selection(devices=request.params.get("devices", "")).to_selector()
+        except RejectError as error:  # It is still being typed, so this is an answer and not a failure.
+            return _respond({"count": 0, "problem": str(error)})
+
+        def count() -> int:
+            return self._fleet_reader.read(self._newest()).count(selector)
+
+        return _respond({"count": await self._run_in_thread(count), "problem": ""})
+
+    async def get_current_values(self, _: DashboardRequest) -> DashboardResponse:
+        def compute() -> dict[str, Any]:
+            snapshot = self._newest()
+            from .fleet_summary import summarize_fleet
+
+            return summarize_fleet(snapshot, self._fleet_reader.read(snapshot))
+
+        return _respond(await self._pacer.get_answer("overview", "overview", compute, "current"))
 
     async def post_preview(self, request: DashboardRequest) -> DashboardResponse:
         return _respond(

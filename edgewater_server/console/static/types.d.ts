@@ -135,6 +135,18 @@ declare namespace Api {
     more: number;
     units?: Record<string, string>;
   }
+  interface StreamColumn extends Buckets {
+    stream: string;
+    name: string;
+    unit: string;
+    low: number | null;
+    high: number | null;
+    last: LatestValue;
+  }
+  interface StreamColumns extends Grid {
+    columns: StreamColumn[];
+    more: number;
+  }
 
   // Alarms. Their times are ISO 8601 texts.
 
@@ -146,6 +158,7 @@ declare namespace Api {
     device: string | null;
     site: string | null;
     reading: string | null;
+    stream?: string | null;
     bound: number | null;
     since: string | null;
     until: string | null;
@@ -211,6 +224,7 @@ declare namespace Api {
     width: number;
     height: number;
     device?: string;
+    devices?: string;
     readings?: string[];
     reading?: string;
     min?: number | null;
@@ -224,6 +238,7 @@ declare namespace Api {
     last_s: number;
     device: string;
     site: string;
+    devices?: string;
     panels: Panel[];
   }
   interface StoredDashboard {
@@ -255,7 +270,23 @@ declare namespace Api {
   }
   interface CurrentValue extends Reading, LatestValue {
     state: "" | "ok" | "low" | "high";
+    alarm?: { rule: string | null; severity: string | null; is_other: boolean };
     timeline?: StateBucket[];
+  }
+  /** `urgent` counts all that are in alarm or out of limits, shown or not. */
+  interface Cut {
+    more: number;
+    urgent: number;
+  }
+  interface FleetReading extends Cut {
+    name: string;
+    values: CurrentValue[];
+    span: { min: number; max: number; unit: string } | null;
+  }
+  interface FleetSummary {
+    readings: FleetReading[];
+    more: number;
+    out_of_limits: number;
   }
   interface PanelAlarm {
     severity: string | null;
@@ -268,30 +299,32 @@ declare namespace Api {
     at: number;
     refresh_s: number;
   }
-  interface ChartResult extends Computed {
+  interface ChartResult extends Computed, Cut {
     lines: (Reading & Buckets)[];
-    more: number;
     note: string;
   }
-  interface ValuesResult extends Computed {
+  interface ValuesResult extends Computed, Cut {
     values: CurrentValue[];
-    more: number;
     note: string;
   }
   interface SqlResult extends Computed, QueryResult {
     parameters: string[];
+    note: string;
   }
   interface AlarmsResult extends Computed {
     alarms: PanelAlarm[];
+    note: string;
     more: number;
   }
   type PanelResult = ChartResult | ValuesResult | SqlResult | AlarmsResult | { error: string; refresh_s: number };
   interface DashboardData extends StoredDashboard, Computed {
     device: string;
     site: string;
+    devices: string;
     label: string;
     note: string;
     sites: string[];
+    labels: string[];
     panels: (PanelResult | { pending: true } | null)[];
   }
 

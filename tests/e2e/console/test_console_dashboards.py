@@ -226,6 +226,34 @@ def test_selection_and_zoom_apply_to_all_panels_and_are_in_the_shared_link(brows
     assert list_texts(browser, ".about a") == ["Boiler"]
 
 
+def test_selectors_are_typed_for_the_dashboard_and_for_a_panel_and_are_saved(
+    browser: Browser, stack: FakeStack
+) -> None:
+    open_editor(browser, stack, create(stack, value_panel("a")))
+    click(browser, "#selection")
+    browser.until("document.activeElement.type === 'search'")
+    browser.value("typeInto('#devices input', 'colour=red')")
+    wait_for_text(browser, "#devices", "devices have no 'colour'")
+    browser.value("typeInto('#devices input', 'a*')")
+    choose(browser, "#devices", "a*1 device")
+    click(browser, "#add")
+    choose(browser, "#panel-form", "Value")
+    choose(browser, ".chips", "temperature")
+    choose(browser, "#panel-form", "Devices")
+    choose(browser, "#devices", "north")
+    click(browser, "#panel-form .main")
+    document = save(browser, stack)
+    assert [item.get("devices") for item in (document, *document["panels"])] == ["a*", None, "site=north"]
+    assert list_texts(browser, ".about a") == [MARKUP, "Boiler"]
+
+    click(browser, "#edit")
+    browser.until("$('#editing') !== null")
+    click(browser, "#selection")
+    choose(browser, "#devices", "All devices")
+    assert "devices" not in save(browser, stack)
+    assert browser.errors == []
+
+
 @pytest.mark.extended
 def test_save_after_another_editor_keeps_both_versions(browser: Browser, stack: FakeStack) -> None:
     identifier = create(stack, value_panel("mine"))
@@ -253,7 +281,7 @@ def test_list_imports_an_exported_file_duplicates_and_deletes(
     browser.until("document.querySelectorAll('.boards li').length === 1")
     assert list_texts(browser, ".boards h2") == [f"{MARKUP} (copy)"]
     chooser = browser.ask("Runtime.evaluate", expression="$('#file')")["result"]["objectId"]
-    files = [("a;b", "It is not JSON"), ('{"version": 3}', "upgrade Edgewater"), (json.dumps(exported), "71.5")]
+    files = [("a;b", "It is not JSON"), ('{"version": 4}', "upgrade Edgewater"), (json.dumps(exported), "71.5")]
     for number, (content, expected) in enumerate(files):
         (tmp_path / f"{number}.json").write_text(content)
         browser.ask("DOM.setFileInputFiles", objectId=chooser, files=[str(tmp_path / f"{number}.json")])

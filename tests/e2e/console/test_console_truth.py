@@ -213,15 +213,36 @@ def test_overview_names_alarms_and_dashboards_and_the_device_page_draws_limit_an
     StatusFile(stack.directory / "run", "alarms").write(AlarmsStatus(alarms_open=1, open_alarms=[alarm]))
     create(stack, CHART, name="Bakery")
     open_page(browser, stack, "")
-    for selector, text in (("#open-alarms", alarm["text"]), ("#needs", "Big oven"), ("#dashboards", "Bakery")):
+    for selector, text in (("#open-alarms", alarm["text"]), ("#current", "alarm: hot"), ("#dashboards", "Bakery")):
         wait_for_text(browser, selector, text)
-    headings = list_texts(browser, "main h2")
-    assert headings.index("Dashboards") < headings.index("Services")
+    assert list_texts(browser, "#current .figure, #current .about a") == ["111", "Big oven"]
+    assert list_texts(browser, "main h2")[:5] == [
+        "Open alarms",
+        "Current values",
+        "Dashboards",
+        "Throughput",
+        "Services",
+    ]
     click(browser, "#open-alarms li a")
     wait_for_text(browser, "#readings", alarm["text"])
     browser.until("$('canvas')?.labels?.length > 0")
     assert browser.value("findMarks('.reading', 'bad', [0.2, 0.9])") == [True, True]
     assert browser.value("findShade('.reading', [0.2, 0.9])") == [False, True]
+
+
+def test_overview_is_not_well_with_a_value_out_of_limits_and_a_column_has_its_unit_and_limit(browser, stack):
+    now = datetime.now(UTC)
+    row = {"device": "oven", "ts": now, "received_at": now, "unset_clock": None, "rms": 4.5}
+    rows = pa.Table.from_pylist([row])
+    with open_commits(stack.directory / "lake") as commits:
+        commits.write({"vibration": rows.set_column(3, "unset_clock", pa.nulls(1, pa.string()))})
+    register(stack.directory, {"*": {"temperature.high": "100", "rms.unit": "mm/s", "vibration.rms.high": "7"}})
+    open_page(browser, stack, "")
+    wait_for_text(browser, "#well", "1 device is out of limits")
+    click(browser, "#current .about a")
+    wait_for_text(browser, "#readings", "vibration.rms")
+    assert list_texts(browser, ".reading p") == ["111", "Limit: 100", "4.5 mm/s", "Limit: 7"]
+    assert browser.errors == []
 
 
 def test_sql_result_is_sorted_beyond_its_first_rows_and_saved_as_a_panel(browser, stack):

@@ -43,6 +43,6 @@ export function getDefaultSize(kind, show) {
  * Return, as JSON, the part of a panel that decides its data. Moving, resizing or renaming a panel does not change it.
  * @param {Api.Panel} panel
  */
-export function getDataKey({ kind, readings, reading, device, sql }) {
-  return JSON.stringify({ kind, readings, reading, device: device || undefined, sql });
+export function getDataKey({ kind, readings, reading, device, devices, sql }) {
+  return JSON.stringify({ kind, readings, reading, device: device || undefined, devices, sql });
 }

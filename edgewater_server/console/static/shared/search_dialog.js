@@ -10,6 +10,7 @@ import { safeText } from "./text.js";
 const LISTED_MAX = 50;
 
 /** @typedef {{ name: string, detail: string, choose: () => void }} Entry */
+/** @typedef {{ entry?: Entry, problem?: string }} Suggestion */
 
 /**
  * The arrow keys move through the entries, and Enter in the search field chooses the first.
@@ -17,17 +18,22 @@ const LISTED_MAX = 50;
  * @param {string} props.id
  * @param {string} props.label
  * @param {Entry[]} props.entries They are listed before the devices, if their names match.
+ * @param {(query: string) => Promise<Suggestion>} [props.suggest] It is asked what else the typed text may mean.
+ * @param {string} [props.hint]
  * @param {(device: Api.ListedDevice) => void} props.onChooseDevice
  * @param {() => void} props.onClose
  */
-export function SearchDialog({ id, label, entries, onChooseDevice, onClose }) {
+export function SearchDialog({ id, label, entries, suggest, hint, onChooseDevice, onClose }) {
   const [text, setText] = useState("");
   const query = text.trim();
-  const { data, error } = useRequest(() => searchDevices(query), [query]);
+  const { data, error } = useRequest(() => search(query, suggest), [query]);
   const found = data?.query === query ? data : undefined;
   const matches = entries.filter((entry) => entry.name.toLowerCase().includes(query.toLowerCase()));
   const devices = (found?.devices ?? []).map((device) => describeDevice(device, () => onChooseDevice(device)));
-  const listed = [...matches.slice(0, LISTED_MAX), ...devices.sort((a, b) => a.name.localeCompare(b.name))];
+  devices.sort((a, b) => a.name.localeCompare(b.name));
+  const { entry: suggested, problem } = found?.suggestion ?? {};
+  const isSuggestionNew = suggested && !matches.some((entry) => entry.name === suggested.name);
+  const listed = [...(isSuggestionNew ? [suggested] : []), ...matches.slice(0, LISTED_MAX), ...devices];
   const unlisted = found ? found.count - devices.length : 0;
 
   const choose = (/** @type {Entry | undefined} */ entry) => {
@@ -51,10 +57,11 @@ export function SearchDialog({ id, label, entries, onChooseDevice, onClose }) {
   return html`
     <${Dialog} id=${id} class="search" aria-label=${label} closesOnBackdrop onClose=${onClose} onKeyDown=${handleKey}>
       <input type="search" placeholder=${label} aria-label=${label} onInput=${handleValue(setText)} />
+      ${hint && html`<p class="soft small">${hint}</p>`}
       <ul>
         ${items}
         ${unlisted > 0 && html`<li class="soft">${formatFixed(unlisted)} more. Type to find them.</li>`}
-        ${found && !listed.length && html`<li class="soft">No matches.</li>`}
+        ${found && !listed.length && html`<li class="soft">${safeText(problem || "No matches.")}</li>`}
         ${error && html`<li class="bad">Devices could not be searched. ${safeText(error.message)}</li>`}
       </ul>
     <//>
@@ -63,10 +70,12 @@ export function SearchDialog({ id, label, entries, onChooseDevice, onClose }) {
 
 /**
  * @param {string} query
- * @returns {Promise<Api.DeviceList & { query: string }>}
+ * @param {(query: string) => Promise<Suggestion>} [suggest]
+ * @returns {Promise<Api.DeviceList & { query: string, suggestion?: Suggestion }>}
  */
-async function searchDevices(query) {
-  return { ...(await get("devices", { q: query, rows: LISTED_MAX })), query };
+async function search(query, suggest) {
+  const [list, suggestion] = await Promise.all([get("devices", { q: query, rows: LISTED_MAX }), suggest?.(query)]);
+  return { ...list, query, suggestion };
 }
 
 /**

@@ -81,7 +81,9 @@ export function moment(at) {
 export function valueWithUnit(value, unit, limits = []) {
   const shown =
     typeof value === "string" ? safeText(value) : html`<span class="digits">${formatValue(value, limits)}</span>`;
-  return [shown, unit && [" ", html`<small>${safeText(unit)}</small>`]];
+  // A text in place of a number, such as "probe error", has no unit.
+  const isWord = typeof value === "string" && Number.isNaN(Number(value));
+  return [shown, unit && !isWord && [" ", html`<small>${safeText(unit)}</small>`]];
 }
 
 /**

@@ -1,7 +1,9 @@
 // The controls that choose what a dashboard shows, and the dialog that shares it.
 
+import { get } from "../../shared/api.js";
 import { Button, Dialog, Field } from "../../shared/controls.js";
 import { settle } from "../../shared/hooks.js";
+import { countOf } from "../../shared/numbers.js";
 import { html, useRef, useState } from "../../shared/preact.js";
 import { RangePicker } from "../../shared/range_picker.js";
 import { SearchDialog } from "../../shared/search_dialog.js";
@@ -10,9 +12,12 @@ import { parseRange } from "../../shared/time_range.js";
 import { buildUrl, changeUrl, useUrlParams } from "../../shared/url.js";
 
 /** @import { TimeRange } from "../../shared/time_range.js" */
+/** @import { Suggestion } from "../../shared/search_dialog.js" */
 /** @import { Selection, View } from "./data.js" */
 
-export const SELECTION_KEYS = ["device", "site"];
+export const SELECTION_KEYS = ["device", "site", "devices"];
+const SELECTOR_HINT = "For several devices, type a selector: a,b or fridge-* site=north label.kind=freezer";
+const SELECTOR_SIGNS = /^all$|[*?[=,]/;
 
 /** @returns {View} */
 export function useView() {
@@ -27,24 +32,47 @@ export function describeSelection({ site, label }) {
 }
 
 /**
- * A button that opens a search for a device or a site.
+ * Offer the typed text as a selector, if it looks like one.
+ * @param {string} devices
+ * @param {(selection: Selection) => void} onChoose
+ * @returns {Promise<Suggestion>}
+ */
+async function suggestSelector(devices, onChoose) {
+  if (!SELECTOR_SIGNS.test(devices)) {
+    return {};
+  }
+  /** @type {{ count: number, problem: string }} */
+  const { count, problem } = await get("selection", { devices });
+  if (problem) {
+    return { problem };
+  }
+  const choose = () => onChoose({ devices });
+  return { entry: { name: devices, detail: countOf(count, "device"), choose } };
+}
+
+/**
+ * A button that opens a search for a device, a site or a label, in which a selector can be typed too.
  * @param {object} props
  * @param {string} [props.id]
  * @param {string} props.text
  * @param {string} props.noneText
- * @param {string[]} [props.sites]
+ * @param {Api.DashboardData} [props.answer] It has the sites and the labels.
  * @param {(selection: Selection) => void} props.onChoose
  */
-export function DevicePicker({ id, text, noneText, sites = [], onChoose }) {
+export function DevicePicker({ id, text, noneText, answer, onChoose }) {
+  const { sites = [], labels = [] } = answer ?? {};
   const [isOpen, setOpen] = useState(false);
   const entries = [
     { name: noneText, detail: "", choose: () => onChoose({ device: "" }) },
     ...sites.map((site) => ({ name: site, detail: "site", choose: () => onChoose({ site }) })),
+    ...labels.map((devices) => ({ name: devices, detail: "label", choose: () => onChoose({ devices }) })),
   ];
   const dialog = html`
     <${SearchDialog}
       id="devices"
-      label=${sites.length ? "Find a site or a device" : "Find a device"}
+      label="Find a device, a site or a label"
+      hint=${SELECTOR_HINT}
+      suggest=${(/** @type {string} */ query) => suggestSelector(query, onChoose)}
       entries=${entries}
       onChooseDevice=${(/** @type {Api.ListedDevice} */ { device }) => onChoose({ device })}
       onClose=${() => setOpen(false)}
@@ -67,7 +95,7 @@ export function ViewControls({ answer, range, usualLength, isEditing }) {
         id="selection"
         text=${describeSelection(answer)}
         noneText="All devices"
-        sites=${answer.sites}
+        answer=${answer}
         onChoose=${(/** @type {Record<string, string>} */ selection) => changeUrl(SELECTION_KEYS, selection)}
       />
     </div>

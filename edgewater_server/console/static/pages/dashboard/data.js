@@ -9,7 +9,7 @@ import { resolveNow } from "../../shared/range_picker.js";
 
 /** @import { ApiError } from "../../shared/api.js" */
 /** @import { TimeRange } from "../../shared/time_range.js" */
-/** @typedef {{ device?: string, site?: string }} Selection */
+/** @typedef {{ device?: string, site?: string, devices?: string }} Selection */
 /** @typedef {{ range: TimeRange | null, selection: Selection }} View What is missing comes from the dashboard. */
 /** @typedef {{ id: string } | { dataKeys: string[] }} Source A stored dashboard, or the panels of an unsaved one. */
 

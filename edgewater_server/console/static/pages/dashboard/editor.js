@@ -13,6 +13,7 @@ import { toDraftSource, useBoard } from "./data.js";
 import { PanelForm } from "./panel_form.js";
 
 /** @import { PanelActions } from "./arranging.js" */
+/** @import { Selection } from "./data.js" */
 /** @typedef {{ id?: string, revision?: number, dashboard: Api.Dashboard }} Original A new dashboard has no id. */
 /** @typedef {{ key: symbol, panel: Api.Panel }} Item The key stays while a panel is moved and resized. */
 /** @typedef {{ item?: Item }} Form Without an item, the form adds a panel. */
@@ -146,9 +147,11 @@ function Refusal({ error, onSaveCopy, onDiscard }) {
  * Return the time range and the selection that will be saved: those of the URL, or else the dashboard's.
  * @param {Api.Dashboard} dashboard
  */
-function useDraftView({ last_s: lastS, device, site }) {
+function useDraftView({ last_s: lastS, device, site, devices }) {
   const { range, selection } = useView();
-  const chosen = Object.keys(selection).length ? { device: "", site: "", ...selection } : { device, site };
+  const saved = devices ? { devices } : { device, site };
+  /** @type {Selection} */
+  const chosen = { device: "", site: "", ...(Object.keys(selection).length ? selection : saved) };
   return { range: { last: range && "last" in range ? range.last : lastS }, selection: chosen };
 }
 
@@ -163,7 +166,8 @@ export function Editor({ original, onFinish }) {
   const view = useDraftView(original.dashboard);
   const panels = draft.items.map(({ panel }) => panel);
   const board = useBoard(toDraftSource(panels), view);
-  const dashboard = { ...original.dashboard, name: name.trim(), last_s: view.range.last, ...view.selection, panels };
+  const selection = { ...view.selection, devices: view.selection.devices || undefined };
+  const dashboard = { ...original.dashboard, name: name.trim(), last_s: view.range.last, ...selection, panels };
   const hasChanges = JSON.stringify(dashboard) !== JSON.stringify(original.dashboard);
 
   useBodyClass("editing", true);
@@ -204,7 +208,13 @@ export function Editor({ original, onFinish }) {
   const { answer } = board;
   const usualLength = original.dashboard.last_s;
   const panelForm = html`
-    <${PanelForm} original=${form?.item?.panel} view=${view} onApply=${applyForm} onClose=${() => setForm(null)} />
+    <${PanelForm}
+      original=${form?.item?.panel}
+      view=${view}
+      answer=${answer}
+      onApply=${applyForm}
+      onClose=${() => setForm(null)}
+    />
   `;
   return html`
     <div class="board-head">

@@ -3,13 +3,14 @@
 import { getPanelTitle } from "../../shared/dashboard_documents.js";
 import { html } from "../../shared/preact.js";
 import { Age, mark, safeLines, safeText } from "../../shared/text.js";
+import { isOutside } from "../../shared/value_tiles.js";
 import { AlarmsPanel } from "./panels/alarms.js";
 import { Body } from "./panels/body.js";
 import { ChartPanel } from "./panels/chart.js";
 import { GaugePanel } from "./panels/gauge.js";
 import { SqlPanel } from "./panels/sql.js";
 import { StatePanel } from "./panels/state.js";
-import { isOutside, ValuePanel } from "./panels/value.js";
+import { ValuePanel } from "./panels/value.js";
 
 const CONTENTS = {
   chart: ChartPanel,

@@ -11,7 +11,7 @@ import { toDraftSource, useBoard } from "./data.js";
 import { Panel } from "./panel.js";
 import { emptyNote } from "./panels/body.js";
 
-/** @import { View } from "./data.js" */
+/** @import { Selection, View } from "./data.js" */
 /** @typedef {Required<Omit<Api.Panel, "width" | "height" | "reading">>} Fields The fields of all kinds of panels. */
 /** @typedef {{ fields: Fields, change: (changes: Partial<Fields>) => void }} FieldProps */
 
@@ -44,13 +44,15 @@ function toFields(panel) {
     kind = "chart",
     title = "",
     device = "",
+    devices = "",
     reading,
     min = null,
     max = null,
     sql = EXAMPLES.table,
     show = "table",
   } = panel ?? {};
-  return { kind, title, device, readings: panel?.readings ?? (reading ? [reading] : []), min, max, sql, show };
+  const readings = panel?.readings ?? (reading ? [reading] : []);
+  return { kind, title, device, devices, readings, min, max, sql, show };
 }
 
 /**
@@ -58,7 +60,7 @@ function toFields(panel) {
  * @param {Api.Panel | undefined} original
  * @returns {Api.Panel}
  */
-function toPanel({ kind, title, device, readings, min, max, sql, show }, original) {
+function toPanel({ kind, title, device, devices, readings, min, max, sql, show }, original) {
   const { width, height } = original ?? getDefaultSize(kind, show);
   const value = { reading: readings[0], device };
   const own = {
@@ -69,7 +71,14 @@ function toPanel({ kind, title, device, readings, min, max, sql, show }, origina
     sql: { sql, show },
     alarms: {},
   };
-  return { kind, title: title.trim(), width, height, ...own[kind] };
+  // Only panels of readings have the key `device`.
+  const selector = "device" in own[kind] ? devices : devices || quoteWord(device);
+  return { kind, title: title.trim(), width, height, devices: selector || undefined, ...own[kind] };
+}
+
+/** @param {string} word */
+function quoteWord(word) {
+  return /[\s'"\\]/.test(word) ? `'${word.replaceAll("'", `'"'"'`)}'` : word;
 }
 
 /** @param {Fields} fields */
@@ -95,6 +104,18 @@ async function loadReadingNames(device) {
   const { devices } = await get("devices", { q: device, rows: 1000 });
   const members = devices.filter((item) => !device || item.device === device);
   return [...new Set(members.flatMap(({ readings }) => readings))].sort();
+}
+
+/** @param {FieldProps & { answer?: Api.DashboardData }} props */
+function DevicesField({ fields, change, answer }) {
+  const choose = (/** @type {Selection} */ { device = "", site, devices = "" }) =>
+    change({ device, devices: site ? `site=${quoteWord(site)}` : devices });
+  const text = fields.device || fields.devices || FOLLOW_SELECTION;
+  return html`
+    <${Field} name="Devices">
+      <${DevicePicker} text=${text} noneText=${FOLLOW_SELECTION} answer=${answer} onChoose=${choose} />
+    <//>
+  `;
 }
 
 /** @param {FieldProps} props */
@@ -131,9 +152,6 @@ function ReadingFields({ fields: { kind, device, readings }, change }) {
     `,
   );
   return html`
-    <${Field} name="Device">
-      <${DevicePicker} text=${device || FOLLOW_SELECTION} noneText=${FOLLOW_SELECTION} onChoose=${change} />
-    <//>
     <${Field} name=${isChart ? "Readings" : "Reading"}>
       <input
         aria-label="Find a reading"
@@ -211,8 +229,15 @@ function Preview({ panel, view }) {
     : html`<${Panel} panel=${panel} ...${getData(panel)} />`;
 }
 
-/** @param {{ original?: Api.Panel, view: View, onApply: (panel: Api.Panel) => void, onClose: () => void }} props */
-export function PanelForm({ original, view, onApply, onClose }) {
+/**
+ * @param {object} props
+ * @param {Api.Panel} [props.original]
+ * @param {View} props.view
+ * @param {Api.DashboardData} [props.answer]
+ * @param {(panel: Api.Panel) => void} props.onApply
+ * @param {() => void} props.onClose
+ */
+export function PanelForm({ original, view, answer, onApply, onClose }) {
   const [fields, setFields] = useState(() => toFields(original));
   const [previewedSql, setPreviewedSql] = useState(fields.sql);
   const [wasSubmitted, setSubmitted] = useState(false);
@@ -236,6 +261,7 @@ export function PanelForm({ original, view, onApply, onClose }) {
               onChoose=${(/** @type {Api.PanelKind} */ chosen) => change({ kind: chosen })}
             />
           <//>
+          <${DevicesField} fields=${fields} change=${change} answer=${answer} />
           ${kind === "alarms" && html`<p class="soft">Lists the open alarms of the selected devices.</p>`}
           ${kind === "sql" && html`<${SqlFields} fields=${fields} change=${change} onRun=${setPreviewedSql} />`}
           ${kind !== "alarms" && kind !== "sql" && html`<${ReadingFields} fields=${fields} change=${change} />`}

@@ -1,4 +1,4 @@
-// A device's last values and their charts, with the limits and the alarms of each reading.
+// A device's last values and their charts, with the limits and the alarms of each reading and of each stream's column.
 
 import { get } from "../../shared/api.js";
 import { ErrorNotice } from "../../shared/controls.js";
@@ -9,10 +9,11 @@ import { Plot } from "../../shared/plot.js";
 import { html, useMemo, useState } from "../../shared/preact.js";
 import { describeRange, getRefreshInterval, RangePicker, resolveNow, zoomTo } from "../../shared/range_picker.js";
 import { Table } from "../../shared/table.js";
-import { Age, moment, onPhone, safeText, severityMark, valueWithUnit } from "../../shared/text.js";
+import { Age, mark, moment, onPhone, safeText, severityMark, valueWithUnit } from "../../shared/text.js";
 import { explainChart, formatAgo, now } from "../../shared/time.js";
 import { parseRange } from "../../shared/time_range.js";
 import { buildUrl, useUrlParams } from "../../shared/url.js";
+import { isBeyond } from "../../shared/value_tiles.js";
 
 /** @import { Column } from "../../shared/table.js" */
 /** @import { Span, TimeRange } from "../../shared/time_range.js" */
@@ -22,6 +23,7 @@ import { buildUrl, useUrlParams } from "../../shared/url.js";
 const DEFAULT_LENGTH_S = 3600;
 const CHARTS_MAX = 30;
 const LINKED_LINES_MAX = 12;
+const OTHER_TABLES = html`Its data may be in other tables; look for it with <a href="ask.html">SQL</a>.`;
 
 /** @type {Column<NamedValue>[]} */
 const TEXT_COLUMNS = [
@@ -52,10 +54,20 @@ const ALARM_COLUMNS = [
  * @param {Api.Device} device
  * @returns {TimeRange}
  */
-function getDefaultRange({ values }) {
-  const newest = Math.ceil(Math.max(0, ...values.map((item) => item.at ?? 0)));
+function getDefaultRange({ values, seen_at: seenAt }) {
+  const times = values.length ? values.map((item) => item.at ?? 0) : [seenAt ?? 0];
+  const newest = Math.ceil(Math.max(0, ...times));
   const isOffline = newest > DEFAULT_LENGTH_S && now() - newest > DEFAULT_LENGTH_S;
   return isOffline ? { from: newest + 60 - DEFAULT_LENGTH_S, to: newest + 60 } : { last: DEFAULT_LENGTH_S };
+}
+
+/**
+ * @param {string} device
+ * @param {TimeRange} range
+ */
+function buildChartParams(device, range) {
+  const { from, to } = resolveNow(range);
+  return { device, from, to, points: clamp(innerWidth, 100, 800) };
 }
 
 /**
@@ -64,12 +76,10 @@ function getDefaultRange({ values }) {
  * @returns {Promise<{ series: Api.Series, alarms: AlarmSpan[] }>}
  */
 async function loadHistory(device, range) {
-  const { from, to } = resolveNow(range);
+  const params = buildChartParams(device, range);
+  const { from, to } = params;
   /** @type {[Api.Series, Api.Alarms]} */
-  const [series, { alarms }] = await Promise.all([
-    get("series", { device, from, to, points: clamp(innerWidth, 100, 800) }),
-    get("alarms", { device, from }),
-  ]);
+  const [series, { alarms }] = await Promise.all([get("series", params), get("alarms", { device, from })]);
   const spans = alarms
     .filter((alarm) => ["raised", "ended"].includes(alarm.state))
     .map((alarm) => ({
@@ -80,29 +90,79 @@ async function loadHistory(device, range) {
   return { series, alarms: spans.filter((alarm) => alarm.to >= from && alarm.from <= to) };
 }
 
-/** @param {{ item: NamedValue, register?: Record<string, string>, series: Api.Series, alarms: AlarmSpan[] }} props */
-function Reading({ item, register = {}, series, alarms }) {
-  const { name } = item;
-  const own = alarms.filter((alarm) => !alarm.reading || alarm.reading === name);
-  const registered = ["low", "high"].map((side) => Number.parseFloat(register[`${name}.${side}`]));
-  const bounds = own.map((alarm) => (alarm.reading ? (alarm.bound ?? NaN) : NaN));
-  const limits = [...new Set([...registered, ...bounds])].filter(Number.isFinite).sort((a, b) => a - b);
+/**
+ * The last value and the chart of a reading, which has no stream, or of a stream's column.
+ * @param {{ column: Api.StreamColumn, grid: Api.Grid, alarms: AlarmSpan[] }} props
+ */
+function Reading({ column, grid, alarms }) {
+  const { stream, name, unit, low, high, last } = column;
+  const title = stream ? `${stream}.${name}` : name;
+  const isAboutColumn = (/** @type {AlarmSpan} */ alarm) => alarm.reading === name && (alarm.stream ?? "") === stream;
+  const own = alarms.filter((alarm) => !alarm.reading || isAboutColumn(alarm));
+  const bounds = own.filter(isAboutColumn).map((alarm) => alarm.bound);
+  const limits = [...new Set([low, high, ...bounds])].filter((limit) => limit != null);
+  limits.sort((a, b) => a - b);
+
   const data = useMemo(() => {
-    const buckets = series.readings.find((reading) => reading.name === name) ?? NO_BUCKETS;
-    const lines = [lineFromBuckets(buckets, series.from, 0)];
-    return { lines, from: series.from, to: series.to, limits, includesLimits: true, alarms: own };
-  }, [series, String(limits)]);
+    const lines = [lineFromBuckets(column, grid.from, 0)];
+    return { lines, from: grid.from, to: grid.to, limits, includesLimits: true, alarms: own };
+  }, [grid, alarms, String(limits)]);
+  const isOutside = isBeyond(last.value, column);
   const limitTexts = limits.map((limit) => formatValue(limit)).join(" and ");
   return html`
     <div class="reading">
       <div>
-        <h3>${safeText(name)}</h3>
-        <p class="now">${valueWithUnit(item.value, register[`${name}.unit`], limits)}</p>
-        <${Age} at=${item.at} />
+        <h3>${safeText(title)}</h3>
+        <p class="now ${isOutside ? "bad" : ""}">${isOutside && mark("bad")}${valueWithUnit(last.value, unit, limits)}</p>
+        <${Age} at=${last.at} />
         ${limits.length > 0 && html`<p class="soft small">${limits.length > 1 ? "Limits" : "Limit"}: ${limitTexts}</p>`}
       </div>
-      <${Plot} label="${name} over time" data=${data} onZoom=${zoomTo} />
+      <${Plot} label="${title} over time" data=${data} onZoom=${zoomTo} />
     </div>
+  `;
+}
+
+/** @param {string} text */
+function parseLimit(text) {
+  const limit = Number.parseFloat(text);
+  return Number.isFinite(limit) ? limit : null;
+}
+
+/**
+ * @param {NamedValue} item
+ * @param {Api.Series} series
+ * @param {Record<string, string>} register
+ * @returns {Api.StreamColumn}
+ */
+function toColumn(item, series, register = {}) {
+  const { name } = item;
+  const buckets = series.readings.find((reading) => reading.name === name) ?? NO_BUCKETS;
+  const low = parseLimit(register[`${name}.low`]);
+  const high = parseLimit(register[`${name}.high`]);
+  return { ...buckets, stream: "", name, unit: register[`${name}.unit`], low, high, last: item };
+}
+
+/**
+ * They have a request of their own, because streams have no aggregates and may be slow over a long range.
+ * @param {{ device: Api.Device, range: TimeRange, alarms: AlarmSpan[] }} props
+ */
+function StreamColumns({ device, range, alarms }) {
+  /** @type {() => Promise<Api.StreamColumns>} */
+  const load = () => get("columns", buildChartParams(device.device, range));
+  const { data, error, reload } = useRequest(load, [JSON.stringify(range)], { refreshS: getRefreshInterval(range) });
+  if (!data) {
+    return html`<${ErrorNotice} error=${error} reload=${reload} />`;
+  }
+  if (!data.columns.length && !device.values.length) {
+    return html`<p class="soft">No numbers in this time range. ${OTHER_TABLES}</p>`;
+  }
+  const charts = data.columns.map(
+    (column) =>
+      html`<${Reading} key="${column.stream}.${column.name}" column=${column} grid=${data} alarms=${alarms} />`,
+  );
+  return html`
+    ${charts}
+    ${data.more > 0 && html`<p class="soft small">${countOf(data.more, "more column")} not shown.</p>`}
   `;
 }
 
@@ -119,7 +179,7 @@ function History({ device, range, series, alarms }) {
   ]);
   const charts = numbers.slice(0, CHARTS_MAX).map(
     (item) => html`
-      <${Reading} key=${item.name} item=${item} register=${device.register} series=${series} alarms=${alarms} />
+      <${Reading} key=${item.name} column=${toColumn(item, series, device.register)} grid=${series} alarms=${alarms} />
     `,
   );
   const note = html`
@@ -131,6 +191,7 @@ function History({ device, range, series, alarms }) {
   `;
   return html`
     ${charts}
+    <${StreamColumns} device=${device} range=${range} alarms=${alarms} />
     ${charts.length > 0 && note}
     ${alarms.length > 0 && html`<${Table} label="Alarms" columns=${ALARM_COLUMNS} rows=${alarms} />`}
     ${texts.length > 0 && html`<${Table} label="Texts" columns=${TEXT_COLUMNS} rows=${texts} />`}
@@ -141,13 +202,14 @@ function History({ device, range, series, alarms }) {
 export function Readings({ device }) {
   const [defaultRange] = useState(() => getDefaultRange(device));
   const range = parseRange(useUrlParams()) ?? defaultRange;
-  const load = device.values.length ? () => loadHistory(device.device, range) : null;
+  const hasData = device.values.length > 0 || device.readings.length > 0;
+  const load = hasData ? () => loadHistory(device.device, range) : null;
   const { data, error, reload } = useRequest(load, [JSON.stringify(range)], { refreshS: getRefreshInterval(range) });
   if (!load) {
     return html`
       <section id="readings">
         <h2>Readings</h2>
-        <p class="soft">None yet. Its data may be in other tables; look for it with <a href="ask.html">SQL</a>.</p>
+        <p class="soft">None yet. ${OTHER_TABLES}</p>
       </section>
     `;
   }

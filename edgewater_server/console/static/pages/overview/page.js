@@ -1,4 +1,4 @@
-// The overview: first the plant (alarms, devices that need attention, dashboards), and then the services behind it.
+// The overview: first what needs attention, then current values and dashboards, and last the services behind them.
 
 import { get } from "../../shared/api.js";
 import { StackCommand } from "../../shared/commands.js";
@@ -10,6 +10,7 @@ import { html } from "../../shared/preact.js";
 import { listPipelineDelays, status } from "../../shared/status.js";
 import { useStore } from "../../shared/store.js";
 import { mark } from "../../shared/text.js";
+import { CurrentValues, useFleetSummary } from "./current_values.js";
 import { Dashboards, FirstSteps, NeedsAttention, Notices, OpenAlarms } from "./plant.js";
 import { Services, Throughput } from "./services.js";
 
@@ -26,8 +27,11 @@ function isUnused(overview) {
   return isRunning(overview) && !overview.devices.known && !overview.needs.length;
 }
 
-/** @param {Api.Overview} overview */
-function describeHealth(overview) {
+/**
+ * @param {Api.Overview} overview
+ * @param {number | undefined} outOfLimits The number of devices with a value out of limits, once that is known.
+ */
+function describeHealth(overview, outOfLimits) {
   const { needs, warnings, alarms_open: openAlarms } = overview;
   if (isUnused(overview)) {
     return "Edgewater is running. No device has sent anything yet.";
@@ -41,20 +45,27 @@ function describeHealth(overview) {
   if (listPipelineDelays(overview).length) {
     return [mark("warn"), "Data is delayed"];
   }
-  return warnings.length ? [mark("warn"), countOf(warnings.length, "warning")] : [mark("well"), "All is well"];
+  if (outOfLimits) {
+    return [mark("bad"), `${countOf(outOfLimits, "device is", "devices are")} out of limits`];
+  }
+  if (warnings.length) {
+    return [mark("warn"), countOf(warnings.length, "warning")];
+  }
+  return outOfLimits === 0 ? [mark("well"), "All is well"] : "Overview";
 }
 
 /**
  * @param {Api.Overview} overview
  * @param {number} troubled The number of devices that need attention.
+ * @param {number | undefined} outOfLimits
  */
-function describeDevices({ devices, alarms_open: openAlarms }, troubled) {
+function describeDevices({ devices, alarms_open: openAlarms }, troubled, outOfLimits) {
   if (troubled) {
     const verb = troubled === 1 ? "needs" : "need";
     return `${formatFixed(troubled)} of ${countOf(devices.known, "device")} ${verb} attention.`;
   }
   const known = `${countOf(devices.known, "device is", "devices are")} known`;
-  if (openAlarms) {
+  if (openAlarms || outOfLimits !== 0) {
     return `${known}.`;
   }
   return devices.known === 1 ? `${known}, and it is healthy.` : `${known}, and none needs attention.`;
@@ -63,8 +74,9 @@ function describeDevices({ devices, alarms_open: openAlarms }, troubled) {
 /**
  * @param {Api.Overview} overview
  * @param {number} troubled
+ * @param {number | undefined} outOfLimits
  */
-function summarize(overview, troubled) {
+function summarize(overview, troubled, outOfLimits) {
   if (isUnused(overview)) {
     return "This page updates automatically when the first row arrives.";
   }
@@ -76,7 +88,7 @@ function summarize(overview, troubled) {
   }
   const freshS = overview.lake.fresh_s;
   const freshness = freshS == null ? "" : ` A reading can be queried ${formatDuration(freshS)} after it was measured.`;
-  return describeDevices(overview, troubled) + freshness;
+  return describeDevices(overview, troubled, outOfLimits) + freshness;
 }
 
 /**
@@ -109,19 +121,23 @@ function Top({ heading, children }) {
 /** @param {{ overview: Api.Overview, isOffline: boolean }} props */
 function StackOverview({ overview, isOffline }) {
   const troubled = useTroubledDevices(overview);
+  const hasData = overview.has_lake && !isUnused(overview);
+  const fleet = useFleetSummary(hasData);
+  const outOfLimits = hasData ? fleet.data?.out_of_limits : 0;
   const hasEnded = !isRunning(overview) && !["starting", "stopping"].includes(overview.state);
   const mqttUrl = overview.places.find(({ name }) => name === "MQTT")?.place ?? "";
   return html`
-    <${Top} heading=${isOffline ? "Status unknown" : describeHealth(overview)}>
-      ${summarize(overview, troubled.count)}
+    <${Top} heading=${isOffline ? "Status unknown" : describeHealth(overview, outOfLimits)}>
+      ${summarize(overview, troubled.count, outOfLimits)}
     <//>
     ${hasEnded && html`<section id="start"><${StackCommand} text="edgewater up" /></section>`}
     ${isUnused(overview) && html`<${FirstSteps} mqttUrl=${mqttUrl} />`}
     ${!overview.needs.length && html`<${Warnings} id="delays" sentences=${listPipelineDelays(overview)} />`}
     <${OpenAlarms} overview=${overview} />
-    <${NeedsAttention} problems=${overview.needs} troubled=${troubled} />
+    <${NeedsAttention} problems=${overview.needs} alarms=${overview.open_alarms} troubled=${troubled} />
     <${Notices} id="warnings" title="Warnings" level="warn" notices=${overview.warnings} />
-    ${overview.has_lake && !isUnused(overview) && html`<${Dashboards} />`}
+    <${CurrentValues} ...${fleet} />
+    ${hasData && html`<${Dashboards} />`}
     <${Notices} id="notes" title="Notes" level="idle" notices=${overview.notes} />
     ${isRunning(overview) && !isUnused(overview) && html`<${Throughput} overview=${overview} />`}
     <${Services} overview=${overview} />

@@ -86,12 +86,19 @@ function problemItem(problem) {
   `;
 }
 
-/** @param {{ problems: Api.Problem[], troubled: { count: number, devices: Api.ListedDevice[] } }} props */
-export function NeedsAttention({ problems, troubled }) {
+/**
+ * @param {object} props
+ * @param {Api.Problem[]} props.problems
+ * @param {Api.Overview["open_alarms"]} props.alarms They are listed above, and not repeated.
+ * @param {{ count: number, devices: Api.ListedDevice[] }} props.troubled
+ */
+export function NeedsAttention({ problems, alarms, troubled }) {
   const named = new Set(problems.map((problem) => problem.device));
+  const inAlarm = new Set(alarms.map((alarm) => alarm.device));
   /** @type {Api.Problem[]} */
   const others = troubled.devices
     .filter(({ device }) => !named.has(device))
+    .filter(({ device, trouble }) => !(inAlarm.has(device) && trouble.startsWith("open alarm")))
     .map(({ device, register, trouble }) => ({
       level: "warn",
       title: register?.name || device,

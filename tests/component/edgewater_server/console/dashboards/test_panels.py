@@ -118,6 +118,7 @@ def test_values_have_their_unit_and_limits_and_those_outside_come_first(snapshot
     assert north["values"][0] == {
         "device": "d05", "label": "Pump", "name": "a", "value": 198.0, "at": START_US / 1e6 + 198 * 216,
         "unit": "bar", "low": 0.0, "high": 100.0, "state": "high",
+        "alarm": {"rule": None, "severity": "warning", "is_other": False},
     }  # fmt: skip
     assert [(item["unit"], item["state"]) for item in north["values"][1:]] == [("kPa", "ok")] * 2
     assert [(item["value"], item["state"]) for item in door["values"]] == [("open", "")]
@@ -224,6 +225,8 @@ def test_unknown_site_selects_no_device(snapshot: InternalSnapshot) -> None:
         {"from": 5},
         {"from": 5, "to": 9, "last": 1},
         {"device": "a", "site": "b"},
+        {"devices": "a", "site": "b"},
+        {"devices": "site="},
     ],
 )
 def test_invalid_range_or_selection_is_rejected(snapshot: InternalSnapshot, params: Any) -> None:

@@ -16,7 +16,7 @@ from tests.repository.sources import ROOT
 SAMPLE = Path(ROOT, "tests/compatibility/golden/dashboards/version-1.json")
 
 
-@pytest.mark.parametrize("version", [1, 2])
+@pytest.mark.parametrize("version", [1, 2, 3])
 def test_sample_of_each_version_is_read_and_written_unchanged(version: int) -> None:
     sample = SAMPLE.with_name(f"version-{version}.json").read_bytes()
     assert json.loads(msgspec.json.encode(decode_dashboard(sample))) == json.loads(sample)
@@ -25,11 +25,15 @@ def test_sample_of_each_version_is_read_and_written_unchanged(version: int) -> N
 @pytest.mark.parametrize(
     ("change", "message"),
     [
-        ({"version": 3, "theme": "dark"}, "has version 3, and this release reads up to 2; upgrade"),
+        ({"version": 4, "theme": "dark"}, "has version 4, and this release reads up to 3; upgrade"),
         ({"version": 0}, "version"),
         ({"name": " "}, "needs a name"),
         ({"last_s": 0}, "last_s"),
         ({"device": "pump", "site": "north"}, "both a device and a site"),
+        ({"devices": "pump-*", "site": "north"}, "cannot be combined"),
+        ({"devices": "a" * 2001}, "the limit is 2,000"),
+        ({"panels": [{"kind": "alarms", "devices": "colour=red"}]}, r"devices have no 'colour'.*panels\[0\]"),
+        ({"panels": [{"kind": "value", "reading": "a", "device": "b", "devices": "c"}]}, "cannot be combined"),
         ({"theme": "dark"}, "unknown field `theme`"),
         ({"panels": [{"kind": "map"}]}, r"panels\[0\].kind"),
         ({"panels": [{"kind": "gauge", "reading": "a", "min": 5, "max": 5}]}, "min must be below its max"),

@@ -27,9 +27,9 @@ function NoAlarm() {
 
 /** @param {{ result: Api.AlarmsResult }} props */
 export function AlarmsPanel({ result }) {
-  const { alarms, more } = result;
+  const { alarms, more, note } = result;
   return html`
-    <${Body} source=${result} leftOut=${more}>
+    <${Body} source=${result} leftOut=${more} notes=${[note]}>
       ${alarms.length ? html`<ul class="alarms rows">${alarms.map(alarmItem)}</ul>` : html`<${NoAlarm} />`}
     <//>
   `;

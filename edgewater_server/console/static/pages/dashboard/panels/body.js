@@ -3,6 +3,7 @@
 import { useLatest } from "../../../shared/hooks.js";
 import { formatFixed } from "../../../shared/numbers.js";
 import { html, useLayoutEffect, useRef } from "../../../shared/preact.js";
+import { describeUrgent } from "../../../shared/value_tiles.js";
 
 const TYPE_SCALES = [1, 0.85, 0.72, 0.6, 0.5];
 const LONG_LIST_SCALE = 0.72;
@@ -58,16 +59,20 @@ function fitContent(panel, content, writeNotes) {
  * @param {object} props
  * @param {unknown} [props.source] The content is fitted again when this changes.
  * @param {number} [props.leftOut] The number of items that the server has left out.
+ * @param {number} [props.urgent] The number of items that are in alarm or out of limits, shown or not.
+ * @param {number} [props.shown] The number of items that the server has sent.
  * @param {(string | false | undefined)[]} [props.notes]
  * @param {Children} [props.children]
  */
-export function Body({ source, leftOut = 0, notes = [], children }) {
+export function Body({ source, leftOut = 0, urgent = 0, shown = 0, notes = [], children }) {
   const content = useRef(/** @type {HTMLElement | null} */ (null));
   const footer = useRef(/** @type {HTMLElement | null} */ (null));
   // The notes take space themselves, so they are written while the content is measured and not in a later render.
   const writeNotes = (/** @type {number} */ hiddenRows) => {
     const missing = leftOut + hiddenRows;
-    const sentences = [missing > 0 && `${formatFixed(missing)} more not shown.`, ...notes].filter(Boolean);
+    const missingNote = missing > 0 && `${formatFixed(missing)} more not shown.`;
+    const urgentNote = missing > 0 && describeUrgent(urgent, Math.max(1, shown - hiddenRows));
+    const sentences = [missingNote, urgentNote, ...notes].filter(Boolean);
     footer.current?.replaceChildren(...(sentences.length ? [sentences.join(" ")] : []));
   };
   const fit = useLatest(() => {

@@ -3,14 +3,16 @@
 import { getValueAt, lineFromBuckets } from "../../../shared/lines.js";
 import { Plot, swatch } from "../../../shared/plot.js";
 import { html, useMemo, useState } from "../../../shared/preact.js";
-import { Age, safeText, valueWithUnit } from "../../../shared/text.js";
+import { Age, mark, safeText, valueWithUnit } from "../../../shared/text.js";
 import { formatDateAndTime } from "../../../shared/time.js";
+import { isBeyond } from "../../../shared/value_tiles.js";
 import { Body, emptyNote } from "./body.js";
 
 /** @import { Line } from "../../../shared/lines.js" */
 /** @import { PlotData } from "../../../shared/plot_options.js" */
 /** @import { Span } from "../../../shared/time_range.js" */
-/** @typedef {Line & { label: string, unit: string, measuredUntil: number | null }} LabelledLine */
+/** @typedef {{ low?: number | null, high?: number | null }} Limits */
+/** @typedef {Line & Limits & { label: string, unit: string, measuredUntil: number | null }} LabelledLine */
 /** @typedef {Omit<PlotData, "lines"> & { caption: string, lines: LabelledLine[] }} LabelledPlot */
 
 /**
@@ -19,10 +21,12 @@ import { Body, emptyNote } from "./body.js";
  */
 function LegendItem({ line, limits, cursorAt }) {
   const value = cursorAt == null ? (line.mean.at(-1) ?? null) : getValueAt(line, cursorAt);
+  const isOutside = isBeyond(value, line);
   return html`
-    <li>
+    <li class=${isOutside ? "outside" : ""}>
       ${swatch(line.style)}${safeText(line.label || "(no name)")}
-      <span class="ink">${valueWithUnit(value, line.unit, limits)}</span>
+      <span class="ink">${isOutside && mark("bad")}${valueWithUnit(value, line.unit, limits)}</span>
+      ${isOutside && html`<span class="unseen">out of limits</span>`}
       ${cursorAt == null && html`<${Age} at=${line.measuredUntil} />`}
     </li>
   `;
@@ -76,6 +80,8 @@ function buildPlots({ lines, from, to, step }) {
       ...lineFromBuckets(line, from, lines.indexOf(line)),
       label: getLabel(line),
       unit,
+      low: line.low,
+      high: line.high,
       measuredUntil: line.at[line.at.length - 1] + step,
     }));
     return { caption: unit, limits: findCommonLimits(members), lines: labelled, from, to };
@@ -91,14 +97,14 @@ function buildPlots({ lines, from, to, step }) {
  */
 export function ChartPanel({ panel, result, answer, onZoom }) {
   const plots = useMemo(() => buildPlots(result), [result]);
-  const { lines, more, note } = result;
+  const { lines, more, urgent, note } = result;
   // With several readings of one device, the legend has only the readings' names.
   const first = lines.at(0);
   const isOfOneDevice = lines.length > 1 && lines.every(({ device }) => device === first?.device);
   const deviceNote =
     first && isOfOneDevice && first.device !== answer?.device && !panel.title.includes(first.label) && first.label;
   return html`
-    <${Body} source=${result} leftOut=${more} notes=${[note, deviceNote]}>
+    <${Body} source=${result} leftOut=${more} urgent=${urgent} shown=${lines.length} notes=${[note, deviceNote]}>
       ${plots.length ? html`<${Plots} plots=${plots} onZoom=${onZoom} />` : emptyNote("No values in this time range")}
     <//>
   `;

@@ -2,8 +2,9 @@
 
 import { clamp, formatValue } from "../../../shared/numbers.js";
 import { html } from "../../../shared/preact.js";
+import { Figure, Tile } from "../../../shared/value_tiles.js";
 import { getDialRange } from "./dial.js";
-import { DeviceList, Figure, Tile } from "./value.js";
+import { DeviceList } from "./value.js";
 
 /**
  * A part of a half circle. Its ends are shares of the whole.

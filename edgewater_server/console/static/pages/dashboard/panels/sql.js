@@ -8,10 +8,10 @@ import { buildQueryPlots, coverTimes } from "../../../shared/query_plots.js";
 import { Table } from "../../../shared/table.js";
 import { deviceLink, safeText } from "../../../shared/text.js";
 import { now, zone } from "../../../shared/time.js";
+import { Figure } from "../../../shared/value_tiles.js";
 import { Body, emptyNote } from "./body.js";
 import { makeCellFormat, parseNumber } from "./cells.js";
 import { Plots } from "./chart.js";
-import { Figure } from "./value.js";
 
 /** @import { Column } from "../../../shared/table.js" */
 /** @import { Span } from "../../../shared/time_range.js" */
@@ -156,9 +156,10 @@ function isOneSeriesOverTime({ chart: { plots } }) {
  * @param {Api.DashboardData} [props.answer]
  * @param {(span: Span) => void} [props.onZoom]
  */
-export function SqlPanel({ panel: { show }, result, answer, onZoom }) {
-  const isUnfiltered = Boolean(answer?.device || answer?.site) && !result.parameters.includes("devices");
-  const notes = [isUnfiltered && "Not filtered by the selected devices."];
+export function SqlPanel({ panel: { show, devices }, result, answer, onZoom }) {
+  const selection = devices || answer?.device || answer?.site || answer?.devices || "all";
+  const isUnfiltered = selection !== "all" && !result.parameters.includes("devices");
+  const notes = [isUnfiltered && "Not filtered by the selected devices.", result.note];
   if (!result.rows.length) {
     return html`<${Body} source=${result} notes=${notes}>${emptyNote("No rows")}<//>`;
   }

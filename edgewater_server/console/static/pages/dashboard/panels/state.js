@@ -4,6 +4,7 @@ import { formatDuration } from "../../../shared/numbers.js";
 import { html } from "../../../shared/preact.js";
 import { Age, deviceLink, safeText } from "../../../shared/text.js";
 import { formatDateAndTime } from "../../../shared/time.js";
+import { describeAlarm } from "../../../shared/value_tiles.js";
 import { Body, emptyNote } from "./body.js";
 import { buildSegments, nameState } from "./timeline.js";
 
@@ -55,7 +56,7 @@ function getBuckets({ timeline = [], value, at }, { from, step }) {
 
 /** @param {{ result: Api.ValuesResult }} props */
 export function StatePanel({ result }) {
-  const { values, more, note } = result;
+  const { values, more, urgent, note } = result;
   const allValues = values.flatMap((item) => [item.value, ...(item.timeline ?? []).map(({ state }) => state)]);
   const isSwitch = allValues.every((value) => value === 0 || value === 1);
   const styles = assignStyles(allValues.map((value) => nameState(value, isSwitch)));
@@ -69,7 +70,7 @@ export function StatePanel({ result }) {
     return html`
       <li key=${item.device}>
         <p><span class="lamp ${isOff ? "off" : ""}" style=${styles.get(state)} /><strong>${safeText(state)}</strong></p>
-        <p class="about">${deviceLink(item.device, item.label)}<${Age} at=${item.at} /></p>
+        <p class="about">${deviceLink(item.device, item.label)}<${Age} at=${item.at} />${describeAlarm(item)}</p>
         <${Timeline} segments=${timelines[index]} grid=${result} styles=${styles} />
       </li>
     `;
@@ -87,6 +88,8 @@ export function StatePanel({ result }) {
     </ul>
   `;
   return html`
-    <${Body} source=${result} leftOut=${more} notes=${[note]}>${rows.length ? content : emptyNote("No value yet")}<//>
+    <${Body} source=${result} leftOut=${more} urgent=${urgent} shown=${values.length} notes=${[note]}>
+      ${rows.length ? content : emptyNote("No value yet")}
+    <//>
   `;
 }

@@ -1,71 +1,14 @@
 // The panel with the current value of a reading on each device.
 
-import { useNow } from "../../../shared/hooks.js";
-import { clamp, formatValue } from "../../../shared/numbers.js";
 import { html } from "../../../shared/preact.js";
-import { Age, deviceLink, mark, OLD_S, valueWithUnit } from "../../../shared/text.js";
+import { valueTile } from "../../../shared/value_tiles.js";
 import { Body, emptyNote } from "./body.js";
-
-/** @param {Api.CurrentValue} item */
-export function isOutside({ state }) {
-  return state === "low" || state === "high";
-}
-
-/**
- * A value in large type, which is smaller the longer the value is.
- * @param {{ value: number | string | null, unit: string, limits?: (number | null)[] }} props
- */
-export function Figure({ value, unit, limits }) {
-  const text = typeof value === "string" ? value : formatValue(value, limits);
-  const characters = Math.max(4, text.length + unit.length * 0.6 + 0.5);
-  const style = { "--characters": characters };
-  return html`<p class="figure" title=${value} style=${style}>${valueWithUnit(value, unit, limits)}</p>`;
-}
-
-/** @param {Api.CurrentValue} item */
-function describeLimits({ state, low, high }) {
-  const [lowText, highText] = [low, high].map((limit) => formatValue(limit, [limit]));
-  if (state === "low" || state === "high") {
-    return html`<span class="bad">${mark("bad")}${state === "low" ? `below ${lowText}` : `above ${highText}`}</span>`;
-  }
-  if (low == null || high == null) {
-    return state && html`<span>${low == null ? `at most ${highText}` : `at least ${lowText}`}</span>`;
-  }
-  return state && html`<span>${lowText} to ${highText}</span>`;
-}
-
-/**
- * Shows where a value lies between its limits, which are at 15% and 85% of the width.
- * @param {{ item: Api.CurrentValue }} props
- */
-function LimitBar({ item: { value, low, high, state } }) {
-  if (!state || low == null || high == null || high <= low) {
-    return null;
-  }
-  const infinite = state === "low" ? 0 : 100;
-  const percent = typeof value === "number" ? 15 + (70 * (value - low)) / (high - low) : infinite;
-  return html`<div class="limit-bar" aria-hidden="true"><span style=${{ left: `${clamp(percent, 1, 99)}%` }} /></div>`;
-}
-
-/**
- * One device's part of a panel: the content, and below it the device, the value's age and its limits.
- * @param {{ item: Api.CurrentValue, children: Children }} props
- */
-export function Tile({ item, children }) {
-  const isOld = useNow() - (item.at ?? Infinity) >= OLD_S;
-  return html`
-    <li class="${isOutside(item) ? "outside" : ""} ${isOld ? "old" : ""}">
-      ${children}
-      <p class="about">${deviceLink(item.device, item.label)}<${Age} at=${item.at} />${describeLimits(item)}</p>
-    </li>
-  `;
-}
 
 /** @param {{ result: Api.ValuesResult, listClass: string, renderItem: (item: Api.CurrentValue) => Children }} props */
 export function DeviceList({ result, listClass, renderItem }) {
-  const { values, more, note } = result;
+  const { values, more, urgent, note } = result;
   return html`
-    <${Body} source=${result} leftOut=${more} notes=${[note]}>
+    <${Body} source=${result} leftOut=${more} urgent=${urgent} shown=${values.length} notes=${[note]}>
       ${values.length ? html`<ul class="${listClass} rows">${values.map(renderItem)}</ul>` : emptyNote("No value yet")}
     <//>
   `;
@@ -73,11 +16,5 @@ export function DeviceList({ result, listClass, renderItem }) {
 
 /** @param {{ result: Api.ValuesResult }} props */
 export function ValuePanel({ result }) {
-  const renderItem = (/** @type {Api.CurrentValue} */ item) => html`
-    <${Tile} key=${item.device} item=${item}>
-      <${Figure} value=${item.value} unit=${item.unit} limits=${[item.low, item.high]} />
-      <${LimitBar} item=${item} />
-    <//>
-  `;
-  return html`<${DeviceList} result=${result} listClass="values" renderItem=${renderItem} />`;
+  return html`<${DeviceList} result=${result} listClass="values" renderItem=${valueTile} />`;
 }

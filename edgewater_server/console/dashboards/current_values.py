@@ -1,0 +1,156 @@
+"""Query the current values and the alarms of devices, which panels and the overview show and rank them by."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from datetime import UTC, datetime
+from typing import Any
+
+from edgewater.protocol.streams import READINGS
+from edgewater_server.alarms.table import ALARMS
+from edgewater_server.console.device_history import finite_or_none
+from edgewater_server.console.query_api import MEMORY_BYTES
+from lake.internal_snapshot import InternalSnapshot
+from lake.query.engine import QueryLimits, run_query
+from lake.query.future_rows import SEEN_AT_SQL
+from lake.query.latest_view import LATEST, WINNER_FIRST, build_candidates, build_latest_relations
+
+from .fleet import Fleet
+from .urgency import Candidate, Urgency, compare_with_limits, measure_excess
+
+__all__ = ["LIMITS", "CurrentValues", "query_open_alarms"]
+
+LIMITS = QueryLimits(20.0, MEMORY_BYTES)
+_AT_SQL = "epoch(if(unset_clock IS NULL, ts, received_at))"
+
+_Reading = tuple[str, str]
+"""A device and the name of one of its readings."""
+
+
+def query_open_alarms(snapshot: InternalSnapshot) -> list[dict[str, Any]]:
+    """Return the open alarms, the critical ones first."""
+    if ALARMS not in snapshot.tables:
+        return []
+    sql = f"FROM {ALARMS} WHERE state = 'raised' ORDER BY severity IS DISTINCT FROM 'critical', alarm DESC"
+    return [row for row in snapshot.query_with([], sql, [ALARMS], LIMITS).dicts() if not row.get("closed_by")]
+
+
+def _get_reading_name(alarm: dict[str, Any]) -> str:
+    """Return the reading that an alarm is about. A stream's column is not the reading of the same name."""
+    return "" if alarm.get("stream") else alarm["reading"] or ""
+
+
+class CurrentValues:
+    """The latest values of the readings that have been fetched, with their limits and alarms."""
+
+    def __init__(self, snapshot: InternalSnapshot, fleet: Fleet) -> None:
+        self._snapshot = snapshot
+        self._fleet = fleet
+        self._latest: dict[_Reading, dict[str, Any]] = {}
+        self._numbers: dict[_Reading, dict[str, Any]] = {}
+        self._open_alarms: dict[str, list[dict[str, Any]]] = {}
+        self._earlier_alarms: set[_Reading] = set()
+
+    def fetch(self, devices: Collection[str], names: Collection[str]) -> None:
+        """Query the readings `names` of `devices`, and the open alarms."""
+        if not devices or not names:
+            return
+        sql = (
+            f"SELECT device, name, value, text, {_AT_SQL} AS at, "  # noqa: S608 - constants
+            f"epoch(if(unset_clock IS NULL, {SEEN_AT_SQL}, received_at)) AS seen_at "
+            f"FROM {LATEST} WHERE device IN ? AND name IN ?"
+        )
+        relations = build_latest_relations(self._snapshot)  # A user's table may have taken the name of the view.
+        rows = run_query(relations, sql, [sorted(devices), sorted(names)], LIMITS, is_checked=True).dicts()
+        self._latest = {(row["device"], row["name"]): row for row in rows}
+        self._numbers = {reading: row for reading, row in self._latest.items() if row["value"] is not None}
+        self._fetch_numbers_before_texts(self._latest.keys() - self._numbers.keys())
+
+        for alarm in query_open_alarms(self._snapshot):
+            self._open_alarms.setdefault(alarm["device"], []).append(alarm)
+
+    def _fetch_numbers_before_texts(self, readings: set[_Reading]) -> None:
+        if not readings:
+            return
+        relations, candidates = build_candidates(self._snapshot, READINGS, self._snapshot.files(READINGS))
+        sql = f"""SELECT device, name, value, {_AT_SQL} AS at FROM ({candidates})
+            WHERE value IS NOT NULL AND device IN ? AND name IN ?
+            QUALIFY row_number() OVER (PARTITION BY device, name ORDER BY {WINNER_FIRST}) = 1"""  # noqa: S608 - constants
+        devices = sorted({device for device, _ in readings})
+        names = sorted({name for _, name in readings})
+        for row in run_query(relations, sql, [devices, names], LIMITS, is_checked=True).dicts():
+            self._numbers.setdefault((row["device"], row["name"]), row)
+
+    def fetch_earlier_alarms(self, start_s: int, end_s: int) -> None:
+        """Query which readings had an alarm in a time range."""
+        if ALARMS not in self._snapshot.tables:
+            return
+        # A table that an earlier release wrote has no column `stream`.
+        sql = f"""SELECT DISTINCT COLUMNS('^(device|reading|stream)$') FROM {ALARMS}
+            WHERE state = 'ended' AND until >= ? AND since < ?"""  # noqa: S608 - constants
+        times = [datetime.fromtimestamp(at, UTC) for at in (start_s, end_s)]
+        rows = self._snapshot.query_with([], sql, [ALARMS], LIMITS, times).dicts()
+        self._earlier_alarms = {(row["device"], _get_reading_name(row)) for row in rows}
+
+    def list_values(self, devices: Sequence[str], name: str, named: Collection[str] = ()) -> list[Candidate]:
+        """Return a candidate for each device that has the reading. A retired device must be among those `named`."""
+        return [
+            self._rank(device, name, self._latest[device, name]["value"])
+            for device in devices
+            if (device, name) in self._latest and (device in named or not self._fleet.is_retired(device))
+        ]
+
+    def list_lines(self, readings: Sequence[_Reading], start_s: int) -> list[Candidate]:
+        """Return a candidate for each of `readings` that has had a number since `start_s`."""
+        candidates = []
+        for reading in readings:
+            row = self._numbers.get(reading)
+            if row is None or (row["at"] or 0) < start_s:
+                continue
+            # The last value of a retired device is no reason for attention.
+            number = None if self._fleet.is_retired(reading[0]) else row["value"]
+            candidate = self._rank(*reading, number)
+            if reading in self._earlier_alarms:
+                candidate = candidate._replace(urgency=min(candidate.urgency, Urgency.EARLIER_ALARM))
+            candidates.append(candidate)
+        return candidates
+
+    def _rank(self, device: str, name: str, number: float | None) -> Candidate:
+        excess = measure_excess(number, *self._fleet.get_limits(device, name))
+        alarms = self._open_alarms.get(device, ())
+        if any(_get_reading_name(alarm) == name for alarm in alarms):
+            urgency = Urgency.ALARM
+        elif excess:
+            urgency = Urgency.OUT_OF_LIMITS
+        elif alarms:
+            urgency = Urgency.OTHER_ALARM
+        elif self._latest[device, name]["value"] is None and (device, name) in self._numbers:
+            urgency = Urgency.TEXT
+        else:
+            urgency = Urgency.NONE
+        return Candidate(device, name, urgency, excess)
+
+    def get_value(self, candidate: Candidate) -> float | None:
+        """Return the current value if it is a finite number."""
+        value: float | None = finite_or_none(self._latest[candidate.device, candidate.name]["value"])
+        return value
+
+    def describe(self, candidate: Candidate) -> dict[str, Any]:
+        """Return a current value with its unit and limits.
+
+        `alarm` is its own open alarm, or else its device's, with `is_other` if that is about another reading.
+        """
+        device, name = candidate.device, candidate.name
+        row = self._latest[device, name]
+        reading = self._fleet.describe_reading(device, name)
+        description = {
+            **reading,
+            "value": row["text"] if row["value"] is None else finite_or_none(row["value"]),
+            "at": finite_or_none(row["seen_at"]),
+            "state": compare_with_limits(row["value"], reading["low"], reading["high"]),
+        }
+        if alarms := self._open_alarms.get(device):
+            closest = min(alarms, key=lambda alarm: _get_reading_name(alarm) != name)
+            is_other = bool(closest["reading"]) and _get_reading_name(closest) != name
+            description["alarm"] = {"rule": closest["rule"], "severity": closest["severity"], "is_other": is_other}
+        return description

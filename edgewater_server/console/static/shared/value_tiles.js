@@ -1,0 +1,105 @@
+// The current value of a device's reading with its limits and its alarm, as panels and the overview show it.
+
+import { useNow } from "./hooks.js";
+import { clamp, formatFixed, formatValue } from "./numbers.js";
+import { html } from "./preact.js";
+import { Age, deviceLink, mark, OLD_S, safeText, severityMark, valueWithUnit } from "./text.js";
+
+/** @param {Api.CurrentValue} item */
+export function isOutside({ state }) {
+  return state === "low" || state === "high";
+}
+
+/**
+ * @param {number | string | null} value
+ * @param {{ low?: number | null, high?: number | null }} limits
+ */
+export function isBeyond(value, { low, high }) {
+  return typeof value === "number" && (value < (low ?? -Infinity) || value > (high ?? Infinity));
+}
+
+/**
+ * A value in large type, which is smaller the longer the value is.
+ * @param {{ value: number | string | null, unit: string, limits?: (number | null)[] }} props
+ */
+export function Figure({ value, unit, limits }) {
+  const text = typeof value === "string" ? value : formatValue(value, limits);
+  const characters = Math.max(4, text.length + unit.length * 0.6 + 0.5);
+  const style = { "--characters": characters };
+  return html`<p class="figure" title=${value} style=${style}>${valueWithUnit(value, unit, limits)}</p>`;
+}
+
+/** @param {Api.CurrentValue} item */
+function describeLimits({ state, low, high }) {
+  const [lowText, highText] = [low, high].map((limit) => formatValue(limit, [limit]));
+  if (state === "low" || state === "high") {
+    return html`<span class="bad">${mark("bad")}${state === "low" ? `below ${lowText}` : `above ${highText}`}</span>`;
+  }
+  if (low == null || high == null) {
+    return state && html`<span>${low == null ? `at most ${highText}` : `at least ${lowText}`}</span>`;
+  }
+  return state && html`<span>${lowText} to ${highText}</span>`;
+}
+
+/** @param {Api.CurrentValue} item */
+export function describeAlarm({ alarm }) {
+  if (!alarm) {
+    return null;
+  }
+  if (alarm.is_other) {
+    return html`<span class="alarm soft">device in alarm</span>`;
+  }
+  const text = alarm.rule ? ["alarm: ", safeText(alarm.rule)] : "alarm";
+  return html`<span class="alarm">${severityMark(alarm.severity)}${text}</span>`;
+}
+
+/**
+ * Shows where a value lies between its limits, which are at 15% and 85% of the width.
+ * @param {{ item: Api.CurrentValue }} props
+ */
+function LimitBar({ item: { value, low, high, state } }) {
+  if (!state || low == null || high == null || high <= low) {
+    return null;
+  }
+  const infinite = state === "low" ? 0 : 100;
+  const percent = typeof value === "number" ? 15 + (70 * (value - low)) / (high - low) : infinite;
+  return html`<div class="limit-bar" aria-hidden="true"><span style=${{ left: `${clamp(percent, 1, 99)}%` }} /></div>`;
+}
+
+/**
+ * One device's part of a panel: the content, and below it the device, the value's age and its limits.
+ * @param {{ item: Api.CurrentValue, children: Children }} props
+ */
+export function Tile({ item, children }) {
+  const isOld = useNow() - (item.at ?? Infinity) >= OLD_S;
+  return html`
+    <li class="${isOutside(item) ? "outside" : ""} ${isOld ? "old" : ""}">
+      ${children}
+      <p class="about">
+        ${deviceLink(item.device, item.label)}
+        <${Age} at=${item.at} />
+        ${describeLimits(item)}
+        ${describeAlarm(item)}
+      </p>
+    </li>
+  `;
+}
+
+/** @param {Api.CurrentValue} item */
+export function valueTile(item) {
+  return html`
+    <${Tile} key=${item.device} item=${item}>
+      <${Figure} value=${item.value} unit=${item.unit} limits=${[item.low, item.high]} />
+      <${LimitBar} item=${item} />
+    <//>
+  `;
+}
+
+/**
+ * Return a warning if some of the urgent items have been left out, although they come first.
+ * @param {number} urgent
+ * @param {number} shown
+ */
+export function describeUrgent(urgent, shown) {
+  return urgent > shown && `In all, ${formatFixed(urgent)} are in alarm or out of limits.`;
+}
