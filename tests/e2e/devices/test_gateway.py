@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -95,7 +96,15 @@ def test_thirty_meters_are_thirty_devices_with_their_own_alarms_and_each_row_onc
         fleet.wait(lambda: len(list_energies()) >= len(expected), f"{len(expected)} rows")
         assert list_energies() == expected
 
+        # History goes in beside the running gateway, and the erasure reaches the importer's copy of it.
+        ts = datetime.now(UTC) - timedelta(days=1)
+        history = fleet.write("old.csv", f"time,meter,power\n{ts:%FT%TZ},meter-2,5\n{ts:%FT%TZ},meter-3,6\n")
+        fleet.run("import", history, "--device-column", "meter", "--gateway", "gw1")
+        imported = "SELECT device FROM readings WHERE name = 'power' AND ts < now() - INTERVAL 1 HOUR ORDER BY 1"
+        fleet.wait(lambda: len(fleet.query(imported)) == 2, "the children's history")
+
         fleet.run("devices", "erase", "gw1~meter-3", "--yes")
+        assert fleet.query(imported) == [{"device": "gw1~meter-2"}]
         assert "gw1 is the gateway of 29 children, whose rows stay" in fleet.run("devices", "erase", "gw1", "--yes")
         assert list_energies() == [row for row in expected if row[0] != "gw1~meter-3"]
         assert fleet.query("FROM dead_letters") == fleet.query("FROM skipped") == []
