@@ -4,6 +4,7 @@ The service reads each value once, however many rules there are. Nothing is stor
 the recent values again. A replay feeds the same code with the values of its period.
 
 Limits: Python code runs once for each value of a watched series, and for each of its rules only during a change.
+A read of more than VALUES_MAX values is refused, which is a problem of the rules on that table.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from typing import Any
 
 import pyarrow as pa
 
+from edgewater.errors import RejectError
 from edgewater.protocol.names import CHILD_SEPARATOR
 from edgewater.protocol.streams import READINGS
 from edgewater.system.notices import Notice
@@ -37,6 +39,7 @@ from .value_sources import get_arrival_column, is_sequenced, is_stream, select_v
 
 __all__ = ["ChangeEvaluator", "replay_changes"]
 
+VALUES_MAX = 20_000_000
 _IS_NUMBER_SQL = "r.device IS NOT NULL AND r.ts IS NOT NULL AND NOT isnan(r.value)"
 _VALUE_COLUMNS = "r.device, r.name, epoch(r.ts) AS time_s, r.value, epoch(r.received_at) AS received_s, r.epoch, r.seq"
 _ORDER_SQL = 'received_s, time_s, r.epoch, r.seq, r."row"'
@@ -202,7 +205,13 @@ class _LiveSource:
             ORDER BY r.device, r.name, {_ORDER_SQL}"""
         values = select_values(snapshot, source.stream, source.rules)
 
-        for batch in self._rows.select_new(snapshot, _VALUE_COLUMNS, suffix, values, has_positions=has_positions):
+        columns = f"{_VALUE_COLUMNS}, count(*) OVER () AS total"
+        for batch in self._rows.select_new(snapshot, columns, suffix, values, has_positions=has_positions):
+            if len(batch) and (total := batch["total"][0].as_py()) > VALUES_MAX:
+                raise RejectError(
+                    f"rises and falls would have to read {total:,} values of {source.table} at once, and the limit is "
+                    f"{VALUES_MAX:,}; shorten the longest within, or watch the averages that a job writes"
+                )
             if has_positions:
                 self._rows.mark_read(batch)
             for key, rows in itertools.groupby(_iter_rows(batch, 5), itemgetter(0, 1)):
@@ -262,7 +271,10 @@ class ChangeEvaluator:
             self._sources[stream] = previous.get(stream) or _LiveSource(source, self._timeline)
 
     def evaluate(self, snapshot: InternalSnapshot, stream: str, send_intervals: SendIntervals) -> list[Occurrence]:
-        """Return an occurrence for each rule on `stream` and each device for which it holds now."""
+        """Return an occurrence for each rule on `stream` and each device for which it holds now.
+
+        Raise RejectError if the values cannot be read.
+        """
         live = self._sources[stream]
         live.update(snapshot, send_intervals)
 

@@ -10,8 +10,8 @@ such a row.
 
 All times are seconds since 1970.
 
-Limits: a series keeps about 50 bytes for each value of `compute_retention_s()`. A value that is in order takes constant
-time, unless it is part of a rise.
+Limits: a series keeps about 50 bytes for each value of its longest `within` and its lateness. A value that is in order
+takes constant time, unless it is part of a rise.
 """
 
 from __future__ import annotations
@@ -32,6 +32,7 @@ __all__ = ["ChangeSeries", "Finding", "compute_retention_s"]
 _AHEAD_S = AHEAD_US / 1e6
 _CLOCK_PERIOD_S = 300.0
 _AHEAD_TRACKS_MAX = 3
+_TRIM_EVERY_S_MIN = 30.0
 
 
 def compute_retention_s(changes: Iterable[Change], lateness_s: float) -> float:
@@ -186,14 +187,14 @@ class _Track:
         return Finding(episode.began_s + offset_s, until_s, episode.value, episode.last_s + offset_s, episode.last_s)
 
     def drop_before(self, start_s: float) -> None:
-        """Forget the values and episodes that arrived before `start_s`."""
+        """Forget the values and episodes that arrived before `start_s`, and the delays that only they needed."""
         kept = [index for index, received_s in enumerate(self._arrivals) if received_s >= start_s]
         for column in (self._times, self._values, self._arrivals):
             column[:] = array("d", map(column.__getitem__, kept))
         del self._lows[:]
         self._restore_lows(len(kept))
 
-        count = bisect_left(self._delay_arrivals, start_s)
+        count = bisect_left(self._delay_arrivals, start_s - _CLOCK_PERIOD_S)
         del self._delays[:count], self._delay_arrivals[:count]
         for episodes in (self.episodes, self._lasting):
             for change in [change for change, episode in episodes.items() if episode.received_s < start_s]:
@@ -256,11 +257,12 @@ class ChangeSeries:
                 track.ahead_received_s = self._received_s
 
     def _trim(self) -> None:
-        start_s = self._received_s - self.retention_s
+        period_s = self.retention_s - _CLOCK_PERIOD_S
+        start_s = self._received_s - period_s
         self._ahead_tracks = [track for track in self._ahead_tracks if track.ahead_received_s >= start_s]
         for track in (self._track, *self._ahead_tracks):
             track.drop_before(start_s)
-        self._trim_at_s = self._received_s + self.retention_s / 2
+        self._trim_at_s = self._received_s + max(period_s / 2, _TRIM_EVERY_S_MIN)
 
     def find(self, change: Change, now_s: float) -> Finding | None:
         """Return the episode for which `change` holds at `now_s`, if there is one.

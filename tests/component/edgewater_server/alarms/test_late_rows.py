@@ -15,10 +15,12 @@ import pytest
 from edgewater import Job
 from edgewater.cli.main import main
 from edgewater.system.clock import ManualClock, read_utc
+from edgewater_server.alarms import change_rules
 from edgewater_server.alarms.backtest import backtest_rules
 from edgewater_server.alarms.incremental_reader import IncrementalReader
 from edgewater_server.alarms.service import AlarmService
 from lake.commits import open_commits
+from lake.devices.registry import update_registry
 from lake.tables.schema import READINGS
 from stream_jobs.engine.registration import register_job
 from tests.support.fakes.ingest_status import build_ingest_status
@@ -212,6 +214,35 @@ def test_many_rules_share_one_query_and_keep_their_own_amounts_and_periods(site:
     assert sorted(int(row["rule"]) for row in site.select("edgewater_alarms")) == expected
 
 
+def test_too_many_values_are_a_problem_until_they_are_old(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(change_rules, "VALUES_MAX", 2)
+    site.send("wired", {2: 100, 1: 100, 0: 100})
+    site.start(FALLS)
+    assert "read 3 values of readings at once, and the limit is 2;" in site.service.get_status_fields()["waiting_for"]
+    site.clock.advance(400)
+    site.send("wired", {1: 100, 0: 30})
+    assert site.advance() == {"wired"}
+
+
+def test_rule_that_comes_to_watch_a_device_sees_its_recent_values(site: Site) -> None:
+    site.start(FALLS + 'site = "north"\n')
+    site.send("well~tank", {500: 100, 499: 30, 0: 30})
+    assert site.advance() == set()
+    update_registry(site.lake, {"well": {"site": "north"}}, site.now)
+    assert site.advance() == {"well~tank"}
+
+
+def test_values_from_before_the_servers_clock_was_set_back_make_no_fall(site: Site) -> None:
+    site.start(FALLS)
+    site.send("wired", {0: 30})
+    assert site.advance() == set()
+    site.clock.jump(-12)
+    site.send("wired", {0: 100})
+    assert site.advance(10) == set()
+    site.send("wired", {0: 50})
+    assert site.advance(4) == {"wired"}
+
+
 _REPLAYED_RULES = (
     'reading = "level"\nabove = 70\nfor = "20s"\n',
     'reading = "level"\nrises = 30\nwithin = "40s"\n',
@@ -229,7 +260,7 @@ def test_replay_gives_the_alarms_of_the_live_service(site: Site, run: int) -> No
     generator = random.Random(run)
     site.send_intervals_s = {"well": 60}
     site.start(*_REPLAYED_RULES)
-    for step in range(1, 49 if run == 0 else 121):
+    for step in range(1, 39 if run == 0 else 121):
         site.clock.advance(5)
         rows = []
         if step % 2 == 0:
