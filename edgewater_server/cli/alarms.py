@@ -12,7 +12,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
-from edgewater.errors import SettingsError, StopError, quote_value
+from edgewater.errors import EdgewaterError, SettingsError, StopError, quote_value
 from edgewater.text.durations import parse_duration_seconds
 from edgewater.text.escaping import escape_text
 from edgewater.text.plurals import count_of
@@ -141,11 +141,17 @@ def _measure_coverage(rules: AlarmConfig, directory: Path) -> dict[str, RuleCove
 
     if not rules.alarms:
         return {}
-    if directory == DIRECTORY_DEFAULT and locate_lake(directory) is None:
-        print(f"note: {directory} has no lake yet, so it is unknown what the rules watch", file=sys.stderr)
+    try:
+        if directory == DIRECTORY_DEFAULT and locate_lake(directory) is None:
+            print(f"note: {directory} has no lake yet, so it is unknown what the rules watch", file=sys.stderr)
+            return {}
+        with open_stack_lake(directory) as lake:
+            return measure_coverage(lake.snapshot(), rules, read_presence(directory, rules))
+    except (EdgewaterError, OSError) as error:
+        if directory != DIRECTORY_DEFAULT:
+            raise
+        print(f"warning: it is unknown what the rules watch: {escape_text(str(error))}", file=sys.stderr)
         return {}
-    with open_stack_lake(directory) as lake:
-        return measure_coverage(lake.snapshot(), rules, read_presence(directory, rules))
 
 
 def _print_coverage_warnings(coverages: Mapping[str, RuleCoverage]) -> None:

@@ -21,6 +21,7 @@ from .readings import FILES_MAX
 __all__ = ["SenderIndex"]
 
 ROWS_MAX = 20_000_000
+SUMMARY_ROWS_MIN = 100_000
 _LIMITS = QueryLimits(None, 500_000_000, threads=1)
 
 
@@ -65,9 +66,11 @@ class SenderIndex:
 
     def _choose_files(self, snapshot: InternalSnapshot, unread: list[str]) -> list[str]:
         """Return the summary of each file that has one, and the newest of the other files."""
-        summaries = snapshot.summaries(self.table) if self.table in (READINGS, READINGS_TEXT) else {}
         row_counts = snapshot.file_list(self.table)["num_records"].to_pylist()
         rows_by_file = dict(zip(snapshot.files(self.table), row_counts, strict=True))
+        # Listing the summaries is a request to the store, which small files are not worth.
+        is_large = sum(rows_by_file[file] or 0 for file in unread) >= SUMMARY_ROWS_MIN
+        summaries = snapshot.summaries(self.table) if is_large and self.table in (READINGS, READINGS_TEXT) else {}
 
         chosen = []
         row_budget = ROWS_MAX

@@ -23,6 +23,7 @@ from lake.devices.registry import update_registry
 from lake.names import senders
 from lake.tables.schema import READINGS, READINGS_TEXT
 from tests.component.edgewater_server.alarms.test_service import AlarmSetup
+from tests.support.data.damaged_lake import maintain
 
 WARM = 'reading = "temperature"\nabove = 8\n'
 OWN_LIMIT = 'reading = "temperature"\nabove = "high"\n'
@@ -195,6 +196,11 @@ def test_check_prints_the_coverage_with_a_lake_and_passes_without(plant: Commits
     assert "  r1: temperature above 8, notifies nobody\n" in capsys.readouterr().out
     assert main(["alarms", "check", "--dir", "mistyped"]) == 1
 
+    open_commits(tmp_path / "edgewater-data" / "lake", create=True).close()
+    (tmp_path / "edgewater-data" / "lake" / "lake.json").write_text("damaged")
+    assert main(["alarms", "check"]) == 0
+    assert "warning: it is unknown what the rules watch" in capsys.readouterr().err
+
 
 class WatchedLake:
     """An empty lake, and a watch on rules that a test can replace."""
@@ -270,3 +276,19 @@ def test_each_file_is_read_once_and_only_the_newest_rows_are(tmp_path: Path, mon
     lake.write({"readings": rows_of("temperature", {"newest": 1.0})})
     index.update(lake.snapshot())
     assert index.senders["temperature"] == {"newer", "newest"}
+
+
+def test_summary_is_read_in_place_of_a_large_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("lake.maintenance.summary_writer.ROWS_MIN", 1)
+    monkeypatch.setattr(senders, "SUMMARY_ROWS_MIN", 1)
+    lake = open_commits(tmp_path / "lake", create=True)
+    batches = [rows_of("temperature", {"a": 1.0 if seq == 1 else None, "b": None}, seq=seq) for seq in range(1, 20)]
+    lake.write({"readings": pa.concat_tables(batches)})
+    maintain(lake)
+
+    snapshot = lake.snapshot()
+    for file in snapshot.files("readings"):
+        Path(file).write_bytes(b"")
+    index = senders.SenderIndex("readings", ["temperature"])
+    index.update(snapshot)
+    assert (index.senders["temperature"], index.null_senders["temperature"]) == ({"a"}, {"b"})
