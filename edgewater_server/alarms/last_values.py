@@ -33,7 +33,7 @@ from .threshold_values import IS_LIVE_SQL
 from .timeline import Timeline
 from .value_sources import get_arrival_column, is_sequenced, is_stream, select_values
 
-__all__ = ["ARRIVALS_KEPT", "LastValue", "LastValues", "Source", "select_arrivals"]
+__all__ = ["ARRIVALS_KEPT", "LastValue", "LastValues", "Source", "list_tables", "select_arrivals"]
 
 _HISTORY_PERIOD = timedelta(days=30)
 _HISTORY_ROWS_MAX = 50_000_000
@@ -42,6 +42,8 @@ _ARRIVAL_LAG_MAX = timedelta(hours=1)
 _CLOCK_AHEAD_MAX = timedelta(minutes=1)
 _CHECKPOINT_INTERVAL = timedelta(minutes=10)
 ARRIVALS_KEPT = 9
+_NO_READINGS_SQL = "SELECT * REPLACE (NULL::DOUBLE AS value) FROM readings_text WHERE false"
+"""Stands for `readings` in a lake that has only texts so far."""
 _NULL, _TEXT, _NUMBER = range(3)
 
 
@@ -70,6 +72,11 @@ class _Arrival(NamedTuple):
     kind: int
     received: datetime
     position: tuple[int, int] | None
+
+
+def list_tables(snapshot: InternalSnapshot, stream: str) -> list[str]:
+    """Return the existing tables that hold the values of `stream`, or the readings if that is empty."""
+    return [table for table in ([stream] if stream else [READINGS, READINGS_TEXT]) if is_stream(snapshot, table)]
 
 
 def select_arrivals(snapshot: InternalSnapshot, stream: str, names: Collection[str]) -> str:
@@ -129,21 +136,23 @@ class LastValues:
     def _select_new(self, snapshot: InternalSnapshot, sources: list[Source]) -> Iterator[_Arrival]:
         """Yield the last arrivals of each kind in the new files, numbers first. `sources` belong to one stream."""
         stream = sources[0].stream
-        table = stream or READINGS
-        if not is_stream(snapshot, table):
+        tables = list_tables(snapshot, stream)
+        if not tables:
             return
 
         now = self._timeline.now
         is_first_read = any(source not in self._read_until for source in sources)
-        if is_first_read or not is_sequenced(snapshot, table):
-            since = _find_history_start(snapshot, table, now)
+        if is_first_read or not is_sequenced(snapshot, tables[0]):
+            since = max(_find_history_start(snapshot, table, now) for table in tables)
         else:
             since = min(now, *(self._read_until[source] for source in sources)) - _ARRIVAL_LAG_MAX
-        tables = [stream] if stream else [name for name in (READINGS, READINGS_TEXT) if name in snapshot.tables]
         relations = [self._take_new_files(snapshot, name, since, again=is_first_read) for name in tables]
         has_new_files = any(relation.files for relation in relations)
         if not (is_first_read or has_new_files or snapshot.uncommitted_file_names != self._read_uncommitted):
             return
+
+        if tables == [READINGS_TEXT] and not stream:
+            relations.append(Relation(READINGS, (), None, select=_NO_READINGS_SQL))
 
         # A job may date a row in the future, which would hide every silence until then.
         is_plausible = "(seq IS NOT NULL OR received_at <= $2)"
@@ -229,7 +238,8 @@ def _find_history_start(snapshot: InternalSnapshot, table: str, now: datetime) -
 
     files = files.select([newest, "num_records"]).drop_null().sort_by([(newest, "descending")])
     totals = itertools.accumulate(files["num_records"].to_pylist())
-    for received, total in zip(files[newest].to_pylist(), totals, strict=True):
+    arrivals: list[datetime] = files[newest].to_pylist()
+    for received, total in zip(arrivals, totals, strict=True):
         if total > _HISTORY_ROWS_MAX:
             return max(start, min(received, now - _ARRIVAL_LAG_MAX))
     return start

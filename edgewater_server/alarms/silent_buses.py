@@ -18,7 +18,7 @@ from edgewater.protocol.names import get_gateway
 from .config_types import AlarmRule
 from .occurrence import NOT_WATCHED, OUTSIDE_HOURS, AlarmKey, Occurrence
 
-__all__ = ["CHILDREN_MIN", "Child", "SilentBuses"]
+__all__ = ["CHILDREN_MIN", "Child", "SilentBuses", "is_bus_alarm"]
 
 CHILDREN_MIN = 5
 _TOGETHER_S_MAX = 60.0
@@ -35,6 +35,11 @@ class Child(NamedTuple):
 
     def was_last_seen_near(self, since_s: float) -> bool:
         return -_PRECISION_S <= self.seen_s - since_s <= min(self.timeout_s / 2, _TOGETHER_S_MAX)
+
+
+def is_bus_alarm(device: str, reading: str) -> bool:
+    """Return True if the no-data alarm with this device and reading is about a bus."""
+    return bool(device) and get_gateway(reading) == device
 
 
 class SilentBuses:
@@ -108,6 +113,9 @@ def _list_members(alarm: Occurrence, children: list[Child]) -> list[Child]:
 
 
 def _describe_bus(gateway: str, first: Occurrence, names: list[str]) -> Occurrence:
-    rule = replace(first.alarm, text="{name}: {count} devices behind it are silent ({examples}, ...)")
-    fields = {"count": str(len(names)), "examples": ", ".join(names[:_NAMED_MAX])}
+    subject = (
+        "{watched} is silent on {count} devices behind it" if first.reading else "{count} devices behind it are silent"
+    )
+    rule = replace(first.alarm, text=f"{{name}}: {subject} ({{examples}}, ...)")
+    fields = {"watched": first.reading, "count": str(len(names)), "examples": ", ".join(names[:_NAMED_MAX])}
     return replace(first, alarm=rule, device=gateway, reading=first.device, more=fields)

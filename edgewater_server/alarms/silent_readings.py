@@ -11,7 +11,8 @@ A value that is overdue is traced to its sender, which is the device or a child'
     the gateway is silent                           one alarm for the gateway
     the device is silent                            an alarm for the device's reading
 
-Timeouts restart when a site or gateway returns, and when an agent starts after a clean shutdown.
+Many children whose values stop together share an alarm (`silent_buses.py`). Timeouts restart when a site, gateway or
+bus returns, and when an agent starts after a clean shutdown.
 
 Limits: a rule visits only the devices whose last value is older than its timeout.
 """
@@ -26,13 +27,13 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from types import MappingProxyType
 
 import msgspec
 
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.names import get_gateway
-from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from lake.devices.expectation import is_retired, may_be_silent
 from lake.internal_snapshot import InternalSnapshot
 from lake.tables.sql_quoting import quote_identifier
@@ -40,12 +41,14 @@ from stream_jobs.jobs.state_store import StateEntries
 from stream_jobs.presence.tracked_device import IRREGULAR_US, SILENT_MIN_US, SILENT_TIMES, is_decommissioned
 
 from .config_types import AlarmRule, DeviceDetails, RuleKind
-from .last_values import ARRIVALS_KEPT, LastValues, Source, select_arrivals
+from .last_values import ARRIVALS_KEPT, LastValues, Source, list_tables, select_arrivals
+from .lateness import get_send_interval_s
 from .no_data_rules import Sightings, SteadyTime, begin_silence, get_silence_start
 from .occurrence import NOT_EXPECTED, NOT_WATCHED, OUTSIDE_HOURS, RULE_CHANGED, AlarmKey, Occurrence
+from .silent_buses import Child, SilentBuses, is_bus_alarm
 from .threshold_values import IS_LIVE_SQL
 from .timeline import Timeline
-from .value_sources import get_arrival_column, is_stream
+from .value_sources import get_arrival_column
 
 __all__ = ["SilentReadingEvaluator", "replay_silent_reading"]
 
@@ -65,6 +68,10 @@ class _Pass:
     sites: dict[str, dict[str, list[str]]] = field(default_factory=dict)
     """The senders that should be online, by a rule's `together` and by site."""
     newest: dict[tuple[str, str], SteadyTime] = field(default_factory=dict)
+
+    def get_send_interval_s(self, sender: str) -> float:
+        device = self.sightings.devices.get(sender)
+        return device.get("send_interval_s", 0.0) if device else 0.0
 
     def list_senders(self, together: str, site: str) -> list[str]:
         if together not in self.sites:
@@ -98,7 +105,9 @@ class SilentReadingEvaluator:
     def set_rules(self, alarms: Iterable[AlarmRule], holding: Iterable[Occurrence]) -> None:
         """Switch to these rules. `holding` are the no-data alarms whose condition has not ended."""
         self._rules = {rule.name: rule for rule in alarms if rule.kind == RuleKind.NO_DATA and rule.reading}
-        self._silent = {occurrence.key: occurrence for occurrence in holding if occurrence.alarm.reading}
+        own = [occurrence for occurrence in holding if occurrence.alarm.reading]
+        self._buses = SilentBuses(item for item in own if is_bus_alarm(item.device, item.reading))
+        self._silent = {item.key: item for item in own if item.key not in self._buses.open}
         self._values.set_sources({_get_source(rule) for rule in self._rules.values()})
         self._back_s = {key: at_s for key, at_s in self._back_s.items() if key[0] in self._rules}
 
@@ -134,10 +143,37 @@ class SilentReadingEvaluator:
                 del self._silent[key]
                 ended.append(replace(occurrence, until=datetime.fromtimestamp(end[0], UTC), reason=end[1]))
 
+        if is_reading:
+            ended += self._end_bus_alarms(current)
         if is_reading and sightings.listening_since_s is not None:
             self._forget_gone_devices(current)
             self._raise_overdue(current, sightings.listening_since_s)
-        return [*self._silent.values(), *ended]
+        return [*self._silent.values(), *self._buses.open.values(), *ended]
+
+    def _group_children(self, rule: AlarmRule, current: _Pass) -> dict[str, list[Child]]:
+        """Return the children that have had the reading and have no alarm of their own, by gateway."""
+        by_gateway = defaultdict[str, list[Child]](list)
+        for name, last in self._values.by_source[_get_source(rule)].items():
+            if (gateway := get_gateway(name)) and _get_key(rule, name) not in self._silent:
+                timeout_s = _get_timeout_s(rule, last.arrivals_s, current.get_send_interval_s(gateway))
+                by_gateway[gateway].append(Child(name, last.steady_s, timeout_s))
+        return by_gateway
+
+    def _end_bus_alarms(self, current: _Pass) -> list[Occurrence]:
+        ended = []
+        for rule_name in {bus.alarm.name for bus in self._buses.open.values()}:
+            rule = self._rules[rule_name]
+            is_watched = partial(_is_watched, rule, device_details=current.details)
+            ended += self._buses.end_alarms(rule, self._group_children(rule, current), is_watched, self._timeline.now)
+
+        for bus in ended:
+            if bus.reason is None:  # Its last children may not have been polled yet.
+                self._note_return(bus, self._present_s)
+        return ended
+
+    def _note_return(self, occurrence: Occurrence, at_s: float) -> None:
+        self._back_s[occurrence.alarm.name, occurrence.device, occurrence.site] = at_s
+        self._has_returns = True
 
     def _forget_gone_devices(self, current: _Pass) -> None:
         for source, by_device in self._values.by_source.items():
@@ -159,11 +195,28 @@ class SilentReadingEvaluator:
 
             candidates = oldest_first.get(_get_source(rule), [])
             count = bisect.bisect(candidates, (present_s - (rule.silent_s or _USUAL_MIN_S), ""))
+            overdue = []
             for _, name in candidates[:count]:
                 if _get_key(rule, name) in self._silent or not _is_watched(rule, name, current.details):
                     continue
                 if occurrence := self._judge(rule, name, current, listening_since_s, present_s):
+                    overdue.append(occurrence)
+
+            on_buses = self._open_bus_alarms(rule, overdue, current)
+            for occurrence in overdue:
+                if occurrence.device not in on_buses:
                     self._silent.setdefault(occurrence.key, occurrence)
+
+    def _open_bus_alarms(self, rule: AlarmRule, overdue: list[Occurrence], current: _Pass) -> set[str]:
+        """Return the children whose bus has, or is about to get, one alarm for all of them."""
+        if rule.together == "none" or rule.has_call or not any(get_gateway(item.device) for item in overdue):
+            return set()
+
+        watched = {
+            gateway: [child for child in children if _is_watched(rule, child.name, current.details)]
+            for gateway, children in self._group_children(rule, current).items()
+        }
+        return self._buses.absorb(overdue, watched)
 
     def _judge(
         self, rule: AlarmRule, name: str, current: _Pass, listening_since_s: float, present_s: float
@@ -179,7 +232,7 @@ class SilentReadingEvaluator:
             return None
 
         seen = sightings.seen[sender_name] if sender else last_time
-        timeout_s = _get_timeout_s(rule, last.arrivals_s, sender.get("send_interval_s", 0.0) if sender else 0.0)
+        timeout_s = _get_timeout_s(rule, last.arrivals_s, current.get_send_interval_s(sender_name))
         site = current.details(sender_name).get(rule.together, "")
         if sender and sender["ended"]:
             has_settled = present_s > seen.steady_s + min(timeout_s, _SHUTDOWN_SETTLE_S)
@@ -218,8 +271,7 @@ class SilentReadingEvaluator:
             if last is not None and last.arrivals_s and last.steady_s > since_s + 0.001:
                 return last.wall_s, None
         elif (seen := _find_last_seen(occurrence, current)) and seen.steady_s > since_s + 1:
-            self._back_s[rule.name, occurrence.device, occurrence.site] = seen.steady_s
-            self._has_returns = True
+            self._note_return(occurrence, seen.steady_s)
             return seen.wall_s, None
 
         if reason := self._explain_unwatched(occurrence, current, by_device):
@@ -307,8 +359,8 @@ def replay_silent_reading(
     The lake shows neither outages nor clean shutdowns, so these count as silence, and each device has its own alarm.
     The present is the arrival of the newest row of the reading's table.
     """
-    table = rule.stream or READINGS
-    if not is_stream(snapshot, table):
+    tables = list_tables(snapshot, rule.stream)
+    if not tables:
         return []
 
     sql = f"""WITH marked AS (
@@ -324,11 +376,11 @@ def replay_silent_reading(
                 list(epoch(received_at)::BIGINT) OVER (by_time ROWS {ARRIVALS_KEPT - 1} PRECEDING) AS arrivals_s
             FROM arrivals WINDOW by_time AS (PARTITION BY device ORDER BY received_at))
         SELECT *, epoch(coalesce(next_at, $2) - received_at) AS gap_s FROM gaps WHERE gap_s > $3"""  # noqa: S608 - quoted
-    present = _find_newest_arrival(snapshot, table, since)
+    present = max(_find_newest_arrival(snapshot, table, since) for table in tables)
     occurrences = []
     for row in snapshot.query(sql, [since, present, rule.silent_s or _USUAL_MIN_S]).arrow().to_pylist():
         device = row["device"]
-        send_interval_s = send_intervals_s.get(get_gateway(device) or device, 0.0)
+        send_interval_s = get_send_interval_s(send_intervals_s, device)
         timeout_s = _get_timeout_s(rule, sorted(set(row["arrivals_s"])), send_interval_s)
         due = row["received_at"] + timedelta(seconds=timeout_s)
         if _is_watched(rule, device, device_details) and _is_active_between(rule, due, row["next_at"] or present):
@@ -337,21 +389,13 @@ def replay_silent_reading(
 
 
 def _find_newest_arrival(snapshot: InternalSnapshot, table: str, since: datetime) -> datetime:
-    """Return when the last live row arrived in `table`, or as a text if that is the readings."""
-    column = quote_identifier(get_arrival_column(snapshot, table))
-    tables = [
-        name for name in ((READINGS, READINGS_TEXT) if table == READINGS else (table,)) if name in snapshot.tables
-    ]
-    newest = since
-    for name in tables:
-        is_live = IS_LIVE_SQL if _has_function(snapshot, name) else "true"
-        sql = f"SELECT max({column}) FROM {quote_identifier(name)} r WHERE {column} >= ? AND {is_live}"  # noqa: S608 - quoted
-        newest = max(newest, snapshot.query(sql, [since]).arrow()[0][0].as_py() or since)
-    return newest
-
-
-def _has_function(snapshot: InternalSnapshot, table: str) -> bool:
-    return any(column.name == "function" for column in snapshot.columns(table))
+    """Return when the last row arrived that was not imported, or `since` if there is none after that."""
+    arrival = get_arrival_column(snapshot, table)
+    has_function = any(column.name == "function" for column in snapshot.columns(table))
+    is_live = IS_LIVE_SQL if has_function else "true"
+    sql = f"SELECT max({arrival}) FROM {quote_identifier(table)} r WHERE {arrival} >= ? AND {is_live}"  # noqa: S608 - quoted
+    newest: datetime | None = snapshot.query(sql, [since]).arrow()[0][0].as_py()
+    return newest or since
 
 
 def _is_active_between(rule: AlarmRule, start: datetime, end: datetime) -> bool:

@@ -29,6 +29,7 @@ from lake.query.engine import QueryLimits
 from .config import AlarmConfig
 from .config_types import AlarmRule, DeviceDetails, RuleKind, sanitize_field
 from .occurrence import NOT_WATCHED, RETIRED_DEVICE, RULE_CHANGED, AlarmKey, Occurrence, format_alarm_time
+from .silent_buses import is_bus_alarm
 from .table import ALARMS, MESSAGES, SCHEMA, get_change_time
 from .threshold_rules import SeriesEvaluation
 from .threshold_values import SeriesKey
@@ -326,8 +327,9 @@ class AlarmTracker:
 
 def _has_same_source(rule: AlarmRule, entry: AlarmRecord) -> bool:
     """Return True if `rule` still watches the reading or column for which `entry` was raised."""
-    if rule.kind == RuleKind.NO_DATA:  # The alarm of a gateway or site has no reading.
-        return not entry.reading or (rule.reading, rule.stream) == (entry.reading, entry.stream or "")
+    if rule.kind == RuleKind.NO_DATA:
+        is_about_reading = bool(entry.reading) and not is_bus_alarm(entry.device, entry.reading)
+        return not is_about_reading or (rule.reading, rule.stream) == (entry.reading, entry.stream or "")
     return rule.reading in ("", entry.reading) and rule.stream == (entry.stream or "")
 
 
