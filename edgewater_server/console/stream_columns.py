@@ -57,7 +57,7 @@ def query_stream_columns(
     step = choose_step(end - start, max(1, min(points, POINTS_MAX)))
     columns = [(stream, name) for stream in streams for name in _list_numeric_columns(snapshot, stream)]
 
-    results = []
+    results: list[dict[str, Any]] = []
     queried = 0
     # Devices may share a stream and fill different columns, so an empty one does not count towards the limit.
     while queried < len(columns) and len(results) < READINGS_MAX:

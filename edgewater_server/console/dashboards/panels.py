@@ -16,6 +16,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from edgewater.errors import EdgewaterError, RejectError
+from edgewater_server.alarms.table import remove_start_time
 from edgewater_server.console.device_history import choose_step, query_lines, round_range
 from edgewater_server.console.query_api import BATCH_ROWS, MEMORY_BYTES, preview_result
 from lake.devices.selector import ALL, Selector
@@ -43,7 +44,7 @@ SQL_CHART_ROWS_MAX = 5000
 SQL_TIMEOUT_S = 10.0
 SQL_TOTAL_S = 20.0
 SQL_RESERVED_S = 0.75
-_ALARM_COLUMNS = ("alarm", "severity", "rule", "device", "site", "reading", "text", "confirmed_by")
+_ALARM_COLUMNS = ("alarm", "severity", "rule", "device", "site", "reading", "confirmed_by")
 
 _Reading = tuple[str, str]
 """A device and the name of one of its readings."""
@@ -244,6 +245,7 @@ class _PanelReader:
         alarms = [
             {
                 **{column: row[column] for column in _ALARM_COLUMNS},
+                "text": row["text"] and remove_start_time(row["text"]),
                 "label": self._fleet.get_label(row["device"] or ""),
                 "since": row["since"] and row["since"].timestamp(),
             }
