@@ -68,7 +68,7 @@ SABOTAGES = {
     ),
     "children-inherit-nothing": Sabotage(
         REMOTE_SEEDS_FROM,
-        (Edit("lake.devices.inheritance:inherit_values", "    own = ", "    gateway = {}\n    own = "),),
+        (Edit("lake.devices.inheritance:is_inheritable", 'key == "site"', "False"),),
     ),
     # Restarts
     "steps-are-forgotten": _replace(3, "timeline:Timeline.take_changes", "if self.is_changed:", "if False:"),

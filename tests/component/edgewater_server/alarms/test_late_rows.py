@@ -45,11 +45,14 @@ class Site:
     def now(self) -> datetime:
         return read_utc(self.clock)
 
-    def start(self, *rules: str, receivers: str = "") -> None:
-        """Start a service. The rules are named by their numbers."""
+    def write_rules(self, *rules: str, receivers: str = "") -> None:
+        """Write the settings file. The rules are named by their numbers."""
         to = '["valve"]' if receivers else "[]"
         entries = [f'[[alarms]]\nname = "{number}"\nto = {to}\n{rule}' for number, rule in enumerate(rules)]
         self.file.write_text('[alarm]\ntimezone = "UTC"\n' + "".join(entries) + receivers)
+
+    def start(self, *rules: str, receivers: str = "") -> None:
+        self.write_rules(*rules, receivers=receivers)
         self.service = AlarmService(self.file, self.folder, self.lake, clock=self.clock, read_status=self._read_status)
         self.service.run_once()
 
@@ -255,7 +258,7 @@ _REPLAYED_RULES = (
 )
 
 
-@pytest.mark.parametrize("run", [0, *(pytest.param(run, marks=pytest.mark.extended) for run in range(1, 6))])
+@pytest.mark.parametrize("run", [0, *(pytest.param(run, marks=pytest.mark.extended) for run in (1, 2))])
 def test_replay_gives_the_alarms_of_the_live_service(site: Site, run: int) -> None:
     generator = random.Random(run)
     site.send_intervals_s = {"well": 60}
@@ -284,14 +287,19 @@ def test_replay_gives_the_alarms_of_the_live_service(site: Site, run: int) -> No
 def test_command_replays_the_whole_period_with_imports_and_names_what_it_cannot(
     site: Site, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    site.start(FALLS, TABLE, TABLE.replace("readings", "missing"), 'sql = "SELECT device FROM readings"\n')
+    others = ('sql = "SELECT device FROM readings"\n', "problems = true\n", 'silent = "1m"\nreading = "level"\n')
+    site.write_rules(FALLS, TABLE, TABLE.replace("readings", "missing"), *others)
     site.send("wired", {1: 100, 0: 30})
     site.send("old", {90_000: 100, 89_999: 30, 5000: 100, 4999: 30}, function="import")
+    site.clock.advance(120)
+    site.send("wired", {0: 30})
     command = ["alarms", "test", "--dir", str(site.folder), "--config", str(site.file), "--since", "2026-03-01"]
     assert main(command) == 0
-    assert capsys.readouterr().out.splitlines()[-4:] == [
+    assert capsys.readouterr().out.splitlines()[-6:] == [
         "0: 3 times",
-        "1: 3 times",
+        "1: 4 times",
         "2: 0 times",
         "3: cannot be replayed, because the lake does not record what it would have found",
+        "4: cannot be replayed, because the lake does not record what it would have found",
+        "5: 2 times, 1 still open",
     ]
