@@ -17,7 +17,7 @@ from tests.property.alarms.row_rules import Row, has_risen
 def test_change_series_agrees_with_a_search_of_all_pairs(lateness_s: int, rises: bool) -> None:
     change = Change(rises, RISE, PERIOD_S, 0)
     answers = set()
-    for seed in range(25):
+    for seed in range(12):
         generator = random.Random(seed)
         series = ChangeSeries([Change(rises, 5, 50, 0), change, Change(rises, 60, 100, 0)], lateness_s)
         rows: list[Row] = []

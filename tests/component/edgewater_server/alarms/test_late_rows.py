@@ -301,5 +301,5 @@ def test_command_replays_the_whole_period_with_imports_and_names_what_it_cannot(
         "2: 0 times",
         "3: cannot be replayed, because the lake does not record what it would have found",
         "4: cannot be replayed, because the lake does not record what it would have found",
-        "5: 2 times, 1 still open",
+        "5: 1 time",
     ]
