@@ -5,6 +5,7 @@ from __future__ import annotations
 __all__ = ["COMMANDS", "GROUPS", "help_text"]
 
 COMMANDS = {
+    "init": ("edgewater_server.cli.init:add_init_command", "write a small project to start from"),
     "up": ("edgewater_server.cli.up:add_up_command", "run all services on this machine, with your functions and jobs"),
     "import": ("edge_agent.cli.import_files:add_import_command", "import files: CSV, spreadsheets, JSON, Parquet"),
     "query": ("lake.cli.query:add_query_options", "query the tables with SQL"),
@@ -93,7 +94,7 @@ COMMANDS = {
 """For each command, the `module:function` that adds its options and subcommands, and its one-line description."""
 
 EVERYDAY_GROUPS = {
-    "get started": ("demo", "up"),
+    "get started": ("demo", "init", "up"),
     "collect": ("functions", "agent", "enroll", "deploy", "mapping", "import"),
     "use the data": ("query", "jobs", "alarms"),
     "check": ("status", "devices", "logs", "doctor"),
@@ -101,7 +102,7 @@ EVERYDAY_GROUPS = {
 """The headings of `edgewater --help`, with their commands."""
 
 GROUPS = {
-    "get started": ("demo", "up", "import", "query", "console"),
+    "get started": ("demo", "init", "up", "import", "query", "console"),
     "monitor and troubleshoot": ("status", "devices", "alarms", "logs", "doctor", "dead-letters"),
     "connect devices": ("functions", "agent", "enroll", "mapping", "gateway", "trace"),
     "deploy functions": ("deploy", "deployments", "config", "secrets", "login"),

@@ -1,0 +1,115 @@
+"""Define `edgewater init`, which writes a small project from the templates of `functions new` and `jobs new`.
+
+Guarantees: no file is overwritten. If one cannot be written, those before it are removed, so the command can be repeated.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import shlex
+from pathlib import Path
+
+from edgewater.errors import StopError
+
+__all__ = ["add_init_command", "write_project_file"]
+
+_SETTINGS_FILE = "edgewater.toml"
+_IGNORE_FILE = ".gitignore"
+_SETTINGS = """\
+# `edgewater up` runs this project, and applies what you save. `edgewater settings` lists all settings.
+
+[project]
+files = ["boiler.py", "heat.py"]
+
+[[alarms]]
+name = "too hot"
+reading = "temperature"
+above = 90
+to = "log"
+
+# To get a mail or a message on your phone, see docs/receivers.md.
+[to.log]
+file = "alarms.jsonl"
+"""
+_IGNORED = """\
+/edgewater-data/
+/alarms.jsonl
+.venv/
+__pycache__/
+"""
+
+
+def add_init_command(parser: argparse.ArgumentParser) -> None:
+    """Add the options of `edgewater init` to its parser."""
+    parser.description = (
+        "Write a small project that works as it is: edgewater.toml with an alarm rule, a function, a job, their tests "
+        "and a .gitignore. No file is overwritten."
+    )
+    parser.epilog = "examples:\n  edgewater init\n  edgewater init my-plant\n"
+    parser.add_argument(
+        "folder", nargs="?", type=Path, default=Path(), metavar="FOLDER", help="created if it is missing (default: .)"
+    )
+    parser.set_defaults(run=_run)
+
+
+def _run(arguments: argparse.Namespace) -> int:
+    folder: Path = arguments.folder
+    files = _render_files()
+    if os.path.lexists(folder / _IGNORE_FILE):
+        # Many tools write one first, and the data folder ignores itself anyway.
+        del files[_IGNORE_FILE]
+    _check_names_are_free(folder, list(files))
+
+    written: list[Path] = []
+    try:
+        folder.mkdir(parents=True, exist_ok=True)
+        for name, (text, _) in files.items():
+            write_project_file(folder / name, text)
+            written.append(folder / name)
+    except OSError as error:
+        for path in written:
+            path.unlink()
+        raise StopError(f"cannot write a project in {folder}: {error.strerror}; name another folder") from None
+
+    for name, (_, purpose) in files.items():
+        print(f"wrote {name:<16}{purpose}")
+    change_folder = "" if folder.samefile(".") else f"cd {shlex.quote(str(folder))} && "
+    print(f"next: {change_folder}edgewater up")
+    return 0
+
+
+def _render_files() -> dict[str, tuple[str, str]]:
+    """Return the text and the purpose of each file, by its name."""
+    from edge_agent.functions.template import render_function_file, render_test_file
+    from stream_jobs.jobs.template import JOB_TEMPLATE, TEST_TEMPLATE
+
+    return {
+        _SETTINGS_FILE: (_SETTINGS, "the files to run, and an alarm rule"),
+        "boiler.py": (render_function_file("boiler"), "functions, which take readings"),
+        "heat.py": (JOB_TEMPLATE.format(name="heat", table="heat"), "a job, which derives tables"),
+        "test_boiler.py": (render_test_file("boiler"), "tests of the functions, for pytest"),
+        "test_heat.py": (TEST_TEMPLATE.format(name="heat", table="heat"), "tests of the job"),
+        _IGNORE_FILE: (_IGNORED, "keeps the data out of git"),
+    }
+
+
+def _check_names_are_free(folder: Path, names: list[str]) -> None:
+    taken = [name for name in names if os.path.lexists(folder / name)]
+    if not taken:
+        return
+    advice = "name a new folder, as in `edgewater init my-plant`"
+    if _SETTINGS_FILE in taken:
+        advice += f', or list your own files in {_SETTINGS_FILE}, under [project] as files = ["boiler.py"]'
+    raise StopError(f"nothing was written, because {folder.absolute()} already has {', '.join(taken)}; {advice}")
+
+
+def write_project_file(path: Path, text: str) -> None:
+    """Create the file `path`. Whatever the umask is, others cannot write it, because `up` runs what it says."""
+    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o644)
+    try:
+        with open(descriptor, "w", encoding="utf-8") as file:
+            file.write(text)
+    except OSError:
+        path.unlink()
+        raise
