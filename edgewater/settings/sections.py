@@ -33,7 +33,7 @@ SECTIONS = {
 }
 """The `module:class` of each section's settings, in the order in which data passes through the services."""
 
-TABLES = ("alarm", "alarms", "calls", "home_assistant", "jobs", "mail", "mappings", "results", "to", "up")
+TABLES = ("alarm", "alarms", "calls", "home_assistant", "jobs", "mail", "mappings", "project", "results", "to", "up")
 """The other tables of a settings file, which their services parse themselves."""
 
 

@@ -63,7 +63,8 @@ def _add_files(parser: argparse.ArgumentParser, option: str, metavar: str, help:
 
 
 def _run(arguments: argparse.Namespace) -> int:
-    from edgewater_server.stack.up import UpCommand, UpOptions
+    from edgewater_server.stack.up import UpCommand
+    from edgewater_server.stack.up_options import UpOptions, apply_project
 
     options = UpOptions(
         directory=arguments.dir,
@@ -76,4 +77,4 @@ def _run(arguments: argparse.Namespace) -> int:
         mqtt_port=arguments.mqtt_port,
         http_port=arguments.http_port,
     )
-    return UpCommand(options).run()
+    return UpCommand(apply_project(options)).run()

@@ -7,11 +7,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from edgewater.errors import StopError
+from edgewater.settings.project import find_settings_file, read_project_files
 from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
 
 from .file_detection import detect_file_kinds, parse_source
 
-__all__ = ["UpOptions", "classify_files", "name_job_workers"]
+__all__ = ["UpOptions", "apply_project", "classify_files", "name_job_workers", "reread_project"]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -24,6 +26,8 @@ class UpOptions:
     functions: tuple[Path, ...] = ()
     jobs: tuple[Path, ...] = ()
     config: Path | None = None
+    follows_project: bool = False
+    """Whether the three lists of files come from `[project]`, because the command line names no file."""
     device: str = ""
     agents: Mapping[str, Sequence[str]] = field(default_factory=dict)
     """In place of `device`, several devices that each run the functions, with further options for their agents."""
@@ -32,8 +36,30 @@ class UpOptions:
     http_port: int | None = None
 
 
+def apply_project(options: UpOptions) -> UpOptions:
+    """Add what the command line leaves open: the project's settings file, and its files unless some are given."""
+    config = find_settings_file(options.config, options.directory)
+    has_files = bool(options.files or options.functions or options.jobs)
+    return reread_project(replace(options, config=config, follows_project=config is not None and not has_files))
+
+
+def reread_project(options: UpOptions) -> UpOptions:
+    """Return `options` with the files that `[project]` names now. Raise SettingsError if the table is invalid."""
+    if not options.follows_project:
+        return options
+    paths: dict[str, list[Path]] = {"files": [], "functions": [], "jobs": []}
+    for entry in read_project_files(options.config):
+        paths[entry.key].append(entry.path)
+    return replace(options, files=tuple(paths["files"]), functions=tuple(paths["functions"]), jobs=tuple(paths["jobs"]))
+
+
 def classify_files(options: UpOptions) -> UpOptions:
     """Sort `files` into `functions` and `jobs`. Raise StopError if a file is missing or has nothing to run."""
+    if options.follows_project:
+        for entry in read_project_files(options.config):
+            if not entry.path.exists():
+                raise StopError(f"{entry.location}: {entry.path} does not exist; correct the name, or remove it")
+
     files_by_kind = {"function": list(options.functions), "job": list(options.jobs)}
     for kind, files in files_by_kind.items():
         for file in files:

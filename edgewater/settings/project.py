@@ -1,0 +1,136 @@
+"""Find the project of the current folder, and read the list of its files.
+
+    [project]
+    files = ["boiler.py", "heat.py"]
+
+    file = find_settings_file(arguments.config, arguments.dir)
+    read_project_files(file)
+
+A command without `--config` reads `./edgewater.toml` only if the file has this table, other users cannot change it, and
+`--dir` names no other data folder. Parent folders are never searched, and nothing here imports a file of the project.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+from dataclasses import dataclass
+from pathlib import Path
+
+from edgewater.errors import SettingsError
+from edgewater.system.file_writers import describe_other_writers
+
+from .toml_file import FILE_BYTES_MAX, TomlFile
+from .toml_table import TomlTable
+
+__all__ = [
+    "DATA_DIRECTORY",
+    "FOLDER_VARIABLE",
+    "SETTINGS_FILE",
+    "ProjectFile",
+    "explain_unused",
+    "find_settings_file",
+    "get_project_file",
+    "has_project_table",
+    "read_project_files",
+]
+
+SETTINGS_FILE = Path("edgewater.toml")
+DATA_DIRECTORY = Path("edgewater-data")
+FOLDER_VARIABLE = "EDGEWATER_PROJECT"
+"""Names the folder to look in if the current one has no project. If it is set but empty, no project is looked for."""
+_KEYS = ("files", "functions", "jobs")
+_TABLE_HEADER = re.compile(rb"^(?:\xef\xbb\xbf)?[ \t]*\[+[ \t]*project[ \t]*\]", re.MULTILINE)
+
+
+@dataclass(frozen=True, slots=True)
+class ProjectFile:
+    """One entry of a list in `[project]`."""
+
+    path: Path
+    """The path from the current folder."""
+    key: str
+    """The list that has the entry: "files", "functions" or "jobs"."""
+    location: str
+    """Where the entry is written, such as `edgewater.toml:3`."""
+
+
+def find_settings_file(config: Path | None = None, directory: Path | str | None = None) -> Path | None:
+    """Return the settings file of a command with these `--config` and `--dir` options, or None if it has none."""
+    if config is not None:
+        return config
+    file = get_project_file()
+    if file is None or explain_unused(file, directory):
+        return None
+    return file
+
+
+def get_project_file() -> Path | None:
+    """Return the `edgewater.toml` that commands consider, whether or not they may use it, or None if there is none."""
+    folder = os.environ.get(FOLDER_VARIABLE)
+    if folder == "":
+        return None
+    candidates = [SETTINGS_FILE] if folder is None else [SETTINGS_FILE, folder / SETTINGS_FILE]
+    files = [file for file in candidates if os.path.isfile(file)]
+    if len(files) > 1 and not has_project_table(files[0]):
+        return files[1]
+    return files[0] if files else None
+
+
+def explain_unused(file: Path, directory: Path | str | None = None) -> str:
+    """Return why a command without `--config` does not read `file`, and the remedy, or "" if it does read it."""
+    option = f"--config {shlex.quote(str(file))}"
+    if directory is not None and os.path.realpath(directory) != os.path.realpath(DATA_DIRECTORY):
+        return f"{file} is not used, because {directory} is not the project's data folder; to apply it, give {option}"
+    if not os.access(file, os.R_OK):
+        return f"{file} is not used, because this user cannot read it; check its owner and permissions"
+    if not has_project_table(file):
+        return f"{file} is not used, because it has no [project] table; add the line [project] to it, or give {option}"
+    if writers := describe_other_writers(file):
+        return f"{file} is not used, because {writers}, or give {option}"
+    return ""
+
+
+def has_project_table(file: Path) -> bool:
+    """Return True if `file` has `[project]`. A file with a syntax error may have it too, so that it is reported."""
+    try:
+        return "project" in TomlFile.read(file).tables
+    except SettingsError:
+        pass
+    try:
+        with file.open("rb") as stream:
+            return _TABLE_HEADER.search(stream.read(FILE_BYTES_MAX)) is not None
+    except OSError:
+        return False
+
+
+def read_project_files(file: Path | None) -> list[ProjectFile]:
+    """Return the files that `[project]` names, which need not exist. Raise SettingsError if the table is invalid."""
+    if file is None:
+        return []
+    document = TomlFile.read(file)
+    table = TomlTable(document, document.tables.get("project", {}), _KEYS, "project")
+
+    entries: dict[tuple[str, str], ProjectFile] = {}
+    for key in _KEYS:
+        names = table.texts(key)
+        key_location = table.location(key) if names else ""
+        for name in names:
+            if not name.isprintable():
+                table.fail(f"{key} has {name!r}, which is not a file name; separate folders with /", key)
+            entry = ProjectFile(file.parent / name, key, _locate_entry(document, key_location, name))
+            entries.setdefault((key, os.path.normpath(name)), entry)
+    return list(entries.values())
+
+
+def _locate_entry(document: TomlFile, key_location: str, name: str) -> str:
+    """Return `file:line` of `name` in the list that starts at `key_location` and may span several lines."""
+    key_line = key_location.removeprefix(f"{document.path}:")
+    if key_line.isdecimal():
+        lines = document.text.splitlines()
+        for number in range(int(key_line), len(lines) + 1):
+            code = lines[number - 1].partition("#")[0]
+            if f'"{name}"' in code or f"'{name}'" in code:
+                return f"{document.path}:{number}"
+    return key_location
