@@ -1,6 +1,6 @@
 """Define `edgewater init`, which writes a small project from the templates of `functions new` and `jobs new`.
 
-Guarantees: no file is overwritten. If one cannot be written, those before it are removed, so the command can be repeated.
+Guarantees: no file is overwritten. If one cannot be written, those before it are removed.
 """
 
 from __future__ import annotations

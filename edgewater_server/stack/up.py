@@ -26,12 +26,12 @@ from typing import TextIO
 from edgewater.errors import EdgewaterError, StopError, quote_value
 from edgewater.install_advice import advise_install
 from edgewater.protocol.mqtt_url import MQTT_PORT
-from edgewater.protocol.names import check_device, sanitize_device_name
+from edgewater.protocol.names import check_device
 from edgewater.status.agent import AgentStatus
 from edgewater.status.base import Status
 from edgewater.status.ingest import MappingStatus
 from edgewater.status.services import UpStatus
-from edgewater.system.container import get_stable_hostname, is_container, prepare_volume
+from edgewater.system.container import is_container, prepare_volume
 from edgewater.system.health import find_peer_problem, process_health
 from edgewater.system.service_environment import wants_json_logs
 from edgewater.system.status_file import StatusFile
@@ -47,6 +47,7 @@ from lake.stores.paths import TABLES
 
 from .auto_reload import AutoReloader
 from .configuration import StackConfig
+from .data_folder import get_device_name, ignore_data_in_git, remember_device_name
 from .live_alerts import LiveAlerts
 from .loaded_items import list_loaded_items, wait_for_functions
 from .log_forwarding import LogForwarder
@@ -95,8 +96,7 @@ class UpCommand:
         self._log_port: int | None = settings["log"].port if self._configuration.is_set("log", "port") else None
         self._agent_settings = settings["agent"]
         prepare_volume(options.directory)
-        hostname = get_stable_hostname(options.directory)
-        self._device = options.device or self._agent_settings.device or sanitize_device_name(hostname)
+        self._device = options.device or self._agent_settings.device or get_device_name(options.directory)
         self._host, self._http_host = self._choose_hosts()
         self._remote_access: RemoteDeviceAccess | None = None
         """Set if other machines can connect and the settings name no certificate for the broker."""
@@ -213,7 +213,9 @@ class UpCommand:
         options = self.options
         stack = self._stack
         assert stack.lock is not None, "entered"
+        ignore_data_in_git(options.directory)
         stack.check_files()
+        remember_device_name(options.directory, self._device)
         saved_ports = stack.lock.load_ports()
         for line in self._settings_warnings:
             self._print(line)

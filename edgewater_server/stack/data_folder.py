@@ -1,0 +1,97 @@
+"""What a data folder does for itself: it remembers the name of its device, and keeps its content out of git.
+
+The name is that of the first start, so the device and its children continue after a move to another machine.
+`--device` and `[agent] device` take precedence, and leave a remembered name as it is.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from pathlib import Path
+
+from edgewater.errors import EdgewaterError, RejectError, StopError
+from edgewater.protocol.names import check_device, sanitize_device_name
+from edgewater.system.atomic_files import Sync, open_replacement
+from edgewater.system.container import get_stable_hostname
+from edgewater.system.git_ignore import ignore_in_git
+
+__all__ = ["get_device_name", "ignore_data_in_git", "remember_device_name"]
+
+_DEVICE_FILE = "device-name"
+_OWN_ENTRIES = (
+    "agent/",
+    "alarm-destinations.json",
+    "alarms.lock",
+    "broker/",
+    "ca/",
+    "console/",
+    "console-had-users",
+    "console-sessions/",
+    "console-users*",
+    "controller/",
+    "damaged/",
+    _DEVICE_FILE,
+    "hostname",
+    "identities/",
+    "import/",
+    "lake/",
+    "log/",
+    "plant-is-set-up",
+    "ports.json",
+    "restore.partial/",
+    "run/",
+    "up.lock",
+    "uploads/",
+)
+
+
+def ignore_data_in_git(directory: Path) -> None:
+    """List everything that Edgewater writes into the data folder `directory` in that folder's `.gitignore`."""
+    ignore_in_git(directory, _OWN_ENTRIES)
+
+
+def get_device_name(directory: Path) -> str:
+    """Return the name that the data folder has used for its device, or else the host name."""
+    path = directory / _DEVICE_FILE
+    try:
+        name = path.read_text("utf-8", "replace").strip()
+        check_device(name)
+    except (FileNotFoundError, NotADirectoryError):
+        return _find_used_name(directory) or _get_host_device(directory)
+    except (OSError, RejectError) as error:
+        raise StopError(f"cannot read the device's name from {path}: {error}; write the name into that file") from None
+    return name
+
+
+def remember_device_name(directory: Path, device: str) -> None:
+    """Record `device` as the name for later starts, unless the folder has one. The caller has locked the folder."""
+    path = directory / _DEVICE_FILE
+    if path.exists():
+        return
+    name = _find_used_name(directory) or device
+    # A stack must start on a full disk too. Until a later start records the name, the spool's folder has it.
+    with contextlib.suppress(OSError), open_replacement(path, Sync.FILE_AND_FOLDER) as file:
+        file.write(f"{name}\n".encode())
+
+
+def _get_host_device(directory: Path) -> str:
+    return sanitize_device_name(get_stable_hostname(directory))
+
+
+def _find_used_name(directory: Path) -> str:
+    """Return the name under which an earlier release, which recorded none, ran functions here, or ""."""
+    spools = {path.parent.name: path.parent for path in sorted(directory.glob("agent/*/spool.sqlite"))}
+    host_device = _get_host_device(directory)
+    if host_device in spools:
+        return host_device
+    return max(spools, key=lambda name: _find_last_start_s(spools[name]), default="")
+
+
+def _find_last_start_s(spool_folder: Path) -> int:
+    """Return when the spool's agent last started. The files' times would not survive a restore."""
+    from edge_agent.spool.inspection import read_spool
+
+    try:
+        return max((session.made_s for session in read_spool(spool_folder).epochs), default=0)
+    except EdgewaterError:
+        return 0  # The agent reports a damaged spool when it opens it.
