@@ -22,6 +22,10 @@ COMMANDS = {
         "edgewater_server.cli.console:add_console_command",
         "serve the web console without `up`; manage its users",
     ),
+    "dashboards": (
+        "edgewater_server.cli.dashboards:add_dashboards_commands",
+        "export dashboards to files for git, and import them",
+    ),
     "logs": ("edgewater_server.cli.logs:add_logs_command", "show the logs of all services, merged by time"),
     "doctor": (
         "edgewater_server.cli.doctor:add_doctor_command",
@@ -106,7 +110,7 @@ GROUPS = {
     "monitor and troubleshoot": ("status", "devices", "alarms", "logs", "doctor", "dead-letters"),
     "connect devices": ("functions", "agent", "enroll", "mapping", "gateway", "trace"),
     "deploy functions": ("deploy", "deployments", "config", "secrets", "login"),
-    "process and store data": ("jobs", "lake", "imports", "backup", "restore", "repair"),
+    "process and store data": ("jobs", "lake", "imports", "dashboards", "backup", "restore", "repair"),
     "configure": ("settings", "ca", "completion"),
     "run services separately, or in a cluster": (
         "mqtt",

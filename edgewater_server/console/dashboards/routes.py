@@ -19,7 +19,6 @@ libraries are imported on first use.
 from __future__ import annotations
 
 import asyncio
-import re
 import time
 from collections.abc import AsyncIterable, Awaitable, Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
@@ -37,6 +36,7 @@ from edgewater_server.status.reader import open_stack_lake
 
 from .document import Dashboard, Panel, decode_dashboard
 from .errors import StaleRevisionError, UnknownDashboardError
+from .files import decode_file_text, make_file_stem
 from .groups import answer_in_groups
 from .pacing import RefreshPacer
 from .selection import Selection
@@ -145,7 +145,7 @@ class _DashboardApi:
 
     async def get_file(self, request: DashboardRequest) -> DashboardResponse:
         stored = await self._run_in_thread(lambda: self._read_one(request))
-        name = "-".join(re.findall("[a-z0-9]+", stored.name.lower())) or "dashboard"
+        name = make_file_stem(stored.name)
         headers = {"content-disposition": f'attachment; filename="{name}.json"'}
         return DashboardResponse(msgspec.json.format(stored.document.encode()) + b"\n", 200, headers)
 
@@ -200,7 +200,7 @@ class _DashboardApi:
 
     async def post_save(self, request: DashboardRequest) -> DashboardResponse:
         change = await _read_change(request)
-        dashboard = decode_dashboard(bytes(change.dashboard))
+        dashboard = decode_file_text(bytes(change.dashboard))
         user = request.user
 
         def save() -> StoredDashboard:

@@ -9,14 +9,14 @@ Limits: there are at most DASHBOARDS_MAX dashboards. A change retries conflicts 
 from __future__ import annotations
 
 import secrets
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from datetime import datetime
 
 import msgspec
 import pyarrow as pa
 
-from edgewater.errors import LimitError, quote_value
+from edgewater.errors import LimitError, RejectError, quote_value
 from lake.commits import Commits
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import read_small_table
@@ -31,10 +31,12 @@ __all__ = [
     "SCHEMA",
     "DashboardCache",
     "StoredDashboard",
+    "build_row",
     "create_dashboard",
     "delete_dashboard",
     "get_dashboard",
     "replace_dashboard",
+    "store_dashboards",
 ]
 
 DASHBOARDS = "edgewater_dashboards"
@@ -89,7 +91,7 @@ def get_dashboard(dashboards: Mapping[str, StoredDashboard], dashboard_id: str) 
 
 def create_dashboard(lake: Commits, dashboard: Dashboard, user: str, now: datetime) -> StoredDashboard:
     """Store a dashboard under a new id. Raise LimitError if there are too many."""
-    row = _build_row(secrets.token_hex(6), 1, dashboard, user, now)
+    row = build_row(secrets.token_hex(6), 1, dashboard, user, now)
     snapshot = lake.snapshot(held=False)
     count = snapshot.rows(DASHBOARDS) if DASHBOARDS in snapshot.tables else 0
     if count >= DASHBOARDS_MAX:
@@ -108,7 +110,7 @@ def replace_dashboard(
         StaleRevisionError: Its current revision is another one.
         RejectError: A newer release has written it.
     """
-    row = _build_row(dashboard_id, revision + 1, dashboard, user, now)
+    row = build_row(dashboard_id, revision + 1, dashboard, user, now)
 
     def replace(transaction: Transaction) -> None:
         decode_dashboard(_check_revision(transaction, dashboard_id, revision).document)
@@ -128,6 +130,33 @@ def delete_dashboard(lake: Commits, dashboard_id: str, revision: int) -> None:
 
     _require_table(lake, dashboard_id)
     transact(lake, delete, TIMEOUT_S)
+
+
+def store_dashboards(lake: Commits, plan: Callable[[Mapping[str, StoredDashboard]], Sequence[StoredDashboard]]) -> None:
+    """Create or replace the rows that `plan` returns for the current ones, in one transaction.
+
+    `plan` is called again after a conflict. Raise LimitError if there would be too many dashboards.
+    """
+
+    def store(transaction: Transaction) -> None:
+        try:
+            table = transaction.table(DASHBOARDS)
+        except RejectError:  # The first dashboard creates the table.
+            dashboards = {}
+        else:
+            dashboards = _index_rows(table.scan().arrow())
+
+        rows = plan(dashboards)
+        count = len({*dashboards, *(row.id for row in rows)})
+        if count > max(DASHBOARDS_MAX, len(dashboards)):
+            raise LimitError("the number of dashboards", count, DASHBOARDS_MAX, "delete some first")
+
+        if replaced_ids := [row.id for row in rows if row.id in dashboards]:
+            transaction.delete(DASHBOARDS, f"id IN ({', '.join('?' * len(replaced_ids))})", replaced_ids)
+        if rows:
+            transaction.append(DASHBOARDS, pa.concat_tables(map(_to_table, rows)))
+
+    transact(lake, store, TIMEOUT_S)
 
 
 def _require_table(lake: Commits, dashboard_id: str) -> None:
@@ -151,7 +180,7 @@ def _index_rows(rows: pa.Table) -> dict[str, StoredDashboard]:
     }
 
 
-def _build_row(dashboard_id: str, revision: int, dashboard: Dashboard, user: str, now: datetime) -> StoredDashboard:
+def build_row(dashboard_id: str, revision: int, dashboard: Dashboard, user: str, now: datetime) -> StoredDashboard:
     return StoredDashboard(dashboard_id, revision, now, user, dashboard.name, msgspec.json.encode(dashboard).decode())
 
 
