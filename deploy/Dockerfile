@@ -46,6 +46,8 @@ COPY --from=wheel /dist /opt/edgewater/dist
 RUN pip install --no-cache-dir --no-deps --no-index /opt/edgewater/dist/*.whl
 USER 10001:10001
 VOLUME /data
+# Commands find a project that is mounted here. Its data stays in the volume, so the mount can be read-only.
+ENV EDGEWATER_PROJECT=/app
 # The console, MQTT, the CA, the controller, and the PostgreSQL port once it is set. All of them use TLS.
 EXPOSE 8088 8883 8443 8444 5432
 CMD ["up"]

@@ -35,6 +35,7 @@ from typing import Self, TypeVar
 from edgewater.cli.error_messages import make_printable
 from edgewater.errors import StopError
 from edgewater.limits import MIB
+from edgewater.settings.project import FOLDER_VARIABLE
 from edgewater.status.agent import AgentStatus
 from edgewater.status.base import Status
 from edgewater.status.decoding import load_status
@@ -55,8 +56,9 @@ RETRY_MAX_S = 30.0
 LOG_BYTES_MAX = 16 * MIB
 SLOW_START_NOTICE_S = 5.0
 _LOGS_INTERVAL_S = 10.0
-_ENVIRONMENT = {"PYTHONUNBUFFERED": "1", "EDGEWATER_STATUS__SHARE": "false"}
-"""The children of one supervisor share a run directory, so their status need not travel through the log."""
+_ENVIRONMENT = {"PYTHONUNBUFFERED": "1", "EDGEWATER_STATUS__SHARE": "false", FOLDER_VARIABLE: ""}
+"""The children of one supervisor share a run directory, so their status need not travel through the log.
+They get their settings from their parent, and must not find a project that it has left unused."""
 _BACKOFF = Backoff(0.2, 5.0)
 _SLOW_BACKOFF = Backoff(0.2, RETRY_MAX_S)
 _FAILURE_CHARACTERS_MAX = 500

@@ -27,7 +27,7 @@ def check_source_options(arguments: argparse.Namespace) -> None:
     elif not arguments.files:
         raise SettingsError("give a FILE or FOLDER to import, or a query with --sql")
     elif arguments.mapping and arguments.config is None:
-        raise SettingsError("--mapping needs --config, the settings file that has the mapping")
+        raise SettingsError("--mapping needs --config, the settings file that has the mapping, or a project")
     elif arguments.mapping and arguments.device:
         raise SettingsError("--device does not apply to --mapping, which names the devices itself")
     elif arguments.mapping and arguments.gateway:

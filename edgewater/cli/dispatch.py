@@ -57,6 +57,8 @@ _LINUX_ONLY = (
     "status",
 )
 """These are refused before they start. Any other command says the same once it meets something that is missing."""
+_FIND_THEIR_PROJECT = ("up", "check")
+"""These also load the project's files, and report an unused settings file themselves."""
 _EXIT_INTERRUPTED = 130
 _SYNONYMS = {
     "up": "start run serve server launch begin stack",
@@ -145,8 +147,14 @@ def _run_command(name: str, rest: list[str], debug: bool) -> int:
         arguments = command_parser(name).parse_args(rest)
         arguments.debug = debug
         manages_users = name == "console" and arguments.what
-        if is_service and not manages_users:
+        runs_service = is_service and not manages_users
+        if runs_service:
             apply_log_format("worker" if name == "jobs" else name)
+        if getattr(arguments, "config", "") is None and name not in _FIND_THEIR_PROJECT:
+            from .project_settings import apply_project_settings
+
+            apply_project_settings(arguments, rest, is_service=runs_service)
+        if runs_service:
             start_health_server()
             status = arguments.run(arguments)
             return status

@@ -19,7 +19,8 @@ __all__ = ["add_settings_command", "render_settings_page"]
 _INTRODUCTION = """# Settings
 
 Every service reads its settings from four sources, each of which overrides the previous one: its defaults, its section
-of the TOML file given with `--config FILE.toml`, the environment, and the command line. These three are equivalent:
+of the [project's](project.md) `edgewater.toml` or of the file given with `--config FILE.toml`, the environment, and the
+command line. These three are equivalent:
 
 ```toml
 [agent]

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
 from edgewater.errors import EdgewaterError, SettingsError, StopError, quote_value
+from edgewater.settings.project import SETTINGS_FILE, find_settings_file
 from edgewater.text.durations import parse_duration_seconds
 from edgewater.text.escaping import escape_text
 from edgewater.text.plurals import count_of
@@ -28,7 +29,6 @@ if TYPE_CHECKING:
 
 __all__ = ["add_alarms_commands"]
 
-_CONFIG = Path("edgewater.toml")
 _BACKTEST_ROWS_MAX = 100
 _SERVICE_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
 
@@ -110,7 +110,9 @@ def _add_subcommand(
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     if config:
-        parser.add_argument("--config", type=Path, default=_CONFIG, metavar="FILE.toml", help="default: %(default)s")
+        # These commands have always read edgewater.toml, also without a [project] table.
+        default = find_settings_file() or SETTINGS_FILE
+        parser.add_argument("--config", type=Path, default=default, metavar="FILE.toml", help="default: %(default)s")
     parser.set_defaults(run=run)
     return parser
 

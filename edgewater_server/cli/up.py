@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import argparse
+from dataclasses import replace
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from edgewater.install_advice import advise_install
 from edgewater.protocol.mqtt_url import MQTT_PORT
 from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
 
-__all__ = ["add_up_command"]
+if TYPE_CHECKING:
+    from edgewater_server.stack.up_options import UpOptions
+
+__all__ = ["add_project_options", "add_up_command", "read_up_options"]
 
 _EXAMPLES = """\
 examples:
@@ -29,20 +34,13 @@ def add_up_command(parser: argparse.ArgumentParser) -> None:
     """Add the options of `edgewater up` to its parser."""
     parser.description = (
         "Runs the whole stack on this machine in the foreground until Ctrl-C: MQTT broker, log, bridge, workers, and "
-        "an agent for function files. A restart on the same directory resumes where it stopped, on the same ports. "
+        "an agent for function files. In a folder whose edgewater.toml has a [project] table, it runs that project. "
+        "A restart on the same directory resumes where it stopped, on the same ports. "
         f"Needs: {advise_install('all')}. Exit status: 0 after Ctrl-C or SIGTERM; 1 if a service cannot run."
     )
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
     parser.epilog = _EXAMPLES
-    parser.add_argument(
-        "files", type=Path, nargs="*", metavar="FILE.py", help="functions, jobs, Flask or other WSGI applications"
-    )
-    parser.add_argument("--dir", type=Path, default=DIRECTORY_DEFAULT, help="data directory (default: %(default)s)")
-    _add_files(parser, "--functions", "FILE.py", "treat these files as functions, without detecting their kind")
-    _add_files(parser, "--jobs", "FILE.py", "treat these files as jobs, without detecting their kind")
-    parser.add_argument(
-        "--config", type=Path, default=None, metavar="FILE.toml", help="settings file, passed to all services"
-    )
+    add_project_options(parser)
     parser.add_argument("--device", default="", metavar="NAME", help="the agent's device name (default: the hostname)")
     parser.add_argument(
         "--host", default="", metavar="ADDRESS", help="address for MQTT and HTTP to listen on (default: 127.0.0.1)"
@@ -58,12 +56,29 @@ def add_up_command(parser: argparse.ArgumentParser) -> None:
     parser.set_defaults(run=_run)
 
 
+def add_project_options(parser: argparse.ArgumentParser) -> None:
+    """Add the options that say what `up` loads."""
+    parser.add_argument(
+        "files",
+        type=Path,
+        nargs="*",
+        metavar="FILE.py",
+        help="functions, jobs and WSGI applications (default: those in [project])",
+    )
+    parser.add_argument("--dir", type=Path, default=DIRECTORY_DEFAULT, help="data directory (default: %(default)s)")
+    _add_files(parser, "--functions", "FILE.py", "treat these files as functions, without detecting their kind")
+    _add_files(parser, "--jobs", "FILE.py", "treat these files as jobs, without detecting their kind")
+    parser.add_argument(
+        "--config", type=Path, default=None, metavar="FILE.toml", help="settings file (default: that of the project)"
+    )
+
+
 def _add_files(parser: argparse.ArgumentParser, option: str, metavar: str, help: str) -> None:
     parser.add_argument(option, type=Path, nargs="+", action="extend", default=[], metavar=metavar, help=help)
 
 
-def _run(arguments: argparse.Namespace) -> int:
-    from edgewater_server.stack.up import UpCommand
+def read_up_options(arguments: argparse.Namespace) -> UpOptions:
+    """Return the options of `add_project_options()`, completed from the project."""
     from edgewater_server.stack.up_options import UpOptions, apply_project
 
     options = UpOptions(
@@ -72,9 +87,18 @@ def _run(arguments: argparse.Namespace) -> int:
         functions=tuple(arguments.functions),
         jobs=tuple(arguments.jobs),
         config=arguments.config,
+    )
+    return apply_project(options)
+
+
+def _run(arguments: argparse.Namespace) -> int:
+    from edgewater_server.stack.up import UpCommand
+
+    options = replace(
+        read_up_options(arguments),
         device=arguments.device,
         host=arguments.host,
         mqtt_port=arguments.mqtt_port,
         http_port=arguments.http_port,
     )
-    return UpCommand(apply_project(options)).run()
+    return UpCommand(options).run()

@@ -15,6 +15,7 @@ from typing import Any
 
 from edgewater.errors import SettingsError
 from edgewater.settings.loading import get_accepted_names, load_settings
+from edgewater.settings.project import SETTINGS_FILE, explain_unused, get_project_file, read_project_files
 from edgewater.settings.sections import SECTIONS, import_settings_class
 from edgewater.settings.toml_file import TomlFile
 from stream_jobs.kafka_connection import load_log_connection
@@ -40,7 +41,6 @@ _REJECTED_SETTINGS = {
     "CA's key; remove this setting, and use `edgewater agent run` on another machine or as another user",
 }
 _IGNORED_SETTINGS = ("name", "run_dir")
-_CONVENTIONAL_FILE_NAME = "edgewater.toml"
 
 
 def as_environment(section: str, settings: Mapping[str, object]) -> dict[str, str]:
@@ -116,6 +116,7 @@ class StackConfig:
 
     def check(self) -> list[str]:
         """Return warnings for the settings that `up` ignores. Raise SettingsError for those that it cannot accept."""
+        read_project_files(self.file)
         for (section, name), message in _REJECTED_SETTINGS.items():
             if self.is_set(section, name):
                 raise SettingsError(
@@ -142,19 +143,25 @@ class StackConfig:
             if section in self._tables
         ]
 
-    def unused_files(self, directory: Path) -> list[str]:
-        """Return a warning for each `edgewater.toml` in the current folder or in `directory` that is not in use."""
-        files = {
-            os.path.realpath(file): file
-            for file in (directory / _CONVENTIONAL_FILE_NAME, Path(_CONVENTIONAL_FILE_NAME))
-        }
+    def unused_files(self, directory: Path) -> dict[str, str]:
+        """Return a warning by path for each `edgewater.toml` of the project or in `directory` that is not in use."""
+        project_file = get_project_file()
+        candidates = (directory / SETTINGS_FILE, SETTINGS_FILE, project_file or SETTINGS_FILE)
+        files = {os.path.realpath(file): file for file in candidates if os.path.isfile(file)}
         if self.file is not None:
             files.pop(os.path.realpath(self.file), None)
-        return [
-            f"{file} is not used; to apply it, start `edgewater up` with --config {shlex.quote(str(file))}"
-            for file in files.values()
-            if os.path.isfile(file)
-        ]
+
+        warnings = {}
+        for file in files.values():
+            remedy = f"to apply it, start `edgewater up` with --config {shlex.quote(str(file))}"
+            if self.file is not None:
+                warning = f"{file} is not used, because {self.file} is; {remedy}"
+            elif file != project_file:
+                warning = f"{file} is not used, because it is not in the project's folder; {remedy}"
+            else:
+                warning = explain_unused(file, directory) or f"{file} is not used yet; restart `edgewater up`"
+            warnings[str(file)] = warning
+        return warnings
 
     def _format_location(self, section: str, name: str = "") -> str:
         """Return the location of a setting for a message, such as `edgewater.toml:7 [bridge] name`."""

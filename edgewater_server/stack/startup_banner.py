@@ -82,7 +82,7 @@ def _format_loaded(loaded: Mapping[str, Sequence[str]]) -> list[str]:
         rest = f" and {len(names) - _NAMES_MAX:,} more" if len(names) > _NAMES_MAX else ""
         if names:
             lines.append(f"  {kind:<13}{escape_text(', '.join(names[:_NAMES_MAX]))}{rest}")
-    return lines or ["  no function, job, mapping or alarm rule is loaded; give `up` their files, or --config"]
+    return lines or ["  no function, job, mapping or alarm rule is loaded; see `edgewater init --help`"]
 
 
 def _format_port_note(taken: Mapping[str, str], protocol: str) -> str:

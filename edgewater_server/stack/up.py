@@ -219,7 +219,7 @@ class UpCommand:
         saved_ports = stack.lock.load_ports()
         for line in self._settings_warnings:
             self._print(line)
-        for line in self._configuration.unused_files(options.directory):
+        for line in self._configuration.unused_files(options.directory).values():
             self._log_event(f"warning: {line}")
         if options.config is not None:
             self._reloader.watch(SettingsFile(options.config, stack.supervisor, self._start_alarms_later))
@@ -412,6 +412,7 @@ class UpCommand:
 
     def _write_status(self) -> None:
         addresses = self._stack.addresses
+        file_warnings = {**self._configuration.unused_files(self.options.directory), **self._reloader.warnings}
         status = UpStatus(
             state=self._state,
             failure=self._failure,
@@ -421,7 +422,7 @@ class UpCommand:
             mqtt_url="" if addresses is None else addresses.mqtt_url,
             bootstrap_servers="" if addresses is None else addresses.bootstrap_servers,
             http_urls=self._get_http_urls(),
-            saved_files=[{"path": path, "warning": warning} for path, warning in self._reloader.warnings.items()],
+            saved_files=[{"path": path, "warning": warning} for path, warning in file_warnings.items()],
             history=self._live_alerts.history.to_json(),
             services=[
                 {

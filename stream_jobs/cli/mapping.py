@@ -18,6 +18,7 @@ from pathlib import Path
 from textwrap import indent
 from typing import Any
 
+from edgewater.cli.project_settings import require_settings_file
 from edgewater.errors import DecodeError, SettingsError
 from edgewater.protocol.sibling_columns import OddCell
 from edgewater.protocol.streams import READINGS
@@ -151,13 +152,15 @@ def _run_learn(arguments: argparse.Namespace) -> int:
 
 
 def _add_config_option(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--config", type=Path, required=True, metavar="FILE.toml", help="file with [[mappings]] tables")
+    parser.add_argument(
+        "--config", type=Path, metavar="FILE.toml", help="file with [[mappings]] (default: the project's)"
+    )
 
 
 def _run_mappings(arguments: argparse.Namespace) -> int:
     from stream_jobs.mappings.service import MappingService
 
-    mappings = load_mappings(arguments.config)
+    mappings = load_mappings(require_settings_file(arguments.config, "[[mappings]] tables"))
     settings = load_settings(
         MappingSettings, "mapping", file=arguments.config, flags=flags_from(arguments, MappingSettings)
     )
@@ -198,7 +201,7 @@ def _print_findings(mappings: list[Mapping], topic: str, payload: bytes) -> None
 
 
 def _run_check(arguments: argparse.Namespace) -> int:
-    mappings = load_mappings(arguments.config)
+    mappings = load_mappings(require_settings_file(arguments.config, "[[mappings]] tables"))
     settings = load_settings(MappingSettings, "mapping", file=arguments.config)
     for mapping in mappings:
         for warning in mapping.warnings:

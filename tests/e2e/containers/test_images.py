@@ -116,7 +116,9 @@ def test_agent_image_is_under_30_mb_above_its_base(podman: Podman) -> None:
     assert 1e6 < agent - base < 30e6
 
 
-def test_server_keeps_its_password_and_rows_when_it_is_replaced_or_killed(podman: Podman, files: str) -> None:
+def test_server_keeps_its_password_and_rows_when_it_is_replaced_or_killed(
+    podman: Podman, files: str, tmp_path: Path
+) -> None:
     options = [*CONFINED, files, "--volume=state:/data", f"--publish={CONSOLE_PORT}:8088"]
     arguments = ("up", "/app/counter.py", "/app/web.py")
     first = podman.start(server_image(), *arguments, options=options)
@@ -131,7 +133,11 @@ def test_server_keeps_its_password_and_rows_when_it_is_replaced_or_killed(podman
     count = read_count(podman, "state")
     first.remove()
 
-    second = podman.start(server_image(), *arguments, options=options)
+    # The same files as a project of another user, which the image's own command runs.
+    project = tmp_path / "app" / "edgewater.toml"
+    project.write_text('[project]\nfiles = ["counter.py", "web.py"]\n')
+    os.chown(project, 4242, 4242)
+    second = podman.start(server_image(), options=options)
     assert find_passwords(wait_for_log(second, "Edgewater is running")) == []
     assert_all_counts_arrive(second, count)
     assert query_in_console(second, "127.0.0.1", password, "SELECT 1")[0] == 200

@@ -79,7 +79,7 @@ def assert_console_confines_sql(machine: SystemdMachine) -> None:
 
 def test_up_survives_sigkill_and_stops_cleanly(machine: SystemdMachine) -> None:
     with machine:
-        machine.write("/srv/edgewater/edgewater.toml", "")
+        machine.write("/srv/edgewater/edgewater.toml", '[project]\nfiles = ["boiler.py"]\n')
         machine.exec("systemctl", "enable", "--now", "edgewater")
         assert machine.check_unit("edgewater.service") <= EXPOSURE_MAX
         wait_for_new_rows(machine)

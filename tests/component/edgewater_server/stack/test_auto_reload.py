@@ -23,7 +23,6 @@ from edgewater_server.alarms.config import AlarmConfig
 from edgewater_server.gateway.call_rules import read_call_rules
 from edgewater_server.stack import watched_files
 from edgewater_server.stack.auto_reload import AutoReloader
-from edgewater_server.stack.configuration import StackConfig
 from edgewater_server.stack.settings_check import check_file
 from edgewater_server.stack.stack import Stack
 from edgewater_server.stack.watched_files import FunctionFile, JobFile, SettingsFile, WatchedFile
@@ -323,19 +322,3 @@ def test_copies_are_private_and_last_for_one_run_only(tmp_path: Path) -> None:
             pass
         assert [stat.S_IMODE(path.stat().st_mode) for path in (copies, *copies.iterdir())] == [0o700, 0o600]
     assert not copies.exists()
-
-
-def test_settings_file_that_up_was_not_given_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.chdir(tmp_path)
-    data = Path("data")
-    assert StackConfig().unused_files(data) == []
-    data.mkdir()
-    for name in ("edgewater.toml", "other.toml"):
-        Path(name).touch()
-    warning = "edgewater.toml is not used; to apply it, start `edgewater up` with --config edgewater.toml"
-    assert StackConfig().unused_files(data) == StackConfig().unused_files(tmp_path) == [warning]
-    assert StackConfig(Path("other.toml")).unused_files(data) == [warning]
-    (data / "edgewater.toml").touch()
-    assert [line.split()[0] for line in StackConfig(tmp_path / "edgewater.toml").unused_files(data)] == [
-        "data/edgewater.toml"
-    ]
