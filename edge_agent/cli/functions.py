@@ -11,9 +11,10 @@ import argparse
 import keyword
 import sys
 import time
+from collections.abc import Mapping
 from pathlib import Path
 from textwrap import indent
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from edgewater.errors import RejectError, StopError, quote_value
 from edgewater.protocol.names import check_function
@@ -22,7 +23,7 @@ from edgewater.text.tables import align_columns
 if TYPE_CHECKING:
     from edge_agent.functions.ipc_messages import Loaded
 
-__all__ = ["add_commands"]
+__all__ = ["add_commands", "load_declarations"]
 
 CHECK_TIMEOUT_S = 30.0
 
@@ -98,12 +99,18 @@ def validate_module_name(name: str) -> str:
     return name
 
 
-def _check_function_file(arguments: argparse.Namespace) -> int:
+def load_declarations(file: Path, config: Mapping[str, Any]) -> Loaded:
+    """Load `file` with these values of `edgewater.config`, and call nothing. Raise StopError if it cannot be loaded."""
     from edge_agent.functions.loader import check_syntax
 
-    file: Path = arguments.file
     check_syntax(file)
-    loaded = _load_in_subprocess(file.resolve()) if sys.platform == "linux" else _load_in_this_process(file.resolve())
+    load = _load_in_subprocess if sys.platform == "linux" else _load_in_this_process
+    return load(file.resolve(), dict(config))
+
+
+def _check_function_file(arguments: argparse.Namespace) -> int:
+    file: Path = arguments.file
+    loaded = load_declarations(file, {})
     print(f"{file}, version {loaded.version.hex()}")
     rows = [
         (name, "serves HTTP" if function.http else f"@{function.trigger} -> stream {function.stream}")
@@ -113,20 +120,20 @@ def _check_function_file(arguments: argparse.Namespace) -> int:
     return 0
 
 
-def _load_in_this_process(file: Path) -> Loaded:
+def _load_in_this_process(file: Path, config: dict[str, Any]) -> Loaded:
     """Load `file` without a time limit, because a function's process needs Linux. Raise StopError if that fails."""
     from edge_agent.functions.ipc_messages import Loaded
     from edge_agent.functions.loader import load_file
     from edge_agent.functions.user_errors import format_user_error, locate_error
 
     try:
-        program = load_file(file)
+        program = load_file(file, config)
     except (Exception, SystemExit) as error:  # noqa: BLE001 - the user's file may raise anything
         raise StopError(f"{locate_error(error, str(file), str(file))}: {format_user_error(error)}") from None
     return Loaded(file.stem, program.declarations, program.version)
 
 
-def _load_in_subprocess(file: Path) -> Loaded:
+def _load_in_subprocess(file: Path, config: dict[str, Any]) -> Loaded:
     """Load `file` in a function process and return what it declares. Raise StopError if loading fails or times out."""
     import tempfile
 
@@ -145,7 +152,7 @@ def _load_in_subprocess(file: Path) -> Loaded:
     state = tempfile.TemporaryDirectory(prefix="edgewater-state-", ignore_cleanup_errors=True)
     try:
         connection.setblocking(True)
-        connection.sendall(encode(Load(False, str(file), "", 1, 0.0, check=True, state_dir=state.name)))
+        connection.sendall(encode(Load(False, str(file), "", 1, 0.0, check=True, config=config, state_dir=state.name)))
         deadline_s = time.monotonic() + CHECK_TIMEOUT_S
         while (remaining_s := deadline_s - time.monotonic()) > 0:
             connection.settimeout(remaining_s)

@@ -7,6 +7,7 @@ __all__ = ["COMMANDS", "GROUPS", "help_text"]
 COMMANDS = {
     "init": ("edgewater_server.cli.init:add_init_command", "write a small project to start from"),
     "up": ("edgewater_server.cli.up:add_up_command", "run all services on this machine, with your functions and jobs"),
+    "check": ("edgewater_server.cli.check:add_check_command", "find all mistakes in a project, without running it"),
     "import": ("edge_agent.cli.import_files:add_import_command", "import files: CSV, spreadsheets, JSON, Parquet"),
     "query": ("lake.cli.query:add_query_options", "query the tables with SQL"),
     "status": (
@@ -106,7 +107,7 @@ EVERYDAY_GROUPS = {
 """The headings of `edgewater --help`, with their commands."""
 
 GROUPS = {
-    "get started": ("demo", "init", "up", "import", "query", "console"),
+    "get started": ("demo", "init", "up", "check", "import", "query", "console"),
     "monitor and troubleshoot": ("status", "devices", "alarms", "logs", "doctor", "dead-letters"),
     "connect devices": ("functions", "agent", "enroll", "mapping", "gateway", "trace"),
     "deploy functions": ("deploy", "deployments", "config", "secrets", "login"),

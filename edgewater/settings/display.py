@@ -9,6 +9,7 @@ from edgewater.errors import RejectError, SettingsError
 from edgewater.system.time_zones import check_timezone
 
 from .loading import load_settings, setting
+from .toml_file import TomlFile
 
 __all__ = ["DisplaySettings", "load_timezone"]
 
@@ -29,4 +30,5 @@ def load_timezone(file: Path | None) -> str | None:
     try:
         return check_timezone(name) if name else None
     except RejectError as error:
-        raise SettingsError(f"[display] timezone: {error}") from None
+        location = "" if file is None else f"{TomlFile.read(file).location('display', 'timezone')} "
+        raise SettingsError(f"{location}[display] timezone: {error}") from None

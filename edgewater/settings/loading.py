@@ -34,6 +34,7 @@ from typing import Any, TypeVar
 
 from edgewater.errors import SettingsError, quote_value
 
+from .error_collection import skip_on_error
 from .sections import hint_for_unknown_section, suggest_name
 from .toml_file import TomlFile
 from .values import check_value, convert_setting, format_with_unit
@@ -139,16 +140,17 @@ def load_settings(
         document = TomlFile.read(file)
         source_locations: dict[str, str] = {}
         for name, raw in _read_section(document, section, names).items():
-            if name not in names:
-                unknown = _unknown_setting_error(name, fields, f"{document.location(section, name)} [{section}]")
-                if on_unknown is None:
-                    raise unknown
-                on_unknown(unknown)
-                continue
-            try:
-                set_value(name, raw, f"[{section}] {name}", source_locations)
-            except SettingsError as error:
-                raise SettingsError(f"{document.location(section, name)} {error}") from None
+            with skip_on_error():
+                if name not in names:
+                    unknown = _unknown_setting_error(name, fields, f"{document.location(section, name)} [{section}]")
+                    if on_unknown is None:
+                        raise unknown
+                    on_unknown(unknown)
+                    continue
+                try:
+                    set_value(name, raw, f"[{section}] {name}", source_locations)
+                except SettingsError as error:
+                    raise SettingsError(f"{document.location(section, name)} {error}") from None
 
     source_locations = {}
     for variable, raw_text in (os.environ if environment is None else environment).items():
@@ -188,7 +190,8 @@ def _read_section(document: TomlFile, section: str, names: Mapping[str, str]) ->
             what = "section" if isinstance(value, (dict, list)) else "setting outside of sections"
             if name in names:
                 hint = f"write it below [{section}]"
-            raise SettingsError(f"{document.location(name)}: there is no {what} {quote_value(name)}; {hint}")
+            with skip_on_error():
+                raise SettingsError(f"{document.location(name)}: there is no {what} {quote_value(name)}; {hint}")
     table = document.tables.get(section, {})
     if not isinstance(table, dict):
         raise SettingsError(

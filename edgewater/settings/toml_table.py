@@ -8,7 +8,8 @@ from typing import Any, NoReturn
 
 from edgewater.errors import EdgewaterError, SettingsError, quote_value
 
-from .sections import suggest_name
+from .error_collection import skip_on_error
+from .sections import TABLES, suggest_name
 from .toml_file import TomlFile
 
 __all__ = ["TomlTable"]
@@ -24,10 +25,16 @@ class TomlTable:
         self._document = document
         self._place = place
         if not isinstance(values, dict):
-            self.fail(f"{quote_value(values)} is no table")
+            self.fail(_explain_non_table(values, place))
         self.values: dict[str, Any] = values
-        for key in values:
-            if keys is not None and key not in keys:
+        if keys is not None:
+            self._check_keys(keys)
+
+    def _check_keys(self, keys: Collection[str]) -> None:
+        unknown = [key for key in self.values if key not in keys]
+        for key in unknown:
+            # The last error always ends the table, because a misspelled key would also be reported as missing.
+            with contextlib.nullcontext() if key == unknown[-1] else skip_on_error():
                 self.fail(f"there is no key {key}; {suggest_name(key, keys, 'there are')}", key)
 
     def __contains__(self, key: str) -> bool:
@@ -58,11 +65,14 @@ class TomlTable:
     def tables(self, key: str, keys: Collection[str]) -> list[TomlTable]:
         """Return the tables of the array `[[key]]`."""
         entries = self.values.get(key, [])
-        if not isinstance(entries, list):
-            self.fail(f"write [[{key}]], with two brackets", key)
-        return [
-            TomlTable(self._document, entry, keys, *self._place, key, number) for number, entry in enumerate(entries)
-        ]
+        tables = []
+        with skip_on_error():
+            if not isinstance(entries, list):
+                self.fail(f"write [[{key}]], with two brackets", key)
+            for number, entry in enumerate(entries):
+                with skip_on_error():
+                    tables.append(TomlTable(self._document, entry, keys, *self._place, key, number))
+        return tables
 
     def text(self, key: str, *choices: str) -> str:
         """Return a string value. If the key is absent, return the first of `choices`, or "" if there are none."""
@@ -93,3 +103,15 @@ class TomlTable:
         if not isinstance(value, bool):
             self.fail(f"{key} is {quote_value(value)}; write true or false", key)
         return value
+
+
+def _explain_non_table(value: object, place: tuple[str | int, ...]) -> str:
+    """Say how to write the table at `place`. The value is left out, because it may contain a password."""
+    name = ".".join(key for key in place if isinstance(key, str))
+    if place and isinstance(place[-1], int):
+        return f"entry {place[-1] + 1} of {name} is not a table; write [[{name}]] above the keys of each entry"
+    if not (isinstance(value, list) and value and all(isinstance(entry, dict) for entry in value)):
+        return f"{name} is not a table; write [{name}] above its keys, or {place[-1]} = {{ key = value }}"
+    if f"{name}s" in TABLES:
+        return f"[[{name}]] is not a list of tables; did you mean [[{name}s]]?"
+    return f"[[{name}]] is not a list of tables; write [{name}], with one pair of brackets"

@@ -19,6 +19,7 @@ import msgspec
 from edgewater.errors import RejectError, SettingsError, quote_value
 from edgewater.protocol.streams import READINGS
 from edgewater.settings.display import load_timezone
+from edgewater.settings.error_collection import skip_on_error
 from edgewater.settings.loading import load_settings
 from edgewater.settings.sections import suggest_name
 from edgewater.settings.toml_file import TomlFile
@@ -108,8 +109,13 @@ class AlarmConfig:
         alarms = top.tables("alarms", _KEYS)
         if len(alarms) > ALARMS_MAX or len(receiver_tables.values) > RECEIVERS_MAX:
             raise SettingsError(f"{file}: at most {ALARMS_MAX} alarms and {RECEIVERS_MAX} receivers are allowed")
-        self.zone = _parse_time_zone(top.table("alarm", ("timezone",)))
-        display_zone = load_timezone(file)
+        self._receiver_names = tuple(receiver_tables.values)
+        self.zone: ZoneInfo | None = ZoneInfo("UTC")  # If the zone is invalid, schedules do not report it as missing.
+        with skip_on_error():
+            self.zone = _parse_time_zone(top.table("alarm", ("timezone",)))
+        display_zone = None
+        with skip_on_error():
+            display_zone = load_timezone(file)
         # Schedules decide who is woken when, so they do not follow a setting for display.
         self.message_zone = self.zone
         if self.zone is None and display_zone:
@@ -125,21 +131,24 @@ class AlarmConfig:
         self.call_rules = parse_call_rules(top) if self.calls else []
         self.alarms: dict[str, AlarmRule] = {}
         for table in alarms:
-            alarm = self._parse_rule(table)
-            if alarm.name in self.alarms:
-                table.fail(f"there are two alarms named {quote_value(alarm.name)}; rename one", "name")
-            self.alarms[alarm.name] = alarm
+            with skip_on_error():
+                alarm = self._parse_rule(table)
+                if alarm.name in self.alarms:
+                    table.fail(f"there are two alarms named {quote_value(alarm.name)}; rename one", "name")
+                self.alarms[alarm.name] = alarm
         self.results: list[ResultExport] = []
         for table in top.tables("results", tuple(RESULT_KEYS)):
-            self.results += self._parse_results(table)
+            with skip_on_error():
+                self.results += self._parse_results(table)
         self.home_assistant: Selector | None = None
         if "home_assistant" in top:
-            table = top.table("home_assistant", tuple(HOME_ASSISTANT_KEYS))
-            self.home_assistant = read_selector(table)
-            prefix = table.text("prefix") or "homeassistant"
-            self.receivers[HOME_ASSISTANT] = Receiver(
-                HOME_ASSISTANT, "mqtt", (prefix,), **receivers.parse_broker(table)
-            )
+            with skip_on_error():
+                table = top.table("home_assistant", tuple(HOME_ASSISTANT_KEYS))
+                self.home_assistant = read_selector(table)
+                prefix = table.text("prefix") or "homeassistant"
+                self.receivers[HOME_ASSISTANT] = Receiver(
+                    HOME_ASSISTANT, "mqtt", (prefix,), **receivers.parse_broker(table)
+                )
 
     def _parse_schedule(self, table: TomlTable, key: str) -> WeeklySchedule | None:
         if not (texts := table.texts(key)):
@@ -150,7 +159,7 @@ class AlarmConfig:
             return WeeklySchedule(texts, self.zone)
 
     def _parse_receiver_names(self, table: TomlTable, name: str) -> tuple[str, ...]:
-        defined = self.receivers | self.calls
+        defined = self._receiver_names
         if "to" not in table:
             names = ", ".join(defined) or "none yet"
             table.fail(
@@ -180,8 +189,8 @@ class AlarmConfig:
     def _accepts_rows(self, name: str) -> bool:
         if name in self.calls:
             return False
-        receiver = self.receivers[name]
-        return not (receiver.is_person or receiver.over)
+        receiver = self.receivers.get(name)  # An invalid receiver has its own error.
+        return receiver is None or not (receiver.is_person or receiver.over)
 
     def _has_call(self, table: TomlTable) -> bool:
         return any(receiver in self.calls for receiver in table.texts("to"))

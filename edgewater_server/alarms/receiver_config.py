@@ -14,6 +14,7 @@ from typing import Any
 
 from edgewater.errors import SettingsError, quote_value
 from edgewater.protocol.mqtt_url import parse_mqtt_url
+from edgewater.settings.error_collection import skip_on_error
 from edgewater.settings.secret_references import SECRET_PREFIXES
 from edgewater.settings.sections import suggest_name
 from edgewater.settings.toml_table import TomlTable
@@ -72,20 +73,29 @@ class ReceiverParser:
         self._mail_context = mail_context
         self._parse_schedule = parse_schedule
         self._exported = {name for table in top.tables("results", tuple(RESULT_KEYS)) for name in table.texts("to")}
-        self._mail = top.table("mail", tuple(MAIL_KEYS))
-        _parse_secret_reference(self._mail, "password")
+        self._mail = top.table("mail")
+        with skip_on_error():
+            _parse_secret_reference(top.table("mail", tuple(MAIL_KEYS)), "password")
 
     def parse_receivers(self) -> dict[str, Receiver]:
         """Return the receivers `[to.NAME]`, by name, except those with `call`."""
         tables = self._top.table("to")
-        names = [name for name in tables.values if "call" not in tables.table(name)]
-        return {name: self._parse_receiver(name, tables.table(name, (*_KEYS, "call"))) for name in names}
+        receivers = {}
+        for name in tables.values:
+            with skip_on_error():
+                if "call" not in tables.table(name):
+                    receivers[name] = self._parse_receiver(name, tables.table(name, (*_KEYS, "call")))
+        return receivers
 
     def parse_call_receivers(self) -> dict[str, CallReceiver]:
         """Return the receivers that call a function on a device, by name."""
         tables = self._top.table("to")
-        names = [name for name in tables.values if "call" in tables.table(name)]
-        return {name: parse_call_receiver(name, tables.table(name, tuple(CALL_KEYS))) for name in names}
+        receivers = {}
+        for name in tables.values:
+            with skip_on_error():
+                if "call" in tables.table(name):
+                    receivers[name] = parse_call_receiver(name, tables.table(name, tuple(CALL_KEYS)))
+        return receivers
 
     def parse_broker(self, table: TomlTable) -> dict[str, Any]:
         """Return the fields of a Receiver for the MQTT broker that `table` describes with BROKER_KEYS."""

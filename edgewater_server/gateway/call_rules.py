@@ -9,6 +9,7 @@ from pathlib import Path
 
 from edgewater.protocol.call_messages import TIMEOUT_MAX_S
 from edgewater.protocol.load_balancing import CALL_STRATEGIES
+from edgewater.settings.error_collection import skip_on_error
 from edgewater.settings.toml_file import TomlFile
 from edgewater.settings.toml_table import TomlTable
 
@@ -67,7 +68,11 @@ def read_call_rules(path: Path | None) -> list[CallRule]:
 
 def parse_call_rules(top: TomlTable) -> list[CallRule]:
     """Return the rules in the root table of a settings file. Raise SettingsError, with the line, if one is invalid."""
-    return [_parse_rule(table) for table in top.tables("calls", tuple(CALL_RULE_KEYS))]
+    rules = []
+    for table in top.tables("calls", tuple(CALL_RULE_KEYS)):
+        with skip_on_error():
+            rules.append(_parse_rule(table))
+    return rules
 
 
 def _parse_rule(table: TomlTable) -> CallRule:

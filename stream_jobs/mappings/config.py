@@ -27,6 +27,7 @@ from edgewater.limits import BATCH_COLUMNS_MAX, COLUMN_NAME_CHARACTERS_MAX
 from edgewater.protocol.mqtt_url import parse_broker_urls
 from edgewater.protocol.streams import READINGS, check_user_stream
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, LOG_SHARDS, LOG_TABLES
+from edgewater.settings.error_collection import skip_on_error
 from edgewater.settings.loading import get_declared_fields
 from edgewater.settings.secret_references import SECRET_PREFIXES
 from edgewater.settings.sections import suggest_name
@@ -154,11 +155,12 @@ def _parse_document(document: TomlFile) -> tuple[Mapping, ...]:
         raise SettingsError(f"{file} has {len(tables)} mappings; at most {MAPPINGS_MAX} run in one process")
     mappings: dict[str, Mapping] = {}
     for number, values in enumerate(tables):
-        table = TomlTable(document, values, None, "mappings", number)
-        mapping = _parse_mapping(table)
-        if mapping.name in mappings:
-            table.fail(f"the name {mapping.name} is taken by the mapping at {mappings[mapping.name].place}", "name")
-        mappings[mapping.name] = mapping
+        with skip_on_error():
+            table = TomlTable(document, values, None, "mappings", number)
+            mapping = _parse_mapping(table)
+            if mapping.name in mappings:
+                table.fail(f"the name {mapping.name} is taken by the mapping at {mappings[mapping.name].place}", "name")
+            mappings[mapping.name] = mapping
     return tuple(mappings.values())
 
 

@@ -14,7 +14,13 @@ from lake.names.references import Kind, Reference, list_query_references, list_r
 from lake.names.watch import NameWatch
 from stream_jobs.jobs.job import DEFAULT_JOB, KNOWN_STREAMS, Job
 
-__all__ = ["JobNameWatch", "list_declared_tables", "list_job_query_references", "list_step_inputs"]
+__all__ = [
+    "JobNameWatch",
+    "list_batch_step_inputs",
+    "list_declared_tables",
+    "list_job_query_references",
+    "list_step_inputs",
+]
 
 
 def list_job_query_references(job: str, queries: Iterable[str]) -> list[Reference]:
@@ -34,6 +40,12 @@ def list_step_inputs(job: Job) -> list[Reference]:
         for step in job.stateful_steps
         if step.stream not in KNOWN_STREAMS and step.stream.lower() not in job.tables
     ]
+
+
+def list_batch_step_inputs(job: Job) -> list[Reference]:
+    """Return the streams of the job's steps without a key that are not built in."""
+    steps = [step for step in job.steps if step.stream not in KNOWN_STREAMS]
+    return [_refer_from_step(job, step.name, Kind.STREAM, step.stream) for step in steps]
 
 
 def _refer_from_step(job: Job, step: str, kind: Kind, stream: str) -> Reference:

@@ -1,0 +1,64 @@
+"""Check the alarm rules and receivers of a settings file. This executes the files of Python receivers."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from pathlib import Path
+
+from edgewater.settings.error_collection import collect_errors
+from edgewater.settings.toml_file import TomlFile
+from edgewater_server.alarms.config import AlarmConfig
+from edgewater_server.alarms.coverage import measure_coverage
+from edgewater_server.alarms.rule_names import format_rule_setting, list_rule_references
+from edgewater_server.alarms.rule_watch import read_presence
+from lake.commits import open_commits
+from lake.names.checker import check_names
+from lake.names.references import Kind, list_queryable_tables
+
+from .findings import Findings
+
+__all__ = ["check_alarms"]
+
+
+def check_alarms(document: TomlFile, directory: Path, lake: str | None, job_tables: Collection[str]) -> Findings:
+    """Return all errors and, if there is a lake, a warning for each valid rule that watches nothing."""
+    findings = Findings()
+    rules = None
+    with collect_errors() as errors:
+        rules = AlarmConfig(document.path)
+    findings.errors += errors
+    if rules is None:
+        return findings
+
+    findings.errors += rules.address_errors
+    findings.loaded["alarm rules"] = list(rules.alarms)
+    findings.loaded["receivers"] = [*rules.receivers, *rules.calls]
+    if lake is not None and (rules.alarms or rules.results):
+        with findings.recording_error():
+            findings.warnings += _describe_blind_rules(document, rules, directory, lake, job_tables)
+    return findings
+
+
+def _describe_blind_rules(
+    document: TomlFile, rules: AlarmConfig, directory: Path, lake: str, job_tables: Collection[str]
+) -> list[str]:
+    references = list_rule_references(rules)
+    with open_commits(lake) as commits:
+        snapshot = commits.snapshot()
+        coverages = measure_coverage(snapshot, rules, read_presence(directory, rules))
+        # The table of a new job does not exist until the job has run.
+        future_tables = set(job_tables) - list_queryable_tables(snapshot)
+        of_results = [reference for reference in references if reference.setting == "[[results]]"]
+        unmatched = [name for name in check_names(snapshot, of_results) if name.name not in future_tables]
+
+    waiting = {one.setting for one in references if one.kind is Kind.TABLE and one.name in future_tables}
+    warnings = [f"{document.location('results')}: {name}" for name in unmatched]
+    for number, table in enumerate(document.tables.get("alarms", ()) if coverages else ()):
+        name = table.get("name") if isinstance(table, dict) else None
+        if not isinstance(name, str) or name not in coverages:
+            continue  # The rule is invalid.
+        rule = rules.alarms[name]
+        warning = coverages.pop(name).warning
+        if warning and rule.stream not in future_tables and format_rule_setting(rule) not in waiting:
+            warnings.append(f"{document.location('alarms', number)}: {warning}")
+    return warnings

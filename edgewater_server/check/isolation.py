@@ -1,0 +1,90 @@
+"""Run a check that executes a user's file in a process of its own, because the file may hang, crash or print.
+
+Limits: the process is killed after TIMEOUT_S, together with the processes that it has started.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import faulthandler
+import os
+import pickle
+import re
+import signal
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable
+from pathlib import Path
+from typing import TypeVar
+
+from edgewater.errors import StopError
+
+__all__ = ["run_isolated"]
+
+T = TypeVar("T")
+
+TIMEOUT_S = 60.0
+_EXIT_TIMEOUT_S = 10.0
+_FRAME = re.compile(r'File "(.+)", line (\d+) in <module>')
+
+
+def run_isolated(check: Callable[[], T], file: Path) -> T:
+    """Return `check()`, which must be picklable. Raise StopError, naming `file`, if it hangs or its process exits."""
+    with tempfile.TemporaryDirectory(prefix="edgewater-check-") as name:
+        folder = Path(name)
+        (folder / "request").write_bytes(pickle.dumps((check, TIMEOUT_S)))
+        status = _run_process(folder)
+        if (folder / "result").exists():
+            result: T = pickle.loads((folder / "result").read_bytes())  # noqa: S301 - from our own process
+            return result
+        stacks = (folder / "stacks").read_text(errors="replace") if (folder / "stacks").exists() else ""
+
+    if status is not None and not stacks:
+        raise StopError(f"{file}: the process exited with status {status} while loading; see its output above")
+    raise StopError(
+        f"{_find_hanging_line(stacks, file)}: loading takes more than {TIMEOUT_S:g} s; move slow work from module "
+        "level into the functions"
+    )
+
+
+def _run_process(folder: Path) -> int | None:
+    """Return the exit status, or None if the process had to be killed."""
+    command = [sys.executable, "-P", "-m", "edgewater_server.check.isolation", str(folder)]
+    # What a file prints goes to stderr, so that stdout has only the report.
+    process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=2, start_new_session=True)
+    try:
+        return process.wait(TIMEOUT_S + _EXIT_TIMEOUT_S)
+    except subprocess.TimeoutExpired:
+        return None
+    finally:
+        with contextlib.suppress(ProcessLookupError, PermissionError):
+            os.killpg(process.pid, signal.SIGKILL)
+        process.wait()
+
+
+def _find_hanging_line(stacks: str, file: Path) -> str:
+    """Return the line at which the user's file was executing, or else `file`. Stacks list the innermost frame first."""
+    module_frames = [(path, line) for path, line in _FRAME.findall(stacks) if path != __file__]
+    if not module_frames:
+        return str(file)
+    path, line = module_frames[-1]
+    is_users_file = Path(path).resolve().is_relative_to(file.resolve().parent) and "site-packages" not in path
+    return f"{path}:{line}" if is_users_file else str(file)
+
+
+def _serve(folder: Path) -> None:
+    check, timeout_s = pickle.loads((folder / "request").read_bytes())  # noqa: S301 - from our own process
+    with (folder / "stacks").open("w") as stacks:
+        # This also ends the process if its parent has been killed.
+        faulthandler.dump_traceback_later(timeout_s, file=stacks, exit=True)
+        result = pickle.dumps(check())
+        faulthandler.cancel_dump_traceback_later()
+
+    (folder / "result").write_bytes(result)
+    sys.stdout.flush()
+    os._exit(0)  # The file may have started threads that never end.
+
+
+if __name__ == "__main__":
+    _serve(Path(sys.argv[1]))

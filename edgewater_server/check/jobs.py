@@ -1,0 +1,110 @@
+"""Load the job files of a project, and register them as their workers would.
+
+The jobs are registered one after the other in a temporary lake, which finds the clashes between them. On the project's
+own lake, the registration is only planned.
+"""
+
+from __future__ import annotations
+
+import re
+import tempfile
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+
+from edgewater.errors import StopError
+from lake.commits import open_commits
+from lake.derived.catalog_change import CatalogChange
+from lake.derived.catalog_listing import list_entries
+from lake.names.references import Kind, Reference
+from lake.query.saved_queries import lint_query
+from stream_jobs.engine.registration import plan_registration, register_job
+from stream_jobs.jobs.job import Job
+from stream_jobs.jobs.loader import load_job
+from stream_jobs.jobs.step_inputs import describe_steps_without_rows
+from stream_jobs.worker.job_names import list_batch_step_inputs, list_job_query_references, list_step_inputs
+
+from .findings import Findings
+from .isolation import run_isolated
+
+__all__ = ["CheckedJobs", "check_jobs"]
+
+
+@dataclass(slots=True)
+class CheckedJobs:
+    """What is known about the jobs that have been checked so far."""
+
+    findings: Findings = field(default_factory=Findings)
+    locations: dict[str, str] = field(default_factory=dict)
+    """Where each job is defined, by its name."""
+    tables: set[str] = field(default_factory=set)
+    references: dict[Reference, str] = field(default_factory=dict)
+    """The tables, streams and readings that the jobs read, each with the place that names it."""
+
+    def will_exist(self, reference: Reference) -> bool:
+        """Return True if `reference` names a table of these jobs, which the lake has only after they have run."""
+        is_table = reference.kind in (Kind.TABLE, Kind.EXPIRING_TABLE, Kind.STREAM_TABLE)
+        return is_table and reference.name in self.tables
+
+
+def check_jobs(files: Sequence[Path], retention_s: Mapping[str, int], lake: str | None) -> CheckedJobs:
+    """Check `files` in order, each in its own process."""
+    jobs = CheckedJobs()
+    with tempfile.TemporaryDirectory(prefix="edgewater-lake-") as scratch_lake:
+        for file in files:
+            try:
+                jobs = run_isolated(partial(_check_job, jobs, file, retention_s, scratch_lake, lake), file)
+            except StopError as error:
+                jobs.findings.errors.append(str(error))
+
+    jobs.findings.loaded["jobs"] = list(jobs.locations)
+    return jobs
+
+
+def _check_job(
+    jobs: CheckedJobs, file: Path, retention_s: Mapping[str, int], scratch_lake: str, lake: str | None
+) -> CheckedJobs:
+    """Return `jobs` with the job in `file` added."""
+    findings = jobs.findings
+    try:
+        job = load_job(file)
+    except StopError as error:
+        findings.errors.append(str(error))
+        return jobs
+
+    location = _locate_job(file)
+    if job.name in jobs.locations:
+        findings.errors.append(f"{location}: {jobs.locations[job.name]} has a job {job.name} too; rename one of them")
+        return jobs
+    jobs.locations[job.name] = location
+    jobs.tables.update(job.tables)
+
+    with findings.recording_error(location):
+        with open_commits(scratch_lake, create=True) as commits:
+            register_job(commits, job, retention_s, warns=False)
+        warnings = describe_steps_without_rows(job) if lake is None else _plan_on_lake(job, retention_s, lake)
+        findings.warnings += [f"{location}: {warning}" for warning in warnings]
+
+    jobs.references |= dict.fromkeys([*list_step_inputs(job), *list_batch_step_inputs(job)], location)
+    for name, query in job.queries.items():
+        query_location = f"{file}:{query.line}"
+        findings.warnings += [f"{query_location}: {name}: {warning}" for warning in lint_query(name, query.text)]
+        jobs.references |= dict.fromkeys(list_job_query_references(job.name, [query.text]), query_location)
+    return jobs
+
+
+def _plan_on_lake(job: Job, retention_s: Mapping[str, int], lake: str) -> list[str]:
+    """Return the warnings of the job's registration, without committing it. Raise StopError if it would be refused."""
+    with open_commits(lake) as commits:
+        snapshot = commits.snapshot(merged=False)
+        change = CatalogChange(snapshot, list_entries(snapshot))
+        plan_registration(change, job, retention_s)
+    return change.warnings
+
+
+def _locate_job(file: Path) -> str:
+    """Return the place of the call of `Job`, or the first line of a file that has none, such as a SQL file."""
+    lines = file.read_bytes().splitlines()
+    numbers = (number for number, line in enumerate(lines, 1) if re.match(rb"[^#]*\bJob\(", line))
+    return f"{file}:{next(numbers, 1)}"

@@ -1,0 +1,120 @@
+"""Check a whole project with the loaders and checks that `up` and its services use.
+
+Guarantees: nothing is written to the data folder, no connection is opened, no function is called and no message is
+sent. The module level of each Python file is executed, in a process of its own and with a time limit.
+"""
+
+from __future__ import annotations
+
+import os
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+from edgewater.errors import EdgewaterError
+from edgewater.protocol.names import check_device
+from edgewater.settings.project import find_settings_file, read_project_files
+from edgewater.settings.unmatched_names import RETENTION_SETTING
+from edgewater_server.stack.configuration import StackConfig
+from edgewater_server.stack.up_options import UpOptions, apply_project, classify_files
+from lake.commits import open_commits
+from lake.location import LAKE_SUBFOLDER, find_lake_of
+from lake.names.checker import check_names
+from lake.names.references import list_retention_references
+from lake.stores.object_store_url import StoreAddress, is_url
+
+from .alarms import check_alarms
+from .findings import Findings
+from .functions import check_functions
+from .isolation import run_isolated
+from .jobs import CheckedJobs, check_jobs
+from .settings import CheckedSettings, check_settings
+
+__all__ = ["check_project"]
+
+
+def check_project(options: UpOptions) -> Findings:
+    """Return everything that is wrong with what `up` would load with these options."""
+    findings = Findings()
+    options = replace(options, config=find_settings_file(options.config, options.directory))
+    with findings.recording_error():
+        findings.warnings += StackConfig(options.config).unused_files(options.directory)
+        options = apply_project(options)
+    if not (options.config or options.files or options.functions or options.jobs):
+        # A CI job that runs in the wrong folder must not pass.
+        findings.errors.append("there is nothing to check; name the files, or create a project with `edgewater init`")
+        return findings
+
+    functions, job_files = _classify_each_file(options, findings)
+    if options.device:
+        with findings.recording_error("--device"):
+            check_device(options.device)
+
+    settings = check_settings(options.config, has_functions=bool(functions))
+    findings.add(check_functions(functions, settings.function_config))
+    lake = _find_lake(options.directory, settings, findings)
+    jobs = check_jobs(job_files, settings.retention_s, lake)
+    findings.add(jobs.findings)
+    findings.add(settings.findings)
+
+    if settings.document is not None and settings.has_alarm_settings:
+        check = partial(check_alarms, settings.document, options.directory, lake, jobs.tables)
+        with findings.recording_error():
+            findings.add(run_isolated(check, settings.document.path))
+    if lake is not None:
+        with findings.recording_error():
+            findings.warnings += _describe_unmatched_names(lake, settings, jobs)
+    return findings
+
+
+def _classify_each_file(options: UpOptions, findings: Findings) -> tuple[list[Path], list[Path]]:
+    """Return the function files and the job files, without those that are missing or do not compile."""
+    no_files = replace(options, files=(), functions=(), jobs=(), follows_project=False)
+    single_files = [replace(no_files, functions=(file,)) for file in options.functions]
+    single_files += [replace(no_files, jobs=(file,)) for file in options.jobs]
+    single_files += [replace(no_files, files=(file,)) for file in options.files]
+
+    listed = read_project_files(options.config) if options.follows_project else []
+    missing = {entry.path: entry.location for entry in listed if not entry.path.exists()}
+
+    functions: dict[Path, None] = {}
+    jobs: dict[Path, None] = {}
+    for single_file in single_files:
+        (file,) = (*single_file.functions, *single_file.jobs, *single_file.files)
+        with findings.recording_error(missing.get(file, "")):
+            classified = classify_files(single_file)
+            functions |= dict.fromkeys(classified.functions)
+            jobs |= dict.fromkeys(classified.jobs)
+    return list(functions), list(jobs)
+
+
+def _find_lake(directory: Path, settings: CheckedSettings, findings: Findings) -> str | None:
+    """Return the lake that `up` would use, if it is on this machine and can be read."""
+    location = settings.lake or str(directory / LAKE_SUBFOLDER)
+    if is_url(location):
+        with findings.recording_error(settings.locate("worker", "lake")):
+            StoreAddress.parse(location, os.environ)
+            findings.notes.append(f"the lake {location} is in an object store, so names are not compared with it")
+        return None
+
+    try:
+        lake = find_lake_of(Path(location))
+        if lake is None or is_url(lake):
+            return None
+        with open_commits(lake) as commits:
+            commits.snapshot()
+    except (EdgewaterError, OSError) as error:
+        findings.warnings.append(f"names are not compared with the lake, which cannot be read: {error}")
+        return None
+    return lake
+
+
+def _describe_unmatched_names(lake: str, settings: CheckedSettings, jobs: CheckedJobs) -> list[str]:
+    retention = list_retention_references(RETENTION_SETTING, settings.retention_s)
+    locations = dict.fromkeys(retention, settings.locate("worker", "retention")) | jobs.references
+    references = [reference for reference in locations if not jobs.will_exist(reference)]
+    with open_commits(lake) as commits:
+        unmatched = check_names(commits.snapshot(), references)
+
+    location_by_name = {(reference.job, reference.name): location for reference, location in locations.items()}
+    return [f"{location_by_name.get((name.job, name.name), lake)}: {name}" for name in unmatched]

@@ -1,0 +1,145 @@
+"""Check a settings file: the services' sections, the mappings, the alarm rules and the secrets that they refer to.
+
+A secret or a certificate that this machine lacks is only a warning, because a CI system does not have them.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any
+
+from edge_agent.agent import resolve_sources
+from edge_agent.settings import AgentSettings, parse_function_config, validate_agent_settings
+from edgewater.errors import EdgewaterError, StopError
+from edgewater.settings.error_collection import collect_errors, skip_on_error
+from edgewater.settings.loading import load_settings
+from edgewater.settings.secret_references import SECRET_PREFIXES, resolve_secret
+from edgewater.settings.toml_file import TomlFile
+from edgewater_server.stack.configuration import StackConfig
+from edgewater_server.stack.settings_check import check_services, errors_in_section
+from lake.maintenance.retention_policy import parse_retention
+from stream_jobs.mappings.config import load_mappings
+from stream_jobs.mappings.rules import Mapping
+from stream_jobs.mappings.settings import MappingSettings
+from stream_jobs.worker.settings import WorkerSettings
+
+from .findings import Findings
+
+__all__ = ["CheckedSettings", "check_settings"]
+
+_TABLES_WITH_SECRETS = ("mappings", "mail", "to", "home_assistant")
+_MESSAGE_KEYS = ("json", "text", "over")
+"""Their values are sent as they are, even if they start like a reference to a secret."""
+
+
+@dataclass(slots=True)
+class CheckedSettings:
+    """The findings, and the settings that the other checks need. An invalid setting has its default."""
+
+    findings: Findings = field(default_factory=Findings)
+    document: TomlFile | None = None
+    has_alarm_settings: bool = False
+    lake: str = ""
+    retention_s: dict[str, int] = field(default_factory=dict)
+    function_config: dict[str, Any] = field(default_factory=dict)
+
+    def locate(self, section: str, name: str) -> str:
+        """Return `file:line` of a setting, or its name if there is no file."""
+        return f"[{section}] {name}" if self.document is None else self.document.location(section, name)
+
+
+def check_settings(file: Path | None, *, has_functions: bool) -> CheckedSettings:
+    """Check the environment's settings, and all of `file` except the alarm settings, which may run a user's code."""
+    checked = CheckedSettings()
+    findings = checked.findings
+    with collect_errors() as errors:
+        configuration = StackConfig(file)
+        checked.document = None if file is None else TomlFile.read(file)
+        checked.has_alarm_settings = configuration.has_alarm_settings
+        findings.warnings += check_services(configuration)
+
+        with errors_in_section(file, "worker"):
+            checked.lake = configuration.get_value("worker", "lake")
+            checked.retention_s = dict(parse_retention(load_settings(WorkerSettings, "worker", file=file).retention))
+        with errors_in_section(file, "agent"):
+            agent = load_settings(AgentSettings, "agent", file=file)
+            if has_functions or agent.functions:
+                checked.function_config = dict(parse_function_config(agent.function_config))
+                _check_agent(agent)
+        if file is not None and configuration.has_mappings:
+            with skip_on_error():
+                _check_mappings(file, findings)
+
+    findings.errors += errors
+    if checked.document is not None:
+        findings.warnings += _describe_absent_secrets(checked.document)
+    return checked
+
+
+def _check_agent(settings: AgentSettings) -> None:
+    if not settings.join:  # Joining fills in the broker and the identity, and needs the network.
+        validate_agent_settings(settings)
+    if settings.functions:
+        resolve_sources((), settings.functions)
+
+
+def _check_mappings(file: Path, findings: Findings) -> None:
+    mappings = load_mappings(file)
+    findings.loaded["mappings"] = [mapping.name for mapping in mappings]
+    for mapping in mappings:
+        findings.warnings += [f"{mapping.place}: mapping {mapping.name}: {warning}" for warning in mapping.warnings]
+
+    if http_mappings := [mapping for mapping in mappings if mapping.http_token]:
+        with errors_in_section(file, "mapping"):
+            _check_http_access(file, http_mappings, findings)
+
+
+def _check_http_access(file: Path, mappings: Sequence[Mapping], findings: Findings) -> None:
+    from stream_jobs.mappings.http_source.access import HttpAccess
+
+    settings = load_settings(MappingSettings, "mapping", file=file)
+    if settings.http_certificate_dir and not Path(settings.http_certificate_dir).expanduser().exists():
+        location = TomlFile.read(file).location("mapping", "http_certificate_dir")
+        findings.warnings.append(f"{location}: there is no folder {settings.http_certificate_dir} on this machine")
+        settings = replace(settings, http_certificate_dir="", http_allow_plain=True)
+
+    readable = []
+    for mapping in mappings:
+        if not _is_special_file(mapping.http_token):
+            with contextlib.suppress(StopError):  # `_describe_absent_secrets` reports it.
+                resolve_secret(mapping.http_token)
+                readable.append(mapping)
+    HttpAccess(settings, readable)
+
+
+def _describe_absent_secrets(document: TomlFile) -> Iterator[str]:
+    for table in _TABLES_WITH_SECRETS:
+        for keys, reference in _find_secret_references(document.tables.get(table), (table,)):
+            try:
+                if not _is_special_file(reference):
+                    resolve_secret(reference, "mapping" if table == "mappings" else "alarms")
+            except EdgewaterError as error:
+                yield f"{document.location(*keys)}: a secret is not checked: {error}"
+
+
+def _find_secret_references(value: object, keys: tuple[str | int, ...]) -> Iterator[tuple[tuple[str | int, ...], str]]:
+    if isinstance(value, str) and value.startswith(SECRET_PREFIXES) and "\0" not in value:
+        yield keys, value
+    elif isinstance(value, list):
+        for index, item in enumerate(value):
+            yield from _find_secret_references(item, (*keys, index) if isinstance(item, dict) else keys)
+    elif isinstance(value, dict) and len(keys) <= 3:  # The deepest are the headers of a receiver.
+        for key, item in value.items():
+            if len(keys) != 2 or key not in _MESSAGE_KEYS:
+                yield from _find_secret_references(item, (*keys, key))
+
+
+def _is_special_file(reference: str) -> bool:
+    """Return True for a pipe or a device. Reading one may block, or take the secret from the service."""
+    kind, _, location = reference.partition(":")
+    path = Path(os.path.expanduser(location))
+    return kind == "file" and os.path.exists(path) and not (path.is_file() or path.is_dir())
