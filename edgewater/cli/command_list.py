@@ -99,15 +99,15 @@ COMMANDS = {
 """For each command, the `module:function` that adds its options and subcommands, and its one-line description."""
 
 EVERYDAY_GROUPS = {
-    "get started": ("demo", "init", "up"),
-    "collect": ("functions", "agent", "enroll", "deploy", "mapping", "import"),
-    "use the data": ("query", "jobs", "alarms"),
-    "check": ("status", "devices", "logs", "doctor"),
+    "get started": ("init", "up", "check", "demo"),
+    "collect": ("agent", "deploy", "import"),
+    "use the data": ("query", "alarms"),
+    "monitor": ("status", "devices", "logs"),
 }
-"""The headings of `edgewater --help`, with their commands."""
+"""The headings of `edgewater --help`, with the commands that it describes. It only names the others."""
 
 GROUPS = {
-    "get started": ("demo", "init", "up", "check", "import", "query", "console"),
+    "get started": ("init", "up", "check", "demo", "import", "query", "console"),
     "monitor and troubleshoot": ("status", "devices", "alarms", "logs", "doctor", "dead-letters"),
     "connect devices": ("functions", "agent", "enroll", "mapping", "gateway", "trace"),
     "deploy functions": ("deploy", "deployments", "config", "secrets", "login"),
@@ -128,15 +128,16 @@ GROUPS = {
 
 _USAGE = "usage: edgewater COMMAND [options]\n"
 _SHORT_HELP_FOOTER = """
-First steps: `edgewater demo --plant`, or `edgewater functions new boiler`.
 `edgewater help COMMAND` explains a command; `edgewater help --all` lists all.
 """
+_LINE_CHARACTERS_MAX = 80
 _FULL_HELP_FOOTER = """
 which health check to use (start with status):
   status           Are the services running and keeping up?
   devices          Which devices have stopped sending?
   alarms list      Which alarm rules have fired?
   lake status      Up to when is each device's data complete?
+  check            Do the project's files have mistakes?
   doctor           What is wrong with this installation?
   agent doctor     What is wrong with this device? (run it on the device)
   lake doctor      Are the tables damaged, and can they be repaired?
@@ -165,7 +166,18 @@ def help_text(*, everything: bool = False) -> str:
     sections = [f"{title}:\n{_format_commands(names)}" for title, names in groups.items()]
     if everything:
         return f"{_USAGE}\n" + "\n".join(sections) + _FULL_HELP_FOOTER
-    return _USAGE + "".join(sections) + _SHORT_HELP_FOOTER
+    return _USAGE + "".join(sections) + _format_other_commands() + _SHORT_HELP_FOOTER
+
+
+def _format_other_commands() -> str:
+    """Name the commands that the short help does not describe. `textwrap` would import `re`, which is slow."""
+    everyday = {name for names in EVERYDAY_GROUPS.values() for name in names}
+    lines = ["more:"]
+    for name in sorted(COMMANDS.keys() - everyday):
+        if len(f"{lines[-1]} {name}") > _LINE_CHARACTERS_MAX:
+            lines.append(" ")
+        lines[-1] += f" {name}"
+    return "\n".join(lines) + "\n"
 
 
 def _format_commands(names: tuple[str, ...]) -> str:

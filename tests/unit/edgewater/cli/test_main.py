@@ -145,7 +145,8 @@ class TestCommands:
     @pytest.mark.parametrize(
         ("word", "told"),
         [("start", "did you mean up?"), ("SQL", "did you mean query?"), ("ps", "did you mean status?"),
-         ("tables", "did you mean lake tables?"), ("stop", "stop `edgewater up` with Ctrl-C")],
+         ("tables", "did you mean lake tables?"), ("stop", "stop `edgewater up` with Ctrl-C"),
+         ("new", "did you mean init?"), ("validate", "did you mean check?")],
     )  # fmt: skip
     def test_command_name_from_other_programs_suggests_the_equivalent(
         self, word: str, told: str, capsys: pytest.CaptureFixture[str]
@@ -155,7 +156,7 @@ class TestCommands:
 
     def test_unknown_command_without_similar_name_lists_all_commands(self, capsys: pytest.CaptureFixture[str]) -> None:
         assert main(["zzzz"]) == 2
-        assert "up, import, query" in capsys.readouterr().err
+        assert ", ".join(COMMANDS) in capsys.readouterr().err
 
     def test_help_after_a_subcommand_lists_its_settings(self, capsys: pytest.CaptureFixture[str]) -> None:
         with pytest.raises(SystemExit) as ended:
@@ -173,9 +174,14 @@ class TestCommands:
         lines = capsys.readouterr().out.splitlines()
         assert len(lines) < 24
         assert max(map(len, lines)) <= 80
-        assert re.findall(r"^  (\w+)", "\n".join(lines), re.MULTILINE)[:2] == ["demo", "up"]
-        assert {"deploy", "alarms", "query", "status"} <= {line.split()[0] for line in lines if line}
-        assert [line for line in lines if line.endswith(":")] == ["get started:", "collect:", "use the data:", "check:"]
+
+        everyday, _, rest = "\n".join(lines).partition("\nmore:")
+        described = re.findall(r"^  (\w+)", everyday, re.MULTILINE)
+        only_named = rest.partition("\n\n")[0].split()
+        assert described[:3] == ["init", "up", "check"]
+        assert len(described) == 12
+        assert {"deploy", "alarms", "query", "status"} <= set(described)
+        assert sorted([*described, *only_named]) == sorted(COMMANDS)
 
     @pytest.mark.parametrize("words", [["help", "--all"], ["--help", "--all"], ["--debug", "--help", "--all"]])
     def test_full_help_lists_every_command_in_one_group(
@@ -189,7 +195,7 @@ class TestCommands:
 
     def test_health_check_guide_names_existing_commands(self) -> None:
         commands = re.findall(r"^  (\S+) ?(\S*)  +[A-Z].*\?", help_text(everything=True), re.MULTILINE)
-        assert len(commands) == 10
+        assert len(commands) == 11
         for command, subcommand in commands:
             assert command in COMMANDS
             assert not subcommand or subcommand in command_parser(command).subcommands
