@@ -24,6 +24,7 @@ from edgewater.protocol.sibling_columns import OddCell
 from edgewater.protocol.streams import READINGS
 from edgewater.protocol.time_units import us_to_datetime
 from edgewater.settings.loading import add_options, flags_from, load_settings
+from edgewater.settings.project import SETTINGS_FILE
 from edgewater.system.gc_tuning import tune_garbage_collector
 from edgewater.system.stop_signals import handle_stop_signals
 from edgewater.text.escaping import escape_text
@@ -113,7 +114,6 @@ def _add_learn_command(commands: Any) -> None:
 
 def _run_learn(arguments: argparse.Namespace) -> int:
     from stream_jobs.mappings.inference import propose_mappings
-    from stream_jobs.mappings.learning.tables import format_toml_string
     from stream_jobs.mappings.message_sampler import sample_broker, sample_file
 
     if arguments.output is not None and arguments.output.exists():
@@ -136,12 +136,7 @@ def _run_learn(arguments: argparse.Namespace) -> int:
     proposal = propose_mappings(messages)
     print(proposal.text, end="")
     if arguments.output is not None:
-        # The URL may contain a password, so it is written to the file but not printed.
-        broker = f"[mapping]\nmqtt = {format_toml_string(arguments.mqtt)}\n\n" if arguments.mqtt else ""
-        with open(
-            arguments.output, "x", encoding="utf-8", opener=lambda path, flags: os.open(path, flags, 0o600)
-        ) as file:
-            file.write(broker + proposal.text)
+        _write_proposal(arguments.output, proposal.text, arguments.mqtt)
     sys.stdout.flush()
     print(f"{count_of(proposal.taken, 'topic')} mapped, {proposal.passed_over} ignored", file=sys.stderr)
     if proposal.doubts:
@@ -149,6 +144,23 @@ def _run_learn(arguments: argparse.Namespace) -> int:
         for line in (line for doubt in proposal.doubts for line in doubt):
             print(f"  {escape_text(line)}", file=sys.stderr)
     return 0
+
+
+def _write_proposal(path: Path, mappings: str, broker_url: str | None) -> None:
+    """Write a new settings file. Under the name of a project's file, it is a project that plain `up` runs."""
+    from stream_jobs.mappings.learning.tables import format_toml_string
+
+    project = "[project]\n\n" if path.name == SETTINGS_FILE.name else ""
+    # The URL may contain a password, so it is written to the file but not printed.
+    broker = f"[mapping]\nmqtt = {format_toml_string(broker_url)}\n\n" if broker_url else ""
+    with open(path, "x", encoding="utf-8", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
+        file.write(project + broker + mappings)
+
+    if broker_url and "@" in broker_url:
+        print(
+            f"{path} has the broker's login; before you commit it, move `mqtt` to the variable EDGEWATER_MAPPING__MQTT",
+            file=sys.stderr,
+        )
 
 
 def _add_config_option(parser: argparse.ArgumentParser) -> None:

@@ -8,6 +8,8 @@ from pathlib import Path
 import pytest
 
 from edgewater.cli.main import main
+from edgewater.settings.project import find_settings_file
+from stream_jobs.mappings import message_sampler
 from stream_jobs.mappings.config import parse_mappings
 from stream_jobs.mappings.decode import MessageDecoder
 from stream_jobs.mappings.inference import SampledMessage, propose_mappings
@@ -172,3 +174,22 @@ def test_learn_proposes_a_valid_config_from_a_recorded_file(tmp_path: Path, caps
     recorded.write_text("{}\n")
     assert main(["mapping", "learn", "--from", str(recorded)]) == 1
     assert "heard.txt:1: expected an object" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("login", "is_warned"), [("", False), ("anna:sesame@", True)])
+def test_learn_writes_a_project_and_warns_if_that_has_a_password(
+    login: str, is_warned: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    recorded = tmp_path / "heard.txt"
+    recorded.write_text('zigbee2mqtt/lamp {"brightness":215}\n')
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.delenv("EDGEWATER_PROJECT", raising=False)
+    monkeypatch.setattr(message_sampler, "sample_broker", lambda *_: message_sampler.sample_file(recorded))
+    monkeypatch.setattr("stream_jobs.cli.mapping.handle_stop_signals", lambda _: None)
+
+    assert main(["mapping", "learn", "--mqtt", f"mqtt://{login}127.0.0.1", "--output", "edgewater.toml"]) == 0
+
+    out, err = capsys.readouterr()
+    assert find_settings_file() == Path("edgewater.toml")
+    assert ("EDGEWATER_MAPPING__MQTT" in err) == is_warned
+    assert "sesame" not in out + err
