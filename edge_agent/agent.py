@@ -33,6 +33,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from edge_agent.agent_folder import ignore_agent_folder_in_git, read_restored_epochs
 from edge_agent.calls.handler import CallHandler
 from edge_agent.clock.system_clock import LinuxClocks
 from edge_agent.enrollment.renewal import create_renewer
@@ -163,12 +164,14 @@ class Agent:
         self._spool = Spool(
             settings.dir, self.device, spool_settings, self._clock, random_32=lambda: secrets.randbits(32)
         )
+        ignore_agent_folder_in_git(settings.dir)
 
         send_window = SendWindow(
             SendWindowSettings(settings.unacked_bytes_max, settings.stall_s),
             rng,
             lambda: secrets.token_bytes(acknowledgements.NONCE_BYTES),
         )
+        send_window.clone_detector.restored_epochs = read_restored_epochs(settings.dir)
 
         self._fork_server = ForkServerClient()
         self._supervisor = FunctionSupervisor(

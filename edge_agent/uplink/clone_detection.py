@@ -34,6 +34,8 @@ class CloneDetector:
     """Collects evidence of other agents that use this device's name."""
 
     def __init__(self) -> None:
+        self.restored_epochs: frozenset[int] = frozenset()
+        """The sessions that `edgewater restore` has put back together with the log, which may be ahead of them."""
         self._own_nonces: deque[bytes] = deque(maxlen=NONCES_MAX)
         self._foreign_nonces: OrderedDict[bytes, float] = OrderedDict()
         """The time at which each unknown nonce was first seen."""
@@ -56,7 +58,7 @@ class CloneDetector:
 
     def check_earlier_session(self, epoch: int, acknowledged: int, last_seq: int) -> None:
         """Check the log's acknowledged seq for an inactive session, whose last seq in this spool is `last_seq`."""
-        if acknowledged > last_seq:
+        if acknowledged > last_seq and epoch not in self.restored_epochs:
             self._restore_warning = (
                 f"the log has batch {acknowledged} of epoch {epoch}, this spool ends at {last_seq}: it is an old copy "
                 "(restored, or its disk lost something); later batches can only come from the other copy. "

@@ -15,6 +15,7 @@ from pathlib import Path
 
 from edgewater.system.atomic_files import Sync, open_replacement
 from edgewater.system.durable_folders import make_folder, sync_folder
+from edgewater.system.git_ignore import ignore_in_git
 from edgewater.system.own_user import is_root
 
 __all__ = [
@@ -26,6 +27,7 @@ __all__ = [
     "RENEWAL",
     "REVOKED",
     "install_staged_identity",
+    "make_identity_folder",
     "replace_file",
 ]
 
@@ -38,6 +40,7 @@ ALLOWED_SERVERS = "allowed-servers.txt"
 NEXT = "next"
 
 _INSTALL_ORDER = (REVOKED, AUTHORITIES, RENEWAL, KEY, CERTIFICATE)
+_OWN_ENTRIES = (*_INSTALL_ORDER, f"{NEXT}/")
 """The trusted CAs are installed before anything that needs a new CA. The certificate is last and marks completion."""
 
 
@@ -62,9 +65,15 @@ def replace_file(
     return True
 
 
+def make_identity_folder(directory: Path) -> None:
+    """Create the folder of an identity, with a `.gitignore` that keeps its key out of git."""
+    make_folder(directory)
+    ignore_in_git(directory, _OWN_ENTRIES)
+
+
 def make_staging_folder(directory: Path) -> Path:
     """Create and return the folder in which a new identity is staged."""
-    make_folder(directory)
+    make_identity_folder(directory)
     staging = directory / NEXT
     if not staging.is_dir():
         make_folder(staging)

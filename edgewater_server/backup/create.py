@@ -20,21 +20,43 @@ from importlib.metadata import version
 from pathlib import Path
 
 from edgewater.errors import RetryError, StopError
+from edgewater.system.atomic_files import Sync, open_replacement
 from edgewater.system.durable_copies import copy_database, copy_file, is_database
 from edgewater.system.durable_folders import make_folder, sync_folder
+from edgewater.system.git_ignore import IGNORE_FILE
 from edgewater_server.log_server.backup import copy_log
 from lake.backup import CopiedFiles, EarlierCopy, FileGoneError, find_damage
 from lake.commits import open_commits
 from lake.user_transactions.commit import commit_pending_rows
 
-from .folder import StackIdentity, delete_backup, is_backup, publish_backup, read_backups, working_folder
+from .folder import (
+    IGNORE_EVERYTHING,
+    StackIdentity,
+    delete_backup,
+    is_backup,
+    publish_backup,
+    read_backups,
+    working_folder,
+)
 from .manifest import FORMAT, MANIFEST, VERSION, Manifest, format_problems, list_contents, read_manifest, write_manifest
 
 __all__ = ["NewBackup", "back_up", "delete_older_backups"]
 
 COPY_ATTEMPTS = 5
 _EXCLUDED_NAMES = frozenset(
-    {"damaged", "lake", "log", "run", "uploads", "console-sessions", "up.lock", "alarms.lock", "lost+found", MANIFEST}
+    {
+        "damaged",
+        "lake",
+        "log",
+        "run",
+        "uploads",
+        "console-sessions",
+        "up.lock",
+        "alarms.lock",
+        "lost+found",
+        MANIFEST,
+        IGNORE_FILE,
+    }
 )
 _SQLITE_SUFFIXES = frozenset({"wal", "shm", "journal"})
 
@@ -74,6 +96,8 @@ def back_up(directory: Path, lake: str, folder: Path, warn: Callable[[str], None
 def _write_backup(stack: StackIdentity, partial: Path, folder: Path, warn: Callable[[str], None]) -> NewBackup:
     started_at = time.time()
     sequence, earlier = _find_previous(folder, stack)
+    with open_replacement(partial / IGNORE_FILE, Sync.FILE) as file:
+        file.write(IGNORE_EVERYTHING)
     _copy_own_files(stack.directory, partial)
     transaction, copied = _copy_tables_and_log(stack, partial, earlier, warn)
     folders, files = list_contents(partial, {f"lake/{path}": checksum for path, checksum in copied.checksums.items()})

@@ -31,6 +31,7 @@ from lake.stores.object_store_url import is_url
 from .manifest import MANIFEST, Manifest, read_manifest
 
 __all__ = [
+    "IGNORE_EVERYTHING",
     "StackIdentity",
     "StoredBackup",
     "backups_in",
@@ -41,6 +42,8 @@ __all__ = [
     "working_folder",
 ]
 
+IGNORE_EVERYTHING = b"# A backup has private keys, and does not belong in git.\n*\n"
+"""The `.gitignore` of a backup. A restore leaves it out, because its target may be the user's own folder."""
 _NAME = re.compile(r"edgewater-\d{8}T\d{6}Z(?:-\d+)?")
 _PARTIAL = re.compile(r"edgewater-.*\.partial")
 _STACK_ID = "run/backup.id"

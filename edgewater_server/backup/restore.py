@@ -15,16 +15,19 @@ import shutil
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+from edge_agent.agent_folder import mark_spool_restored
 from edgewater.errors import EdgewaterError, StopError
 from edgewater.system.durable_copies import PIECE_BYTES, compute_checksum, copy_file, set_mode
 from edgewater.system.durable_folders import make_folder, sync_folder
+from edgewater.system.git_ignore import IGNORE_FILE
 from edgewater_server.controller.store import mark_restored
+from edgewater_server.stack.data_folder import ignore_data_in_git
 from edgewater_server.status.data_directory import RESTORING, DirectoryLock
 from lake.identity import open_storage
 from lake.stores.paths import CHECKPOINTS, IDENTITY, TABLES
 from lake.stores.storage import Storage
 
-from .folder import is_backup
+from .folder import IGNORE_EVERYTHING, is_backup
 from .manifest import Manifest, verify_backup
 
 __all__ = ["CONTROLLER_FOLDER", "restore"]
@@ -53,6 +56,8 @@ def restore(backup: Path, directory: Path, lake: str, warn: Callable[[str], None
     try:
         with _restoring(backup, directory, manifest.folders["."]) as staging:
             _copy_files(backup, manifest, staging, with_lake=storage is None)
+            _drop_ignore_file(staging, directory)
+            _mark_spools(staging, warn)
             # This precedes the move, so that no controller can start from the copy without knowing that it is one.
             if (staging / CONTROLLER_FOLDER).is_dir():
                 mark_restored(staging / CONTROLLER_FOLDER)
@@ -61,7 +66,23 @@ def restore(backup: Path, directory: Path, lake: str, warn: Callable[[str], None
             _move_up(staging, directory)
     except OSError as error:
         raise StopError(f"{directory} was not restored: {error}; fix that and run the restore again") from error
+    ignore_data_in_git(directory)
     return manifest
+
+
+def _drop_ignore_file(staging: Path, directory: Path) -> None:
+    """Leave out the backup's `.gitignore`, unless it is the user's, which earlier releases copied, and has room."""
+    path = staging / IGNORE_FILE
+    if path.exists() and (path.read_bytes() == IGNORE_EVERYTHING or os.path.lexists(directory / IGNORE_FILE)):
+        path.unlink()
+
+
+def _mark_spools(staging: Path, warn: Callable[[str], None]) -> None:
+    for spool in sorted(staging.glob("agent/*/spool.sqlite")):
+        try:
+            mark_spool_restored(spool.parent)
+        except StopError as error:
+            warn(f"the spool of {spool.parent.name} is restored, but its agent may refuse it: {error}")
 
 
 def _check_directory(backup: Path, directory: Path) -> None:
@@ -75,7 +96,7 @@ def _check_directory(backup: Path, directory: Path) -> None:
             problem = "is not a directory" if directory.exists() else "is a link to a directory that does not exist"
             raise StopError(f"{directory} {problem}; name another directory with --dir")
         return
-    ignored = {RESTORING, _LOCK, "lost+found", *_leftover_names(directory)}
+    ignored = {RESTORING, _LOCK, IGNORE_FILE, "lost+found", *_leftover_names(directory)}
     for path in sorted(directory.iterdir()):
         if path.name not in ignored and (path.name == "run" or not _holds_only_backups(path)):
             raise StopError(

@@ -28,6 +28,7 @@ from pathlib import Path
 from edgewater.errors import LimitError, RejectError, StopError
 from edgewater.system.clock import format_utc_minute
 from edgewater.system.durable_folders import make_folder
+from edgewater.system.git_ignore import ignore_in_git
 from edgewater.tls.certificate import parse_certificate_info
 from edgewater.tls.certificate_names import LOCAL_USER, is_user
 from edgewater.tls.enrollment_messages import (
@@ -38,7 +39,7 @@ from edgewater.tls.enrollment_messages import (
     certificate_fingerprint,
 )
 
-from .database import CaDatabase
+from .database import DATABASE, CaDatabase
 from .rotation import (
     CertificateRecord,
     RotationStep,
@@ -85,6 +86,7 @@ class CertificateAuthority:
         """Create a new CA. Raise StopError if one exists already."""
         make_folder(directory)
         directory.chmod(0o700)
+        ignore_in_git(directory, (f"{DATABASE}*", PASSWORDS))
         store = CaDatabase(directory, create=True)
         with store.transaction():
             number = _add_authority(store, now_s)

@@ -21,9 +21,16 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from edgewater.errors import EdgewaterError, RetryError, SettingsError
-from edgewater.system.durable_folders import make_folder
 from edgewater.tls.enrollment_messages import CertificateGrant, authorities_digest
-from edgewater.tls.identity_files import AUTHORITIES, CERTIFICATE, KEY, RENEWAL, REVOKED, replace_file
+from edgewater.tls.identity_files import (
+    AUTHORITIES,
+    CERTIFICATE,
+    KEY,
+    RENEWAL,
+    REVOKED,
+    make_identity_folder,
+    replace_file,
+)
 
 from .authority import CertificateAuthority, validate_hosts
 from .subject_names import check_subject_name
@@ -53,7 +60,7 @@ class CertificateFolders:
         check_subject_name(name)
         hosts = validate_hosts(hosts)
         folder = folder.absolute()
-        make_folder(folder)
+        make_identity_folder(folder)
         if not (folder / KEY).exists() or self._has_revoked_key(folder):
             replace_file(folder / KEY, generate_key())
 

@@ -13,9 +13,8 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 
-from edgewater.system.durable_folders import make_folder
 from edgewater.tls.certificate_names import CA_SERVICE
-from edgewater.tls.identity_files import CERTIFICATE, KEY, replace_file
+from edgewater.tls.identity_files import CERTIFICATE, KEY, make_identity_folder, replace_file
 
 from .authority import CertificateAuthority
 from .rotation import RENEWAL_FRACTION
@@ -55,7 +54,7 @@ class CaServerCertificate:
             return self._context
 
     def _create_context(self, hosts: Sequence[str]) -> ssl.SSLContext:
-        make_folder(self._folder)
+        make_identity_folder(self._folder)
         key = generate_key()
         now_s = int(time.time())
         signer = self._authority.signer(self._authority.trusted[0])

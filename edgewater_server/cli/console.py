@@ -16,6 +16,7 @@ from edgewater.system.durable_folders import make_folder
 from edgewater.system.listen_addresses import is_loopback
 from edgewater_server.console.settings import ConsoleSettings
 from edgewater_server.console.users import NO_USERS_LEFT, has_users, remove_user, set_password
+from edgewater_server.stack.data_folder import ignore_data_in_git
 from edgewater_server.status.cluster_source import find_cluster, follow_cluster
 from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
 from stream_jobs.shared_status.sharing import share_status
@@ -85,6 +86,7 @@ def _run(arguments: argparse.Namespace) -> int:
     prepare_volume(arguments.dir)
     if not arguments.dir.is_dir():
         raise StopError(f"the directory {arguments.dir} does not exist; choose another with --dir")
+    ignore_data_in_git(arguments.dir)
     missing = [name for name in ("starlette", "uvicorn") if importlib.util.find_spec(name) is None]
     if missing:
         raise StopError(f"the console needs {', '.join(missing)}, not installed: {advise_install('console')}")
@@ -143,6 +145,7 @@ def _manage_user(arguments: argparse.Namespace) -> int:
             print(NO_USERS_LEFT)
         return 0
     make_folder(arguments.dir)
+    ignore_data_in_git(arguments.dir)
     user = set_password(arguments.dir, name, _read_password(name), _STORED_ROLES.get(arguments.role, ""))
     print(f"{name} has the role {_ROLE_NAMES[user.role]}, and can sign in with the new password")
     return 0

@@ -11,11 +11,11 @@ import shlex
 from pathlib import Path
 
 from edgewater.errors import StopError
+from edgewater.settings.project import SETTINGS_FILE
+from edgewater.system.git_ignore import IGNORE_FILE
 
-__all__ = ["add_init_command", "write_project_file"]
+__all__ = ["IGNORED_IN_PROJECT", "add_init_command", "write_project_file"]
 
-_SETTINGS_FILE = "edgewater.toml"
-_IGNORE_FILE = ".gitignore"
 _SETTINGS = """\
 # `edgewater up` runs this project, and applies what you save. `edgewater settings` lists all settings.
 
@@ -32,9 +32,10 @@ to = "log"
 [to.log]
 file = "alarms.jsonl"
 """
-_IGNORED = """\
+IGNORED_IN_PROJECT = """\
 /edgewater-data/
 /alarms.jsonl
+*.token
 .venv/
 __pycache__/
 """
@@ -56,9 +57,9 @@ def add_init_command(parser: argparse.ArgumentParser) -> None:
 def _run(arguments: argparse.Namespace) -> int:
     folder: Path = arguments.folder
     files = _render_files()
-    if os.path.lexists(folder / _IGNORE_FILE):
+    if os.path.lexists(folder / IGNORE_FILE):
         # Many tools write one first, and the data folder ignores itself anyway.
-        del files[_IGNORE_FILE]
+        del files[IGNORE_FILE]
     _check_names_are_free(folder, list(files))
 
     written: list[Path] = []
@@ -85,12 +86,12 @@ def _render_files() -> dict[str, tuple[str, str]]:
     from stream_jobs.jobs.template import JOB_TEMPLATE, TEST_TEMPLATE
 
     return {
-        _SETTINGS_FILE: (_SETTINGS, "the files to run, and an alarm rule"),
+        SETTINGS_FILE.name: (_SETTINGS, "the files to run, and an alarm rule"),
         "boiler.py": (render_function_file("boiler"), "functions, which take readings"),
         "heat.py": (JOB_TEMPLATE.format(name="heat", table="heat"), "a job, which derives tables"),
         "test_boiler.py": (render_test_file("boiler"), "tests of the functions, for pytest"),
         "test_heat.py": (TEST_TEMPLATE.format(name="heat", table="heat"), "tests of the job"),
-        _IGNORE_FILE: (_IGNORED, "keeps the data out of git"),
+        IGNORE_FILE: (IGNORED_IN_PROJECT, "keeps the data out of git"),
     }
 
 
@@ -99,8 +100,8 @@ def _check_names_are_free(folder: Path, names: list[str]) -> None:
     if not taken:
         return
     advice = "name a new folder, as in `edgewater init my-plant`"
-    if _SETTINGS_FILE in taken:
-        advice += f', or list your own files in {_SETTINGS_FILE}, under [project] as files = ["boiler.py"]'
+    if SETTINGS_FILE.name in taken:
+        advice += f', or list your own files in {SETTINGS_FILE}, under [project] as files = ["boiler.py"]'
     raise StopError(f"nothing was written, because {folder.absolute()} already has {', '.join(taken)}; {advice}")
 
 

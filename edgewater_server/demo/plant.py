@@ -12,18 +12,22 @@ import contextlib
 import csv
 import runpy
 import shlex
-import shutil
 import subprocess
 import tempfile
 import time
+from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 
 from edgewater.errors import StopError
 from edgewater.install_advice import advise_install
+from edgewater.settings.project import SETTINGS_FILE
+from edgewater.system.git_ignore import IGNORE_FILE
 from edgewater.system.own_command import edgewater_command
+from edgewater_server.cli.init import IGNORED_IN_PROJECT, write_project_file
 from edgewater_server.stack.stack import Stack
 from edgewater_server.stack.up import UpCommand, UpOptions
+from edgewater_server.stack.up_options import apply_project
 from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
 from edgewater_server.status.reader import open_stack_lake
 
@@ -36,7 +40,7 @@ _TEMPLATES = Path(__file__).with_name("plant_files")
 _FILES = {
     "oven.py": "the function on each device",
     "bakery.py": "a job with a stored table and a stateful step",
-    "edgewater.toml": "the alarm rules",
+    "edgewater.toml": "the files to run, and the alarm rules",
     "dashboard.json": "the dashboard, which is read again at each start",
     "devices.csv": "names, units and limits; `edgewater devices import devices.csv` applies a change",
 }
@@ -58,15 +62,15 @@ def run_plant(folder: Path) -> int:
         raise StopError(f"{folder} has other files; give --dir a new or empty folder for the plant")
     for name in _FILES:
         if not (folder / name).exists():
-            shutil.copyfile(_TEMPLATES / name, folder / name)
+            write_project_file(folder / name, (_TEMPLATES / name).read_text("utf-8"))
+    if not (folder / IGNORE_FILE).exists():
+        write_project_file(folder / IGNORE_FILE, f"{IGNORED_IN_PROJECT}/{_HISTORY}\n")
     print(f"Starting a bakery with three ovens in {folder}. Its sensors are simulated; the rest is real.", flush=True)
-    options = UpOptions(
-        functions=(Path("oven.py"),),
-        jobs=(Path("bakery.py"),),
-        config=Path("edgewater.toml"),
-        agents={device: ("--function-config", f"oven={number}") for device, number in _OVENS.items()},
-    )
+    agents = {device: ("--function-config", f"oven={number}") for device, number in _OVENS.items()}
     with contextlib.chdir(folder):
+        options = apply_project(UpOptions(config=SETTINGS_FILE, agents=agents))
+        if not (options.files or options.functions or options.jobs):  # Earlier releases wrote no [project] table.
+            options = replace(options, files=(Path("oven.py"), Path("bakery.py")), follows_project=False)
         return UpCommand(options).run(lambda stack, console_url: _set_up(folder, stack, console_url))
 
 

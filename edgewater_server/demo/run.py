@@ -26,6 +26,7 @@ from edgewater.protocol.names import sanitize_device_name
 from edgewater.status.agent import AgentStatus
 from edgewater.status.decoding import load_status
 from edgewater.status.jobs import WorkerStatus
+from edgewater_server.stack.data_folder import ignore_data_in_git
 from edgewater_server.stack.stack import Stack
 from lake.query.terminal_plots import render_column_chart
 from lake.stores.paths import IDENTITY
@@ -75,6 +76,7 @@ class Demo:
 
     def _measure_and_verify(self) -> int:
         started_at = time.monotonic()
+        ignore_data_in_git(self.directory)
         self._earlier_rows = self._count_lake_rows()
         addresses = self._stack.start()
         agent = self._stack.start_agent(

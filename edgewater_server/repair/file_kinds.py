@@ -117,6 +117,7 @@ FILE_KINDS = (
     FileKind(
         "ports.json", Response.STOP, "ports are chosen again, and clients may need them", _is_json, may_be_deleted=True
     ),
+    FileKind("device-name", Response.STOP, "the local agent gets the name that its spool has", may_be_deleted=True),
     FileKind("hostname", Response.STOP, "the local agent gets this container's name", may_be_deleted=True),
     FileKind(
         "agent/*/spool.sqlite",

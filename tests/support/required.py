@@ -119,6 +119,10 @@ def _curl() -> str:
     return "" if shutil.which("curl") else "curl is missing (apt-get install curl)"
 
 
+def _git() -> str:
+    return "" if shutil.which("git") else "git is missing (apt-get install git)"
+
+
 def _openssl() -> str:
     return "" if shutil.which("openssl") else "openssl is missing (apt-get install openssl)"
 
@@ -188,6 +192,7 @@ _CHECKS: dict[str, Callable[[], str]] = {
     "chromium": _chromium,
     "curl": _curl,
     "docker-compose": _docker_compose,
+    "git": _git,
     "jdbc": missing_jdbc,
     "jdk": _jdk,
     "kafka": _kafka,

@@ -11,7 +11,9 @@ from contextlib import contextmanager
 import pytest
 
 import lake
+from edgewater.settings.project import read_project_files
 from tests.support.forked import ForkedProcess, run
+from tests.support.git import stage_everything
 from tests.support.processes import edgewater
 from tests.support.services.http import call
 from tests.support.wait import DEADLINE_S, until
@@ -84,6 +86,9 @@ def test_plant_shows_a_fleet_history_jobs_an_alarm_and_a_dashboard_and_keeps_edi
         assert "My batches" in stored["document"]
         assert '"door"' in function.read_text()
         assert query(folder, history)[0]["rows"] == 3 * 2 * 1441
+    assert [entry.path.name for entry in read_project_files(folder / "edgewater.toml")] == ["oven.py", "bakery.py"]
+    expected = [".gitignore", "bakery.py", "dashboard.json", "devices.csv", "edgewater.toml", "oven.py"]
+    assert stage_everything(folder) == expected
 
 
 @pytest.mark.parametrize(("file", "message"), [("notes.txt", "has other files"), ("up.lock", "is the data directory")])

@@ -43,6 +43,7 @@ class Outcome(Enum):
 
 
 KINDS = {
+    "*.gitignore": Outcome.HARMLESS,
     "agent/*/spool.sqlite": Outcome.OWN_CHECKS,
     "alarm-destinations.json": Outcome.REPLACED,
     "broker/*.pem": Outcome.REPLACED,
@@ -55,6 +56,7 @@ KINDS = {
     "console-users": Outcome.REPORTED,
     "controller/controller.sqlite": Outcome.REPORTED,
     "controller/files/*": Outcome.REDEPLOYED,
+    "device-name": Outcome.REPORTED,
     "identities/*/*.pem": Outcome.REPLACED,
     "import/devices/*/spool.sqlite": Outcome.OWN_CHECKS,
     "import/imports.sqlite": Outcome.OWN_CHECKS,

@@ -112,7 +112,7 @@ def test_power_failure_during_renewal_leaves_consistent_files(
     assert read_certificate_info(identity).until_s == place.now_s + LIFE_S
     assert (identity / "authorities.pem").read_text() == place.authority.authorities
     assert (identity / "key.pem").read_text() == key
-    assert [path.name for path in identity.iterdir() if path.name.startswith(".")] == []
+    assert [path.name for path in identity.iterdir() if path.name.startswith(".")] == [".gitignore"]
 
 
 def test_renewing_an_expired_certificate_fails_with_enrollment_advice(place: TestedAuthority, tmp_path: Path) -> None:

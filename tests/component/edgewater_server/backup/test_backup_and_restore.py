@@ -69,7 +69,7 @@ def test_restore_reproduces_rows_databases_and_modes_even_if_the_backup_lost_its
     assert "no damage found" in run("backup", "--verify", backup).out
     assert run("restore", backup, "--dir", "new").err == ""
     assert contents(backup) == before
-    assert sorted(os.listdir("new")) == ["ca", "lake", "run"]
+    assert sorted(os.listdir("new")) == [".gitignore", "ca", "lake", "run"]
     assert total("new") == SUM
     with closing(sqlite3.connect("new/ca/ca.sqlite")) as database:
         assert database.execute("SELECT sum(x) FROM t").fetchone() == (SUM,)
