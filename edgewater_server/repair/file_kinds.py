@@ -10,7 +10,8 @@ from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 
-from edgewater.errors import StopError
+from edgewater.errors import RejectError, StopError
+from edgewater.protocol.names import check_device
 
 __all__ = ["FILE_KINDS", "FileKind", "Response", "is_sound_database"]
 
@@ -68,6 +69,15 @@ def _is_json(path: Path) -> bool:
     return True
 
 
+def _is_device_name(path: Path) -> bool:
+    line = path.read_text("utf-8", "replace")
+    try:
+        check_device(line.strip())
+    except RejectError:
+        return False
+    return line.endswith("\n")  # Otherwise the name may have been cut short.
+
+
 def _is_password_file(path: Path) -> bool:
     from edgewater_server.password_files import read_password_file
 
@@ -117,7 +127,13 @@ FILE_KINDS = (
     FileKind(
         "ports.json", Response.STOP, "ports are chosen again, and clients may need them", _is_json, may_be_deleted=True
     ),
-    FileKind("device-name", Response.STOP, "the local agent gets the name that its spool has", may_be_deleted=True),
+    FileKind(
+        "device-name",
+        Response.STOP,
+        "the local agent gets the name that its spool has",
+        _is_device_name,
+        may_be_deleted=True,
+    ),
     FileKind("hostname", Response.STOP, "the local agent gets this container's name", may_be_deleted=True),
     FileKind(
         "agent/*/spool.sqlite",

@@ -59,7 +59,10 @@ def get_device_name(directory: Path) -> str:
     except (FileNotFoundError, NotADirectoryError):
         return _find_used_name(directory) or _get_host_device(directory)
     except (OSError, RejectError) as error:
-        raise StopError(f"cannot read the device's name from {path}: {error}; write the name into that file") from None
+        raise StopError(
+            f"cannot read the device's name from {path}: {error}; "
+            "write the name into that file, or run `edgewater repair`"
+        ) from None
     return name
 
 
