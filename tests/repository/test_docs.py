@@ -163,10 +163,10 @@ def test_command_check_finds_commands_in_the_pages() -> None:
 
 
 def test_readme_function_runs_as_printed(tmp_path: Path) -> None:
-    files = {block.title: block.text for block in blocks_of((ROOT / "README.md").read_text("utf-8")) if block.title}
+    function = next(block for block in blocks_of((ROOT / "README.md").read_text("utf-8")) if "@every" in block.text)
     file = tmp_path / "boiler.py"
-    file.write_text(files["boiler.py"])
+    file.write_text(function.text)
     kit = FunctionKit(file)
     kit.advance(0)
     found = [(row["name"], row["value"]) for row in kit.rows()]
-    assert found == [("temperature", 71.5), ("pressure", 1.8)]
+    assert found == [("temperature", 21.5)]
