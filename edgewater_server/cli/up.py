@@ -41,7 +41,12 @@ def add_up_command(parser: argparse.ArgumentParser) -> None:
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
     parser.epilog = _EXAMPLES
     add_project_options(parser)
-    parser.add_argument("--device", default="", metavar="NAME", help="the agent's device name (default: the hostname)")
+    parser.add_argument(
+        "--device",
+        default="",
+        metavar="NAME",
+        help="the agent's device name (default: that of the first start, which is the hostname)",
+    )
     parser.add_argument(
         "--host", default="", metavar="ADDRESS", help="address for MQTT and HTTP to listen on (default: 127.0.0.1)"
     )

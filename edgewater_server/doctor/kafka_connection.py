@@ -13,6 +13,8 @@ from pathlib import Path
 from edgewater.errors import EdgewaterError
 from edgewater.settings.loading import load_settings
 from edgewater.settings.sections import import_settings_class
+from edgewater.settings.toml_file import TomlFile
+from edgewater.settings.toml_table import TomlTable
 from edgewater.text.doctor_findings import Finding
 from edgewater_server.stack.configuration import StackConfig
 from stream_jobs.kafka_connection import KafkaConnection, format_unreported_warning, load_log_connection
@@ -109,12 +111,16 @@ def _check_sources(file: Path, log: KafkaConnection | None) -> Iterator[Finding]
 
 
 def _check_receivers(file: Path) -> Iterator[Finding]:
-    from edgewater_server.alarms.config import AlarmConfig
+    from edgewater_server.alarms.receiver_config import ReceiverParser
     from edgewater_server.alarms.receivers.kafka import connect
 
-    for name, receiver in AlarmConfig(file).receivers.items():
-        if receiver.kind != "kafka":
-            continue
+    # Only Kafka's receivers are parsed, because parsing one with `python` imports the user's file.
+    document = TomlFile.read(file)
+    receivers = TomlTable(document, document.tables, None).table("to")
+    tables = {name: table for name, table in receivers.values.items() if "kafka" in receivers.table(name)}
+    parser = ReceiverParser(TomlTable(document, {"to": tables}, None), file.parent, lambda *_: None, {})
+
+    for name, receiver in parser.parse_receivers().items():
         try:
             connect(receiver).close(timeout=1)
         except EdgewaterError as error:

@@ -35,6 +35,8 @@ def resolve_cluster(arguments: argparse.Namespace) -> KafkaConnection | None:
 
 def find_cluster(directory: Path, file: Path | None) -> KafkaConnection | None:
     """Return the log that the settings name, unless the status is not shared or `directory` is that of `up`."""
+    if read_status(directory / "run", "up") is not None:
+        return None  # `up` may run on its last good settings, so `status` must work while the file is broken.
     return find_status_log(file) and find_cluster_log(directory, file)
 
 

@@ -114,6 +114,7 @@ def _run_replay(arguments: argparse.Namespace) -> int:
 def _replay_messages(
     arguments: argparse.Namespace, commits: Commits, files: Mapping[str, _JobFile], letters: Sequence[Mapping[str, Any]]
 ) -> ReplayOutcome:
+    from edgewater.settings.toml_file import TomlFile
     from lake.api import Lake
     from lake.devices.tombstones import TOMBSTONES_POSITION, decode_tombstones
     from stream_jobs.dead_letters.decode import DeadLetterConverter, FindWritten
@@ -126,7 +127,8 @@ def _replay_messages(
     for job_id, file in files.items():
         jobs.append(copy.copy(file.job))
         jobs[-1].name = job_id
-    mappings = [] if arguments.config is None else load_mappings(arguments.config)
+    has_mappings = arguments.config is not None and "mappings" in TomlFile.read(arguments.config).tables
+    mappings = load_mappings(arguments.config) if has_mappings else ()
     settings = load_settings(MappingSettings, "mapping", file=arguments.config)
     lake = Lake(commits)
 

@@ -195,6 +195,9 @@ def test_third_party_message_is_replayed_through_its_current_mapping(
     value = encode_dead_letter(payload, topic="tele/oven/SENSOR", reason="mapping plugs: no number", time_us=NOW_US)
     world.land(records_of(0, [value]), default_job)
     config = world.folder / "edgewater.toml"
+    config.write_text("[project]\n")
+    assert world.replay("--all", "--config", config) == 1
+    assert "mapping plugs rejected it" in capsys.readouterr().out
     config.write_text(_MAPPINGS)
     assert world.replay("--all") == 1
     assert "mapping plugs rejected it; name the file that has it with --config" in capsys.readouterr().out

@@ -1,13 +1,17 @@
 """Which settings file a command line gets in the folder of a project."""
 
 import argparse
+import json
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from edgewater.cli import dispatch
+from edgewater.cli.main import main
 from edgewater.cli.parser import Parser
+from edgewater.status.services import UpStatus
+from edgewater.system.status_file import StatusFile
 
 FILE = Path("edgewater.toml")
 
@@ -73,3 +77,25 @@ def test_command_warns_if_it_leaves_the_project_unused(
 
     assert find_config(command, monkeypatch) is None
     assert [warning in message for message in caplog.messages] == ([True] if warning else [])
+
+
+def test_status_of_up_does_not_need_a_valid_settings_file(capsys: pytest.CaptureFixture[str]) -> None:
+    FILE.write_text("[project]\nfiles = [")
+    run_dir = Path("edgewater-data/run")
+    run_dir.mkdir(parents=True)
+    StatusFile(run_dir, "up").write(UpStatus(state="running"))
+
+    main(["status", "--json"])
+
+    assert json.loads(capsys.readouterr().out)["stack"]["state"] == "running"
+
+
+def test_doctor_imports_no_file_of_the_project(capsys: pytest.CaptureFixture[str]) -> None:
+    Path("hook.py").write_text("open('imported', 'w').close()\ndef store(rows): ...\n")
+    kafka = '[to.log]\nkafka = "alarms"\nserver = "127.0.0.1:1"\nuser = "ann"\n'
+    FILE.write_text(f'[project]\nfiles = ["hook.py"]\n[to.hook]\npython = "hook.py:store"\n{kafka}')
+
+    assert main(["doctor"]) == 1
+
+    assert "edgewater.toml:5: a login needs both user and password" in " ".join(capsys.readouterr().out.split())
+    assert not Path("imported").exists()
