@@ -137,6 +137,12 @@ class MappingStatus(SourceStatus):
     http: HttpPortEntry | None = None
     upgrade_notes: Sequence[str] = ()
     """Names the keys that have more effect than in earlier releases. `up` prints these once."""
+    config_version: str = ""
+    """The version of the settings file whose mappings run, as `last_good_files.version_of` gives it, in hexadecimal."""
+    rejected_version: str = ""
+    """The version that was saved since, if the service cannot run it."""
+    config_error: str = ""
+    """The reason for that."""
 
 
 class DeviceEntry(TypedDict, total=False):

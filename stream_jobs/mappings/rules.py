@@ -113,6 +113,8 @@ class Mapping:
     """Names the keys that have more effect than in earlier releases."""
     place: str = ""
     """The file and line of the definition, for messages."""
+    definition: str = field(default="", repr=False)
+    """The keys and values that have an effect. It tells whether a saved file has changed this mapping."""
 
     @property
     def uses_mqtt(self) -> bool:

@@ -8,7 +8,7 @@ import pytest
 
 from edgewater.errors import SettingsError
 from stream_jobs.jobs import arrow_columns
-from stream_jobs.mappings.config import PROVENANCE, load_mappings, parse_mappings
+from stream_jobs.mappings.config import KEYS, PROVENANCE, load_mappings, parse_mappings
 from stream_jobs.mappings.decode import MessageDecoder
 
 HEAD = '# a comment\n\n[[mappings]]\nname = "first"\npreset = "number"\n\n[[mappings]]\n'
@@ -128,3 +128,19 @@ def test_kafka_record_gets_its_topic_from_the_topic_name_and_key(
     assert mapping.topic_for_key(key) == topic
     payload = b'{"name":"cpu","tags":{"host":"web-1"},"fields":{"idle":5},"timestamp":1767319445}'
     assert {item.device for item in MessageDecoder(mapping, 1000).decode(topic, payload, 0)} == {device}
+
+
+@pytest.mark.parametrize("source", ['preset = "number"', 'http_token = "env:TOKEN"\npreset = "number"'])
+def test_deeply_nested_value_in_any_key_is_refused_with_its_place(source: str) -> None:
+    """Dotted keys nest to any depth, although `tomllib` refuses deeply nested brackets."""
+    nested = "a." * 1600 + "a = 1"
+    keys = [key for key in KEYS if key not in ("name", "preset", "http_token")]
+    lines = [f"{key}.{nested}" for key in keys]
+    lines += [f'stream = "s"\ncolumns.c.{key}.{nested}' for key in ("type", "other")]
+    lines += [f'stream = "s"\ncolumns.c.type = "int64"\ncolumns.c.field.{nested}']
+    if "http_token" in source:
+        lines = [f"topic.{nested}"]
+
+    for line in lines:
+        with pytest.raises(SettingsError, match=r"^m\.toml:\d: .{10,400}$"):
+            parse_mappings(Path("m.toml"), f'[[mappings]]\nname = "m"\n{source}\n{line}')
