@@ -144,6 +144,12 @@ class MappingStatus(SourceStatus):
     config_error: str = ""
     """The reason for that."""
 
+    def find_problems(self, part: str) -> Iterator[Problem]:
+        yield from super().find_problems(part)
+        if self.config_error:
+            text = f"cannot load the saved mappings: {self.config_error}; their last good version is in use"
+            yield Problem(part, part, text, cause="config", at_once=True)
+
 
 class DeviceEntry(TypedDict, total=False):
     """A device. Keys without a value are left out, since a list may hold 100,000 of these. Readers add `part`."""

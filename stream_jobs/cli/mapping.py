@@ -170,14 +170,15 @@ def _add_config_option(parser: argparse.ArgumentParser) -> None:
 
 
 def _run_mappings(arguments: argparse.Namespace) -> int:
+    from stream_jobs.mappings.reloader import MappingReloader
     from stream_jobs.mappings.service import MappingService
 
-    mappings = load_mappings(require_settings_file(arguments.config, "[[mappings]] tables"))
+    reloader = MappingReloader(require_settings_file(arguments.config, "[[mappings]] tables"))
     settings = load_settings(
         MappingSettings, "mapping", file=arguments.config, flags=flags_from(arguments, MappingSettings)
     )
     with share_status(find_status_log(arguments.config, settings.log_connection)):
-        service = MappingService(settings, mappings)
+        service = MappingService(settings, reloader.mappings, reloader=reloader)
         handle_stop_signals(service.stop)
         tune_garbage_collector()
         service.run()

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import secrets
+from collections.abc import Callable, Collection
 
 from edgewater.protocol.mqtt_url import parse_mqtt_url
 from edgewater.system.crash_points import crash_point
@@ -28,7 +29,10 @@ class BrokerSession:
         settings: MappingSettings,
         on_message: Callable[[BrokerSession, SessionMessage], bool],
         alert: Callable[[str], None],
+        others: Collection[BrokerSession] = (),
     ) -> None:
+        """`others` are the sessions of the other mappings, whose client ids this one must not take."""
+        self.url = url
         self.handler = handler
         self.mapping = mapping = handler.mapping
         self.counts = handler.counts
@@ -36,15 +40,23 @@ class BrokerSession:
         self.flush_schedule = FlushSchedule(settings.flush_interval_s)
         self.refused = False
         self._alert = alert
+        self._on_message = on_message
+        self._earlier_handler: MappingMessageHandler | None = None
+        """The handler from before the last change of the topic, for the messages that were on their way."""
+        self._takes_messages = True
+        self._is_unsubscribing = False
 
         broker = parse_mqtt_url(url).host_and_port
         self._file = SubscriptionFile(settings.run_dir, mapping.consumer_name, broker, alert)
         self._earlier_filters = self._file.record.filters
+        self.client_id = self._choose_client_id(
+            {other.client_id for other in others if other.connection.name == broker}
+        )
         self.connection = PersistentConnection(
             url,
-            mapping.consumer_name,
+            self.client_id,
             [mapping.topic],
-            lambda message: on_message(self, message),
+            self._receive,
             self._on_connect,
             version=settings.mqtt_version,
             identity=settings.identity,
@@ -52,8 +64,73 @@ class BrokerSession:
             is_new_topic=self._is_new_topic,
         )
 
+    def _choose_client_id(self, used_ids: set[str]) -> str:
+        if self._file.record.client_id:
+            return self._file.record.client_id
+        client_id = self.mapping.consumer_name
+        if client_id in used_ids | self._file.list_kept_client_ids():  # A renamed mapping has had this name.
+            return f"{client_id}-{secrets.token_hex(2)}"
+        return client_id
+
+    def _receive(self, message: SessionMessage) -> bool:
+        # A message that is not taken is not acknowledged either, so the broker keeps it for the next connection.
+        return self._on_message(self, message) if self._takes_messages else True
+
+    def get_handler(self, topic: str) -> MappingMessageHandler:
+        """Return the version of the mapping that has subscribed to this topic."""
+        earlier = self._earlier_handler
+        if earlier is None or topic_matches(self.mapping.topic, topic):
+            return self.handler
+        return earlier
+
+    def report_activity(self) -> None:
+        self.handler.report_activity()
+        if self._earlier_handler is not None:
+            self._earlier_handler.report_late_activity()
+
+    def set_handler(self, handler: MappingMessageHandler) -> None:
+        """Continue on the same connection with an edited or renamed mapping."""
+        self.report_activity()
+        earlier = self.handler
+        self.handler = handler
+        self.mapping = mapping = handler.mapping
+        if mapping.name != earlier.mapping.name:
+            self._file.rename(mapping.consumer_name, self._kept_client_id)
+        if mapping.topic == earlier.mapping.topic:
+            return
+
+        self._earlier_handler = earlier
+        record = self._file.record
+        self._earlier_filters = record.filters
+        if record.filters:  # Otherwise the first connection records it.
+            filters = tuple(dict.fromkeys((mapping.topic, *record.filters)))
+            self._file.save(SubscriptionRecord(filters, record.was_resumed, self._kept_client_id))
+        self.connection.subscribe([mapping.topic])
+
+    def unsubscribe(self) -> None:
+        """Ask the broker for no further messages. Those that it has sent already are still taken."""
+        self._is_unsubscribing = True
+        self.connection.subscribe([])
+
+    def stop_taking_messages(self) -> None:
+        """Leave further messages with the broker, which the mapping may reach again under another URL."""
+        self._takes_messages = False
+
+    @property
+    def is_drained(self) -> bool:
+        """Whether closing the connection now would lose no message, and make the broker repeat none."""
+        connection = self.connection
+        if not connection.connected:
+            return True
+        is_subscribed = self._is_unsubscribing and bool(connection.stale_filters)
+        return not (is_subscribed or len(self.acknowledgements) or connection.wants_write)
+
+    @property
+    def _kept_client_id(self) -> str:
+        return "" if self.client_id == self.mapping.consumer_name else self.client_id
+
     def _is_new_topic(self, topic: str) -> bool:
-        """Return True if the mapping's filter is known not to have covered the topic before this process started."""
+        """Return True if the mapping's filter is known not to have covered the topic before its last change."""
         return bool(self._earlier_filters) and not any(topic_matches(name, topic) for name in self._earlier_filters)
 
     def _on_connect(self, session_present: bool) -> None:
@@ -65,7 +142,7 @@ class BrokerSession:
         if is_session_expected and not session_present:
             self._alert(
                 f"mapping {self.mapping.name}: the broker {self.connection.name} has lost the session of "
-                f"{self.mapping.consumer_name}, so what was published while it was disconnected is missing; enable "
+                f"{self.client_id}, so what was published while it was disconnected is missing; enable "
                 "the broker's persistence, and check when its sessions expire"
             )
         self._save_filters(was_resumed=record.was_resumed or session_present)
@@ -77,7 +154,8 @@ class BrokerSession:
             self._save_filters(was_resumed=record.was_resumed)
 
     def _save_filters(self, *, was_resumed: bool) -> None:
-        self._file.save(SubscriptionRecord((self.mapping.topic, *self.connection.stale_filters), was_resumed))
+        filters = tuple(dict.fromkeys((self.mapping.topic, *self.connection.stale_filters)))
+        self._file.save(SubscriptionRecord(filters, was_resumed, self._kept_client_id))
 
     def acknowledge(self) -> None:
         """Acknowledge the messages whose rows are durable, in order of arrival."""

@@ -65,12 +65,15 @@ class MappedBatch:
 
 
 class BatchCollector:
-    """Holds the open batches, keyed by device (or the shared session that carries it), mapping and stream."""
+    """Holds the open batches, keyed by device (or the shared session that carries it), mapping and stream.
+
+    Each version of an edited mapping has its own batches, because their columns may differ.
+    """
 
     def __init__(self, rows_max: int, session_of: Callable[[str], str] | None = None) -> None:
         self._rows_max = rows_max
         self._session_of = session_of
-        self._open: dict[tuple[str, str, str], tuple[Mapping, BatchColumns, list[PendingMessage]]] = {}
+        self._open: dict[tuple[str, int, str], tuple[Mapping, BatchColumns, list[PendingMessage]]] = {}
         self._full: list[MappedBatch] = []
         self.bytes = 0
 
@@ -88,7 +91,7 @@ class BatchCollector:
     def add_all(self, mapping: Mapping, items: list[DecodedItem], message: PendingMessage) -> None:
         """Like `add()` for each item, but look up the batch only when it changes."""
         session_of = self._session_of or str
-        key = ("", "", "")
+        key = ("", 0, "")
         rows = None
         for item in items:
             if item.texts or not item.readings:
@@ -97,7 +100,7 @@ class BatchCollector:
                 continue
             session = session_of(item.device)
             if rows is None or session != key[0]:
-                key = (session, mapping.name, mapping.stream)
+                key = (session, id(mapping), mapping.stream)
                 _, rows, messages = self._open.get(key) or self._open_batch(key, mapping)
                 self._add_message(messages, message)
             self.bytes += item.bytes
@@ -107,7 +110,7 @@ class BatchCollector:
 
     def _add(self, mapping: Mapping, stream: str, item: DecodedItem, message: PendingMessage) -> None:
         session_of = self._session_of
-        key = (item.device if session_of is None else session_of(item.device), mapping.name, stream)
+        key = (item.device if session_of is None else session_of(item.device), id(mapping), stream)
         _, rows, messages = self._open.get(key) or self._open_batch(key, mapping)
         self.bytes += item.bytes
         self._add_message(messages, message)
@@ -115,7 +118,7 @@ class BatchCollector:
             self._close_batch(key)
 
     def _open_batch(
-        self, key: tuple[str, str, str], mapping: Mapping
+        self, key: tuple[str, int, str], mapping: Mapping
     ) -> tuple[Mapping, BatchColumns, list[PendingMessage]]:
         batch = self._open[key] = (mapping, BatchColumns(mapping, key[2], shared=self._session_of is not None), [])
         return batch
@@ -150,7 +153,7 @@ class BatchCollector:
     def _add_uniform(
         self, mapping: Mapping, session: str, items: UniformItems, message: PendingMessage | None, bytes_max: int
     ) -> int:
-        key = (session, mapping.name, mapping.stream)
+        key = (session, id(mapping), mapping.stream)
         added = 0
         while added < len(items.devices) and self.bytes < bytes_max:
             _, rows, messages = self._open.get(key) or self._open_batch(key, mapping)
@@ -170,7 +173,7 @@ class BatchCollector:
             added += count
         return added
 
-    def _close_batch(self, key: tuple[str, str, str]) -> None:
+    def _close_batch(self, key: tuple[str, int, str]) -> None:
         mapping, rows, messages = self._open.pop(key)
         self.bytes -= rows.bytes + MESSAGE_BYTES * len(messages)
         batch = MappedBatch(key[0], mapping, rows, messages)

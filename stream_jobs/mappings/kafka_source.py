@@ -7,7 +7,7 @@ name for the topic's partition. If the topic does not exist, the mapping waits f
 Guarantees: each record becomes rows exactly once, even if the process is killed at any time (see
 `kafka_checkpoints.py`). An undecodable record may become two dead letters. Offsets are committed once the rows are in
 the log. Rows are duplicated if the log, the mapping or its settings changed while a chunk was in flight, or if Kafka
-has lost the committed offsets.
+has lost the committed offsets. An edit that `set_handler()` passes takes effect between two chunks.
 
 Limits: one chunk of at most RECORDS_MAX records and about CHUNK_BYTES_MAX is processed at a time. After `stop()`, the
 thread exits within `stop_timeout_s` plus the timeouts of one call to the source and one to the log.
@@ -71,7 +71,7 @@ class KafkaMapping:
     def __init__(
         self, handler: MappingMessageHandler, settings: MappingSettings, clock: Clock, alarm: Callable[[str], None]
     ) -> None:
-        self._handler = handler
+        self._handler = self.latest_handler = handler
         self.mapping = handler.mapping
         self.counts = handler.counts
         self.state = "connecting"
@@ -98,6 +98,14 @@ class KafkaMapping:
     def ready(self) -> bool:
         """Whether the mapping is reading, or only waiting for its topic to be created."""
         return self.state in ("connected", "waiting")
+
+    @property
+    def is_running(self) -> bool:
+        return self._thread.is_alive()
+
+    def set_handler(self, handler: MappingMessageHandler) -> None:
+        """Continue with an edited or renamed mapping of the same topic, once no chunk is in flight."""
+        self.latest_handler = handler
 
     def start(self) -> None:
         self._thread.start()
@@ -144,13 +152,7 @@ class KafkaMapping:
             # counts here, because the reader reports an outage itself.
             with contextlib.suppress(RetryError), contextlib.closing(AccessChecker(self._source)) as checker:
                 checker.check_source(self.mapping.kafka, group)
-        reader = TopicReader(
-            self._source,
-            self.mapping.kafka,
-            group,
-            client_id=f"edgewater-{self._settings.name}",
-            timeout_s=self._settings.log_timeout_s,
-        )
+        reader = self._open_reader(group)
         try:
             self._run_writer_until(lambda: self.log_writer.ready)
             if not self._numbers.epoch:
@@ -166,6 +168,8 @@ class KafkaMapping:
                         _PARTITIONS_INTERVAL_S if self._discover_partitions(reader) else _MISSING_TOPIC_INTERVAL_S
                     )
                     backoff.reset()
+                if self.latest_handler is not self._handler:
+                    reader = self._switch_handler(reader, self.latest_handler)
                 if not self._positions:
                     self._stopping.wait(_READ_TIMEOUT_S)
                     continue
@@ -180,6 +184,39 @@ class KafkaMapping:
             self._commit_positions(reader)
         finally:
             reader.close()
+
+    def _open_reader(self, group: str) -> TopicReader:
+        return TopicReader(
+            self._source,
+            self.mapping.kafka,
+            group,
+            client_id=f"edgewater-{self._settings.name}",
+            timeout_s=self._settings.log_timeout_s,
+        )
+
+    def _switch_handler(self, reader: TopicReader, handler: MappingMessageHandler) -> TopicReader:
+        """Use `handler` for all further records, and return the reader for its consumer group."""
+        # This replaces the last chunk's plan, which only the earlier version could resume.
+        self._commit_positions(reader)
+        if handler.mapping.name != self.mapping.name:
+            successor = self._open_successor(handler.mapping.consumer_name)
+            reader.close()
+            reader = successor
+        self._handler = handler
+        self.mapping = handler.mapping
+        return reader
+
+    def _open_successor(self, group: str) -> TopicReader:
+        """Return a reader that continues at the current positions in the consumer group of a renamed mapping."""
+        reader = self._open_reader(group)
+        try:
+            if self._positions:
+                reader.assign(self._positions)
+                reader.commit({partition: SourceOffset(offset) for partition, offset in self._positions.items()})
+        except BaseException:
+            reader.close()
+            raise
+        return reader
 
     def _discover_partitions(self, reader: TopicReader) -> bool:
         """Start reading any new partitions. Return False if the topic does not exist."""
@@ -352,9 +389,10 @@ class KafkaMapping:
 
     def status(self) -> MappingEntry:
         """Return this mapping's entry for the status file."""
-        return self.counts.to_entry(self.mapping.name) | {
-            "topic": self.mapping.topic,
-            "kafka": self.mapping.kafka,
+        mapping = self.latest_handler.mapping
+        return self.counts.to_entry(mapping.name) | {
+            "topic": mapping.topic,
+            "kafka": mapping.kafka,
             "state": self.state,
             "unacknowledged": self.unacknowledged,
         }

@@ -53,6 +53,8 @@ class DeviceActivity:
     indirect_rows: Counter[str] = field(default_factory=Counter)
     """The rows that are no sign of life. They are not included in `rows`."""
     clock_offsets_us: dict[str, int] = field(default_factory=dict)
+    mapping: str = ""
+    """The name of the mapping that has decoded the rows."""
 
 
 @dataclass
@@ -127,23 +129,33 @@ class MappingMessageHandler:
         alarm: Callable[[str], None],
         dead_letters: DeadLetterEncoder,
         on_devices_seen: Callable[[DeviceActivity], None],
+        predecessor: MappingMessageHandler | None = None,
     ) -> None:
         """`on_devices_seen` is called with the devices that have sent data since its last call."""
         self.mapping = mapping
-        self.counts = MappingCounters()
+        self.counts: MappingCounters = predecessor.counts if predecessor else MappingCounters()
         self.decoder = MessageDecoder(mapping, payload_bytes_max)
+        if predecessor is not None and predecessor.mapping.format == mapping.format:
+            self.decoder.sparkplug = predecessor.decoder.sparkplug
+        self._payload_bytes_max = payload_bytes_max
         self._clock = clock
         self._alarm = alarm
         self._dead_letters = dead_letters
         self._on_devices_seen = on_devices_seen
         self._activity = DeviceActivity()
-        self._reported_messages = 0
+        self._reported_messages = self.counts.messages
         self._left_out_alarm_at_s = 0.0
-        self._reported_times_of_receipt = 0
+        self._reported_times_of_receipt = self.counts.times_of_receipt
         self._time_alarm_at_s = 0.0
         self._line_alarms_at_s: dict[str, float] = {}
         for warning in mapping.warnings:
             alarm(f"mapping {mapping.name}: {warning}")
+
+    def continue_with(self, mapping: Mapping) -> MappingMessageHandler:
+        """Return the handler for a new version of the mapping. It shares the counters and Sparkplug's aliases."""
+        return MappingMessageHandler(
+            mapping, self._payload_bytes_max, self._clock, self._alarm, self._dead_letters, self._on_devices_seen, self
+        )
 
     def handle(
         self, topic: str, payload: bytes, received_us: int, *, retained: bool = False
@@ -286,10 +298,19 @@ class MappingMessageHandler:
         if self.counts.messages != self._reported_messages:
             self._reported_messages = self.counts.messages
             self.counts.last_message_at = self._clock.time_us() / 1e6
-            self._on_devices_seen(self._activity)
-            self._activity = DeviceActivity()
+            self._report_devices()
             self._report_unread_times()
             self._report_line_warnings()
+
+    def report_late_activity(self) -> None:
+        """Report the devices that a replaced handler has seen. Its successor reports what the counters show."""
+        if self._activity.rows or self._activity.indirect_rows:
+            self._report_devices()
+
+    def _report_devices(self) -> None:
+        self._activity.mapping = self.mapping.name
+        self._on_devices_seen(self._activity)
+        self._activity = DeviceActivity()
 
     def _report_line_warnings(self) -> None:
         """Raise an alert for each kind of problem in line protocol, at most once an hour."""

@@ -6,7 +6,8 @@ session" is something else: a numbered series of batches in the log (see `collec
 A single thread runs an event loop with one MQTT session per mapping and broker. Each message is decoded immediately.
 Its rows are collected for `flush_interval_s` and appended as a batch, or earlier if the broker waits for
 acknowledgements (see `flush_schedule.py`). Mappings of Kafka topics run in their own threads; see `kafka_source.py`.
-HTTP requests arrive in another thread, and are decoded in this loop; see `http_source/`.
+HTTP requests arrive in another thread, and are decoded in this loop; see `http_source/`. Saved mappings replace
+the running ones without a restart; see `reloader.py` and `sources.py`.
 
 Guarantees: at least once. A message is acknowledged to its broker once the log has its rows (acks=all). `kill -9` loses
 nothing that the broker's session holds: unacknowledged messages are redelivered and may be written twice. Messages
@@ -21,7 +22,6 @@ ends after MESSAGES_PER_TURN messages or TURN_BYTES. Dead letters are rate-limit
 
 from __future__ import annotations
 
-import functools
 import logging
 import math
 import secrets
@@ -29,12 +29,11 @@ import select
 import threading
 import time
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
+
+import msgspec
 
 from edgewater.limits import KIB
-from edgewater.protocol.mqtt_url import parse_broker_urls
 from edgewater.status.dead_letter_watch import DeadLetterWatch
-from edgewater.status.ingest import BrokerEntry, MappingEntry, MappingStatus
 from edgewater.system.clock import Clock, SystemClock
 from edgewater.system.status_file import StatusFile
 from edgewater.text.plurals import count_of
@@ -45,15 +44,14 @@ from stream_jobs.service_alerts import ServiceAlertLog
 
 from .broker_session import BrokerSession
 from .collector import BatchCollector, BatchNumbering, MappedBatch
-from .kafka_source import KafkaMapping
 from .log_writer import EncodedRecord, LogEntry, MappingLogWriter
-from .message_handler import DeadLetterEncoder, DeviceActivity, MappingMessageHandler
+from .message_handler import DeviceActivity
 from .pubacks import PendingMessage
+from .reloader import MappingReloader
 from .rules import Mapping
 from .settings import MappingSettings
-
-if TYPE_CHECKING:
-    from .http_source.source import HttpSource
+from .source_status import describe_sources
+from .sources import MappingSources
 
 __all__ = ["MappingService"]
 
@@ -83,55 +81,33 @@ class MappingService:
         mappings: Sequence[Mapping],
         clock: Clock | None = None,
         *,
+        reloader: MappingReloader | None = None,
         log_writer: Callable[..., MappingLogWriter] = MappingLogWriter,
     ) -> None:
-        """Set up the service without connecting. Raise SettingsError if the settings are invalid."""
+        """Set up the service without connecting. Raise SettingsError if the settings are invalid.
+
+        `reloader` watches the file from which it has loaded `mappings`.
+        """
+        self._reloader = reloader
         self._settings = settings
         self._clock = clock or SystemClock()
         self._alerts = ServiceAlertLog()
-        self._upgrade_notes = [
-            f"mapping {mapping.name}: {mapping.upgrade_note}" for mapping in mappings if mapping.upgrade_note
-        ]
-        dead_letters = DeadLetterEncoder(self._clock, self._alert)
         self._devices = PresenceTracker(settings.devices_max)
         self._devices_lock = threading.Lock()
-        handlers = [
-            MappingMessageHandler(
-                mapping,
-                settings.payload_bytes_max,
-                self._clock,
-                self._alert,
-                dead_letters,
-                functools.partial(self._record_devices, mapping.name),
-            )
-            for mapping in mappings
-        ]
-        self._sessions_by_mapping = [
-            [
-                BrokerSession(handler, url, settings, self._on_message, self._alert)
-                for url in parse_broker_urls(handler.mapping.mqtt or settings.mqtt)
-            ]
-            for handler in handlers
-            if handler.mapping.uses_mqtt
-        ]
-        self._kafka_mappings = [
-            KafkaMapping(handler, settings, self._clock, self._alert) for handler in handlers if handler.mapping.kafka
-        ]
-        self._sessions = [session for sessions in self._sessions_by_mapping for session in sessions]
         self._numbers = BatchNumbering(settings.devices_max, lambda: secrets.randbits(32))
         self._log_writer = log_writer(settings, self._numbers, self._clock, self._on_durable, self._alert)
         self._collector = BatchCollector(settings.batch_rows_max, self._log_writer.sessions.name_for_device)
-        self._http: HttpSource | None = None
-        if http_handlers := [handler for handler in handlers if handler.mapping.http_token]:
-            from .http_source import source
-
-            self._http = source.HttpSource(
-                http_handlers, settings, self._clock, self._alert, self._collector, self._log_writer
-            )
-        self._turns: list[BrokerSession | str] = [*self._sessions, *(self._http.handlers if self._http else ())]
-        """The MQTT sessions and the names of the HTTP mappings, in the order in which they are served next."""
+        self._sources = MappingSources(
+            settings,
+            self._clock,
+            self._collector,
+            self._log_writer,
+            alert=self._alert,
+            on_message=self._on_message,
+            on_devices_seen=self._record_devices,
+        )
+        self._sources.set_mappings(mappings)
         self._turn_bytes = 0
-        self._uses_log_writer = bool(self._sessions or http_handlers)
         self._status = StatusFile(settings.run_dir or None, settings.name)
         self._dead_letter_watch = DeadLetterWatch()
         self._device_files = PresenceFiles(settings.run_dir, settings.name, self._devices, self._clock.time_us())
@@ -149,35 +125,15 @@ class MappingService:
     def run(self) -> None:
         """Run until `stop()` is called, then shut down cleanly. Raise StopError if an operator has to intervene."""
         try:
-            for kafka_mapping in self._kafka_mappings:
-                kafka_mapping.start()
-            if self._http is not None:
-                self._http.server.start()
-                _log.info("accepting HTTP requests at %s", self._http.server.url)
             while not self._stopping:
                 self._run_once()
             self._shut_down()
             with self._devices_lock:
                 self._device_files.write_last(self._clock.time_us())
         finally:
-            if self._http is not None:
-                self._http.server.stop()
-            for kafka_mapping in self._kafka_mappings:
-                kafka_mapping.stop()
-            for session in self._sessions:
-                session.connection.close()
-            for kafka_mapping in self._kafka_mappings:
-                kafka_mapping.close()
+            self._sources.close()
             self._write_status("stopped")
             self._log_writer.close()
-
-    @property
-    def _log_writers(self) -> list[MappingLogWriter]:
-        """One writer for all MQTT and HTTP mappings together, and one for each Kafka mapping."""
-        return [
-            *([self._log_writer] if self._uses_log_writer else []),
-            *(kafka_mapping.log_writer for kafka_mapping in self._kafka_mappings),
-        ]
 
     @property
     def _has_capacity(self) -> bool:
@@ -187,25 +143,23 @@ class MappingService:
 
     def _run_once(self) -> None:
         now_s = self._clock.monotonic_s()
-        for kafka_mapping in self._kafka_mappings:
-            if kafka_mapping.failure is not None:
-                raise kafka_mapping.failure
-        if self._http is not None and self._http.server.failure is not None:
-            raise self._http.server.failure
         if now_s >= self._tick_at_s:
             self._tick_at_s = now_s + _TICK_INTERVAL_S
-            if self._uses_log_writer:
+            if self._reloader is None:
+                self._sources.raise_failure()
+            else:
+                self._reloader.tick(self._sources, now_s)
+            self._sources.tick(now_s)
+            if self._sources.uses_log_writer:
                 self._log_writer.tick(now_s)
                 self._tick_mqtt(now_s)
-            if self._http is not None:
-                self._http.tick(now_s)
         self._serve_turns(self._poll_sockets(now_s))
         self._flush_if_due(self._clock.monotonic_s())
         self._append_and_acknowledge()
         now_s = self._clock.monotonic_s()
-        if now_s >= self._status_at_s or self._is_ready() != self._ready:
+        if now_s >= self._status_at_s or self._sources.is_ready != self._ready:
             self._status_at_s = now_s + _STATUS_INTERVAL_S
-            self._ready = self._is_ready()
+            self._ready = self._sources.is_ready
             self._write_status("running")
         if now_s >= self._devices_at_s:
             self._devices_at_s = now_s + _DEVICES_INTERVAL_S
@@ -214,7 +168,7 @@ class MappingService:
 
     def _append_and_acknowledge(self) -> None:
         # Each append costs a sync, so during a backlog the full batches of several turns wait for the next flush.
-        has_backlog = self._has_capacity and any(session.connection.unread for session in self._sessions)
+        has_backlog = self._has_capacity and any(session.connection.unread for session in self._sources.sessions)
         if not has_backlog:
             for batch in self._collector.take_batches(everything=False):
                 self._log_writer.put(batch)
@@ -223,24 +177,24 @@ class MappingService:
             self._log_writer.put(EncodedRecord(device, "", value, None))
         self._log_writer.send()
         self._log_writer.process_results()
-        for session in self._sessions:
+        for session in self._sources.sessions:
             session.acknowledge()
-            session.handler.report_activity()
-        if self._http is not None:
-            self._http.acknowledge()
+            session.report_activity()
+        if self._sources.http is not None:
+            self._sources.http.acknowledge()
 
     def _tick_mqtt(self, now_s: float) -> None:
         if self._has_capacity:
             self._had_capacity_at_s = now_s
-        for session in self._sessions:
+        for session in self._sources.sessions:
             if now_s - self._had_capacity_at_s > PAUSE_AFTER_S:
                 session.connection.pause()
-            else:
+            elif not self._sources.is_waiting(session):
                 session.connection.tick(now_s)
             if session.connection.subscription_refused and not session.refused:
                 self._record_alert(  # The connection has logged it.
                     f"mapping {session.mapping.name}: the broker {session.connection.name} refuses the subscription to "
-                    f"{session.mapping.topic}; allow it to client {session.mapping.consumer_name}"
+                    f"{session.mapping.topic}; allow it to client {session.client_id}"
                 )
             session.refused = session.connection.subscription_refused
             session.forget_removed_filters()
@@ -250,14 +204,14 @@ class MappingService:
         due_s = min(self._tick_at_s, self._flush_due_s())
         poll = select.poll()
         poll.register(self._log_writer.fileno(), select.POLLIN)
-        connections = [session.connection for session in self._sessions]
+        connections = [session.connection for session in self._sources.sessions]
         has_capacity = self._has_capacity
         for connection in connections:
             connection.register(poll, reading=has_capacity)
         unread = has_capacity and any(connection.unread for connection in connections)
-        if self._http is not None:
-            unread |= (has_capacity and self._http.queue.has_admitted) or self._http.is_flush_due(now_s)
-        if not unread and any(len(session.acknowledgements) >= _FLOOD_MESSAGES for session in self._sessions):
+        if self._sources.http is not None:
+            unread |= (has_capacity and self._sources.http.queue.has_admitted) or self._sources.http.is_flush_due(now_s)
+        if not unread and any(len(session.acknowledgements) >= _FLOOD_MESSAGES for session in self._sources.sessions):
             time.sleep(_GATHER_S)
             now_s += _GATHER_S
         return dict(poll.poll(0 if unread else max(0.0, due_s - now_s) * 1000))
@@ -265,15 +219,15 @@ class MappingService:
     def _serve_turns(self, ready: dict[int, int]) -> None:
         """Give each mapping a turn. Those that find no capacity left go first the next time."""
         served_count = 0
-        for source in self._turns:
+        for source in self._sources.turns:
             has_capacity = self._has_capacity
             served_count += has_capacity
             if isinstance(source, BrokerSession):
                 self._turn_bytes = 0
                 source.connection.exchange(ready, MESSAGES_PER_TURN, lambda: self._has_capacity)
-            elif has_capacity and self._http is not None:
-                self._http.decode_turn(source)
-        self._turns = self._turns[served_count:] + self._turns[:served_count]
+            elif has_capacity and self._sources.http is not None:
+                self._sources.http.decode_turn(source)
+        self._sources.turns = self._sources.turns[served_count:] + self._sources.turns[:served_count]
 
     # Messages
 
@@ -296,22 +250,24 @@ class MappingService:
     def _collect(self, session: BrokerSession, message: SessionMessage, pending: PendingMessage) -> bool:
         """Decode the message, and queue its rows or its dead letter. Return True if it has rows."""
         time_us = self._clock.time_us()
-        array = None if message.retained else session.handler.handle_array(message.topic, message.payload, time_us)
+        handler = session.get_handler(message.topic)
+        array = None if message.retained else handler.handle_array(message.topic, message.payload, time_us)
         if array is not None:
-            self._collector.add_array(session.mapping, array, pending)
+            self._collector.add_array(handler.mapping, array, pending)
             return True
-        items, dead_letters = session.handler.handle(message.topic, message.payload, time_us, retained=message.retained)
+        items, dead_letters = handler.handle(message.topic, message.payload, time_us, retained=message.retained)
         for dead_letter in dead_letters:
             pending.left += 1
             self._log_writer.put(EncodedRecord("", message.topic, dead_letter, pending))
-        if not items and session.connection.connected and (request := session.handler.take_rebirth_request()):
+        if not items and session.connection.connected and (request := handler.take_rebirth_request()):
             session.connection.publish_qos0(*request)
         for item in items:
-            self._collector.add(session.mapping, item, pending)
+            self._collector.add(handler.mapping, item, pending)
         return bool(items)
 
-    def _record_devices(self, mapping: str, activity: DeviceActivity) -> None:
+    def _record_devices(self, activity: DeviceActivity) -> None:
         """Update the presence tracker. The threads of Kafka mappings call this too."""
+        mapping = activity.mapping
         time_us = self._clock.time_us()
         with self._devices_lock:
             had_evicted = self._devices.has_evicted
@@ -329,27 +285,27 @@ class MappingService:
 
     def _flush_due_s(self) -> float:
         return min(
-            (session.flush_schedule.due_s(len(session.acknowledgements)) for session in self._sessions),
+            (session.flush_schedule.due_s(len(session.acknowledgements)) for session in self._sources.sessions),
             default=math.inf,
         )
 
     def _flush_if_due(self, now_s: float) -> None:
-        if now_s >= self._flush_due_s() or (self._http is not None and self._http.is_flush_due(now_s)):
+        if now_s >= self._flush_due_s() or (self._sources.http is not None and self._sources.http.is_flush_due(now_s)):
             self._flush()
 
     def _flush(self) -> None:
         now_s = self._clock.monotonic_s()
-        for session in self._sessions:
+        for session in self._sources.sessions:
             session.flush_schedule.on_flush(now_s, len(session.acknowledgements))
-        if self._http is not None:
-            self._http.on_flush(now_s)
+        if self._sources.http is not None:
+            self._sources.http.on_flush(now_s)
         for batch in self._collector.take_batches(everything=True):
             self._log_writer.put(batch)
 
     def _on_durable(self, entry: LogEntry) -> None:
         """Count an entry that is now durable, and release the messages that were waiting for it."""
-        if self._http is not None:
-            self._http.queue.note_progress()
+        if self._sources.http is not None:
+            self._sources.http.queue.note_progress()
         if isinstance(entry, MappedBatch):
             self._durable_batches += 1
             self._durable_rows += entry.rows
@@ -363,13 +319,13 @@ class MappingService:
     def _shut_down(self) -> None:
         """Flush the rows, wait until they are durable, acknowledge their messages, and close the producer sessions."""
         deadline_s = time.monotonic() + self._settings.stop_timeout_s
-        for kafka_mapping in self._kafka_mappings:
+        for kafka_mapping in self._sources.kafka_mappings:
             kafka_mapping.stop()
-        if self._http is not None:
-            self._http.queue.is_closed = True
-            while self._http.queue.has_admitted and self._log_writer.ready and time.monotonic() < deadline_s:
-                for name in self._http.handlers:
-                    self._http.decode_turn(name)
+        if self._sources.http is not None:
+            self._sources.http.queue.is_closed = True
+            while self._sources.http.queue.has_admitted and self._log_writer.ready and time.monotonic() < deadline_s:
+                for name in self._sources.http.queue.admitted:
+                    self._sources.http.decode_turn(name)
                 self._append_and_acknowledge()
         self._flush()
         self._drain(deadline_s)
@@ -383,7 +339,7 @@ class MappingService:
         while self._log_writer.pending_count and self._log_writer.ready and time.monotonic() < deadline_s:
             select.select([self._log_writer.fileno()], [], [], min(0.1, max(0.0, deadline_s - time.monotonic())))
             self._append_and_acknowledge()
-        for session in self._sessions:
+        for session in self._sources.sessions:
             session.connection.write()
 
     def _alert(self, text: str) -> None:
@@ -392,90 +348,19 @@ class MappingService:
     def _record_alert(self, text: str) -> None:
         self._alerts.record(text, self._clock.time_us() / 1e6)
 
-    def _is_ready(self) -> bool:
-        """Return True if the log is connected and every mapping is connected to a broker or to its Kafka."""
-        return (
-            all(writer.ready for writer in self._log_writers)
-            and all(any(session.connection.connected for session in sessions) for sessions in self._sessions_by_mapping)
-            and all(kafka_mapping.ready for kafka_mapping in self._kafka_mappings)
-        )
-
     def _write_status(self, state: str) -> None:
-        kafka_mappings = self._kafka_mappings
-        http = self._http
-        http_handlers = http.handlers.values() if http else ()
-        counts = [
-            *(sessions[0].counts for sessions in self._sessions_by_mapping),
-            *(source.counts for source in kafka_mappings),
-            *(handler.counts for handler in http_handlers),
-        ]
-        writers = self._log_writers
-        states = {session.connection.state for session in self._sessions}
-        if not states:
-            mqtt_state = "not used"
-        elif len(states) == 1:
-            mqtt_state = states.pop()
-        else:
-            mqtt_state = "partly connected"
-        mappings = self._describe_mappings()
-        dead_letters = {f"mapping {entry['mapping']}": entry["dead_letters"] for entry in mappings}
-        status = MappingStatus(
-            state=state,
-            ready=self._is_ready(),
-            mqtt=mqtt_state,
-            waiting_for=", ".join(source.waiting_for for source in kafka_mappings if source.waiting_for),
-            mqtt_connects=sum(session.connection.connects for session in self._sessions),
-            log=_combine_states([writer.state for writer in writers]),
-            unreported_topic_settings=sorted({name for writer in writers for name in writer.unreported_settings}),
-            in_flight_bytes=self._collector.bytes + sum(writer.bytes for writer in writers),
-            in_flight_records=sum(writer.pending_count for writer in writers),
-            devices=len(self._devices),
-            received=sum(counters.messages for counters in counts),
-            rows=sum(counters.rows for counters in counts),
-            durable_batches=self._durable_batches + sum(source.durable_batches for source in kafka_mappings),
-            durable_rows=self._durable_rows + sum(source.durable_rows for source in kafka_mappings),
-            dead_letters=sum(counters.dead_letters for counters in counts),
-            dead_letters_dropped=sum(counters.dead_letters_dropped for counters in counts),
-            moves=sum(writer.moves for writer in writers),
-            brokers=self._broker_statuses(),
-            failed_appends=sum(writer.failed_appends for writer in writers),
-            mappings=mappings,
-            notices=self._dead_letter_watch.update(dead_letters, time.monotonic()),
-            upgrade_notes=self._upgrade_notes,
-            http=http.get_status() if http else None,
-            **self._alerts.get_status_fields(http.list_problems() if http else ()),
-        )
-        self._status.write(status)
+        status = describe_sources(self._sources)
+        status.state = state
+        status.in_flight_bytes += self._collector.bytes
+        status.devices = len(self._devices)
+        status.durable_batches += self._durable_batches
+        status.durable_rows += self._durable_rows
 
-    def _describe_mappings(self) -> list[MappingEntry]:
-        entries = [
-            sessions[0].counts.to_entry(sessions[0].mapping.name)
-            | {
-                "topic": sessions[0].mapping.topic,
-                "mqtt": _combine_states([session.connection.state for session in sessions]),
-                "unacknowledged": sum(len(session.acknowledgements) for session in sessions),
-            }
-            for sessions in self._sessions_by_mapping
-        ]
-        entries += [source.status() for source in self._kafka_mappings]
-        if self._http is not None:
-            entries += map(self._http.get_mapping_status, self._http.handlers)
-        return entries
+        dead_letters = {f"mapping {entry['mapping']}": entry["dead_letters"] for entry in status.mappings}
+        status.notices = self._dead_letter_watch.update(dead_letters, time.monotonic())
+        if self._reloader is not None:
+            self._reloader.add_to_status(status)
 
-    def _broker_statuses(self) -> list[BrokerEntry]:
-        """Return a status entry for each broker, combining the sessions of all mappings there."""
-        brokers: dict[str, list[BrokerSession]] = {}
-        for session in self._sessions:
-            brokers.setdefault(session.connection.name, []).append(session)
-        return [
-            {
-                "broker": name,
-                "state": _combine_states([session.connection.state for session in at_broker]),
-                "connects": sum(session.connection.connects for session in at_broker),
-            }
-            for name, at_broker in brokers.items()
-        ]
-
-
-def _combine_states(states: list[str]) -> str:
-    return states[0] if len(set(states)) == 1 else f"{states.count('connected')} of {len(states)} connected"
+        http = self._sources.http
+        alert_fields = self._alerts.get_status_fields(http.list_problems() if http else ())
+        self._status.write(msgspec.structs.replace(status, **alert_fields))

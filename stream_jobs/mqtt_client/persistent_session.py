@@ -26,8 +26,8 @@ class PersistentConnection(MqttConnection):
     had the session. `identity` is the folder with the client certificate for an mqtts broker, or empty for none.
 
     Retained messages are passed on only if the broker had no session. If it had one, they are skipped, because they
-    were already received, either when they were published or when the session started. The exceptions are the
-    topics for which `is_new_topic` returns True.
+    were already received, either when they were published or when the session started. The same holds after
+    `subscribe()`. The exceptions are the topics for which `is_new_topic` returns True.
 
     `stale_filters` are those that the session may still have from an earlier process. They are unsubscribed from, and
     the attribute of that name is empty once the broker has confirmed it.
@@ -53,6 +53,8 @@ class PersistentConnection(MqttConnection):
         self._on_session = on_session
         self._was_subscribed = False
         self._session_present = False
+        self._has_changed_filters = False
+        self._unsubscribe_id: int | None = None
         self._is_new_topic = is_new_topic
         self.stale_filters = list(stale_filters)
         self._client.on_unsubscribe = self._on_unsubscribe
@@ -62,6 +64,7 @@ class PersistentConnection(MqttConnection):
             super()._on_connect(client, userdata, flags, code, properties)
             return
         self._session_present = bool(flags.session_present)
+        self._has_changed_filters = False
         if not self._session_present:
             self.stale_filters = []
         self._on_session(self._session_present)
@@ -74,10 +77,30 @@ class PersistentConnection(MqttConnection):
             # If this connection ends before the SUBACK, the next one finds a session without the subscription.
             self._was_subscribed = False
             super()._on_connect(client, userdata, flags, code, properties)
-        if self.stale_filters:  # This follows the SUBSCRIBE, so that no message falls between the two.
-            self._client.unsubscribe(self.stale_filters)
+        self._unsubscribe_from_stale_filters()
 
-    def _on_unsubscribe(self, _client: Any, _userdata: Any, _mid: int, codes: list[Any], _properties: Any) -> None:
+    def subscribe(self, filters: list[str]) -> None:
+        """Replace the topic filters. The earlier ones are in `stale_filters` until the broker has removed them."""
+        earlier_filters = dict.fromkeys((*self._filters, *self.stale_filters))
+        self.stale_filters = [name for name in earlier_filters if name not in filters]
+        self._subscribed.difference_update(self.stale_filters)
+        self._pending_subscribes.clear()
+        self._was_subscribed = False
+        self._has_changed_filters = True
+
+        super().subscribe(filters)
+        if self.state in ("connected", "subscribing"):
+            self._unsubscribe_from_stale_filters()
+
+    def _unsubscribe_from_stale_filters(self) -> None:
+        """Call this after the SUBSCRIBE, so that no message falls between the two."""
+        if self.stale_filters:
+            _, self._unsubscribe_id = self._client.unsubscribe(self.stale_filters)
+
+    def _on_unsubscribe(self, _client: Any, _userdata: Any, mid: int, codes: list[Any], _properties: Any) -> None:
+        if mid != self._unsubscribe_id:
+            return  # The filters have changed again since that request.
+
         # MQTT 3.1.1 has no codes, and cannot refuse.
         refused = [name for name, code in zip(self.stale_filters, codes, strict=False) if code.is_failure]
         if refused:
@@ -88,10 +111,11 @@ class PersistentConnection(MqttConnection):
 
     def _on_subscribe(self, client: Any, userdata: Any, mid: int, codes: list[Any], properties: Any) -> None:
         super()._on_subscribe(client, userdata, mid, codes, properties)
-        self._was_subscribed = self.connected
+        self._was_subscribed = self.connected and not self._pending_subscribes
 
     def _on_publish_received(self, message: Publish) -> None:
-        if message.retained and self._session_present and not self._is_new_topic(message.topic):
+        may_be_repeated = message.retained and (self._session_present or self._has_changed_filters)
+        if may_be_repeated and not self._is_new_topic(message.topic):
             if message.qos:
                 self.acknowledge([message.packet_id])
             return

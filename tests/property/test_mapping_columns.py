@@ -102,7 +102,7 @@ def test_arrays_over_mqtt_give_the_batches_and_dead_letters_of_the_general_path(
 
     def run(*, general):
         service = MappingService(MappingSettings(batch_rows_max=45, payload_bytes_max=6000), [mapping], ManualClock())
-        session, entries, alerts = service._sessions[0], [], []
+        session, entries, alerts = service._sources.sessions[0], [], []
         service._collector._session_of = lambda device: f"session{len(device) % 2}"
         service._log_writer.put = entries.append
         session.handler._alarm = alerts.append

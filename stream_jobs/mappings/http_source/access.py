@@ -54,17 +54,31 @@ class HttpAccess:
 
         self._tokens: dict[bytes, _Token] = {}
         """The tokens by their digests. The table is replaced as a whole, because the HTTP thread reads it."""
-        for mapping in mappings:
-            self._tokens |= self._load_tokens(mapping)
-        self._reloaded_mappings = [mapping for mapping in mappings if _has_token_file(mapping)]
         self.problems: dict[str, str] = {}
         """The reasons why mappings are closed, by their names."""
+        self._reloaded_mappings: list[Mapping] = []
+        self.set_mappings(mappings)
+
+    def set_mappings(self, mappings: Sequence[Mapping]) -> None:
+        """Admit the tokens of these mappings only. Raise SettingsError, and change nothing, if a new one is invalid."""
+        tokens: dict[bytes, _Token] = {}
+        for mapping in mappings:
+            # Known tokens are not read again, because a pipe can be read only once.
+            tokens |= _index_tokens(mapping, self.get_tokens(mapping) or _read_tokens(mapping), tokens)
+
+        reloaded = {mapping.http_token for mapping in self._reloaded_mappings}
+        self._tokens = tokens
+        self._reloaded_mappings = [
+            mapping for mapping in mappings if mapping.http_token in reloaded or _has_token_file(mapping)
+        ]
+        names = {mapping.name for mapping in self._reloaded_mappings}
+        self.problems = {name: problem for name, problem in self.problems.items() if name in names}
 
     def reload_tokens(self) -> None:
         """Read the token files again. A mapping whose file is not valid is closed until it is."""
         for mapping in self._reloaded_mappings:
             try:
-                own_tokens = self._load_tokens(mapping)
+                own_tokens = _index_tokens(mapping, _read_tokens(mapping), self._tokens)
             except SettingsError as error:
                 self.problems[mapping.name] = f"{error}; meanwhile the mapping refuses all requests"
                 continue
@@ -72,18 +86,8 @@ class HttpAccess:
             self._tokens = other_tokens | own_tokens
             self.problems.pop(mapping.name, None)
 
-    def _load_tokens(self, mapping: Mapping) -> dict[bytes, _Token]:
-        tokens = {_hash_token(text): _Token(text, mapping) for text in _read_tokens(mapping)}
-        for digest, other in self._tokens.items():
-            if digest in tokens and other.mapping is not mapping:
-                raise SettingsError(
-                    f"{mapping.place}: the mappings {other.mapping.name} and {mapping.name} have the same token; the "
-                    "token selects the mapping, so give each its own"
-                )
-        return tokens
-
     def get_tokens(self, mapping: Mapping) -> list[str]:
-        return [token.text for token in self._tokens.values() if token.mapping is mapping]
+        return [token.text for token in self._tokens.values() if token.mapping.http_token == mapping.http_token]
 
     def check_peer(self, host: str) -> None:
         """Raise RefusedRequestError if the client at `host` has bypassed the trusted proxies."""
@@ -110,6 +114,18 @@ class HttpAccess:
             # Senders keep their data after 503, whereas Telegraf drops it after 401.
             raise RefusedRequestError(503, "the server's token file is not valid; send the request again")
         return matches[0]
+
+
+def _index_tokens(mapping: Mapping, texts: list[str], known: Map[bytes, _Token]) -> dict[bytes, _Token]:
+    """Return a mapping's tokens by their digests. Raise SettingsError if another mapping has one of them."""
+    tokens = {_hash_token(text): _Token(text, mapping) for text in texts}
+    for digest, other in known.items():
+        if digest in tokens and other.mapping is not mapping:
+            raise SettingsError(
+                f"{mapping.place}: the mappings {other.mapping.name} and {mapping.name} have the same token; the "
+                "token selects the mapping, so give each its own"
+            )
+    return tokens
 
 
 def _has_token_file(mapping: Mapping) -> bool:

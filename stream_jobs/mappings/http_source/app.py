@@ -121,7 +121,7 @@ class HttpApp:
             body = await self._read_body(mapping, headers, receive, self._settings.http_body_bytes_max)
             if mapping.preset not in _PRESETS_WITHOUT_RETRIES:
                 self._writes.check_log()
-            write = self._writes.admit(mapping.name, topic, precision, body, query)
+            write = self._writes.admit(mapping.name, topic, precision, body, query, mapping)
             await self._wait_until_durable(write, receive)
         except RefusedRequestError as error:
             self._counters.record_refusal(mapping.name if mapping else "", client, error)

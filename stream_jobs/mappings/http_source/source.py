@@ -12,6 +12,7 @@ from __future__ import annotations
 import importlib.util
 import logging
 import operator
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 
 from edgewater.errors import DecodeError, SettingsError
@@ -24,10 +25,11 @@ from stream_jobs.mappings.decode import DecodedItem
 from stream_jobs.mappings.formats.line_protocol import split_lines
 from stream_jobs.mappings.log_writer import EncodedRecord, MappingLogWriter
 from stream_jobs.mappings.message_handler import MappingMessageHandler
+from stream_jobs.mappings.rules import Mapping
 from stream_jobs.mappings.settings import MappingSettings
 
 from .access import HttpAccess
-from .app import HttpApp
+from .app import BODY_TIMEOUT_S, HttpApp
 from .counters import RequestCounters
 from .query_values import is_query_ignored, merge_query_values, reads_query_values
 from .retries import NumberedLine, RetryMemory
@@ -43,6 +45,8 @@ TURN_S = 0.01
 _CHUNKS_PER_TURN = 4
 TOKEN_RELOAD_INTERVAL_S = 1.0
 _has_time_of_receipt = operator.attrgetter("time_received")
+_REPLACED_MARGIN_S = 600.0
+"""How much longer than a body may take a replaced handler is kept, in case the HTTP thread is held up."""
 _REASONS_MAX = 5
 """The number of bad lines that a response names."""
 
@@ -52,41 +56,78 @@ class HttpSource:
 
     def __init__(
         self,
-        handlers: Sequence[MappingMessageHandler],
+        mappings: Sequence[Mapping],
         settings: MappingSettings,
         clock: Clock,
         alert: Callable[[str], None],
         collector: BatchCollector,
         log_writer: MappingLogWriter,
     ) -> None:
-        """Open the port. Raise SettingsError if the settings are invalid, and StopError if the port is in use."""
+        """Open the port. Call `set_handlers()` next.
+
+        Raise SettingsError if the settings are invalid, and StopError if the port is in use.
+        """
         if importlib.util.find_spec("uvicorn") is None:
             raise SettingsError(f"a mapping with http_token needs uvicorn: {advise_install('console')}")
         from .server import HttpServer
 
-        self.handlers = {handler.mapping.name: handler for handler in handlers}
+        self.handlers: dict[str, MappingMessageHandler] = {}
+        self._replaced: dict[MappingMessageHandler, float] = {}
+        """The handlers of edited and removed mappings, with the time by which all their requests have arrived."""
         self._clock = clock
         self._flush_interval_s = settings.flush_interval_s
         self._collector = collector
         self._log_writer = log_writer
         self._counters = RequestCounters(clock, alert)
         self.queue = WriteQueue(
-            self.handlers,
+            [mapping.name for mapping in mappings],
             settings.in_flight_bytes_max + settings.http_body_bytes_max,
             settings.log_timeout_s,
             clock,
             lambda: log_writer.ready,
             log_writer.wake,
         )
-        self._access = HttpAccess(settings, [handler.mapping for handler in handlers])
+        self._access = HttpAccess(settings, mappings)
         app = HttpApp(settings, self._access, self.queue, self._counters)
         self.server = HttpServer(app, settings.http_host, settings.http_port, self._access.tls)
-        self._retries = {name: RetryMemory(clock) for name in self.handlers}
+        self._retries = defaultdict[str, RetryMemory](lambda: RetryMemory(clock))
         self._remaining_lines: dict[Write, Iterator[NumberedLine]] = {}
         self._reload_at_s = 0.0
         self._unflushed: list[Write] = []
         self._flushed: list[Write] = []
         self._flushed_at_s = 0.0
+
+    def set_mappings(self, mappings: Sequence[Mapping]) -> None:
+        """Admit the requests of these mappings only. Call `set_handlers()` next.
+
+        Raise SettingsError, and keep the earlier mappings, if a token is invalid.
+        """
+        for mapping in mappings:
+            self.queue.add_mapping(mapping.name)
+        self._access.set_mappings(mappings)
+
+    def set_handlers(self, handlers: Sequence[MappingMessageHandler]) -> None:
+        """Decode new requests with these handlers. A request that has begun keeps the version that admitted it."""
+        arrived_by_s = self._clock.monotonic_s() + BODY_TIMEOUT_S + _REPLACED_MARGIN_S
+        for handler in self.handlers.values():
+            if handler not in handlers:
+                self._replaced[handler] = arrived_by_s
+
+        retries_by_counters = {id(handler.counts): self._retries[name] for name, handler in self.handlers.items()}
+        self.handlers = {handler.mapping.name: handler for handler in handlers}
+        for name, handler in self.handlers.items():  # A renamed mapping has the same counters, and the same senders.
+            self._retries[name] = retries_by_counters.get(id(handler.counts)) or RetryMemory(self._clock)
+
+    @property
+    def is_drained(self) -> bool:
+        """Whether every admitted write is durable."""
+        return not (self.queue.has_admitted or self._unflushed or self._flushed)
+
+    def _get_handler(self, write: Write) -> MappingMessageHandler:
+        handler = self.handlers.get(write.mapping)
+        if handler is not None and handler.mapping is write.version:
+            return handler
+        return next(handler for handler in self._replaced if handler.mapping is write.version)
 
     def tick(self, now_s: float) -> None:
         """Reload the tokens and forget old attempts, if that is due."""
@@ -95,6 +136,9 @@ class HttpSource:
         self._reload_at_s = now_s + TOKEN_RELOAD_INTERVAL_S
         for retries in self._retries.values():
             retries.forget_oldest()
+        for handler, arrived_by_s in [*self._replaced.items()]:
+            if now_s > arrived_by_s and not self.queue.admitted[handler.mapping.name]:
+                del self._replaced[handler]
 
         earlier_problems = self.list_problems()
         self._access.reload_tokens()
@@ -112,12 +156,12 @@ class HttpSource:
             succeeded = self.queue.succeeded.popleft()
             self._retries[succeeded.mapping].forget(succeeded)
 
-        handler = self.handlers[name]
         admitted = self.queue.admitted[name]
         budget = TURN_BYTES
         deadline_s = self._clock.monotonic_s() + TURN_S
         while admitted and budget > 0:
             write = admitted[0]
+            handler = self._get_handler(write)
             if write not in self._remaining_lines:
                 budget -= self._start_write(handler, write)
             if write in self._remaining_lines:
@@ -263,6 +307,8 @@ class HttpSource:
             self.server.call_soon(self.queue.finish, durable)
         for handler in self.handlers.values():
             handler.report_activity()
+        for handler in self._replaced:
+            handler.report_late_activity()
 
     def get_status(self) -> HttpPortEntry:
         """Return the port's entry for the status file, with the requests that have selected no mapping."""

@@ -16,6 +16,7 @@ from http import HTTPStatus
 from edgewater.limits import MIB
 from edgewater.system.clock import Clock
 from stream_jobs.mappings.pubacks import PendingMessage
+from stream_jobs.mappings.rules import Mapping
 
 from .refusals import RefusedRequestError
 
@@ -45,6 +46,8 @@ class Write:
     """The values of the query string as a JSON object, or nothing."""
     received_us: int
     durable: asyncio.Future[None]
+    version: Mapping | None = None
+    """The version of the mapping that has admitted the request."""
     digest: int = field(init=False)
     size: int = field(init=False)
     pending: PendingMessage = field(default_factory=lambda: PendingMessage(0, 0))
@@ -101,6 +104,11 @@ class WriteQueue:
         self._pending_count = 0
         self._progress_at_s = 0.0
 
+    def add_mapping(self, mapping: str) -> None:
+        """Prepare for a mapping's requests. The main loop calls this before a token can select the mapping."""
+        self._bytes.setdefault(mapping, 0)
+        self.admitted.setdefault(mapping, deque())
+
     @property
     def buffered_bytes(self) -> int:
         return sum(self._bytes.values())
@@ -128,7 +136,9 @@ class WriteQueue:
     def release(self, mapping: str, size: int) -> None:
         self._bytes[mapping] -= size
 
-    def admit(self, mapping: str, topic: str, precision: str, body: bytes, query: bytes = b"") -> Write:
+    def admit(
+        self, mapping: str, topic: str, precision: str, body: bytes, query: bytes = b"", version: Mapping | None = None
+    ) -> Write:
         """Queue a request for the main loop. Raise RefusedRequestError if the service is stopping."""
         if self.is_closed:
             raise RefusedRequestError(503, "the service is stopping; send the request again")
@@ -136,7 +146,7 @@ class WriteQueue:
             self.note_progress()
 
         durable = asyncio.get_running_loop().create_future()
-        write = Write(mapping, topic, precision, body, query, self._clock.time_us(), durable)
+        write = Write(mapping, topic, precision, body, query, self._clock.time_us(), durable, version)
         self._bytes[mapping] += write.size
         self._pending_count += 1
         self.admitted[mapping].append(write)

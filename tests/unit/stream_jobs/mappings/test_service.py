@@ -25,14 +25,14 @@ def service(tmp_path: Path) -> Iterator[MappingService]:
     """A service that is not connected and does not try to connect."""
     mappings = parse_mappings(Path("m.toml"), '[[mappings]]\nname = "numbers"\npreset = "number"')
     made = MappingService(MappingSettings(run_dir=str(tmp_path), in_flight_bytes_max=1 << 20), mappings)
-    for session in made._sessions:
+    for session in made._sources.sessions:
         session.connection._retry_at_s = float("inf")
     yield made
     made._log_writer.close()
 
 
 def test_rejected_subscription_raises_one_alert(service: MappingService, tmp_path: Path) -> None:
-    connection = service._sessions[0].connection
+    connection = service._sources.sessions[0].connection
     connection._pending_subscribes[1] = ["sensors/#"]
     connection._on_subscribe(connection._client, None, 1, [SimpleNamespace(value=0x80)], None)  # type: ignore[list-item]
     service._had_capacity_at_s = -1e9
@@ -48,7 +48,7 @@ def test_rejected_subscription_raises_one_alert(service: MappingService, tmp_pat
 
 def test_more_devices_than_devices_max_raise_one_alert(service: MappingService) -> None:
     def hear(devices: range) -> list[str]:
-        service._record_devices("numbers", DeviceActivity(Counter(f"d{number}" for number in devices)))
+        service._record_devices(DeviceActivity(Counter(f"d{number}" for number in devices), mapping="numbers"))
         return [alert.text for alert in service._alerts.latest]
 
     assert hear(range(10_000)) == []
@@ -60,22 +60,24 @@ def test_more_devices_than_devices_max_raise_one_alert(service: MappingService) 
 def test_service_reports_no_capacity_at_the_in_flight_limit(service: MappingService) -> None:
     payload = ("[" + ",".join(["1.5"] * 1000) + "]").encode()
     taken = 1
-    while service._on_message(service._sessions[0], SessionMessage("sensors/a/v", payload, taken, 1, False, False)):
+    while service._on_message(
+        service._sources.sessions[0], SessionMessage("sensors/a/v", payload, taken, 1, False, False)
+    ):
         taken += 1
         assert taken < 1000
     assert (1 << 20) <= service._collector.bytes < (1 << 20) + 100_000
     service._flush()
     assert service._collector.bytes == 0
-    assert len(service._sessions[0].acknowledgements) == taken
+    assert len(service._sources.sessions[0].acknowledgements) == taken
 
 
 def test_turn_of_a_session_ends_after_a_large_message_although_there_is_capacity(service: MappingService) -> None:
     message = SessionMessage("sensors/a/v", b"1".ljust(TURN_BYTES), 1, 1, False, False)
-    assert not service._on_message(service._sessions[0], message)
+    assert not service._on_message(service._sources.sessions[0], message)
     assert service._has_capacity
 
     service._serve_turns({})
-    assert service._on_message(service._sessions[0], SessionMessage("sensors/a/v", b"1", 2, 1, False, False))
+    assert service._on_message(service._sources.sessions[0], SessionMessage("sensors/a/v", b"1", 2, 1, False, False))
 
 
 def test_non_utf8_topic_is_escaped_and_retained_message_of_a_resumed_session_is_skipped() -> None:
@@ -111,7 +113,7 @@ def test_resumed_session_does_not_subscribe_again() -> None:
 
 
 def test_memory_for_messages_and_rows_is_counted_and_released(service: MappingService) -> None:
-    session = service._sessions[0]
+    session = service._sources.sessions[0]
     for number in range(1, 11):
         service._on_message(session, SessionMessage("sensors/a/v", b"1.5", number, 1, False, False))
     assert service._collector.bytes > 1000
@@ -122,7 +124,7 @@ def test_memory_for_messages_and_rows_is_counted_and_released(service: MappingSe
 
 
 def test_ignored_message_is_acknowledged_at_once_but_a_dead_letter_waits(service: MappingService) -> None:
-    session = service._sessions[0]
+    session = service._sources.sessions[0]
     service._on_message(session, SessionMessage("sensors/a/v", b"null", 1, 1, False, False))
     assert list(session.acknowledgements.take_ready()) == [1]
     service._on_message(session, SessionMessage("sensors/a/v", b"{", 2, 1, False, False))
@@ -131,7 +133,7 @@ def test_ignored_message_is_acknowledged_at_once_but_a_dead_letter_waits(service
 
 
 def test_dead_letter_flood_is_rate_limited_and_counted(service: MappingService) -> None:
-    session = service._sessions[0]
+    session = service._sources.sessions[0]
     session.handler._dead_letters._clock = ManualClock()
     for number in range(1, RATE_MAX + 501):
         service._on_message(session, SessionMessage("sensors/a/v", b"{", number, 1, False, False))
@@ -142,7 +144,7 @@ def test_dead_letter_flood_is_rate_limited_and_counted(service: MappingService) 
 
 
 def test_service_flushes_a_full_window_sooner_once_it_has_learned_its_size(service: MappingService) -> None:
-    session, clock = service._sessions[0], ManualClock()
+    session, clock = service._sources.sessions[0], ManualClock()
     service._clock = clock
 
     def flushes_after(seconds: float) -> int:
@@ -163,7 +165,7 @@ def test_service_flushes_a_full_window_sooner_once_it_has_learned_its_size(servi
 
 
 def test_full_batches_wait_during_a_backlog_and_are_appended_together_when_it_ends(service: MappingService) -> None:
-    session = service._sessions[0]
+    session = service._sources.sessions[0]
     payload = ("[" + ",".join(["1.5"] * 1000) + "]").encode()
     for number in range(1, 16):
         service._on_message(session, SessionMessage("sensors/a/v", payload, number, 1, False, False))
@@ -175,3 +177,18 @@ def test_full_batches_wait_during_a_backlog_and_are_appended_together_when_it_en
     session.connection.unread = False
     service._append_and_acknowledge()
     assert service._log_writer.pending_count >= 2
+
+
+def test_message_of_the_earlier_topic_is_decoded_by_the_version_that_subscribed_to_it(service: MappingService) -> None:
+    def save(topic: str, column: str) -> None:
+        keys = f'topic = "{topic}"\ndevice = "d"\nstream = "events"\ncolumns = {{ {column} = "int64" }}'
+        service._sources.set_mappings(parse_mappings(Path("m.toml"), f'[[mappings]]\nname = "numbers"\n{keys}'))
+
+    save("old/#", "a")
+    save("new/#", "b")
+    (session,) = service._sources.sessions
+    for number, topic in enumerate(("old/x", "new/x", "old/x"), 1):
+        service._on_message(session, SessionMessage(topic, b'{"a":1,"b":2}', number, 1, False, False))
+
+    batches = service._collector.take_batches(everything=True)
+    assert [(batch.mapping.topic, batch.rows) for batch in batches] == [("old/#", 2), ("new/#", 1)]

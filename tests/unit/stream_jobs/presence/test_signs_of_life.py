@@ -43,7 +43,7 @@ class MappingSetup:
 
     def receive(self, topic: str, payload: Any, *, retained: bool = False) -> None:
         self.clock.advance(60)
-        session = self.service._sessions[0]
+        session = self.service._sources.sessions[0]
         data = payload if isinstance(payload, bytes) else json.dumps(payload).encode()
         self.service._on_message(session, SessionMessage(topic, data, 0, 0, False, retained))
         session.handler.report_activity()

@@ -55,7 +55,7 @@ class Harness:
             text += f'[[mappings]]\nname = "{name}"\nhttp_token = "file:{directory / name}"\n{keys}\n'
         self.clock = ManualClock()
         self.service = MappingService(MappingSettings(http_port=0), parse_mappings(Path("m.toml"), text), self.clock)
-        self.http = self.service._http
+        self.http = self.service._sources.http
         self.http.server.call_soon = lambda function, *arguments: function(*arguments)
         self.log_writer = self.service._log_writer
         self.log_writer.state = "connected"
