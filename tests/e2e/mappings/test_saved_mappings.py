@@ -31,7 +31,7 @@ from tests.support.services.servers import EmbeddedMqtt
 from tests.support.services.sparkplug import encode_metric, encode_payload
 from tests.support.wait import DEADLINE_S, until
 
-TOKEN = "the-secret-of-the-hook"
+HOOK_KEY = "the-secret-of-the-hook"
 
 
 def table(name, **keys):
@@ -101,7 +101,9 @@ class Mappings:
         host, port = self.servers.split(":")
         rows, letters, _ = deduplicated(SimpleNamespace(host=host, port=port))
         assert letters == []
-        return Counter((device, function.removeprefix("mapping."), *own) for device, _, function, *own in rows.elements())
+        return Counter(
+            (device, function.removeprefix("mapping."), *own) for device, _, function, *own in rows.elements()
+        )
 
 
 @pytest.fixture
@@ -116,7 +118,8 @@ def broker(request, tmp_path):
         broker = EmbeddedMqtt(tmp_path / "broker")
     else:
         requires("mosquitto")
-        broker = Mosquitto(tmp_path / "broker")
+        # Otherwise a message may arrive twice in the moment in which a mapping has its old and its new filter.
+        broker = Mosquitto(tmp_path / "broker", lines="allow_duplicate_messages false")
     try:
         yield broker.start()
     finally:
@@ -148,7 +151,7 @@ def traffic(*senders):
 
 @pytest.mark.parametrize("broker", ["embedded", pytest.param("mosquitto", marks=pytest.mark.extended)], indirect=True)
 def test_edits_and_renames_during_traffic_count_each_message_of_every_source_once(mappings, broker, tmp_path):
-    (tmp_path / "token").write_text(TOKEN)
+    (tmp_path / "token").write_text(HOOK_KEY)
 
     def version(suffix, topic, prefix):
         return (
@@ -166,7 +169,9 @@ def test_edits_and_renames_during_traffic_count_each_message_of_every_source_onc
         caller = stack.enter_context(HttpCaller(mappings.http_port))
 
         def post(number):
-            answer = caller.request("POST", "/plant/http", body=b'{"flow":%d}' % number, Authorization=f"Token {TOKEN}")
+            answer = caller.request(
+                "POST", "/plant/http", body=b'{"flow":%d}' % number, Authorization=f"Token {HOOK_KEY}"
+            )
             assert answer.status == 204
 
         def publish(number):
@@ -176,7 +181,7 @@ def test_edits_and_renames_during_traffic_count_each_message_of_every_source_onc
             for text in (version("", "plant/+", "b"), version("2", "plant/+", "c")):
                 mappings.wait_for_rows(mappings.status.durable_rows + 30)
                 mappings.save(text)
-            assert "edgewater.toml:3: " in mappings.save_broken(version("2", "plant/#/x", "d").replace("device = \"{1}\"\n", "", 1))
+            assert "edgewater.toml:4: " in mappings.save_broken(version("2", "plant/#/x", "d"))
             mappings.wait_for_rows(mappings.status.durable_rows + 30)
         total = 3 * len(numbers) + 2
         mappings.wait_for_rows(total)
@@ -228,7 +233,7 @@ def test_sparkplug_aliases_and_the_session_outlive_a_rename_also_after_a_restart
 
 @pytest.mark.extended
 def test_removing_all_mappings_closes_their_sources_and_adding_them_continues(mappings, broker, tmp_path):
-    (tmp_path / "token").write_text(TOKEN)
+    (tmp_path / "token").write_text(HOOK_KEY)
     everything = (
         table("mqtt", topic="plant/+", mqtt=broker.url)
         + table("kafka", kafka=TOPIC, device="kafka")
@@ -251,7 +256,7 @@ def test_removing_all_mappings_closes_their_sources_and_adding_them_continues(ma
             mappings.save(everything)
             devices.publish("plant/pump", b'{"flow":3}')
             with HttpCaller(mappings.http_port) as caller:
-                caller.request("POST", "/plant/hook", body=b'{"flow":4}', Authorization=f"Token {TOKEN}")
+                caller.request("POST", "/plant/hook", body=b'{"flow":4}', Authorization=f"Token {HOOK_KEY}")
             mappings.wait_for_rows(5)
 
     values = Counter((device, value) for device, _, _, value in mappings.read_rows().elements())
@@ -280,7 +285,7 @@ def test_version_whose_source_cannot_start_is_a_problem_and_changes_nothing(mapp
     with MqttClient(broker.host, broker.port, "devices") as devices, mappings.run(good):
         assert "missing" in mappings.save_broken(edited + missing_identity)
         assert "the http_token of mapping hook" in mappings.save_broken(edited + hook)
-        (tmp_path / "token").write_text(TOKEN)
+        (tmp_path / "token").write_text(HOOK_KEY)
         with closing(socket.create_server(("127.0.0.1", mappings.http_port))):
             assert "cannot listen on" in mappings.save_broken(hook + edited)
             devices.publish("plant/pump", b'{"flow":1}')
