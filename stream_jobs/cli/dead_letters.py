@@ -72,7 +72,7 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
         metavar="FILE.toml",
         help="file with the [[mappings]] of third-party devices",
     )
-    replay.add_argument("--dry-run", action="store_true", help="show what would be written, and change nothing")
+    replay.add_argument("--dry-run", action="store_true", help="show what would be replayed, and change nothing")
 
 
 def _run_replay(arguments: argparse.Namespace) -> int:
@@ -197,13 +197,15 @@ def _print_outcome(outcome: ReplayOutcome, *, dry_run: bool) -> None:
     if outcome == ReplayOutcome():
         print("no dead letters match")
         return
-    verb = "would be written" if dry_run else "written"
-    tables = ", ".join(f"{rows:,} in {table}" for table, rows in sorted(outcome.tables.items()))
-    print(f"{count_of(outcome.written, 'dead letter')} {verb}{f': {tables}' if tables else ''}")
+
+    would_be = "would be " if dry_run else ""
+    if outcome.written or outcome.tables:
+        tables = ", ".join(f"{count_of(rows, 'row')} to {table}" for table, rows in sorted(outcome.tables.items()))
+        print(f"{count_of(outcome.written, 'dead letter')} {would_be}replayed{f', adding {tables}' if tables else ''}")
     if outcome.known:
         print(
-            f"{count_of(outcome.known, 'dead letter')} already in the lake or erased, "
-            f"{'would be deleted' if dry_run else 'deleted'}"
+            f"{count_of(outcome.known, 'dead letter')} {would_be}deleted, "
+            "because the rows are already in the lake or were erased"
         )
     if outcome.gone:
         print(f"{count_of(outcome.gone, 'dead letter')} replayed by another process in the meantime")

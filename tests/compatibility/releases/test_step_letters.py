@@ -47,7 +47,7 @@ def test_replay_clears_the_letters_of_failed_rows_and_rejected_results(
 
     file.write_text(JOB.replace("RATIO", 'row["flow"]'))
     assert main(["dead-letters", "replay", "--all", "--jobs", str(file), "--dir", str(place)]) == 0
-    assert "2 dead letters written" in capsys.readouterr().out
+    assert "2 dead letters replayed" in capsys.readouterr().out
     with lake.open(place) as opened:
         assert opened.query("FROM dead_letters").dicts() == []
         assert len(opened.query("FROM ratios").dicts()) == 3

@@ -109,7 +109,7 @@ def test_replay_reruns_only_the_failed_step_and_only_once(world: World, capsys: 
 
     fixed = world.job("50")
     assert world.replay("--job", "alerts", "--jobs", fixed, "--dry-run") == 0
-    assert "3 dead letters would be written: " in capsys.readouterr().out
+    assert "3 dead letters would be replayed, adding " in capsys.readouterr().out
     assert world.letters() == 3
     for _ in range(2):
         assert world.replay("--all", "--jobs", fixed) == 0
@@ -180,8 +180,8 @@ def test_replay_of_a_forgotten_epoch_writes_only_new_batches(world: World, capsy
     assert (world.letters(), len(world.rows("readings"))) == (3, 6)
     assert world.replay("--all") == 0
     out = capsys.readouterr().out
-    assert "1 dead letter written: 3 in readings, 3 in readings_1m" in out
-    assert "2 dead letters already in the lake or erased, deleted" in out
+    assert "1 dead letter replayed, adding 3 rows to readings, 3 rows to readings_1m" in out
+    assert "2 dead letters deleted, because the rows are already in the lake or were erased" in out
     assert sorted({(row["seq"], row["row"]) for row in world.rows("readings")}) == [
         (seq, row) for seq in (1, 2, 3) for row in range(3)
     ]

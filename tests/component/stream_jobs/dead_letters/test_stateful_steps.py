@@ -111,9 +111,9 @@ def test_replay_gives_the_results_of_a_job_that_never_failed_and_clears_the_lett
     harness.feed((4, 0.0), device="b")
     assert "name its file with --jobs to rerun" in harness.run("dead-letters", "replay", "--all", status=1)
     harness.restart(f"{FIXED} + 1")
-    assert "2 dead letters would be written" in harness.replay("--dry-run")
+    assert "2 dead letters would be replayed" in harness.replay("--dry-run")
     assert (harness.list_counts(), harness.list_failed_minutes()) == ([1, 2], [("a", 2), ("b", 4)])
-    assert "2 dead letters written" in harness.replay()
+    assert "2 dead letters replayed" in harness.replay()
     harness.feed((5, 5.0))
     assert (harness.list_counts(), harness.list_failed_minutes()) == ([1, 2, 3, 4, 1], [])
     assert harness.column("SELECT ratio FROM ratios WHERE device = 'a' ORDER BY ts") == [20, 101, 21, 21]
@@ -182,7 +182,7 @@ def test_letters_before_the_retention_horizon_stay_with_that_reason(harness: Fai
     assert harness.column("SELECT count(*) FROM readings") == [1]
     harness.restart(FIXED)
     output = harness.replay(status=1)
-    assert "1 dead letter written" in output
+    assert "1 dead letter replayed" in output
     assert "its row is before the retention horizon" in output
     assert "1 dead letter kept, because retention has frozen" in harness.run("jobs", "rerun", harness.file)
     assert (harness.list_counts(), harness.list_failed_minutes()) == ([1, 2], [("a", 1)])
@@ -207,7 +207,7 @@ def test_letters_follow_a_renamed_job_and_function(harness: FailingStepHarness) 
     harness.feed((1, 0.0))
     rename_job(harness.lake, "meter", "gauge")
     harness.restart(FIXED, JOB.replace("meter", "gauge").replace("def ratio", "def share"))
-    assert "1 dead letter written" in harness.run("dead-letters", "replay", "--job", "gauge", "--jobs", harness.file)
+    assert "1 dead letter replayed" in harness.run("dead-letters", "replay", "--job", "gauge", "--jobs", harness.file)
 
 
 def test_letters_of_a_removed_step_or_job_stay_until_they_are_discarded(harness: FailingStepHarness) -> None:
@@ -245,7 +245,7 @@ def test_letters_of_an_earlier_release_open_and_are_cleared(
     assert "leaves out 2 dead letters" in harness.run("dead-letters", "list", "--since", "7d", "--job", "meter")
     assert "input row" in harness.run("dead-letters", "show", harness.list_letters("--job", "meter")[0]["id"])
     harness.restart("100 / (value or row_is_first)", source.replace("divide(row", 'row["seq"] == 1 or divide(row'))
-    assert "1 dead letter written" in harness.replay(status=1)
+    assert "1 dead letter replayed" in harness.replay(status=1)
     assert harness.query("SELECT job, seq FROM dead_letters ORDER BY ALL") == [("meter", 2), (None, None)]
 
 
