@@ -6,7 +6,14 @@ first, where a second macro leads to DuckDB's function. So rollups and the views
 
 from __future__ import annotations
 
-from lake.query.local_clock import DUCKDB_BUCKET, SESSION_ZONE, follows_clock, short_window_offset, window_start
+from lake.query.local_clock import (
+    DUCKDB_BUCKET,
+    SESSION_ZONE,
+    follows_clock,
+    short_window_offset,
+    subtract_elapsed,
+    window_start,
+)
 from lake.query.macros import uses_macros
 
 __all__ = ["CREATE_LOCAL_BUCKETS", "USE_LOCAL_BUCKETS", "needs_local_buckets"]
@@ -36,6 +43,9 @@ CREATE_LOCAL_BUCKETS = f"""
             {window_start("edgewater_step", SESSION_ZONE)} FOR edgewater_step IN generate_series(
                 {DUCKDB_BUCKET}(every, ts::TIMESTAMP - length) + every, {DUCKDB_BUCKET}(every, ts::TIMESTAMP), every)
             ], [ts + every])
+        WHEN {_HAS_ZONE("ts")} THEN cast_to_type(generate_series(
+            time_bucket(every, {subtract_elapsed("ts", "length")}) + every, time_bucket(every, ts::TIMESTAMPTZ), every
+            ), [ts + every])
         ELSE generate_series(time_bucket(every, ts - length) + every, time_bucket(every, ts), every)
         END) AS window_start FROM query_table(rows)
 """  # noqa: S608 - constants

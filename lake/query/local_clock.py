@@ -7,7 +7,7 @@ does neither for hours: it counts them from a local midnight in January 2000.
 
 from __future__ import annotations
 
-__all__ = ["DUCKDB_BUCKET", "SESSION_ZONE", "follows_clock", "short_window_offset", "window_start"]
+__all__ = ["DUCKDB_BUCKET", "SESSION_ZONE", "follows_clock", "short_window_offset", "subtract_elapsed", "window_start"]
 
 DUCKDB_BUCKET = "system.main.time_bucket"
 SESSION_ZONE = "current_setting('TimeZone')"
@@ -24,6 +24,12 @@ def follows_clock(width: str) -> str:
 def short_window_offset(zone: str) -> str:
     """Return the interval that moves windows from UTC's full hours to those of `zone`."""
     return f"(timezone('UTC', timezone({zone}, {_RECENT_DAY})) - {_RECENT_DAY})"
+
+
+def subtract_elapsed(time: str, *lengths: str) -> str:
+    """Return the instant that lies `lengths` before `time`. A day has 24 hours here, also when the clocks change."""
+    intervals = " - ".join(f"{length}::INTERVAL" for length in lengths)
+    return f"timezone('UTC', timezone('UTC', {time}::TIMESTAMPTZ) - {intervals})"
 
 
 def window_start(clock: str, zone: str) -> str:

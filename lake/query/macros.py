@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
+from lake.query.local_clock import subtract_elapsed
 from lake.query.series_macros import SERIES_MACROS
 
 __all__ = ["MACROS", "WINDOW_MACROS", "uses_macros"]
@@ -23,17 +24,20 @@ MACROS = (
     SELECT *, unnest(generate_series(
         time_bucket(every, ts - length) + every, time_bucket(every, ts), every)) AS window_start
     FROM query_table(rows)""",
+    # `ts - lag(ts)` would count the days of the reader's calendar, which can have 23 or 25 hours.
     """CREATE MACRO session(rows, gap, key, split := NULL) AS TABLE
     SELECT * EXCLUDE (edgewater_begins, edgewater_run),
         min(ts) OVER (PARTITION BY key, edgewater_run) AS window_start
     FROM (SELECT *, sum(edgewater_begins) OVER (PARTITION BY key ORDER BY ts) AS edgewater_run
-        FROM (SELECT *, coalesce(ts - lag(ts) OVER (PARTITION BY key, time_bucket(split::INTERVAL, ts) ORDER BY ts)
-            > gap, true)::INT AS edgewater_begins
+        FROM (SELECT *, coalesce(
+            epoch_us(ts) - epoch_us(lag(ts) OVER (PARTITION BY key, time_bucket(split::INTERVAL, ts) ORDER BY ts))
+            > epoch_us(gap::INTERVAL), true)::INT AS edgewater_begins
             FROM query_table(rows)))""",
     "CREATE MACRO approx_percentile(value, share) AS quantile_disc(value, share)",
-    """CREATE MACRO mean_of(reading, length, ago := '0s', minutes := 'readings_1m_partials') AS TABLE
+    f"""CREATE MACRO mean_of(reading, length, ago := '0s', minutes := 'readings_1m_partials') AS TABLE
     SELECT device, sum(sum) / sum(count) AS mean FROM query_table(minutes) WHERE name = reading
-        AND minute >= now() - ago::INTERVAL - length::INTERVAL AND minute < now() - ago::INTERVAL GROUP BY device""",
+        AND minute >= {subtract_elapsed("now()", "ago", "length")} AND minute < {subtract_elapsed("now()", "ago")}
+    GROUP BY device""",  # noqa: S608 - constants
     *SERIES_MACROS,
 )
 _MACRO_CALL = re.compile(rf'\b({"|".join(WINDOW_MACROS)}|approx_percentile|mean_of)"?\s*\(', re.IGNORECASE)

@@ -79,6 +79,34 @@ def test_hop_begins_its_windows_where_time_bucket_does(here: lake.Lake) -> None:
     assert actual == Counter(_floor(at, BERLIN, 2) for at in TIMES)
 
 
+def test_hop_with_short_steps_has_windows_of_elapsed_time(here: lake.Lake) -> None:
+    actual = _count(here, "SELECT window_start FROM hop(times, INTERVAL '1 hour', INTERVAL '1 day')")
+    assert actual == Counter(at.replace(minute=0) - timedelta(hours=back) for at in TIMES for back in range(24))
+
+
+@pytest.mark.parametrize("start", [datetime(2026, 3, 28, 11, tzinfo=UTC), datetime(2026, 10, 24, 10, tzinfo=UTC)])
+@pytest.mark.parametrize("zone", ["Europe/Berlin", "UTC"])
+def test_session_gap_is_elapsed_time(here: lake.Lake, start: datetime, zone: str) -> None:
+    rows = f"""SELECT pause, TIMESTAMPTZ '{start}' + to_minutes(pause * step) AS ts
+        FROM (VALUES (1799), (1800), (1801)) a(pause), (VALUES (0), (1)) b(step)"""
+    sql = f"""SELECT pause, count(DISTINCT window_start) AS sessions
+        FROM session(({rows}), INTERVAL '1 day 6 hours', pause) GROUP BY ALL ORDER BY ALL"""
+
+    assert here.query(sql, timezone=zone).arrow()["sessions"].to_pylist() == [1, 1, 2]
+
+
+def test_mean_of_looks_back_by_elapsed_time(here: lake.Lake) -> None:
+    # The query's clock cannot be set, so each week of the last year is tried. Some are in summer, and some in winter.
+    sql = """
+        WITH hours AS (
+            SELECT 'a' AS device, 'age' AS name, now() - to_minutes(60 * age + 30) AS minute, age AS sum, 1 AS count
+            FROM range(372 * 24) t(age))
+        SELECT days, mean FROM range(0, 365, 7) t(days), mean_of('age', '7d', ago := to_days(days), minutes := hours)
+        ORDER BY days"""
+
+    assert here.query(sql).arrow()["mean"].to_pylist() == [24 * days + 83.5 for days in range(0, 365, 7)]
+
+
 def test_times_without_a_zone_and_explicit_zones_and_origins_are_left_alone(here: lake.Lake) -> None:
     sql = """
         SELECT time_bucket($1::INTERVAL, DATE '2026-07-02') AS a,

@@ -25,7 +25,7 @@ const EXAMPLES = Object.entries({
   Summary: [
     "SELECT device, name, sum(count) AS rows, min(min) AS lowest, sum(sum) / sum(count) AS mean, max(max) AS highest",
     "FROM readings_1m",
-    "WHERE minute > now() - INTERVAL 1 DAY",
+    "WHERE minute > now() - INTERVAL 24 HOUR",
     "GROUP BY ALL",
     "ORDER BY ALL",
   ],
