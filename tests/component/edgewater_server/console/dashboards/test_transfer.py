@@ -40,7 +40,11 @@ def commits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Commits
 
 @pytest.fixture
 def run(commits: Commits, capsys: pytest.CaptureFixture[str]) -> Run:
-    return lambda *words: run_command(capsys, "dashboards", *words).out
+    def run_dashboards(*words: str) -> str:
+        commits.close()  # The command would wait for the lease of this idle handle to expire.
+        return run_command(capsys, "dashboards", *words).out
+
+    return run_dashboards
 
 
 @pytest.fixture
@@ -95,6 +99,7 @@ def test_change_in_the_console_stops_the_whole_import(ids, commits: Commits, run
     def save_then_build(*arguments):
         if pending:
             pending.pop()()
+            commits.close()
         return store.build_row(*arguments)
 
     if moment == "before the import":
