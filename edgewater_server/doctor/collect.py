@@ -11,6 +11,7 @@ import sysconfig
 import time
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -26,6 +27,7 @@ from edgewater.tls import identity as identities
 from edgewater.tls.certificate import parse_certificate_info
 from edgewater.tls.certificate_names import MQTT_SERVICE
 from edgewater.tls.handshake_errors import ServerRefusedError
+from edgewater.tls.join_token import JoinToken
 from edgewater_server.status.observation import StackObservation
 from edgewater_server.status.warnings import collect_warnings
 from lake.location import LAKE_VARIABLE, find_lake_of
@@ -56,6 +58,7 @@ _DAY_S = 86_400.0
 _SOURCE_PACKAGES = ("edgewater_server", "edge_agent", "edgewater", "lake", "stream_jobs")
 _LOOPBACK_FOR_WILDCARD = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 - compared, not listened at
 _PROTOCOL_BY_COMMAND = {"mqtt": "mqtt", "log": "log", "kafka": "log", "agent": "http"}
+_PROXY_SETTINGS = {"console": "trusted_proxies", "mapping": "http_trusted_proxies"}
 
 
 class RunningService:
@@ -78,11 +81,43 @@ class RunningService:
     @property
     def brokers(self) -> list[str]:
         """The broker URLs in its settings."""
+        with suppress(DecodeError):  # Most services have no join token.
+            return [str(JoinToken.read(self.settings.get("join", "")).broker)]
         return [url.strip() for url in self.settings.get("mqtt", "").split(",") if url.strip()]
+
+    @property
+    def identity_folder(self) -> Path | None:
+        """The folder of its certificate, if it has one."""
+        if self.settings.get("identity"):
+            return self.folder / self.settings["identity"]
+        # An agent that has joined keeps its certificate beside its spool.
+        joined = self.folder / self.settings.get("dir", "edgewater-agent") / "identity"
+        return joined if self.command == "agent" and (joined / identities.CERTIFICATE).exists() else None
+
+    @property
+    def code_files(self) -> list[Path]:
+        """The files of functions and jobs on its command line."""
+        files = [self.folder / word for word in self.arguments if word.endswith((".py", ".sql"))]
+        return [file.resolve() for file in files if file.exists()]
+
+    def describe_port(self, host: str, port: int) -> ServerPort:
+        """Return what its settings say about one of its ports."""
+        kind = _PROTOCOL_BY_COMMAND.get(self.command, "other")
+        proxies = self.settings.get(_PROXY_SETTINGS.get(self.command, ""), "")
+        if self.command == "console" and self.settings.get("postgres_port") == str(port):
+            kind, proxies = "postgres", ""
+        return ServerPort(
+            kind=kind,
+            part=self.name,
+            address=format_host_port(host, port),
+            elsewhere=not is_loopback(host),
+            service=self.command,
+            proxies=proxies,
+        )
 
     def to_evidence(self) -> ProcessEvidence:
         root, restrained = local_machine.read_privileges(self.pid)
-        files = [self.folder / word for word in self.arguments if word.endswith(".py")]
+        accepts_deployments = self.settings.get("accept_deployments", "").lower() not in ("", "false", "no", "off", "0")
         plain_urls = tuple(find_unencrypted_remote_urls(",".join(self.brokers)))
         return ProcessEvidence(
             part=self.name,
@@ -91,7 +126,8 @@ class RunningService:
             restrained=restrained,
             password_shown=contains_password(" ".join(self.arguments)),
             plain_urls=plain_urls,
-            function_files=tuple(str(file.resolve()) for file in files if self.command == "agent" and file.exists()),
+            function_files=tuple(map(str, self.code_files)) if self.command == "agent" else (),
+            handles_deployments=self.command == "controller" or accepts_deployments,
             settings_file=self.settings.get("config", ""),
         )
 
@@ -117,27 +153,27 @@ def collect_security_evidence(
     processes = tuple(service.to_evidence() for service in services)
     urls = [*brokers, *(url for service in services for url in service.brokers)]
     ports = _probe_ports(services, urls)
-    folders = {
-        Path(service.folder, service.settings["identity"]) for service in services if service.settings.get("identity")
-    }
+    folders = {folder for service in services if (folder := service.identity_folder)}
     all_identity_folders = sorted({folder.resolve() for folder in [*folders, *identity_folders]})
     with ThreadPoolExecutor(8) as pool:
         identity_evidence = tuple(pool.map(lambda folder: _inspect_identity(folder, urls), all_identity_folders))
     devices = [device for status in files.values() if isinstance(status, DevicesStatus) for device in status.devices]
     now_s = time.time()
-    settings_files = sorted({process.settings_file for process in processes if process.settings_file})
+    settings_files = sorted({Path(process.settings_file).resolve() for process in processes if process.settings_file})
     worker = next((service for service in services if service.command == "worker"), None)
     consoles = [service for service in services if service.command == "console"]
     warnings = collect_warnings(StackObservation(str(directory), now_s, files, alive, {}, {}))
     program = Path(__file__).parents[2]
-    code_paths = [program, *(program / package for package in _SOURCE_PACKAGES), *_function_files(processes)]
+    code_paths = [program, *(program / package for package in _SOURCE_PACKAGES)]
+    code_paths += dict.fromkeys(file for service in services for file in service.code_files)
+    code_paths += settings_files
     return SecurityEvidence(
         processes=processes,
         ports=ports,
         identities=identity_evidence,
         folders=tuple(_inspect_data_folders(directory, services)),
         consoles=tuple(_inspect_console(directory, files[service.name]) for service in consoles),
-        secrets_shown=tuple(str(Path(file).resolve()) for file in settings_files if _exposes_password(Path(file))),
+        secrets_shown=tuple(str(file) for file in settings_files if _exposes_password(file)),
         writable=tuple(str(path) for path in code_paths if local_machine.others_can_write(path)),
         outside=tuple(find_unsupported_packages()),
         packages=sysconfig.get_path("purelib"),
@@ -163,10 +199,6 @@ def _inspect_console(directory: Path, status: Status) -> ConsoleEvidence:
     )
 
 
-def _function_files(processes: Sequence[ProcessEvidence]) -> list[Path]:
-    return [Path(file) for process in processes for file in process.function_files]
-
-
 def _exposes_password(file: Path) -> bool:
     try:
         return local_machine.others_can_read(file) and contains_password(file.read_text("utf-8", "replace"))
@@ -176,26 +208,28 @@ def _exposes_password(file: Path) -> bool:
 
 def _probe_ports(services: Sequence[RunningService], urls: Sequence[str]) -> tuple[ServerPort, ...]:
     """Probe every address that a service listens on, and every broker that one connects to."""
-    endpoints: dict[tuple[str, int], tuple[str, str, bool]] = {}
+    endpoints: dict[tuple[str, int], ServerPort] = {}
     for part in services:
         for pid in local_machine.process_tree(part.pid):
             for host, port in local_machine.listening_addresses(pid):
-                endpoints.setdefault(
-                    (host, port), (_PROTOCOL_BY_COMMAND.get(part.command, "other"), part.name, not is_loopback(host))
-                )
+                endpoints.setdefault((host, port), part.describe_port(host, port))
     ports = {port for _, port in endpoints}
     for url in urls:
         address = _parse_broker_address(url)
         if address is not None and not (is_loopback(address[0]) and address[1] in ports):
-            endpoints.setdefault(address, ("mqtt", "broker", not is_loopback(address[0])))
+            elsewhere = not is_loopback(address[0])
+            broker = ServerPort(kind="mqtt", part="broker", address=format_host_port(*address), elsewhere=elsewhere)
+            endpoints.setdefault(address, broker)
 
-    def probe_endpoint(item: tuple[tuple[str, int], tuple[str, str, bool]]) -> ServerPort:
-        (host, port), (kind, part, elsewhere) = item
-        probed = probe_server(kind, part, _LOOPBACK_FOR_WILDCARD.get(host, host), port, elsewhere=elsewhere)
-        return replace(probed, address=format_host_port(host, port))
+    def probe_endpoint(address: tuple[str, int]) -> ServerPort:
+        host, port = address
+        known = endpoints[address]
+        target = _LOOPBACK_FOR_WILDCARD.get(host, host)
+        probed = probe_server(known.kind, known.part, target, port, elsewhere=known.elsewhere)
+        return replace(probed, address=known.address, service=known.service, proxies=known.proxies)
 
     with ThreadPoolExecutor(8) as pool:
-        return tuple(pool.map(probe_endpoint, sorted(endpoints.items())[:PORTS_MAX]))
+        return tuple(pool.map(probe_endpoint, sorted(endpoints)[:PORTS_MAX]))
 
 
 def _parse_broker_address(url: str) -> tuple[str, int] | None:

@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 
 from edgewater.errors import EdgewaterError, redact_url
 from edgewater.settings.loading import get_accepted_names
+from edgewater.settings.project import DATA_DIRECTORY, FOLDER_VARIABLE, SETTINGS_FILE, explain_unused
 from edgewater.settings.sections import SECTIONS, import_settings_class
 from edgewater.settings.toml_file import TomlFile
 from edgewater.system.listen_addresses import is_loopback
@@ -21,7 +22,7 @@ from edgewater.system.listen_addresses import is_loopback
 __all__ = ["contains_password", "find_unencrypted_remote_urls", "identify_service", "read_effective_settings"]
 
 _COMMANDS = ("agent", "bridge", "kafka", "log", "mapping", "mqtt", "worker")
-_PASSWORD = re.compile(r"://[^/@\s:,\"']*:[^/@\s,\"']+@|^\s*sasl_password\s*=", re.MULTILINE)
+_PASSWORD = re.compile(r"://[^/@\s:,\"']*:[^/@\s,\"']+@|^\s*sasl_password\s*=|--join[ =]\S+#\S", re.MULTILINE)
 
 
 def identify_service(arguments: Sequence[str]) -> str:
@@ -40,15 +41,29 @@ def read_effective_settings(
         if word.startswith("--"):
             name, equals, value = word[2:].partition("=")
             name = name.replace("-", "_")
-            following = arguments[index + 1] if index + 1 < len(arguments) else ""
-            options[name] = value if equals else following
+            following = arguments[index + 1] if index + 1 < len(arguments) else "--"
+            is_switch = following.startswith("--")
+            options[name] = value if equals else "true" if is_switch else following
     prefix = f"EDGEWATER_{command.upper()}__"
     values = {name[len(prefix) :].lower(): value for name, value in environment.items() if name.startswith(prefix)}
+    if "config" not in options and (project_file := _find_project_file(options, environment, folder)):
+        options["config"] = str(project_file)
     if "config" in options:
         options["config"] = str(folder / options["config"])
         values = _read_section(Path(options["config"]), command) | values
     names = get_accepted_names(import_settings_class(command)) if command in SECTIONS else {}
     return {names.get(name, name): value for name, value in (values | options).items()}
+
+
+def _find_project_file(options: Mapping[str, str], environment: Mapping[str, str], folder: Path) -> Path | None:
+    """Return the settings file that a service without `--config` has found, as `find_settings_file()` does there."""
+    project_folder = environment.get(FOLDER_VARIABLE, ".")
+    directory = folder / options.get("dir", DATA_DIRECTORY)
+    if not project_folder or directory.resolve() != (folder / DATA_DIRECTORY).resolve():
+        return None
+
+    candidates = (folder / SETTINGS_FILE, folder / project_folder / SETTINGS_FILE)
+    return next((file for file in candidates if file.is_file() and not explain_unused(file)), None)
 
 
 def _read_section(file: Path, section: str) -> dict[str, str]:
@@ -60,7 +75,7 @@ def _read_section(file: Path, section: str) -> dict[str, str]:
 
 
 def contains_password(text: str) -> bool:
-    """Return True if `text` contains a URL with a password, or sets `sasl_password`."""
+    """Return True if `text` contains a URL with a password or a `--join` token, or sets `sasl_password`."""
     return _PASSWORD.search(text) is not None
 
 

@@ -19,7 +19,7 @@ class ServerPort:
     """A server, and how it treated an anonymous client (one without a certificate, user name or password)."""
 
     kind: str
-    """The protocol: `mqtt`, `log` (Kafka), `http`, or `other` if the doctor does not speak it."""
+    """The protocol: `mqtt`, `log` (Kafka), `http` (functions), `postgres`, or `other` for any further one."""
     part: str
     """The service that listens here, or "broker" for a broker that a service connects to."""
     address: str
@@ -32,6 +32,10 @@ class ServerPort:
     overhears: bool | None = None
     """For MQTT, whether a subscriber to `#` received a test message on an unrelated topic."""
     words: str = ""
+    service: str = ""
+    """The command that runs the service, such as "mapping"."""
+    proxies: str = ""
+    """The reverse proxies that end TLS for it, if it serves no other machines."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -76,6 +80,8 @@ class ProcessEvidence:
     plain_urls: tuple[str, ...] = ()
     """The remote servers that it connects to without TLS, with passwords redacted."""
     function_files: tuple[str, ...] = ()
+    handles_deployments: bool = False
+    """Whether it is a controller, or an agent that accepts deployments."""
     settings_file: str = ""
 
 
@@ -100,7 +106,7 @@ class SecurityEvidence:
     secrets_shown: tuple[str, ...] = ()
     """World-readable settings files that contain a password."""
     writable: tuple[str, ...] = ()
-    """World-writable program folders and function files."""
+    """World-writable program folders, and files of functions, jobs and settings."""
     outside: tuple[str, ...] = ()
     """Installed packages whose versions this release does not support."""
     packages: str = ""

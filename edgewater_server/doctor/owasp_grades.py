@@ -75,6 +75,12 @@ _FIX_ADD_CERTIFICATE = (
 )
 _FIX_ENROLL = "`edgewater agent enroll TOKEN` makes it, with a token of `edgewater enroll NAME`"
 _FIX_USE_LOOPBACK = "make it listen on 127.0.0.1, or "
+_FIX_FUNCTIONS_OVER_HTTP = 'http_host = "127.0.0.1" in [agent], behind a proxy that authenticates callers'
+_FIX_PLAIN_TEXT = {
+    "agent": _FIX_FUNCTIONS_OVER_HTTP,
+    "mapping": "in [mapping], set http_certificate_dir, or http_trusted_proxies behind a proxy that has TLS",
+}
+"""The advice for services that do not take a port's certificate from `identity`."""
 
 
 def _grade_passwords(evidence: SecurityEvidence) -> Iterator[tuple[str, str, str]]:
@@ -94,7 +100,7 @@ def _grade_passwords(evidence: SecurityEvidence) -> Iterator[tuple[str, str, str
         if process.password_shown:
             yield (
                 WEAK,
-                f"the command line of {process.part} shows a password to every user of this machine",
+                f"the command line of {process.part} shows a password or token to every user of this machine",
                 "write it into a settings file of mode 0600 and give that with --config",
             )
     for file in evidence.secrets_shown:
@@ -111,11 +117,17 @@ def _grade_network_services(evidence: SecurityEvidence) -> Iterator[tuple[str, s
             yield UNCHECKED, f"{_describe_port(port)} {port.words or 'did not answer'}", ""
         elif port.tls:
             yield OK, f"{_describe_port(port)}: other machines reach it, with TLS only", ""
+        elif port.proxies:
+            yield (
+                WEAK,
+                f"{_describe_port(port)} serves only its proxies ({port.proxies}), whose traffic to it is plain text",
+                "run the proxy on this machine and listen on 127.0.0.1, or keep others out of the network between them",
+            )
         else:
             yield (
                 FAILED,
                 f"{_describe_port(port)}: other machines reach it, in plain text",
-                _FIX_USE_LOOPBACK + _FIX_ADD_CERTIFICATE,
+                _FIX_PLAIN_TEXT.get(port.service, _FIX_USE_LOOPBACK + _FIX_ADD_CERTIFICATE),
             )
     if not evidence.ports:
         yield UNCHECKED, "nothing listens, and no broker is named", "name a broker: --mqtt URL"
@@ -128,13 +140,13 @@ def _grade_interfaces(evidence: SecurityEvidence) -> Iterator[tuple[str, str, st
             yield (
                 FAILED,
                 f"{_describe_port(port)}: whoever reaches it may call functions; they have no authentication",
-                ('http_host = "127.0.0.1" in [agent], behind a proxy that authenticates callers'),
+                _FIX_FUNCTIONS_OVER_HTTP,
             )
         elif port.overhears:
             yield (
                 FAILED if port.elsewhere else WEAK,
                 f"{_describe_port(port)}: a client without a name reads all messages (#) and publishes anything",
-                rules,
+                rules if port.elsewhere else f"let only trusted users log in to this machine; for Mosquitto, {rules}",
             )
         elif port.overhears is False or port.admits is False:
             yield OK, f"{_describe_port(port)}: {port.words or 'a client without a name gets nothing'}", ""
@@ -173,12 +185,20 @@ def _grade_sql_confinement(console: ConsoleEvidence) -> Iterator[tuple[str, str,
 
 def _grade_updates(evidence: SecurityEvidence) -> Iterator[tuple[str, str, str]]:
     for path in evidence.writable:
-        yield FAILED, f"every user of this machine can change {path}, which runs here", f"chmod o-w {path}"
-    yield (
-        WEAK,
-        "functions are deployed by copying files: no signature is checked before one runs",
-        "this release has no signed rollout; copy over a channel that you trust, and restrict write access",
-    )
+        yield FAILED, f"every user of this machine can change {path}, which is in use here", f"chmod o-w {path}"
+
+    deploying = [process.part for process in evidence.processes if process.handles_deployments]
+    if deploying:
+        yield OK, f"deployments are signed, and a device runs one only after checking that: {', '.join(deploying)}", ""
+    with_files = [process.part for process in evidence.processes if process.function_files]
+    if with_files:
+        yield (
+            UNCHECKED,
+            f"how the function files of {', '.join(with_files)} got here: unlike deployments, files are not signed",
+            "copy them over a channel that you trust, or send them with `edgewater deploy`",
+        )
+    if not deploying and not with_files:
+        yield UNCHECKED, "nothing here sends deployments or runs functions", ""
 
 
 def _grade_components(evidence: SecurityEvidence) -> Iterator[tuple[str, str, str]]:
@@ -273,7 +293,10 @@ def _grade_device_management(evidence: SecurityEvidence) -> Iterator[tuple[str, 
     else:
         devices = count_of(evidence.devices_known, "device")
         yield OK, f"{devices} known, all seen within a day; `edgewater status` lists them", ""
-    if not evidence.identities:
+    is_local = bool(evidence.ports) and not any(port.elsewhere for port in evidence.ports)
+    if not evidence.identities and is_local:
+        yield UNCHECKED, "certificates: no other machine can connect; `up --host 0.0.0.0` issues them to devices", ""
+    elif not evidence.identities:
         yield (
             WEAK,
             "no client certificate is known here: without certificates, a stolen device cannot be revoked",

@@ -1,6 +1,7 @@
 """Test whether a server uses TLS, and whether it serves a client that has no certificate or user name.
 
-The probe performs a TLS handshake, then sends a Kafka ApiVersions request or runs `mqtt_probe.py`.
+The probe performs a TLS handshake, then sends a Kafka ApiVersions request or runs `mqtt_probe.py`. PostgreSQL's
+protocol starts in plain text, so there it asks for TLS, and checks that a client which does not ask is refused.
 """
 
 from __future__ import annotations
@@ -18,6 +19,9 @@ __all__ = ["probe_server"]
 
 _API_VERSIONS = struct.pack(">ihhih", 10, 18, 0, 7, -1)
 """A Kafka ApiVersions request (version 0, correlation id 7, no client id): a length prefix and 10 bytes."""
+_POSTGRES_SSL_REQUEST = struct.pack(">ii", 8, 80877103)
+_POSTGRES_STARTUP = struct.pack(">ihh", 31, 3, 0) + b"user\0edgewater-doctor\0\0"
+_POSTGRES_REPLY_BYTES_MAX = 1000
 
 
 def _anonymous_context() -> ssl.SSLContext:
@@ -61,10 +65,28 @@ def _kafka_serves_anonymous(host: str, port: int, context: ssl.SSLContext | None
     return len(response) == 8 and response[4:] == struct.pack(">i", 7)
 
 
+def _postgres_requires_tls(host: str, port: int) -> bool | None:
+    """Return whether a PostgreSQL server offers TLS and refuses plain text, or None if it does not answer as one."""
+    try:
+        with socket.create_connection((host, port), timeout=RESPONSE_TIMEOUT_S) as connection:
+            connection.sendall(_POSTGRES_SSL_REQUEST)
+            offer = connection.recv(1)
+            if offer != b"S":
+                return False if offer == b"N" else None
+            start_tls(connection, _anonymous_context(), host, RESPONSE_TIMEOUT_S).close()
+
+        with socket.create_connection((host, port), timeout=RESPONSE_TIMEOUT_S) as connection:
+            connection.sendall(_POSTGRES_STARTUP)
+            # A server that allows plain text asks for the password, where this one sends an error.
+            return connection.recv(_POSTGRES_REPLY_BYTES_MAX).startswith(b"E")
+    except OSError:
+        return None
+
+
 def probe_server(kind: str, part: str, host: str, port: int, *, elsewhere: bool) -> ServerPort:
     """Connect to `host`:`port` as an anonymous client and return the result."""
     address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-    tls = speaks_tls(host, port)
+    tls = _postgres_requires_tls(host, port) if kind == "postgres" else speaks_tls(host, port)
     if tls is None:
         return ServerPort(kind=kind, part=part, address=address, elsewhere=elsewhere, words="does not answer")
     context = _anonymous_context() if tls else None

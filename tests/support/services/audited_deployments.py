@@ -47,7 +47,7 @@ acl_file {0}/acl
 """
 
 
-def _loopback_up() -> None:
+def bring_loopback_up() -> None:
     with socket.socket() as any_socket:
         up_and_running = 0x41
         fcntl.ioctl(any_socket, 0x8914, struct.pack("16sH14x", b"lo", up_and_running))
@@ -93,7 +93,7 @@ def _broker(run_dir: Path, text: str, port: int) -> Iterator[None]:
             process.terminate()
 
 
-def _report(directory: Path, *options: str | Path) -> dict[str, Any]:
+def run_audit(directory: Path, *options: str | Path) -> dict[str, Any]:
     command = [*_EDGEWATER, "doctor", "--security", "--json", "--dir", str(directory), *map(str, options)]
     done = subprocess.run(
         command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=2 * DEADLINE_S, check=False
@@ -104,7 +104,7 @@ def _report(directory: Path, *options: str | Path) -> dict[str, Any]:
 
 def main(folder: Path) -> None:
     """Check the three deployments in turn and print the reports."""
-    _loopback_up()
+    bring_loopback_up()
     reports = {}
     with ExitStack() as stack:
         directory = folder / "open"
@@ -113,15 +113,15 @@ def main(folder: Path) -> None:
         agent = [*_EDGEWATER, "agent", "run", "--device", "pump", "--mqtt", "mqtt://pump:secret@192.0.2.1"]
         agent += ["--dir", str(directory / "agent" / "pump"), "--run-dir", str(directory / "run")]
         stack.enter_context(Product(directory / "run", "agent-pump", agent)).ready()
-        reports["open"] = _report(directory, "--identity", identity)
+        reports["open"] = run_audit(directory, "--identity", identity)
     with ExitStack() as stack:
         directory = folder / "guarded"
         identity = _identity(directory / "identity", 300, 0o600)
         stack.enter_context(_broker(directory / "run", _GUARDED.format(identity), 8883))
-        reports["guarded"] = _report(directory, "--identity", identity, "--mqtt", "mqtts://localhost:8883")
+        reports["guarded"] = run_audit(directory, "--identity", identity, "--mqtt", "mqtts://localhost:8883")
         lawless = _GUARDED.format(identity).replace("8883", "8884").replace("acl_file", "#")
         stack.enter_context(_broker(folder / "lawless" / "run", lawless, 8884))
-        reports["lawless"] = _report(folder / "lawless", "--identity", identity, "--mqtt", "mqtts://localhost:8884")
+        reports["lawless"] = run_audit(folder / "lawless", "--identity", identity, "--mqtt", "mqtts://localhost:8884")
     print(json.dumps(reports))
 
 

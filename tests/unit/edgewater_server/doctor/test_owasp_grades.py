@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 import socket
 import threading
+import time
+from contextlib import closing, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -30,13 +32,18 @@ from edgewater_server.doctor.evidence import (
 from edgewater_server.doctor.owasp_grades import CATEGORIES, FAILED, OK, UNCHECKED, WEAK, grade_deployment, worst_grade
 from edgewater_server.doctor.package_support import is_within_bounds
 from edgewater_server.doctor.tls_probe import probe_server
+from edgewater_server.postgres.channel import Channel, DisconnectedError
+from edgewater_server.postgres.errors import PostgresError
+from edgewater_server.postgres.startup import read_request
+from tests.support.services.receivers import server_tls
+from tests.support.wait import DEADLINE_S
 
 PORT = ServerPort(
     kind="mqtt", part="mqtt", address="10.0.0.1:8883", elsewhere=True, tls=True, admits=False, overhears=None
 )
 IDENTITY = CertificateEvidence(path="id", key_mode=0o600, days_left=90, revocations=True, overhears=False)
 FOLDER = DataFolderEvidence(what="lake", path="lake", others=False, encrypted=True)
-PROCESS = ProcessEvidence(part="bridge", pid=7, root=False, restrained=True)
+PROCESS = ProcessEvidence(part="controller", pid=7, root=False, restrained=True, handles_deployments=True)
 GOOD = SecurityEvidence(
     processes=(PROCESS,), ports=(PORT,), identities=(IDENTITY,), folders=(FOLDER,), python="3.13",
     python_ends="2029-10", today="2026-12", devices_known=3, retention="readings=1y",
@@ -51,8 +58,8 @@ def grades(evidence: SecurityEvidence) -> dict[int, str]:
     }
 
 
-def test_secure_deployment_is_weak_only_for_unsigned_functions() -> None:
-    assert grades(GOOD) == {number: WEAK if number == 4 else OK for number in range(1, 11)}
+def test_secure_deployment_is_ok_in_every_category() -> None:
+    assert grades(GOOD) == dict.fromkeys(range(1, 11), OK)
 
 
 @pytest.mark.parametrize("lake", ["/data/lake", "s3://plant/lake"])
@@ -72,6 +79,7 @@ def test_landlock_is_reported_not_to_apply_only_to_an_object_store(lake: str) ->
         (1, UNCHECKED, {"ports": ()}),
         (2, FAILED, {"ports": (replace(PORT, tls=False),)}),
         (2, OK, {"ports": (replace(PORT, tls=False, elsewhere=False),)}),
+        (2, WEAK, {"ports": (replace(PORT, tls=False, proxies="10.0.0.9"),)}),
         (2, UNCHECKED, {"ports": (replace(PORT, tls=None),)}),
         (3, FAILED, {"ports": (replace(PORT, overhears=True),)}),
         (3, WEAK, {"ports": (replace(PORT, overhears=True, elsewhere=False),)}),
@@ -81,6 +89,7 @@ def test_landlock_is_reported_not_to_apply_only_to_an_object_store(lake: str) ->
         (3, WEAK, {"consoles": (ConsoleEvidence(landlock_problem="only Linux has Landlock", lake="lake"),)}),
         (3, WEAK, {"consoles": (ConsoleEvidence(landlock_problem=None, lake="lake"),)}),
         (4, FAILED, {"writable": ("boiler.py",)}),
+        (4, UNCHECKED, {"processes": (replace(PROCESS, handles_deployments=False, function_files=("a.py",)),)}),
         (5, FAILED, {"outside": ("msgspec 2.0 (made for <1,>=0.19)",)}),
         (5, FAILED, {"today": "2029-11"}),
         (6, WEAK, {"folders": (replace(FOLDER, others=True),)}),
@@ -92,6 +101,8 @@ def test_landlock_is_reported_not_to_apply_only_to_an_object_store(lake: str) ->
         (7, FAILED, {"identities": (replace(IDENTITY, days_left=None),)}),
         (8, WEAK, {"devices_silent": ("pump-7",)}),
         (8, WEAK, {"identities": (replace(IDENTITY, revocations=False),)}),
+        (8, WEAK, {"identities": ()}),
+        (8, OK, {"identities": (), "ports": (replace(PORT, elsewhere=False),)}),
         (9, WEAK, {"processes": (replace(PROCESS, root=True),)}),
         (9, WEAK, {"processes": (replace(PROCESS, restrained=False),)}),
         (9, WEAK, {"processes": (replace(PROCESS, function_files=("boiler.py",)),)}),
@@ -145,6 +156,15 @@ def test_effective_settings_apply_file_then_environment_then_command_line(tmp_pa
     assert found == {"identity": "b", "mqtt": "mqtts://c", "dir": "z", "config": str(tmp_path / "e.toml")}
 
 
+def test_service_without_config_has_the_settings_of_its_project(tmp_path: Path) -> None:
+    (tmp_path / "edgewater.toml").write_text("[project]\n[console]\npostgres_port = 5432\n")
+    (tmp_path / "edgewater.toml").chmod(0o644)
+
+    assert read_effective_settings("console", ["console"], {}, tmp_path)["postgres_port"] == "5432"
+    assert read_effective_settings("console", ["console"], {"EDGEWATER_PROJECT": ""}, tmp_path) == {}
+    assert read_effective_settings("console", ["console", "--dir", "b"], {}, tmp_path) == {"dir": "b"}
+
+
 def test_unencrypted_remote_urls_and_passwords_in_urls_are_detected() -> None:
     assert find_unencrypted_remote_urls("mqtt://u:p@b.example;weight=2, mqtts://c, mqtt://127.0.0.1") == [
         "mqtt://***@b.example;weight=2"
@@ -187,3 +207,26 @@ def test_probe_detects_a_log_that_serves_anonymous_clients_without_tls() -> None
         threading.Thread(target=serve, args=(server,), daemon=True).start()
         found = probe_server("log", "log", *server.getsockname(), elsewhere=False)
     assert (found.tls, found.admits) == (False, True)
+
+
+@pytest.mark.parametrize("requires_tls", [True, False])
+def test_probe_asks_a_postgresql_port_for_tls_and_tries_plain_text(tmp_path: Path, requires_tls: bool) -> None:
+    context = server_tls(tmp_path)
+
+    def serve(server: socket.socket) -> None:
+        for _ in range(2):
+            client, _ = server.accept()
+            with closing(Channel(client, time.monotonic() + DEADLINE_S)) as channel, suppress(DisconnectedError):
+                try:
+                    read_request(channel, context)
+                except PostgresError as error:
+                    refusals.append(str(error))
+                    client.sendall(b"E" if requires_tls else b"R")
+
+    refusals: list[str] = []
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        threading.Thread(target=serve, args=(server,), daemon=True).start()
+        port = probe_server("postgres", "console", *server.getsockname(), elsewhere=True)
+
+    assert port.tls is requires_tls
+    assert "requires TLS" in refusals[0]
