@@ -50,7 +50,7 @@ from edgewater.protocol.mqtt_url import parse_mqtt_endpoints, parse_mqtt_url
 from edgewater.status.agent import AgentStatus
 from edgewater.system.clock import SystemClock
 from edgewater.system.health import process_health
-from edgewater.system.last_good_files import locate
+from edgewater.system.last_good_files import locate, modules_path
 from edgewater.system.status_file import StatusFile
 from edgewater.system.stop_signals import handle_stop_signals
 from edgewater.text.plurals import count_of
@@ -126,9 +126,11 @@ def resolve_sources(files: Sequence[str], builtins: str, *, accepts_deployments:
 
 
 def _hash_source(source: FunctionSource) -> int | None:
-    """Return a hash of the file's content, or None if it cannot be read, which `check_syntax` reports."""
+    """Return a hash of the file and its copied modules, or None if it cannot be read, which `check_syntax` reports."""
+    path = Path(source.path)
+    modules = locate(modules_path(path))
     try:
-        return hash(locate(Path(source.path)).read_bytes())
+        return hash((locate(path).read_bytes(), modules.read_bytes() if modules.exists() else b""))
     except OSError:
         return None
 

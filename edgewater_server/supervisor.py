@@ -26,7 +26,7 @@ import shutil
 import signal
 import subprocess
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import TracebackType
@@ -41,6 +41,7 @@ from edgewater.status.base import Status
 from edgewater.status.decoding import load_status
 from edgewater.system import last_good_files
 from edgewater.system.backoff import Backoff
+from edgewater.system.status_file import remove_status
 
 __all__ = ["Service", "Supervisor", "exit_with_parent"]
 
@@ -158,6 +159,7 @@ class Supervisor:
         self._on_event = on_event
         self._on_check = on_check
         self._logs_at_s = 0.0
+        self._needed_names: Collection[str] | None = None
         try:
             run_dir.mkdir(parents=True, exist_ok=True)
         except OSError as error:
@@ -178,8 +180,18 @@ class Supervisor:
     def start(self, service: Service) -> Service:
         """Start a child and keep it running from now on."""
         self.services[service.name] = service
-        self._spawn(service)
+        if self._needed_names is None:
+            self._spawn(service)
+        else:
+            service.needed = service.name in self._needed_names
+            self._respawn(service)
         return service
+
+    def require_only(self, names: Collection[str]) -> None:
+        """Make every other child optional, including those that are started later."""
+        self._needed_names = names
+        for service in self.services.values():
+            service.needed = service.name in names
 
     def _spawn(self, service: Service) -> None:
         service.started_at_s = time.monotonic()
@@ -357,6 +369,12 @@ class Supervisor:
         """
         service = self.services[name]
         return self._stop_services([service], timeout_s)[0]
+
+    def remove(self, name: str) -> None:
+        """Stop a child and forget it, so that the status does not report it as ended. Its log stays."""
+        self.stop(name)
+        del self.services[name]
+        remove_status(self.run_dir / f"{name}.json")
 
     def restart(self, name: str, *, by_signal: bool = False) -> None:
         """Stop a child gracefully and start it again. With `by_signal`, a ready child gets SIGUSR1 instead."""

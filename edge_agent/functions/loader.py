@@ -25,7 +25,7 @@ from typing import Any
 
 from edgewater.errors import LimitError, RejectError, StopError
 from edgewater.protocol.names import check_function
-from edgewater.system.last_good_files import compile_source, locate, version_of
+from edgewater.system.last_good_files import compile_source, importing_beside, locate, version_of
 from edgewater.text.suggestions import find_closest_name
 
 from .api import FunctionDeclaration, get_declaration
@@ -180,9 +180,6 @@ def load_file(path: Path, overrides: Mapping[str, Any] | None = None, state_dir:
     """
     _check_stem(path)
     source = _read_source(path)
-    folder = os.path.dirname(os.path.realpath(path))  # With `pathlib`, each forked process copies more pages.
-    if folder not in sys.path:
-        sys.path.insert(0, folder)
 
     module = types.ModuleType(path.stem)
     module.__file__ = str(path)
@@ -191,7 +188,7 @@ def load_file(path: Path, overrides: Mapping[str, Any] | None = None, state_dir:
     sys.modules[module.__name__] = module
     config.active = file_config = FileConfig(str(path), source, overrides, state_dir)
 
-    with _disable_flask_run():
+    with _disable_flask_run(), importing_beside(path):
         exec(compile_source(source, path), vars(module))  # noqa: S102 - running the user's file is what this is for
     return _collect_functions(module, source, str(path), file_config)
 

@@ -1,4 +1,4 @@
-"""Expand the `include` patterns of a function file, and find local modules that it imports but does not include.
+"""Expand the `include` patterns of a function file, and find the local modules that a file imports.
 
 A pattern is a file, a folder or a glob (`*`, `?`, `[a-z]`, `**`), relative to the function file's folder. A wildcard
 matches only files, and no hidden ones. Compiled Python files are left out.
@@ -13,14 +13,32 @@ import glob
 import os
 import sys
 import warnings
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 
 from edgewater.errors import RejectError, quote_value
 
-__all__ = ["check_local_imports", "expand_includes"]
+__all__ = ["LocalModules", "check_local_imports", "expand_includes", "read_local_modules"]
 
 _ALWAYS_INSTALLED = frozenset({*sys.stdlib_module_names, "edge_agent", "edgewater", "msgspec", "paho"})
+
+
+@dataclass(frozen=True, slots=True)
+class LocalModules:
+    """The modules that a file imports from its own folder, directly or through one another."""
+
+    folder: Path
+    sources: dict[str, bytes | None]
+    """Each file that an import could find, by its relative POSIX path. None stands for one that does not exist."""
+    required_imports: tuple[str, ...]
+    """The dotted names, local or not, whose import must succeed. Those that are imported inside functions count too."""
+
+    @property
+    def top_level_names(self) -> set[str]:
+        """The names of the modules and packages that exist directly in the folder."""
+        files = [name for name, source in self.sources.items() if source is not None]
+        return {name.partition("/")[0].removesuffix(".py") for name in files}
 
 
 def expand_includes(script: Path, patterns: Iterable[str]) -> dict[str, Path]:
@@ -69,7 +87,7 @@ def check_local_imports(script: Path, included: Iterable[str]) -> None:
     for name in shipped:
         if not name.endswith(".py"):
             continue
-        for line, parts in _list_imports(script.parent, name):
+        for line, parts in _list_imports(name, (script.parent / name).read_bytes(), _walk_required):
             for module_file in _find_module_files(script.parent, parts):
                 if module_file not in shipped:
                     raise RejectError(
@@ -79,15 +97,55 @@ def check_local_imports(script: Path, included: Iterable[str]) -> None:
                     )
 
 
-def _list_imports(folder: Path, name: str) -> Iterator[tuple[int, list[str]]]:
+def read_local_modules(script: Path, source: bytes) -> LocalModules:
+    """Follow the import statements in `source`, the content of `script`, without running anything."""
+    script = Path(os.path.realpath(script))
+    sources: dict[str, bytes | None] = {script.name: source}
+    required_imports: dict[str, None] = {}
+
+    # The required imports come first, so that a module counts as required if any path to it is.
+    for walk in (_walk_required, ast.walk):
+        reached = [script.name]
+        for name in reached:
+            for _, parts in _list_imports(name, sources[name] or b"", walk):
+                if walk is _walk_required:
+                    required_imports[".".join(parts)] = None
+                for candidate in _list_candidates(parts):
+                    if candidate not in sources:
+                        sources[candidate] = _read_module(script.parent / candidate)
+                    if sources[candidate] and candidate not in reached:
+                        reached.append(candidate)
+
+    del sources[script.name]
+    return LocalModules(script.parent, sources, tuple(required_imports))
+
+
+def _list_candidates(parts: list[str]) -> Iterator[str]:
+    """Yield the relative paths at which Python would look for this dotted name and its parents."""
+    if parts[0] not in _ALWAYS_INSTALLED:
+        for length in range(1, len(parts) + 1):
+            stem = "/".join(parts[:length])
+            yield from (f"{stem}/__init__.py", f"{stem}.py")
+
+
+def _read_module(path: Path) -> bytes | None:
+    try:
+        return path.read_bytes() if path.is_file() else None
+    except OSError:
+        return None  # Python cannot import it either, and loading the file reports that.
+
+
+def _list_imports(
+    name: str, source: bytes, walk: Callable[[ast.AST], Iterable[ast.AST]]
+) -> Iterator[tuple[int, list[str]]]:
     """Yield the line and the parts of the absolute dotted name of everything that the file imports."""
     try:
         with warnings.catch_warnings(action="ignore"):
-            tree = ast.parse((folder / name).read_bytes())
-    except (SyntaxError, ValueError, RecursionError):
+            tree = ast.parse(source)
+    except (SyntaxError, ValueError, RecursionError, MemoryError):
         return  # Loading the file reports this, with the device's version of Python.
     package = PurePosixPath(name).parent.parts
-    for node in _walk_required(tree):
+    for node in walk(tree):
         if isinstance(node, ast.Import):
             yield from ((node.lineno, alias.name.split(".")) for alias in node.names)
         elif isinstance(node, ast.ImportFrom) and node.level <= len(package):

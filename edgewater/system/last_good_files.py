@@ -4,19 +4,24 @@
 Code that loads a user's file reads `locate(path)` instead of `path`. It uses `path` for everything else: messages,
 `__file__`, the import path and relative paths. Without the variable, `locate` returns the path that it was given.
 
+The modules that a file imports from its folder are copied with it, for that file alone (`module_copies.py`).
+
 A service's folder holds the copies that only this service uses. The folder above it holds those that all share.
 """
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import os
+import sys
+from collections.abc import Iterator
 from pathlib import Path
 from types import CodeType
 
 from edgewater.limits import FUNCTION_VERSION_BYTES
 
-__all__ = ["VARIABLE", "compile_source", "copy_path", "locate", "version_of"]
+__all__ = ["VARIABLE", "compile_source", "copy_path", "importing_beside", "locate", "modules_path", "version_of"]
 
 VARIABLE = "EDGEWATER_LAST_GOOD_DIR"
 
@@ -36,6 +41,31 @@ def locate(path: Path) -> Path:
     return path
 
 
+def modules_path(script: Path) -> Path:
+    """Return the path to `locate` for the copies of the modules that `script` imports. No such file exists."""
+    return Path(f"{script}:modules")
+
+
+@contextlib.contextmanager
+def importing_beside(script: Path) -> Iterator[None]:
+    """Wrap the execution of a user's file: its folder goes on the import path, with the last good modules.
+
+    When `up` checks a saved module, the imports inside functions follow the block, so that their errors show too.
+    """
+    folder = os.path.dirname(os.path.realpath(script))  # With `pathlib`, each forked process copies more pages.
+    if folder not in sys.path:
+        sys.path.insert(0, folder)
+    if VARIABLE not in os.environ or (copies := locate(modules_path(script))) == modules_path(script):
+        yield
+        return
+
+    from .module_copies import check_imports, install_copies
+
+    imports_to_check = install_copies(folder, copies.read_bytes())
+    yield
+    check_imports(imports_to_check)
+
+
 def version_of(source: bytes) -> bytes:
     """Return the version that an agent reports for a function file with this content."""
     return hashlib.sha256(source).digest()[:FUNCTION_VERSION_BYTES]
@@ -46,10 +76,7 @@ def compile_source(source: bytes, path: Path) -> CodeType:
     code = compile(source, str(path), "exec", dont_inherit=True)
     if locate(path) != path:
         # Imported here because an agent on a device has no copies, and its memory is counted.
-        import linecache
-        from importlib.util import decode_source
+        from .module_copies import remember_lines
 
-        # Tracebacks must quote the lines that run, not those saved since. An entry without a time never expires.
-        lines = [f"{line}\n" for line in decode_source(source).split("\n")]
-        linecache.cache[str(path)] = (len(source), None, lines, str(path))
+        remember_lines(str(path), source)
     return code

@@ -78,7 +78,15 @@ class RemoteDeviceAccess:
         if not (self._ca_dir / DATABASE).exists():
             CertificateAuthority.create(self._ca_dir, CERTIFICATE_LIFE_S, int(time.time())).close()
         self._authority: CertificateAuthority = CertificateAuthority(self._ca_dir)
+        self.set_own_device(device, function_file)
+
+    def set_own_device(self, device: str, function_file: str) -> None:
+        """Keep other machines from enrolling under the name of the stack's own agent."""
         self._authority.store.set_settings(own_device=device, function_file=function_file)
+
+    def note_first_mapping(self) -> None:
+        """Keep `edgewater enroll` from saying that the messages of sensors are not stored."""
+        self._authority.store.set_settings(mapped=True)
 
     # Before the broker starts
 

@@ -118,9 +118,10 @@ class Stack:
 
     def wait_for_log_client(self, name: str, ready: Callable[[Status], object] = lambda _status: True) -> None:
         """Wait for a service, unless the log is damaged. It may then never be ready, but the others can still work."""
-        self.supervisor.wait_ready(name, START_TIMEOUT_S, ready, self._is_log_damaged)
+        self.supervisor.wait_ready(name, START_TIMEOUT_S, ready, self.is_log_damaged)
 
-    def _is_log_damaged(self) -> bool:
+    def is_log_damaged(self) -> bool:
+        """Return True if the log reports damage, which may keep its clients from ever being ready."""
         status = self.supervisor.status("log", LogStatus) if "log" in self.supervisor.services else None
         return bool(status and status.damage)
 
@@ -256,13 +257,14 @@ class Stack:
         # If the workers took turns at maintenance, their merges would overlap, and each would keep the memory for it.
         self._start_worker(name, ("--job", file, "--shared-engine", "true", "--maintenance", "false"), first_tries=1)
 
-    def start_mapping(self, name: str) -> None:
+    def start_mapping(self, name: str, configuration: StackConfig | None = None) -> None:
         """Start the service that maps messages from third-party devices to rows.
 
         It subscribes to the brokers named in the mappings or in the section [mapping], or else to the stack's own.
+        `configuration` has that section if the settings have been saved since the stack started.
         """
         addresses = self._require_addresses()
-        broker = [] if self.configuration.has_mapping_broker else ["--mqtt", addresses.mqtt_url]
+        broker = [] if (configuration or self.configuration).has_mapping_broker else ["--mqtt", addresses.mqtt_url]
         self._start(
             name,
             "mapping",
@@ -290,7 +292,7 @@ class Stack:
         drain_timeout_s: float = 30.0,
         first_tries: int = FAILURES_MAX,
     ) -> str:
-        """Start an agent for `device` on this machine, wait until it is ready, and return its service name."""
+        """Start an agent for `device` on this machine, wait for it if the stack needs it, and return its name."""
         addresses = self._require_addresses()
         name = f"agent-{device}"
         preferred: dict[str, str | float | Path] = {
@@ -311,8 +313,10 @@ class Stack:
             self.supervisor.run_dir,
             *self.configuration.build_arguments("agent", preferred),
         )
-        self.supervisor.start(Service(name, command, end_timeout_s=drain_timeout_s + 10, first_tries=first_tries))
-        self.supervisor.wait_ready(name, START_TIMEOUT_S)
+        service = Service(name, command, end_timeout_s=drain_timeout_s + 10, first_tries=first_tries)
+        self.supervisor.start(service)
+        if service.needed:
+            self.supervisor.wait_ready(name, START_TIMEOUT_S)
         return name
 
     def agent_directory(self, device: str) -> Path:

@@ -7,7 +7,8 @@ functions. A later run on the same directory resumes where this one stopped.
 Guarantees: `up` itself stores only the ports, checksums and the file copies of `auto_reload.py`. Any service may be
 killed at any time, and so may `up`; the kernel then signals its children to stop.
 
-Limits: see `loaded_items.py` for the time to load function files, and `supervisor.py` for the restart limits.
+Limits: see `loaded_items.py` for the time to load function files, `programs.py` for job files, and
+`supervisor.py` for the restart limits.
 """
 
 from __future__ import annotations
@@ -19,20 +20,20 @@ import os
 import sqlite3
 import sys
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TextIO
 
-from edgewater.errors import EdgewaterError, StopError, quote_value
+from edgewater.errors import EdgewaterError, StopError
 from edgewater.install_advice import advise_install
-from edgewater.protocol.mqtt_url import MQTT_PORT
 from edgewater.protocol.names import check_device
 from edgewater.status.agent import AgentStatus
 from edgewater.status.base import Status
 from edgewater.status.ingest import MappingStatus
 from edgewater.status.services import UpStatus
-from edgewater.system.container import is_container, prepare_volume
+from edgewater.system.container import prepare_volume
 from edgewater.system.health import find_peer_problem, process_health
+from edgewater.system.last_good_files import copy_path
 from edgewater.system.service_environment import wants_json_logs
 from edgewater.system.status_file import StatusFile
 from edgewater.system.stop_signals import SigtermInterrupt, interrupt_on_stop_signals
@@ -41,7 +42,6 @@ from edgewater_server.mqtt_broker.settings import MqttSettings
 from edgewater_server.stack import console_service
 from edgewater_server.stack.controller_service import start_controller, wait_for_controller
 from edgewater_server.stack.gateway_service import start_gateway
-from edgewater_server.status.data_directory import check_port, choose_port
 from edgewater_server.status.service_logs import format_log_line
 from lake.stores.paths import TABLES
 
@@ -49,18 +49,19 @@ from .auto_reload import AutoReloader
 from .configuration import StackConfig
 from .data_folder import get_device_name, ignore_data_in_git, remember_device_name
 from .live_alerts import LiveAlerts
-from .loaded_items import list_loaded_items, wait_for_functions
+from .loaded_items import list_loaded_items
 from .log_forwarding import LogForwarder
+from .programs import AgentPlan, Programs
 from .remote_devices import RemoteDeviceAccess
 from .settings_check import check_bucket, load_sections
+from .settings_file import SettingsFile
 from .stack import START_TIMEOUT_S, Stack, StackAddresses, is_loopback
 from .startup_banner import format_banner
+from .up_addresses import PortChooser, choose_hosts
 from .up_options import UpOptions, classify_files, name_job_workers
-from .watched_files import FunctionFile, JobFile, SettingsFile
 
 __all__ = ["UpCommand", "UpOptions", "name_job_workers"]
 
-DRAIN_TIMEOUT_S = 2.0
 _STATUS_INTERVAL_S = 1.0
 _ALERTS_INTERVAL_S = 2.0
 """Finding alerts reads the status of every service, which is most of the work of `up`."""
@@ -72,8 +73,6 @@ _ALARMS_TABLE = "edgewater_alarms"
 """Repeated here because `alarms.table` imports pyarrow, which this process does not need."""
 _INGESTION = ("mqtt", "log", "bridge", "worker")
 """The services that rows from any device pass through. Once `up` runs, no other service can end it."""
-_ALL_INTERFACES = "0.0.0.0"  # noqa: S104 - only the ports with TLS listen there
-_DEFAULT_PORTS = {"mqtt": MQTT_PORT, "http": 8080}
 
 
 class UpCommand:
@@ -97,31 +96,33 @@ class UpCommand:
         self._agent_settings = settings["agent"]
         prepare_volume(options.directory)
         self._device = options.device or self._agent_settings.device or get_device_name(options.directory)
-        self._host, self._http_host = self._choose_hosts()
+        self._host, self._http_host = choose_hosts(
+            options.host, self._configuration, self._mqtt.host, self._agent_settings.http_host
+        )
         self._remote_access: RemoteDeviceAccess | None = None
         """Set if other machines can connect and the settings name no certificate for the broker."""
-        for host in (self._host, self._http_host):
-            if reason := check_port(host, 0):
-                raise StopError(
-                    f"cannot listen at --host {quote_value(host)}: {reason}; use an address of this machine"
-                )
         check_device(self._device)
         self._ports: dict[str, int] = {}
-        self._port_conflicts: dict[str, str] = {}
-        """Maps "mqtt" or "http" to the reason why its default port is not used."""
         self._state = "starting"
         self._failure = ""
         self._address_error = ""
         self._status_at_s = 0.0
         self._alerts_at_s = 0.0
         self._live_alerts = LiveAlerts(options.directory)
-        self._agent = ""
         self._console_port = 0
         self._gateway = ""
         self._stack = Stack(
             options.directory, configuration=self._configuration, on_event=self._log_event, on_check=self._on_check
         )
+        self._port_chooser = PortChooser(self._stack.ports)
         self._reloader = AutoReloader(self._stack.supervisor, self._log_event)
+        agents = AgentPlan(
+            options.agents or {self._device: ()},
+            self._http_host,
+            has_builtins=bool(self._agent_settings.functions),
+            prepare=self._prepare_agent,
+        )
+        self._programs = Programs(options, self._stack, self._reloader, agents, self._log_event)
         self._status = StatusFile(None, "up")
         self._log_forwarder = LogForwarder(self._stack.supervisor.run_dir) if wants_json_logs() else None
 
@@ -138,8 +139,7 @@ class UpCommand:
                 self._status = StatusFile(self._stack.supervisor.run_dir, "up")
                 self._on_check()
                 addresses = self._start()
-                for service in self._stack.supervisor.services.values():
-                    service.needed = service.name in _INGESTION
+                self._stack.supervisor.require_only(_INGESTION)
                 self._state = "running"
                 self._write_status()
                 if set_up is None:
@@ -169,7 +169,7 @@ class UpCommand:
 
     def _format_banner(self, addresses: StackAddresses, seconds: float) -> str:
         options = self.options
-        job_workers = name_job_workers(options.jobs)
+        job_workers = self._programs.job_workers
         mapping = self._stack.supervisor.status("mapping", MappingStatus) if self._configuration.has_mappings else None
         mapping_port = None if mapping is None else mapping.http
         return format_banner(
@@ -180,7 +180,7 @@ class UpCommand:
             mqtt_host=self._host,
             http_urls=self._get_http_urls(),
             with_agent=bool(self._agent),
-            taken=self._port_conflicts,
+            taken=self._port_chooser.conflicts,
             join="" if self._remote_access is None else self._remote_access.create_join_command(),
             console=console_service.format_console_line(
                 self._console_port, options.directory, self._host, options.config
@@ -198,17 +198,6 @@ class UpCommand:
 
     # Starting
 
-    def _choose_hosts(self) -> tuple[str, str]:
-        """Return the address for MQTT and the console, and that for HTTP functions, which have no authentication."""
-        requested = self.options.host
-        is_set = self._configuration.is_set
-        if is_container():
-            # A published port cannot reach the container's loopback.
-            host = requested or (self._mqtt.host if is_set("mqtt", "host") else _ALL_INTERFACES)
-            return host, self._agent_settings.http_host
-        host = requested or self._mqtt.host
-        return host, self._agent_settings.http_host if not requested and is_set("agent", "http_host") else host
-
     def _start(self) -> StackAddresses:
         options = self.options
         stack = self._stack
@@ -222,7 +211,10 @@ class UpCommand:
         for line in self._configuration.unused_files(options.directory).values():
             self._log_event(f"warning: {line}")
         if options.config is not None:
-            self._reloader.watch(SettingsFile(options.config, stack.supervisor, self._start_alarms_later))
+            programs = self._programs if options.follows_project else None
+            self._reloader.watch(
+                SettingsFile(options.config, stack.supervisor, self._start_configured_service, programs)
+            )
         if not is_loopback(self._http_host):
             self._log_event(
                 f"warning: listening on {self._http_host}: HTTP functions have no authentication, so any machine that "
@@ -237,7 +229,9 @@ class UpCommand:
         requested_port = options.mqtt_port
         if requested_port is None and self._configuration.is_set("mqtt", "port"):
             requested_port = self._mqtt.port
-        port = self._choose_port("mqtt", requested_port, saved_ports) if self._remote_access is None else 0
+        port = 0
+        if self._remote_access is None:
+            port = self._port_chooser.choose("mqtt", self._host, requested_port, saved_ports)
         log_port = self._log_port
         if log_port is None:
             log_port = saved_ports.get("log", 0)
@@ -276,24 +270,24 @@ class UpCommand:
             self._ports |= start_controller(stack, addresses, access, self._gateway, saved_ports, self._log_event)
         stack.lock.save_ports(self._ports)
         self._start_jobs_mapping_and_alarms()
-        if options.functions or self._agent_settings.functions:
-            self._start_agents(self._choose_http_port(saved_ports))
-            if urls := self._get_http_urls():
-                stack.lock.save_ports({**self._ports, "http": min(int(url.rpartition(":")[2]) for url in urls)})
+        self._programs.start_functions()
+        if urls := self._get_http_urls():
+            stack.lock.save_ports({**self._ports, "http": min(int(url.rpartition(":")[2]) for url in urls)})
         stack.wait_for_log_client("worker")
         wait_for_controller(stack.supervisor)
         return addresses
 
     def _start_jobs_mapping_and_alarms(self) -> None:
-        options = self.options
         stack = self._stack
-        if options.jobs or self._needs_alarms():
+        if self.options.jobs or self._needs_alarms():
             stack.wait_for_log_client("worker")  # The default worker creates the lake.
-        names = name_job_workers(options.jobs)
-        for name, file in zip(names, options.jobs, strict=True):
-            self._reloader.watch(JobFile(file, stack.supervisor, [name]))
-            stack.start_job(name, file)
-        names += self._start_configured_services(stack)
+        self._programs.start_jobs()
+        is_needed = {"mapping": self._configuration.has_mappings, "alarms": self._needs_alarms()}
+        names = [name for name in is_needed if is_needed[name]]
+        for name in names:
+            self._start_configured_service(name)
+
+        self._programs.wait_for_jobs()
         for name in names:
             if name == "mapping" and self._configuration.has_external_mapping_source:
                 # Do not wait for an external broker, which may be down; `status` reports that.
@@ -301,68 +295,38 @@ class UpCommand:
             else:
                 stack.wait_for_log_client(name, lambda status: status.ready is not False)
 
-    def _choose_http_port(self, saved_ports: Mapping[str, int]) -> int:
-        """Return the port of the first HTTP function. Further functions use the ports after it."""
-        requested = self.options.http_port
-        if requested is None and self._configuration.is_set("agent", "http_port"):
-            requested = self._agent_settings.http_port
-        port = self._choose_port("http", requested, saved_ports)
-        return port or self._stack.ports.reserve_random(self._http_host, len(self.options.functions))
-
-    def _start_configured_services(self, stack: Stack) -> list[str]:
-        """Start the mapping and alarms services if the settings file needs them, and return their names."""
-        names = []
-        if self._configuration.has_mappings:
-            names.append("mapping")
-            stack.start_mapping("mapping")
-        if self._needs_alarms():
-            names.append("alarms")
-            stack.start_alarms("alarms", self._get_console_url())
-        return names
+    def _start_configured_service(self, name: str) -> None:
+        """Start "mapping" or "alarms", at the start or when the settings get their first mapping or rule."""
+        if name == "alarms":
+            self._stack.start_alarms(name, self._get_console_url())
+        elif self._state == "starting":
+            self._stack.start_mapping(name)
+        else:
+            assert self.options.config is not None, "it has been saved"
+            saved = copy_path(self._stack.supervisor.copies_dir / name, self.options.config)
+            self._stack.start_mapping(name, StackConfig(saved))
+            if self._remote_access is not None:
+                self._remote_access.note_first_mapping()
 
     def _needs_alarms(self) -> bool:
         """Return True if there are rules, or if the lake may have open alarms of rules that have been removed."""
         had_alarms = os.path.isdir(Path(self._stack.lake, TABLES, _ALARMS_TABLE))
         return self._configuration.has_alarms or (had_alarms and self.options.config is not None)
 
-    def _start_alarms_later(self) -> None:
-        self._stack.start_alarms("alarms", self._get_console_url())
-        self._stack.supervisor.services["alarms"].needed = False
+    def _prepare_agent(self, functions: Sequence[Path]) -> int:
+        """Reserve the agent's name, and return the port of the first HTTP function. Others use the ports after it."""
+        assert self._stack.lock is not None, "entered"
+        if self._remote_access is not None and functions:
+            self._remote_access.set_own_device(self._device, functions[0].name)
+        requested = self.options.http_port
+        if requested is None and self._configuration.is_set("agent", "http_port"):
+            requested = self._agent_settings.http_port
+        port = self._port_chooser.choose("http", self._http_host, requested, self._stack.lock.load_ports())
+        return port or self._stack.ports.reserve_random(self._http_host, len(functions))
 
-    def _choose_port(self, protocol: str, requested: int | None, saved_ports: Mapping[str, int]) -> int:
-        """Return the port for "mqtt" or "http", or 0 for any free port."""
-        host = self._http_host if protocol == "http" else self._host
-        chosen = choose_port(
-            protocol,
-            wanted=requested,
-            kept=saved_ports.get(protocol),
-            usual=_DEFAULT_PORTS[protocol],
-            taken=lambda port: self._stack.ports.reserve_or_explain(host, port),
-        )
-        if chosen is None and requested is None:
-            default = _DEFAULT_PORTS[protocol]
-            self._port_conflicts[protocol] = f"port {default} is {self._stack.ports.get_conflict(host, default)}"
-        return chosen or 0
-
-    def _start_agents(self, http_port: int) -> None:
-        stack = self._stack
-        functions = self.options.functions
-        agents = self.options.agents or {self._device: ()}
-        for file in functions:
-            self._reloader.watch(FunctionFile(file, stack.supervisor, [f"agent-{device}" for device in agents]))
-        names: list[str] = []
-        for device, options in agents.items():
-            port = stack.ports.reserve_random(self._http_host, len(functions)) if names else http_port
-            arguments = [*map(str, functions), "--http-host", self._http_host, "--http-port", str(port), *options]
-            names.append(stack.start_agent(device, arguments, drain_timeout_s=DRAIN_TIMEOUT_S, first_tries=1))
-        self._agent = names[0]
-        for name in names:
-            wait_for_functions(stack.supervisor, name, self._log_event)
-            if not self._configuration.has_external_agent_broker:
-                # Wait only for the stack's own broker. An external one may be down, which `status` reports.
-                stack.supervisor.wait_ready(
-                    name, START_TIMEOUT_S, lambda status: isinstance(status, AgentStatus) and status.connected
-                )
+    @property
+    def _agent(self) -> str:
+        return next(iter(self._programs.agents), "")
 
     def _get_http_urls(self) -> list[str]:
         status = self._stack.supervisor.status(self._agent, AgentStatus) if self._agent else None

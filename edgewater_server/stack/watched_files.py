@@ -5,42 +5,109 @@ Services read the copies that are written here, never the user's files (see `edg
 
 from __future__ import annotations
 
-import contextlib
 import os
-import sys
-import tomllib
+import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import NamedTuple
 
-from edgewater.errors import EdgewaterError, StopError
+from edgewater.errors import StopError
 from edgewater.limits import MIB
+from edgewater.scripts.includes import LocalModules, read_local_modules
 from edgewater.status.agent import AgentStatus, FunctionEntry
 from edgewater.system.atomic_files import Sync, open_replacement
-from edgewater.system.last_good_files import copy_path, version_of
+from edgewater.system.last_good_files import copy_path, modules_path, version_of
+from edgewater.system.module_copies import encode_copies
 from edgewater.system.own_command import edgewater_command
-from edgewater.text.editor_encodings import decode_edited_file
 from edgewater_server.supervisor import Supervisor
 
-from .configuration import ALARM_SETTINGS, ALARM_TABLES
-
-__all__ = ["FunctionFile", "JobFile", "SettingsFile", "Version", "WatchedFile", "write_copies"]
-
-Version = Mapping[Path, bytes | None]
-"""The content of a watched file and of the files that it names. None stands for a named file that is unreadable."""
+__all__ = [
+    "SLOW_LOAD_S",
+    "FunctionFile",
+    "JobFile",
+    "Program",
+    "Version",
+    "WatchedFile",
+    "list_functions",
+    "read_file",
+    "read_program",
+    "write_copies",
+]
 
 FILE_BYTES_MAX = 4 * MIB
 """No loader accepts a larger file."""
-_RELOADED_TABLES = {"alarms": ALARM_SETTINGS, "gateway": ("calls",)}
-"""The tables of a settings file that a running service reloads, by service."""
+SLOW_LOAD_S = 60.0
+"""A file that takes longer to load is reported."""
 
 
-def write_copies(folder: Path, version: Version) -> None:
-    """Atomically replace the copy of each file of `version` in `folder`. Only the owner can read the copies."""
+class Program(NamedTuple):
+    """A file of the user's that `up` runs. `kind` is "function" or "job"; a file with both is two programs."""
+
+    kind: str
+    path: Path
+
+    @property
+    def check_command(self) -> Sequence[str]:
+        return edgewater_command(f"{self.kind}s", "check", self.path)
+
+
+@dataclass(frozen=True, slots=True)
+class Version:
+    """A watched file as it was saved, with everything that is loaded with it."""
+
+    files: Mapping[Path, bytes | None]
+    """The content of the file and of the files that it names. None stands for a named file that is unreadable."""
+    modules: Mapping[Path, LocalModules] = field(default_factory=dict)
+    """The modules that each Python file among them imports."""
+    programs: tuple[Program, ...] = ()
+    """The programs that a settings file lists."""
+    added: Mapping[Program, Version] = field(default_factory=dict, compare=False)
+    """Those of `programs` that do not run yet. Once they run, each is watched by itself."""
+    error: str = ""
+    """Why the list of programs is unusable."""
+
+    @property
+    def module_sources(self) -> dict[Path, bytes | None]:
+        """The content of the imported modules, or None for each place where one is looked for in vain."""
+        return {
+            modules.folder / name: source
+            for modules in self.modules.values()
+            for name, source in modules.sources.items()
+        }
+
+    @property
+    def paths(self) -> list[Path]:
+        """The files whose change, creation or deletion makes another version."""
+        return [*self.files, *self.module_sources, *(path for added in self.added.values() for path in added.paths)]
+
+    def list_copies(self, checked_against: Version | None = None) -> dict[Path, bytes | None]:
+        """Return the content for `write_copies`. For a check, give the running version that this one would replace."""
+        copies: dict[Path, bytes | None] = {}
+        for script, modules in self.modules.items():
+            imports: list[str] = []
+            if checked_against is not None:
+                imports = _list_imports_to_check(modules, checked_against.modules.get(script))
+            for path in (script, Path(os.path.realpath(script))):
+                copies[modules_path(path)] = encode_copies(modules.sources, imports)
+        # The files come last, because some services reload when the copy of the last one changes.
+        return copies | dict(self.files)
+
+
+def _list_imports_to_check(modules: LocalModules, running: LocalModules | None) -> list[str]:
+    """Return the imports of local modules, also of deleted ones, unless they are all as in the running version."""
+    if modules == running:
+        return []
+    local_names = modules.top_level_names | (set() if running is None else running.top_level_names)
+    return [name for name in modules.required_imports if name.partition(".")[0] in local_names]
+
+
+def write_copies(folder: Path, copies: Mapping[Path, bytes | None]) -> None:
+    """Atomically replace the copy of each file in `folder`. Only the owner can read the copies."""
     for directory in (folder.parent, folder):
         directory.mkdir(mode=0o700, exist_ok=True)
-    for path, content in version.items():
+    for path, content in copies.items():
         if content is None:
             continue
         # The agent refers to its files by their resolved paths.
@@ -50,7 +117,8 @@ def write_copies(folder: Path, version: Version) -> None:
                 file.write(content)
 
 
-def _read_file(path: Path) -> bytes:
+def read_file(path: Path) -> bytes:
+    """Return the saved content of a user's file. Raise StopError if it cannot be read."""
     try:
         with path.open("rb") as file:
             content = file.read(FILE_BYTES_MAX + 1)
@@ -63,6 +131,20 @@ def _read_file(path: Path) -> bytes:
     return content
 
 
+def read_program(path: Path) -> Version:
+    """Return the saved version of a function or job file. Raise StopError if the file cannot be read."""
+    source = read_file(path)
+    if path.suffix.lower() == ".sql":
+        return Version({path: source})
+    return Version({path: source}, {path: read_local_modules(path, source)})
+
+
+def list_functions(supervisor: Supervisor, agents: Sequence[str]) -> list[FunctionEntry]:
+    """Return the functions that these agents report."""
+    statuses = [supervisor.status(agent, AgentStatus) or AgentStatus() for agent in agents]
+    return [function for status in statuses for function in status.functions]
+
+
 class WatchedFile(ABC):
     """A user's file, and the services that load it."""
 
@@ -73,12 +155,12 @@ class WatchedFile(ABC):
 
     def read(self) -> Version:
         """Return the version that is saved now. Raise StopError if the file cannot be read."""
-        return {self.path: _read_file(self.path)}
+        return read_program(self.path)
 
     def store(self, version: Version) -> None:
         """Make `version` the one that the services read from now on. Raise OSError if it cannot be written."""
         for service in self.services:
-            write_copies(self._supervisor.copies_dir / service, version)
+            write_copies(self._supervisor.copies_dir / service, version.list_copies())
 
     def store_first(self, version: Version) -> None:
         """Store the version that the services start with."""
@@ -100,6 +182,10 @@ class WatchedFile(ABC):
         """Return whether the services run `version`, or None if they do not report which version they run."""
         return None
 
+    def get_notice(self) -> str:
+        """Return a warning about the running version, or an empty string."""
+        return ""
+
     def restart_warning(self, version: Version) -> str:  # noqa: ARG002 - only settings can need a restart
         """Return a message that names the changes in `version` that need a restart of `up`, or an empty string."""
         return ""
@@ -108,8 +194,19 @@ class WatchedFile(ABC):
 class JobFile(WatchedFile):
     """A job file. Its worker is restarted for each new version."""
 
+    def get_notice(self) -> str:
+        worker = self._supervisor.services.get(self.services[0])
+        if worker is None or worker.process is None or time.monotonic() - worker.started_at_s < SLOW_LOAD_S:
+            return ""
+        if self._supervisor.is_ready(worker.name):
+            return ""
+        return (
+            f"{self.path} is still loading after {SLOW_LOAD_S:g} s; the job starts when it has loaded, and the other "
+            "services continue; check for slow code at the top level of the file"
+        )
+
     def check_command(self) -> Sequence[str]:
-        return edgewater_command("jobs", "check", self.path)
+        return Program("job", self.path).check_command
 
     def reload(self) -> None:
         self._supervisor.restart(self.services[0])
@@ -121,18 +218,26 @@ class FunctionFile(WatchedFile):
     def __init__(self, path: Path, supervisor: Supervisor, services: Sequence[str]) -> None:
         super().__init__(path, supervisor, services)
         self._earlier_errors: frozenset[tuple[str, str]] = frozenset()
+        self._earlier_processes: set[tuple[str, int]] = set()
         self._targets: set[Path] = set()
         """Every file that the path has resolved to. The agent knows it by the one that it saw when it started."""
 
     def store(self, version: Version) -> None:
         self._targets.add(Path(os.path.realpath(self.path)))
-        super().store(dict.fromkeys([self.path, *self._targets], version[self.path]))
+        paths = [self.path, *self._targets]
+        super().store(
+            Version(dict.fromkeys(paths, version.files[self.path]), dict.fromkeys(paths, version.modules[self.path]))
+        )
 
     def check_command(self) -> Sequence[str]:
-        return edgewater_command("functions", "check", self.path)
+        return Program("function", self.path).check_command
 
     def reload(self) -> None:
         self._earlier_errors = self._get_load_errors()
+        # A saved module leaves the function's version as it is, so only a new process shows that it has been loaded.
+        self._earlier_processes = {
+            (function["version"], pid) for function in self._get_functions() for pid in (function.get("pid", 0), 0)
+        }
         for agent in self.services:
             self._supervisor.restart(agent, by_signal=True)
 
@@ -141,13 +246,13 @@ class FunctionFile(WatchedFile):
 
     def is_loaded(self, version: Version) -> bool:
         functions = self._get_functions()
-        expected = version_of(version[self.path] or b"").hex()
+        expected = version_of(version.files[self.path] or b"").hex()
         is_settled = all(function["state"] not in ("new", "starting") for function in functions)
-        return is_settled and any(function["version"] == expected for function in functions)
+        processes = {(function["version"], function.get("pid", 0)) for function in functions}
+        return is_settled and any(loaded == expected for loaded, _ in processes - self._earlier_processes)
 
     def _get_functions(self) -> list[FunctionEntry]:
-        statuses = [self._supervisor.status(agent, AgentStatus) or AgentStatus() for agent in self.services]
-        return [function for status in statuses for function in status.functions]
+        return list_functions(self._supervisor, self.services)
 
     def _get_load_errors(self) -> frozenset[tuple[str, str]]:
         """Return the name and error of each function that failed to load and may belong to this file."""
@@ -158,88 +263,3 @@ class FunctionFile(WatchedFile):
             # Until a file is loaded, the agent lists it under its path.
             if not os.path.isabs(function["name"]) or Path(function["name"]) in self._targets
         )
-
-
-class SettingsFile(WatchedFile):
-    """The settings file, together with the Python files of its alarm receivers.
-
-    The alarms process and the gateway reload their rules. All other settings stay as they were when `up` started, also
-    for a service that is restarted: the services must agree on them, and a check cannot tell whether they work.
-    `start_alarms` is called when the file gets its first rule.
-    """
-
-    def __init__(self, path: Path, supervisor: Supervisor, start_alarms: Callable[[], None]) -> None:
-        super().__init__(path, supervisor, tuple(_RELOADED_TABLES))
-        self._start_alarms = start_alarms
-        self._needs_alarms = False
-        self._first_tables: Mapping[str, Any] = {}
-
-    def read(self) -> Version:
-        content = _read_file(self.path)
-        version: dict[Path, bytes | None] = {}
-        for file in _list_receiver_files(self._parse_tables(content)):
-            version[path := self.path.parent / file] = None
-            with contextlib.suppress(StopError):  # The check reports it, with the line that names the file.
-                version[path] = _read_file(path)
-        # The settings come last, because the alarms process reloads when their copy changes.
-        return version | {self.path: content}
-
-    def store_first(self, version: Version) -> None:
-        self._first_tables = self._parse_tables(version[self.path])
-        write_copies(self._supervisor.copies_dir, version)
-
-    def store(self, version: Version) -> None:
-        self._needs_alarms = "alarms" in self._reloading_services(version)
-        for service in self._reloading_services(version):
-            write_copies(self._supervisor.copies_dir / service, version)
-
-    def check_command(self) -> Sequence[str]:
-        return (sys.executable, "-P", "-m", "edgewater_server.stack.settings_check", str(self.path))
-
-    def reload(self) -> None:
-        """The alarms process and the gateway notice by themselves that their copy has changed."""
-        if self._needs_alarms and "alarms" not in self._supervisor.services:
-            self._start_alarms()
-
-    def restart_warning(self, version: Version) -> str:
-        tables = self._parse_tables(version[self.path])
-        reloaded = {name for service in self._reloading_services(version) for name in _RELOADED_TABLES[service]}
-        changes = [
-            change
-            for name in sorted({*tables, *self._first_tables} - reloaded)
-            for change in _list_changes(name, self._first_tables.get(name), tables.get(name))
-        ]
-        return f"restart `edgewater up` to apply the changes to {', '.join(changes)}" if changes else ""
-
-    def _reloading_services(self, version: Version) -> list[str]:
-        """Return the services that take their rules from `version`: those that run, and alarms if it has a rule."""
-        has_alarms = any(map(self._parse_tables(version[self.path]).get, ALARM_TABLES))
-        return [
-            name for name in self.services if name in self._supervisor.services or (name == "alarms" and has_alarms)
-        ]
-
-    def _parse_tables(self, content: bytes | None) -> Mapping[str, Any]:
-        try:
-            return tomllib.loads(decode_edited_file(self.path, content or b""))
-        except (ValueError, RecursionError, EdgewaterError):
-            return {}  # The check reports the error, with its line.
-
-
-def _list_receiver_files(tables: Mapping[str, Any]) -> list[str]:
-    """Return the file of each `python = "file.py:function"` in the `[to.NAME]` tables, which are not checked yet."""
-    receivers = tables.get("to")
-    targets = [
-        receiver.get("python")
-        for receiver in (receivers.values() if isinstance(receivers, dict) else ())
-        if isinstance(receiver, dict)
-    ]
-    targets = [target[0] if isinstance(target, list) and target else target for target in targets]
-    return [target.rpartition(":")[0] for target in targets if isinstance(target, str) and "\0" not in target]
-
-
-def _list_changes(table: str, before: object, after: object) -> list[str]:
-    """Name what differs between two versions of a table. Values are left out because they may be passwords."""
-    before, after = before or {}, after or {}
-    if isinstance(before, dict) and isinstance(after, dict):
-        return [f"[{table}] {key}" for key in sorted({*before, *after}) if before.get(key) != after.get(key)]
-    return [f"[[{table}]]"] if before != after else []

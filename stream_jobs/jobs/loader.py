@@ -20,7 +20,7 @@ from pathlib import Path
 
 from edgewater.errors import EdgewaterError, RejectError, StopError
 from edgewater.limits import MIB
-from edgewater.system.last_good_files import compile_source, locate
+from edgewater.system.last_good_files import compile_source, importing_beside, locate
 from edgewater.text.editor_encodings import decode_edited_file
 from lake.stores.paths import check_table_name
 
@@ -108,15 +108,13 @@ def _execute_module(file: Path, source: bytes) -> types.ModuleType:
         raise StopError(f"job file {file} is not a Python file; give one that ends in .py")
     if file.stem in sys.stdlib_module_names or file.stem in _RESERVED_MODULES:
         raise StopError(f"job file {file} has the name of a module that others import; rename it, as my_{file.name}")
-    folder = str(file.resolve().parent)
-    if folder not in sys.path:
-        sys.path.insert(0, folder)
     module = types.ModuleType(file.stem)
     module.__file__ = str(file)
     module.__spec__ = importlib.util.spec_from_file_location(file.stem, file)
     sys.modules[module.__name__] = module
     try:
-        exec(compile_source(source, file), vars(module))  # noqa: S102 - the user's file
+        with importing_beside(file):
+            exec(compile_source(source, file), vars(module))  # noqa: S102 - the user's file
     except (Exception, SystemExit) as error:
         raise StopError(_format_load_error(file, error)) from error
     return module

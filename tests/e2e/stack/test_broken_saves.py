@@ -35,6 +35,12 @@ job = Job("copy")
 def copy(rows):
     return rows
 """
+JOB_HELPER = """\
+from pathlib import Path
+
+if Path(__file__).with_name("outage").exists():
+    raise OSError("the database is away")
+"""
 SETTINGS = """\
 [[mappings]]
 name = "house"
@@ -55,7 +61,7 @@ FAILS_OUTSIDE_ITS_CHECK = "import os\nassert '.check' in os.environ['EDGEWATER_L
 @pytest.fixture
 def up(tmp_path: Path) -> Iterator[RunningStack]:
     files = {"boiler.py": FUNCTION, "copy_job.py": JOB, "plant.toml": SETTINGS.format(name="hot", folder=tmp_path)}
-    for name, text in (files | {"sensor": "1", "job_helper.py": ""}).items():
+    for name, text in (files | {"sensor": "1", "job_helper.py": JOB_HELPER}).items():
         (tmp_path / name).write_text(text)
     function, job, settings = (str(tmp_path / name) for name in files)
     running = RunningStack(tmp_path / "data", function, job, "--config", settings, "--device", "pi", "--mqtt-port", "0")
@@ -65,16 +71,16 @@ def up(tmp_path: Path) -> Iterator[RunningStack]:
         running.product.kill()
 
 
+def has_value(up: RunningStack, value: int, table: str) -> bool:
+    with lake.open(up.directory / "lake") as tables:
+        sql = f"SELECT 1 FROM {table} WHERE value = {value}"
+        return table in tables.snapshot().tables and bool(tables.query(sql).dicts())
+
+
 def measure(up: RunningStack, value: int, table: str) -> None:
     """Set the sensor to a new value, and wait until `table` has it."""
     (up.directory.parent / "sensor").write_text(str(value))
-
-    def has_row() -> bool:
-        with lake.open(up.directory / "lake") as tables:
-            sql = f"SELECT 1 FROM {table} WHERE value = {value}"
-            return table in tables.snapshot().tables and bool(tables.query(sql).dicts())
-
-    until(has_row, what=f"{value} in {table}")
+    until(lambda: has_value(up, value, table), what=f"{value} in {table}")
 
 
 def wait_for_line(up: RunningStack, words: str) -> None:
@@ -98,6 +104,7 @@ def test_services_killed_after_broken_saves_come_back_with_the_last_good_version
     (tmp_path / "plant.toml").write_text("[[alarms\n")
     (tmp_path / "boiler.py").unlink()
     (tmp_path / "copy_job.py").write_text("raise ValueError('half done')\n")
+    (tmp_path / "job_helper.py").write_text("broken(\n")
     for words in ("plant.toml:1: this is not TOML", "boiler.py does not exist", "copy_job.py:1: ValueError: half done"):
         wait_for_line(up, words)
 
@@ -135,7 +142,7 @@ def test_versions_that_fail_only_in_their_service_are_rolled_back(up: RunningSta
 def test_job_that_keeps_failing_is_a_problem_while_rows_continue_and_then_catches_up(
     up: RunningStack, tmp_path: Path
 ) -> None:
-    (tmp_path / "job_helper.py").write_text("raise OSError('the database is away')\n")
+    (tmp_path / "outage").touch()
     kill(up, "worker-copy_job")
 
     def restarts() -> int:
@@ -148,6 +155,49 @@ def test_job_that_keeps_failing_is_a_problem_while_rows_continue_and_then_catche
     code, document = up.status()
     assert code == 1
     assert any("worker-copy_job keeps failing" in line and "database is away" in line for line in document["problems"])
-    (tmp_path / "job_helper.py").write_text("")
+    (tmp_path / "outage").unlink()
     measure(up, 3, "copied")
     until(lambda: up.status()[0] == 0, what="the problem to clear")
+
+
+@pytest.mark.extended
+def test_empty_project_follows_its_list_modules_and_first_mapping(tmp_path: Path) -> None:
+    function = FUNCTION.replace("    return", "    from calibration import OFFSET\n    return").replace(
+        "())}", "()) + OFFSET}"
+    )
+    files = {
+        "boiler.py": function,
+        "calibration.py": "OFFSET = 0",
+        "copy_job.py": JOB,
+        "job_helper.py": "",
+        "sensor": "1",
+    }
+    for name, text in files.items():
+        (tmp_path / name).write_text(text)
+    settings = tmp_path / "edgewater.toml"
+    settings.write_text("[project]\n")
+    up = RunningStack(tmp_path / "data", "--config", str(settings), "--mqtt-port", "0", "--http-port", "0")
+    try:
+        up.start()
+        mapping = '[[mappings]]\nname = "house"\npreset = "number"\n'
+        settings.write_text(f'[project]\nfiles = ["boiler.py", "copy_job.py"]\n{mapping}')
+        measure(up, 2, "copied")
+        until((up.directory / "run" / "mapping.json").exists, what="the mapping service")
+
+        (tmp_path / "calibration.py").write_text("OFFSET = 100")
+        until(lambda: has_value(up, 102, "readings"), what="the new calibration")
+
+        (tmp_path / "boiler.py").rename(tmp_path / "kettle.py")
+        (tmp_path / "calibration.py").write_text("OFFSET = 0")
+        settings.write_text(f'[project]\nfiles = ["ketle.py"]\n{mapping}')
+        wait_for_line(up, "ketle.py does not exist")
+        settings.write_text(f'[project]\nfiles = ["kettle.py"]\n{mapping}')
+        wait_for_line(up, "stopped job file")
+        measure(up, 3, "readings")
+        assert (has_value(up, 2, "copied"), has_value(up, 3, "copied")) == (True, False)
+        until(lambda: up.status()[0] == 0, what="a status without the removed worker")
+
+        settings.write_text(f'[project]\nfiles = ["kettle.py", "copy_job.py"]\n{mapping}')
+        until(lambda: has_value(up, 3, "copied"), what="the job to catch up")
+    finally:
+        up.product.kill()

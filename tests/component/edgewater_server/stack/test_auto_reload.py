@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import shutil
 import stat
 import sys
 import traceback
@@ -17,6 +18,8 @@ from edge_agent.functions.loader import check_syntax, load_file
 from edgewater.errors import SettingsError, StopError
 from edgewater.settings.toml_file import TomlFile
 from edgewater.status.agent import AgentStatus
+from edgewater.status.base import Status
+from edgewater.status.ingest import MappingStatus
 from edgewater.system import last_good_files
 from edgewater.system.last_good_files import version_of
 from edgewater_server.alarms.config import AlarmConfig
@@ -24,8 +27,9 @@ from edgewater_server.gateway.call_rules import read_call_rules
 from edgewater_server.stack import watched_files
 from edgewater_server.stack.auto_reload import AutoReloader
 from edgewater_server.stack.settings_check import check_file
+from edgewater_server.stack.settings_file import SettingsFile
 from edgewater_server.stack.stack import Stack
-from edgewater_server.stack.watched_files import FunctionFile, JobFile, SettingsFile, WatchedFile
+from edgewater_server.stack.watched_files import FunctionFile, JobFile, WatchedFile
 from edgewater_server.supervisor import Service, Supervisor
 from stream_jobs.jobs.loader import load_job
 from stream_jobs.mappings.config import load_mappings
@@ -51,6 +55,7 @@ class FakeSupervisor(Supervisor):
         self.services = {name: Service(name, []) for name in ("agent", "job", "alarms", "gateway", "mapping")}
         self.restarted: list[str] = []
         self.functions: list[dict[str, str]] = []
+        self.mapping: MappingStatus | None = None
         self.runs_well = False
 
     def restart(self, name: str, *, by_signal: bool = False) -> None:
@@ -58,10 +63,12 @@ class FakeSupervisor(Supervisor):
         if not by_signal:
             self.services[name].failure = ""
 
-    def start_alarms(self) -> None:
-        self.services["alarms"] = Service("alarms", [])
+    def start_service(self, name: str) -> None:
+        self.services[name] = Service(name, [])
 
-    def status(self, name: str, _status_type: type) -> AgentStatus | None:
+    def status(self, name: str, _status_type: type) -> Status | None:
+        if name == "mapping":
+            return self.mapping
         functions = [make_function_entry(**{"version": "", **function}) for function in self.functions]
         return AgentStatus(functions=functions) if name == "agent" else None
 
@@ -81,7 +88,7 @@ class World:
         """Write and watch a file. Unless it is `checked` by the real, slow check, every version passes."""
         path = self.folder / name
         path.write_text(text)
-        file: WatchedFile = SettingsFile(path, self.supervisor, self.supervisor.start_alarms)
+        file: WatchedFile = SettingsFile(path, self.supervisor, self.supervisor.start_service)
         if service:
             file = (FunctionFile if service == "agent" else JobFile)(path, self.supervisor, [service])
         if not checked:
@@ -113,11 +120,11 @@ def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[World]:
     monkeypatch.setattr("edgewater_server.stack.auto_reload.RETRY_S", 0.0)
     monkeypatch.setattr("edgewater_server.stack.auto_reload.STABLE_AFTER_S", 0.0)
     monkeypatch.setattr(sys, "path", [*sys.path])
+    monkeypatch.setattr(sys, "path_hooks", [*sys.path_hooks])
     world = World(tmp_path, monkeypatch)
     yield world
     world.files.close()
-    for name in [name for name in sys.modules if name.startswith("saved_")]:
-        del sys.modules[name]
+    forget_modules()
 
 
 def test_function_file_that_fails_to_load_is_reported_and_does_not_hold_up_another(world: World) -> None:
@@ -216,6 +223,7 @@ def test_function_moved_between_files_is_loaded_once_the_old_file_gives_it_up(wo
     world.supervisor.functions = [{"name": "measure", "last_error": "another file has a function measure too"}]
     world.wait("saved_new.py changed but cannot be loaded")
     old.write_text(FUNCTION.format(3))
+    world.wait("saved_old.py changed; reloading it")
     world.supervisor.functions = [{"name": "rest", "version": version_of(old.read_bytes()).hex()}]
     world.wait("saved_new.py changed; reloading it")
     assert world.measure(new) == 2
@@ -241,7 +249,7 @@ def test_saved_settings_reload_rules_and_name_what_needs_a_restart(world: World)
     path = world.watch("plant.toml", first)
     changed = ALARM.format("hotter") + CALLS.format("b") + MAPPING.format("barn")
     path.write_text(changed + '[bridge]\nmqtt = "mqtt://me:sesame@127.0.0.1"\n')
-    advice = "restart `edgewater up` to apply the changes to [bridge] mqtt, [[mappings]]"
+    advice = "restart `edgewater up` to apply the changes to [bridge] mqtt"
     world.wait(f"{path} changed; {advice}")
     assert world.files.warnings == {str(path): f"{path} changed: {advice}"}
     world.become("alarms")
@@ -249,6 +257,8 @@ def test_saved_settings_reload_rules_and_name_what_needs_a_restart(world: World)
     world.become("gateway")
     assert read_call_rules(path)[0].function == ("b",)
     world.become("mapping")
+    assert [mapping.name for mapping in load_mappings(path)] == ["barn"]
+    world.become("bridge")
     assert TomlFile.read(path).text == first
     path.write_text(f"# only a comment is new\n{first}")
     world.wait("reloading it")
@@ -267,6 +277,125 @@ def test_first_and_last_alarm_take_effect_like_any_other(world: World, before: s
     assert "alarms" in world.supervisor.services
     world.become("alarms")
     assert [*AlarmConfig(path).alarms] == (["hot"] if after else [])
+
+
+def test_first_mapping_starts_its_service_and_one_that_the_service_refuses_is_rolled_back(world: World) -> None:
+    del world.supervisor.services["mapping"]
+    path = world.watch("plant.toml", "")
+    section = '[mapping]\nmqtt = "mqtt://127.0.0.1:2"\n'
+    path.write_text(section + MAPPING.format("house"))
+    world.wait("plant.toml changed; reloading it")
+    assert "mapping" in world.supervisor.services
+    house = version_of(path.read_bytes()).hex()
+    world.supervisor.mapping = MappingStatus(config_version=house)
+    world.supervisor.runs_well = True
+    world.files.poll()
+
+    path.write_text(MAPPING.format("barn"))
+    world.wait("restart `edgewater up` to apply the changes to [mapping] mqtt")
+    world.files.poll()
+    barn = version_of(path.read_bytes()).hex()
+    world.supervisor.mapping = MappingStatus(config_version=house, rejected_version=barn, config_error="port in use")
+    world.wait("cannot be loaded: port in use; the previous version stays active")
+    world.become("mapping")
+    assert [mapping.name for mapping in load_mappings(path)] == ["house"]
+
+
+def forget_modules() -> None:
+    """Act as a process that has been restarted."""
+    for name in [name for name in sys.modules if name.startswith("saved_")]:
+        del sys.modules[name]
+
+
+def write_files(folder: Path, files: dict[str, str]) -> None:
+    for name, text in files.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(text)
+
+
+LAZY_FUNCTION = FUNCTION.replace("    return {}", "    from saved_package.scale import OFFSET\n    return OFFSET")
+PACKAGE = {"saved_package/scale.py": "from .deep.base import BASE\nOFFSET = BASE + 1\n"}
+
+
+@pytest.mark.parametrize("init_files", [(), ("saved_package/__init__.py", "saved_package/deep/__init__.py")])
+def test_nested_module_imported_inside_a_function_is_reloaded_and_outlives_its_folder(
+    world: World, init_files: tuple[str, ...]
+) -> None:
+    base = "saved_package/deep/base.py"
+    write_files(world.folder, PACKAGE | {base: "BASE = 10\n"} | dict.fromkeys(init_files, ""))
+    path = world.watch("saved_one.py", LAZY_FUNCTION, "agent")
+    assert world.measure(path) == 11
+
+    write_files(world.folder, {base: "BASE = 20\n"})
+    world.wait(f"{world.folder / base} (used by {path}) changed; reloading it")
+    assert world.supervisor.restarted == ["agent"]
+    shutil.rmtree(world.folder / "saved_package")
+    forget_modules()
+    assert world.measure(path) == 21
+    assert sys.modules["saved_package.deep.base"].__file__ == str(world.folder / base)
+
+
+def test_broken_module_that_is_imported_inside_a_function_fails_the_check(world: World) -> None:
+    base = world.folder / "saved_package/deep/base.py"
+    write_files(world.folder, PACKAGE | {"saved_package/deep/base.py": "BASE = 10\n"})
+    path = world.watch("saved_one.py", LAZY_FUNCTION, "agent", checked=True)
+    base.write_text("BASE = 1 / 0\n")
+    world.wait("base.py:1: ZeroDivisionError: division by zero; the previous version stays active")
+    assert "base.py (used by" in world.files.warnings[str(path)]
+    (world.folder / "saved_package/scale.py").unlink()
+    world.wait("No module named 'saved_package.scale'")
+    assert (world.measure(path), world.supervisor.restarted) == (11, [])
+
+
+def test_shared_module_is_kept_for_the_file_that_its_edit_breaks(world: World) -> None:
+    shared = world.folder / "saved_shared.py"
+    shared.write_text("A = B = 1\n")
+    one = world.watch("saved_one.py", "from saved_shared import A\n" + FUNCTION.format("A"), "agent")
+    other = world.watch("saved_other.py", "from saved_shared import B\n" + FUNCTION.format("B"), "agent", checked=True)
+    shared.write_text("A = 2\n")
+    world.wait("cannot import name 'B'")
+    assert (world.measure(one), world.measure(other)) == (2, 1)
+
+
+def test_module_that_appears_is_noticed_and_stays_hidden_until_it_has_passed(world: World) -> None:
+    source = "try:\n    from saved_extra import VALUE\nexcept ImportError:\n    VALUE = 1\n" + FUNCTION.format("VALUE")
+    path = world.watch("saved_one.py", source, "agent")
+    (world.folder / "saved_extra.py").write_text("VALUE = 2\n")
+    assert world.measure(path) == 1
+    world.wait("saved_extra.py (used by")
+    assert world.measure(path) == 2
+
+
+def test_module_that_fails_only_in_the_agent_is_rolled_back_although_the_function_has_the_same_version(
+    world: World,
+) -> None:
+    module = world.folder / "saved_shared.py"
+    module.write_text("A = 1\n")
+    path = world.watch("saved_one.py", "from saved_shared import A\n" + FUNCTION.format("A"), "agent")
+    world.supervisor.functions = [{"name": "measure", "version": version_of(path.read_bytes()).hex()}]
+    module.write_text("A = 2\n")
+    world.wait("reloading it")
+    world.files.poll()
+    world.supervisor.functions = [{"name": str(path), "last_error": "OSError: port busy"}]
+    world.wait("cannot be loaded: OSError: port busy")
+    assert world.measure(path) == 1
+
+
+def test_modules_of_a_job_and_of_a_receiver_are_reloaded_in_a_running_process(world: World) -> None:
+    module = world.folder / "saved_shared.py"
+    module.write_text("NAME = 'first'\n")
+    (world.folder / "saved_receiver.py").write_text("import saved_shared\ndef store(rows): return saved_shared.NAME\n")
+    job = world.watch("saved_job.py", "from saved_shared import NAME\n" + JOB.replace('"{}"', "NAME"), "job")
+    settings = world.watch("plant.toml", ALARM.format("hot") + RECEIVER)
+    world.become("alarms")
+    assert AlarmConfig(settings).receivers["mine"].function([]) == "first"
+
+    module.write_text("NAME = 'second'\n")
+    until(lambda: (world.files.poll(), len(world.lines) == 2)[1], what="both reloads")
+    module.write_text("broken(\n")
+    assert AlarmConfig(settings).receivers["mine"].function([]) == "second"
+    forget_modules()
+    assert (world.table(job), world.supervisor.restarted) == ("second", ["job"])
 
 
 def test_failing_gateway_does_not_roll_back_settings_saved_later(world: World) -> None:

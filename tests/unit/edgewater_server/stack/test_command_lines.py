@@ -41,7 +41,9 @@ def services_of_up(folder: Path, settings: str, monkeypatch: pytest.MonkeyPatch)
     up = UpCommand(options, io.StringIO())
     supervisor = up._stack.supervisor
     monkeypatch.setattr(supervisor, "_spawn", lambda _service: None)
-    monkeypatch.setattr(supervisor, "wait_ready", lambda name, *_: parse_status(name, {"host": "127.0.0.1", "port": 1}))
+    monkeypatch.setattr(
+        supervisor, "wait_ready", lambda name, *_, **__: parse_status(name, {"host": "127.0.0.1", "port": 1})
+    )
     monkeypatch.setattr(
         supervisor,
         "status",

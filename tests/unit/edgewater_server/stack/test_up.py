@@ -286,7 +286,8 @@ def test_status_file_says_running_once_the_banner_is_printed(tmp_path: Path, mon
 
 def test_up_waits_until_the_agent_is_connected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise the query that the banner suggests would find no rows."""
-    up = UpCommand(UpOptions(directory=tmp_path), io.StringIO())
+    monkeypatch.setenv("EDGEWATER_AGENT__FUNCTIONS", "host")
+    up = UpCommand(UpOptions(directory=tmp_path, http_port=0), io.StringIO())
     waited: list[tuple[object, object]] = []
 
     def wait_ready(_name: str, _timeout_s: float, ready: Callable[[Status], object]) -> None:
@@ -296,7 +297,8 @@ def test_up_waits_until_the_agent_is_connected(tmp_path: Path, monkeypatch: pyte
     monkeypatch.setattr(up._stack.supervisor, "status", lambda *_: None)
     monkeypatch.setattr(up._stack.supervisor, "wait_ready", wait_ready)
     monkeypatch.setattr("edgewater_server.stack.loaded_items.check_functions_loaded", lambda _: (True, ""))
-    up._start_agents(0)
+    with up._stack:
+        up._programs.start_functions()
     assert waited == [("", "mqtt://h")]
 
 

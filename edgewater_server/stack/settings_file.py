@@ -1,0 +1,164 @@
+"""The settings file as `edgewater up` watches it: which of its changes apply at once, and which need a restart."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+import tomllib
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from edgewater.errors import EdgewaterError, StopError
+from edgewater.scripts.includes import read_local_modules
+from edgewater.status.ingest import MappingStatus
+from edgewater.system.last_good_files import version_of
+from edgewater.text.editor_encodings import decode_edited_file
+from edgewater_server.supervisor import Supervisor
+
+from .configuration import ALARM_SETTINGS, ALARM_TABLES
+from .programs import Programs
+from .watched_files import Version, WatchedFile, read_file, write_copies
+
+__all__ = ["SettingsFile"]
+
+_RELOADED_TABLES = {"alarms": ALARM_SETTINGS, "gateway": ("calls",), "mapping": ("mappings",)}
+"""The tables of a settings file that a running service reloads, by service."""
+_STARTING_TABLES = {"alarms": ALARM_TABLES, "mapping": ("mappings",)}
+"""The tables whose first entry starts a service, by service."""
+
+
+class SettingsFile(WatchedFile):
+    """The settings file, together with the Python files of its alarm receivers and the modules that they import.
+
+    The alarms service, the gateway and the mapping service reload their rules. All other settings stay as they were
+    when `up` started: the services must agree on them, and a check cannot tell whether they work.
+
+    `start_service` is called with "alarms" or "mapping" when the file gets its first rule or mapping. `programs` is
+    given if they follow the list in `[project]`.
+    """
+
+    def __init__(
+        self, path: Path, supervisor: Supervisor, start_service: Callable[[str], None], programs: Programs | None = None
+    ) -> None:
+        super().__init__(path, supervisor, tuple(_RELOADED_TABLES))
+        self._start_service = start_service
+        self._programs = programs
+        self._first_tables: dict[str, Any] = {}
+        self._stored = Version({})
+
+    def read(self) -> Version:
+        content = read_file(self.path)
+        files: dict[Path, bytes | None] = {}
+        modules = {}
+        for file in _list_receiver_files(self._parse_tables(content)):
+            files[path := self.path.parent / file] = None
+            with contextlib.suppress(StopError):  # The check reports it, with the line that names the file.
+                files[path] = source = read_file(path)
+                modules[path] = read_local_modules(path, source)
+
+        # The settings come last, because the services reload when their copy changes.
+        files[self.path] = content
+        listed = Version({}) if self._programs is None else self._programs.read_list()
+        return replace(listed, files=files, modules=modules)
+
+    def store_first(self, version: Version) -> None:
+        self._stored = version
+        self._first_tables = dict(self._get_tables(version))
+        write_copies(self._supervisor.copies_dir, version.list_copies())
+
+    def store(self, version: Version) -> None:
+        self._stored = version
+        if "mapping" not in self._supervisor.services:
+            # The service reads its section when it starts.
+            self._first_tables["mapping"] = self._get_tables(version).get("mapping")
+        for service in self._reloading_services(version):
+            write_copies(self._supervisor.copies_dir / service, version.list_copies())
+
+    def check_command(self) -> Sequence[str]:
+        return (sys.executable, "-P", "-m", "edgewater_server.stack.settings_check", str(self.path))
+
+    def reload(self) -> None:
+        """Start and stop services. Those that run notice by themselves that their copy has changed."""
+        services = self._supervisor.services
+        if "mapping" in services and services["mapping"].failure and not self._get_tables(self._stored).get("mappings"):
+            self._supervisor.remove("mapping")  # The next first mapping may come with a corrected [mapping].
+        for name in self._reloading_services(self._stored):
+            if name not in services:
+                self._start_service(name)
+        started = [] if self._programs is None else self._programs.apply(self._stored)
+        self.services = (*_RELOADED_TABLES, *started)
+
+    def load_error(self) -> str:
+        mapping = self._get_mapping_status()
+        if mapping is not None and mapping.rejected_version == self._get_digest(self._stored):
+            return mapping.config_error
+        return "" if self._programs is None else self._programs.load_error()
+
+    def is_loaded(self, version: Version) -> bool | None:
+        mapping = self._get_mapping_status()
+        if mapping is not None and mapping.config_version != self._get_digest(version):
+            return False
+        if self._programs is not None and self._programs.is_loading():
+            return False
+        return None  # The other services do not report their version.
+
+    def restart_warning(self, version: Version) -> str:
+        tables = self._get_tables(version)
+        reloaded = {name for service in self._reloading_services(version) for name in _RELOADED_TABLES[service]}
+        changes = [
+            change
+            for name in sorted({*tables, *self._first_tables} - reloaded - {"project"})
+            for change in _list_changes(name, self._first_tables.get(name), tables.get(name))
+        ]
+        warnings = [f"restart `edgewater up` to apply the changes to {', '.join(changes)}"] if changes else []
+        if self._programs is None and _list_changes(
+            "project", self._first_tables.get("project"), tables.get("project")
+        ):
+            warnings.append("[project] is not used, because the command line of `edgewater up` names the files")
+        return "; ".join(warnings)
+
+    def _reloading_services(self, version: Version) -> list[str]:
+        """Return the services that take their rules from `version`: those that run, and those that it starts."""
+        tables = self._get_tables(version)
+        return [
+            name
+            for name in _RELOADED_TABLES
+            if name in self._supervisor.services or any(map(tables.get, _STARTING_TABLES.get(name, ())))
+        ]
+
+    def _get_mapping_status(self) -> MappingStatus | None:
+        return self._supervisor.status("mapping", MappingStatus) if "mapping" in self._supervisor.services else None
+
+    def _get_digest(self, version: Version) -> str:
+        return version_of(version.files[self.path] or b"").hex()
+
+    def _get_tables(self, version: Version) -> Mapping[str, Any]:
+        return self._parse_tables(version.files[self.path])
+
+    def _parse_tables(self, content: bytes | None) -> Mapping[str, Any]:
+        try:
+            return tomllib.loads(decode_edited_file(self.path, content or b""))
+        except (ValueError, RecursionError, EdgewaterError):
+            return {}  # The check reports the error, with its line.
+
+
+def _list_receiver_files(tables: Mapping[str, Any]) -> list[str]:
+    """Return the file of each `python = "file.py:function"` in the `[to.NAME]` tables, which are not checked yet."""
+    receivers = tables.get("to")
+    targets = [
+        receiver.get("python")
+        for receiver in (receivers.values() if isinstance(receivers, dict) else ())
+        if isinstance(receiver, dict)
+    ]
+    targets = [target[0] if isinstance(target, list) and target else target for target in targets]
+    return [target.rpartition(":")[0] for target in targets if isinstance(target, str) and "\0" not in target]
+
+
+def _list_changes(table: str, before: object, after: object) -> list[str]:
+    """Name what differs between two versions of a table. Values are left out because they may be passwords."""
+    before, after = before or {}, after or {}
+    if isinstance(before, dict) and isinstance(after, dict):
+        return [f"[{table}] {key}" for key in sorted({*before, *after}) if before.get(key) != after.get(key)]
+    return [f"[[{table}]]"] if before != after else []

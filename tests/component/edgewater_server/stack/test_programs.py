@@ -1,0 +1,163 @@
+"""`edgewater up` follows the list of files in `[project]`. No service is really started, and every check passes."""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from edgewater.status.agent import AgentStatus
+from edgewater.status.base import Status
+from edgewater.system.last_good_files import copy_path
+from edgewater_server.stack.settings_file import SettingsFile
+from edgewater_server.stack.stack import StackAddresses
+from edgewater_server.stack.up import UpCommand, UpOptions
+from edgewater_server.stack.up_options import apply_project
+from edgewater_server.stack.watched_files import Program
+from edgewater_server.supervisor import Service
+from tests.support.data.statuses import make_function_entry
+from tests.support.wait import until
+
+FUNCTION = "from edgewater import every\n@every(1)\ndef measure():\n    return 1\n"
+
+
+class Project:
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        for name, text in {"a.py": FUNCTION, "b.py": FUNCTION, "means.sql": "SELECT 1"}.items():
+            Path(name).write_text(text)
+        self.list_files()
+        self.out = io.StringIO()
+        self.functions = [make_function_entry()]
+        self.spawned: list[str] = []
+        options = apply_project(UpOptions(config=Path("edgewater.toml"), device="pi", http_port=0))
+        self.up = UpCommand(options, self.out)
+        self.supervisor = self.up._stack.supervisor
+        monkeypatch.setattr(self.supervisor, "_spawn", lambda service: self.spawned.append(service.name))
+        monkeypatch.setattr(self.supervisor, "status", self._get_status)
+        monkeypatch.setattr(self.supervisor, "is_stable", lambda _name: self.runs_well)
+        self.runs_well = False
+
+    def _get_status(self, name: str, _status_type: type) -> Status | None:
+        return AgentStatus(functions=self.functions) if name == "agent-pi" else None
+
+    def list_files(self, *names: str, more: str = "") -> None:
+        Path("edgewater.toml").write_text(f"[project]\nfiles = {list(names)}\n{more}")
+
+    def wait(self, words: str) -> None:
+        start = len(self.out.getvalue())
+        until(lambda: (self.up._reloader.poll(), words in self.out.getvalue()[start:])[1], what=words)
+
+    def run(self, *names: str) -> None:
+        """Save this list, and let it pass its trial."""
+        self.list_files(*names)
+        self.wait("edgewater.toml changed; reloading it")
+        self.runs_well = True
+        self.up._reloader.poll()
+        self.runs_well = False
+
+    @property
+    def running(self) -> dict[str, list[str]]:
+        services = self.supervisor.services.values()
+        return {each.name: [word for word in each.command if word.endswith((".py", ".sql"))] for each in services}
+
+
+@pytest.fixture
+def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Project]:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("edgewater_server.stack.auto_reload.POLL_INTERVAL_S", 0.0)
+    monkeypatch.setattr("edgewater_server.stack.auto_reload.STABLE_AFTER_S", 0.0)
+    monkeypatch.setattr(Program, "check_command", ["true"])
+    monkeypatch.setattr(SettingsFile, "check_command", lambda _self: ["true"])
+    project = Project(monkeypatch)
+    up = project.up
+    with up._stack:
+        up._stack.addresses = StackAddresses("mqtt://127.0.0.1:1", 1, "127.0.0.1:2", "lake")
+        up._reloader.watch(SettingsFile(Path("edgewater.toml"), project.supervisor, print, up._programs))
+        project.supervisor.require_only(())
+        yield project
+        up._reloader.close()
+
+
+def test_first_and_last_files_start_and_stop_services_that_cannot_end_up(project: Project) -> None:
+    project.run("a.py", "means.sql")
+    assert project.running == {"agent-pi": ["a.py"], "worker-means": ["means.sql"]}
+    assert not any(service.needed for service in project.supervisor.services.values())
+
+    project.run("a.py", "b.py", "means.sql")
+    assert project.running["agent-pi"] == ["a.py", "b.py"]
+    assert project.spawned == ["worker-means", "agent-pi", "agent-pi"]
+
+    status_file = project.supervisor.run_dir / "worker-means.json"
+    status_file.write_text("{}")
+    project.run()
+    assert (project.running, status_file.exists(), project.up._reloader.warnings) == ({}, False, {})
+
+
+def test_list_with_a_missing_file_changes_nothing_until_that_file_is_written(project: Project) -> None:
+    project.run("a.py")
+    project.list_files("c.py")
+    project.wait("cannot be loaded: edgewater.toml:2: file c.py does not exist")
+    assert project.running == {"agent-pi": ["a.py"]}
+    Path("c.py").write_text(FUNCTION)
+    project.wait("reloading it")
+    assert project.running == {"agent-pi": ["c.py"]}
+
+
+def test_list_with_a_file_that_fails_its_check_changes_nothing(
+    project: Project, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    project.run("a.py")
+    monkeypatch.setattr(Program, "check_command", ["false"])
+    project.list_files("b.py")
+    project.wait("the check exited with status 1")
+    assert project.running == {"agent-pi": ["a.py"]}
+
+
+def test_broken_file_that_runs_does_not_hold_up_the_list(project: Project) -> None:
+    project.run("a.py")
+    Path("a.py").unlink()
+    project.run("a.py", "means.sql")
+    assert project.running == {"agent-pi": ["a.py"], "worker-means": ["means.sql"]}
+
+
+def test_renamed_job_that_keeps_failing_is_replaced_by_the_file_that_is_gone(project: Project) -> None:
+    project.run("means.sql")
+    Path("means.sql").rename("sums.sql")
+    project.list_files("sums.sql")
+    project.wait("edgewater.toml changed; reloading it")
+    project.supervisor.services["worker-sums"].failure = "exited with status 1: no such column"
+    project.wait("no such column; the previous version stays active")
+    assert project.running == {"worker-means": ["means.sql"]}
+    assert copy_path(project.supervisor.copies_dir / "worker-means", Path("means.sql")).read_text() == "SELECT 1"
+
+
+def test_added_function_that_the_agent_rejects_is_taken_out_again(project: Project) -> None:
+    project.run("a.py")
+    project.list_files("a.py", "b.py")
+    project.wait("reloading it")
+    project.functions.append(make_function_entry(name="measure", version="", last_error="another file has it too"))
+    project.wait("cannot be loaded: function measure: another file has it too")
+    assert project.running == {"agent-pi": ["a.py"]}
+
+
+def test_job_that_loads_slowly_is_reported_and_not_waited_for(
+    project: Project, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    class Process:
+        def poll(self) -> None:
+            """It is still running."""
+
+    for module in ("programs", "watched_files"):
+        monkeypatch.setattr(f"edgewater_server.stack.{module}.SLOW_LOAD_S", 0.0)
+    project.run("means.sql")
+    worker: Service = project.supervisor.services["worker-means"]
+    with pytest.MonkeyPatch.context() as loading:
+        loading.setattr(worker, "process", Process())
+        loading.setattr(project.supervisor, "_on_check", None)
+        project.up._programs.wait_for_jobs()
+        assert "warning: means.sql is still loading" in project.out.getvalue()
+        assert "still loading" in project.up._reloader.warnings["means.sql"]
+        loading.setattr(project.supervisor, "is_ready", lambda _name: True)
+        assert project.up._reloader.warnings == {}
