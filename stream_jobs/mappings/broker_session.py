@@ -49,10 +49,10 @@ class BrokerSession:
         broker = parse_mqtt_url(url).host_and_port
         self._file = SubscriptionFile(settings.run_dir, mapping.consumer_name, broker, alert)
         self._earlier_filters = self._file.record.filters
-        self.client_id = self._choose_client_id(
+        self.client_id: str = self._choose_client_id(
             {other.client_id for other in others if other.connection.name == broker}
         )
-        self.connection = PersistentConnection(
+        self.connection: PersistentConnection = PersistentConnection(
             url,
             self.client_id,
             [mapping.topic],
