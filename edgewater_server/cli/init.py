@@ -36,6 +36,7 @@ IGNORED_IN_PROJECT = """\
 /edgewater-data/
 /alarms.jsonl
 *.token
+/dashboards/*.orig
 .venv/
 __pycache__/
 """
