@@ -8,6 +8,7 @@ from importlib.util import find_spec
 import pytest
 
 from edgewater.cli.dispatch import command_parser
+from edgewater.settings.project import FOLDER_VARIABLE
 from edgewater.system.container import CONTAINER_VARIABLE
 from tests.support.processes import ROOT
 from tests.support.services.container_images import DOCKERFILE, context_files
@@ -40,7 +41,9 @@ def test_image_runs_a_valid_command_as_a_numeric_user_with_one_volume_and_a_heal
     last = dict(instructions)
     assert last["USER"] == "10001:10001"
     assert [value for name, value in instructions if name == "VOLUME"] == [last["WORKDIR"]]
-    assert f"{CONTAINER_VARIABLE}=1" in last["ENV"].split()
+    variables = " ".join(value for name, value in instructions if name == "ENV").split()
+    assert f"{CONTAINER_VARIABLE}=1" in variables
+    assert (f"{FOLDER_VARIABLE}=/app" in variables) == (target == "server")
     # In any other form, a shell would be PID 1 and would not forward SIGTERM.
     assert json.loads(last["ENTRYPOINT"]) == ["edgewater"]
     command, *arguments = json.loads(last["CMD"])
