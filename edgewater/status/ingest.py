@@ -148,7 +148,7 @@ class MappingStatus(SourceStatus):
         yield from super().find_problems(part)
         if self.config_error:
             text = f"cannot load the saved mappings: {self.config_error}; their last good version is in use"
-            yield Problem(part, part, text, cause="config", at_once=True)
+            yield Problem(part, part, text, cause="config")
 
 
 class DeviceEntry(TypedDict, total=False):
