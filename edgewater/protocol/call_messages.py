@@ -112,7 +112,7 @@ def decode(payload: bytes) -> Probe | Offer | Call | Reply:
     try:
         message: Probe | Offer | Call | Reply = _decoder.decode(payload)
     except DECODE_ERRORS as error:
-        raise DecodeError(f"{len(payload)} bytes are no message about a call: {error}") from None
+        raise DecodeError(f"{len(payload)} bytes are not a message about a call: {error}") from None
     return message
 
 

@@ -211,7 +211,7 @@ def parse_time_of_day(text: str, *, iso: bool = False) -> ParsedTime:
     else:
         match = _CLOCK_DIGITS.fullmatch(text)
         if match is None:
-            raise ValueError(f"{quote_value(text)} is no time of day")
+            raise ValueError(f"{quote_value(text)} is not a time of day")
         hour, minute, second, fraction, half = match[1], match[2], match[3], match[4], None
     hours, minutes, seconds = int(hour), int(minute or 0), int(second or 0)
     if half is not None:
@@ -221,7 +221,7 @@ def parse_time_of_day(text: str, *, iso: bool = False) -> ParsedTime:
         elif half[0] in "aA" and hours == 12:
             hours = 0
     if hours > 24 or minutes > 59 or seconds > 60 or (hours == 24 and (minutes or seconds)):
-        raise ValueError(f"{quote_value(text)} is no time of day")
+        raise ValueError(f"{quote_value(text)} is not a time of day")
     us = (hours * 3600 + minutes * 60 + seconds) * SECOND_US + int((fraction or "0")[:6].ljust(6, "0"))
     return ParsedTime(us, _parse_zone(match["zone"].strip(), text))
 
@@ -249,7 +249,7 @@ def _parse_zone(text: str, clock: str) -> int | None:
         return parse_utc_offset(offset[1])
     match = _ZONE_LABEL.fullmatch(text)
     if match is None:
-        raise ValueError(f"{quote_value(clock)} is no time of day")
+        raise ValueError(f"{quote_value(clock)} is not a time of day")
     label = match[1] or match[2] or ""
     if label.lower() in _ZONES or _OFFSET.fullmatch(label):
         return parse_utc_offset(label)
@@ -279,7 +279,7 @@ def _parse_month(name: str) -> int:
     lowered = name.lower()
     month = _MONTHS.get(lowered[:4], _MONTHS.get(lowered[:3]))
     if month is None:
-        raise ValueError(f"{quote_value(name)} is no month")
+        raise ValueError(f"{quote_value(name)} is not a month")
     return month
 
 
@@ -287,7 +287,7 @@ def _date_to_us(year: int, month: int, day: int, text: str) -> int:
     try:
         return (date(year, month, day).toordinal() - _EPOCH_DAY) * DAY_US
     except ValueError as error:
-        raise ValueError(f"{quote_value(text)} is no date: {error}") from None
+        raise ValueError(f"{quote_value(text)} is not a date: {error}") from None
 
 
 def _is_ambiguous_date(match: re.Match[str]) -> bool:
@@ -309,7 +309,7 @@ def _match_to_us(match: re.Match[str], order: str) -> int:
             # A file that had only dates such as 11/11/2024 when it was planned has grown.
             raise ValueError(f"{quote_value(text)} can be day first or month first; give --date-order")
         if len(year) not in {2, 4} or len(day) > 2 or len(month) > 2:
-            raise ValueError(f"{quote_value(text)} is no date")
+            raise ValueError(f"{quote_value(text)} is not a date")
         return _date_to_us(parse_year(year), int(month), int(day), text)
     if match["compact"] is not None:
         digits = match["compact"]
@@ -319,7 +319,7 @@ def _match_to_us(match: re.Match[str], order: str) -> int:
             return _date_to_us(
                 parse_year(match["y" + variant]), _parse_month(match["n" + variant]), int(match["d" + variant]), text
             )
-    raise ValueError(f"{quote_value(text)} is no date")
+    raise ValueError(f"{quote_value(text)} is not a date")
 
 
 def parse_date_us(text: str, order: str) -> int:
@@ -332,7 +332,7 @@ def parse_date_us(text: str, order: str) -> int:
     if period is None:
         us, offset = parse_datetime(text, order)
         if us % DAY_US or offset is not None:
-            raise ValueError(f"{quote_value(text)} is no date")
+            raise ValueError(f"{quote_value(text)} is not a date")
         return us
     year = period[1] or period[4] or period[6]
     month = _parse_month(period[5]) if period[5] else int(period[2] or period[3] or 1)
@@ -357,7 +357,7 @@ def parse_datetime(text: str, order: str) -> ParsedTime:
     if match is None:
         words = _UNIX_DATE.fullmatch(text)
         if words is None:
-            raise ValueError(f"{quote_value(text)} is no time")
+            raise ValueError(f"{quote_value(text)} is not a time")
         clock = parse_time_of_day(f"{words['clock']} {words['zone'] or ''}")
         return ParsedTime(
             _date_to_us(int(words["year"]), _parse_month(words["name"]), int(words["day"]), text) + clock.us, clock[1]
@@ -368,7 +368,7 @@ def parse_datetime(text: str, order: str) -> ParsedTime:
         return ParsedTime(day, None)
     gap = _AFTER_DATE.match(rest)
     if gap is None and match["compact"] is None:
-        raise ValueError(f"{quote_value(text)} is no time")
+        raise ValueError(f"{quote_value(text)} is not a time")
     clock = parse_time_of_day(rest[gap.end() :] if gap else rest, iso=rest[0] == "T")
     return ParsedTime(day + clock.us, clock.offset_us)
 

@@ -71,7 +71,7 @@ def _forget_service(name: str, observation: StackObservation, cluster: KafkaConn
         raise StopError(observation.cluster.problem)
     ended = [other for other, service in observation.cluster.services.items() if not service.is_alive]
     if name not in ended:
-        raise StopError(f"{quote_value(name)} is no service that has ended; those are: {', '.join(ended) or 'none'}")
+        raise StopError(f"{quote_value(name)} is not a service that has ended; those are: {', '.join(ended) or 'none'}")
     from stream_jobs.shared_status.publisher import forget_service
 
     forget_service(cluster, observation.cluster.services[name].instance)

@@ -62,7 +62,7 @@ def unpack_senml(topic: str, value: Any, received_us: int) -> list[Any]:
     base_unit = ""
     for record in value if isinstance(value, list) else [value]:
         if not isinstance(record, dict):
-            raise DecodeError(f"{quote_value(record)} is no SenML record")
+            raise DecodeError(f"{quote_value(record)} is not a SenML record")
         base_name = _get_text(record, "bn", base_name)
         base_unit = _get_text(record, "bu", base_unit)
         base_time = _get_number(record, "bt", base_time)

@@ -178,11 +178,11 @@ def _parse_number(parser: CellCache, text: str) -> float | None:
     """Parse a cell as float64, or return None if it is empty. Raise RejectError if it is not an exact float64."""
     number, other = parser[text]
     if other is not None:
-        reason = "is no number" if number is None else "has no exact float64"
+        reason = "is not a number" if number is None else "has no exact float64"
         raise RejectError(f"{parser.column.name}: {quote_value(text.strip())} {reason}")
     column = parser.column
     if number and not column.plain and contradicts_decimal(cell_shape(text.strip()), column.decimal):
-        raise RejectError(f"{column.name}: {quote_value(text.strip())} is no number with --decimal {column.decimal}")
+        raise RejectError(f"{column.name}: {quote_value(text.strip())} is not a number with --decimal {column.decimal}")
     return number
 
 

@@ -202,7 +202,7 @@ def _json_blocks(path: Path, table: TableFormat, after: int, size: int, header: 
             if row <= after:
                 continue
             if not rows:
-                bad.append(RejectedRow(line, str(value).rstrip("\r\n"), "it is no JSON object"))
+                bad.append(RejectedRow(line, str(value).rstrip("\r\n"), "it is not a JSON object"))
             for record in rows:
                 flat = flatten_json(record)
                 records.append(flat)

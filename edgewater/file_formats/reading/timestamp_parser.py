@@ -307,13 +307,13 @@ class TimestampParser:
         if not any(cell.strip() for cell in cells):
             return "the time is missing"
         if self._plan.interval_us:
-            return f"{quote_value(cells[1])} of {quote_value(cells[0])} is no interval of a day"
+            return f"{quote_value(cells[1])} of {quote_value(cells[0])} is not an interval of a day"
         if self._plan.parts == ("clock",):
-            return f"{quote_value(cells[0])} is no time of day in {self._plan.zone}"
+            return f"{quote_value(cells[0])} is not a time of day in {self._plan.zone}"
         if len(cells) > 2 or self._plan.parts:
             cells = [column[0] for column in join_time_parts(self._plan.parts, [[cell] for cell in cells])]
         if self._plan.unit:
-            return f"time {quote_value(cells[0])} is no number, or outside the years 1 to 9999"
+            return f"time {quote_value(cells[0])} is not a number, or is outside the years 1 to 9999"
         try:
             us, _ = self._parse_row(cells)
         except ValueError as error:

@@ -101,7 +101,7 @@ class _Table:
         try:
             return _PARSERS.get(datatype, str)(text)
         except ValueError:
-            raise DecodeError(f"{column} is {quote_value(text)}, which is no {datatype}") from None
+            raise DecodeError(f"{column} is {quote_value(text)}, which is not a valid {datatype}") from None
 
 
 def _parse_time_us(text: str) -> int:

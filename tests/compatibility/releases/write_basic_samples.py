@@ -60,7 +60,7 @@ def above_limit(rows: pa.Table) -> pa.Table:
 QUERIES = {
     "SELECT count(*), sum(value), count(DISTINCT (device, epoch, seq, row)) FROM readings": [15, 564.5, 15],
     "SELECT sum(count)::BIGINT, sum(sum) FROM readings_1m": [15, 564.5],
-    "SELECT count(*), min(reason) FROM dead_letters": [1, "temperature: 'cold' is no number"],
+    "SELECT count(*), min(reason) LIKE 'temperature: ''cold'' is % number' FROM dead_letters": [1, True],
     "SELECT count(*), sum(number)::BIGINT, count(*) FILTER (open) FROM doors": [40, 780, 20],
     "SELECT count(*), sum(value) FROM alarms": [2, 191.0],
     "SELECT count(*), sum(limit_c) FROM boilers": [3, 212.5],

@@ -138,7 +138,7 @@ def test_replay_sends_each_row_once_and_repeats_a_file_only_with_again(
     text = command.tail()
     assert "readings: level, flow; left out (not numeric, or not selected): device" in text
     assert "data.csv:502: 1 cell; the header has 4" in text
-    assert "data.csv:7002: level: 'abc' is no number" in text
+    assert "data.csv:7002: level: 'abc' is not a number" in text
     assert f"{ROWS - len(BAD):,} rows, {len(expected):,} readings, 3 dead letters, durable in the log" in text
     file.rename(tmp_path / "other.csv")
     command = Command(tmp_path, embedded_mqtt.url, tmp_path / "other.csv")

@@ -167,7 +167,7 @@ def test_readers_follow_services_and_devices_through_a_killed_bridge_and_a_kille
         assert {device["device"]: device["silent"] for device in devices} == dict.fromkeys(SENDING, False) | {
             "quiet": True
         }
-        assert "is no service that has ended" in machines.run("status", "--forget", survivor)
+        assert "is not a service that has ended" in machines.run("status", "--forget", survivor)
         assert machines.run("status", "--forget", killed) == f"{killed} is not listed any more\n"
 
         services.log.kill()

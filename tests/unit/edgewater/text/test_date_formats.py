@@ -23,5 +23,5 @@ def test_time_of_day_is_parsed_in_every_format(text: str, time: str) -> None:
 
 @pytest.mark.parametrize("text", ["", "25:00", "24:01", "8:60", "8:00:61", "8 xm", "1234567"])
 def test_out_of_range_time_of_day_is_rejected(text: str) -> None:
-    with pytest.raises(ValueError, match="no time of day"):
+    with pytest.raises(ValueError, match="is not a time of day"):
         parse_time_of_day(text)

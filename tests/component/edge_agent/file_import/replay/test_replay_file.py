@@ -26,7 +26,7 @@ def test_csv_with_bom_crlf_blank_lines_and_no_final_newline_is_read(tmp_path: Pa
 def test_numbers_of_a_requested_column_are_read_although_most_of_its_cells_are_words(tmp_path: Path) -> None:
     file, _ = open_replay_file(tmp_path, "t,a\n0,1.5\n1,x\n2,x\n", columns=("a",))
     assert values(file) == [(2, 0, [1.5])]
-    assert [*reasons(file).values()] == ["a: 'x' is no number"] * 2
+    assert [*reasons(file).values()] == ["a: 'x' is not a number"] * 2
 
 
 def test_quoted_cell_may_contain_delimiters_quotes_and_newlines(tmp_path: Path) -> None:

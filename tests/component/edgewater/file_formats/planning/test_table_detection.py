@@ -103,7 +103,7 @@ def test_json_value_above_the_limit_is_refused_but_json_lines_are_not(path, monk
     [
         ('{"data": [{"time": 1710316800, "t": 1}, {"ti', {}, "not valid JSON: Unterminated string"),
         ('<?xml version="1.0"?>\n<feed/>', {}, "is XML"),
-        ("a,b\nsoon,1\nlater,2\n", {"time": ("a",)}, "line 2: time: 'soon' is no time"),
+        ("a,b\nsoon,1\nlater,2\n", {"time": ("a",)}, "line 2: time: 'soon' is not a time"),
     ],
 )
 def test_refusal_names_its_cause(path, text, options, reason):
