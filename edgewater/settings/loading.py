@@ -37,6 +37,7 @@ from edgewater.errors import SettingsError, quote_value
 from .error_collection import skip_on_error
 from .sections import hint_for_unknown_section, suggest_name
 from .toml_file import TomlFile
+from .toml_table import TomlTable
 from .values import check_value, convert_setting, format_with_unit
 
 __all__ = [
@@ -192,12 +193,7 @@ def _read_section(document: TomlFile, section: str, names: Mapping[str, str]) ->
                 hint = f"write it below [{section}]"
             with skip_on_error():
                 raise SettingsError(f"{document.location(name)}: there is no {what} {quote_value(name)}; {hint}")
-    table = document.tables.get(section, {})
-    if not isinstance(table, dict):
-        raise SettingsError(
-            f"{document.location(section)}: {section} is {quote_value(table)}; write a table [{section}]"
-        )
-    return table
+    return TomlTable(document, document.tables.get(section, {}), None, section).values
 
 
 def _setting_for_variable(variable: str, value: str, section: str, names: Mapping[str, str]) -> str | None:

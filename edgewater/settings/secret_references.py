@@ -25,7 +25,7 @@ def resolve_secret(reference: str, service: str = "alarms") -> str:
             raise StopError(f"there is no environment variable {location}; set it for the {service} service")
         return os.environ[location]
     try:
-        return Path(location).expanduser().read_text("utf-8-sig").strip()
+        return Path(os.path.expanduser(location)).read_text("utf-8-sig").strip()
     except UnicodeDecodeError:
         raise StopError(f"{location} is not UTF-8 text; save it with that encoding") from None
     except OSError as error:

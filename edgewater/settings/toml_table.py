@@ -113,5 +113,5 @@ def _explain_non_table(value: object, place: tuple[str | int, ...]) -> str:
     if not (isinstance(value, list) and value and all(isinstance(entry, dict) for entry in value)):
         return f"{name} is not a table; write [{name}] above its keys, or {place[-1]} = {{ key = value }}"
     if f"{name}s" in TABLES:
-        return f"[[{name}]] is not a list of tables; did you mean [[{name}s]]?"
-    return f"[[{name}]] is not a list of tables; write [{name}], with one pair of brackets"
+        return f"there is no [[{name}]]; did you mean [[{name}s]]?"
+    return f"there is no [[{name}]]; write [{name}], with one pair of brackets"

@@ -67,13 +67,13 @@ def _check_job(
 ) -> CheckedJobs:
     """Return `jobs` with the job in `file` added."""
     findings = jobs.findings
+    location = _locate_job(file)
     try:
         job = load_job(file)
     except StopError as error:
         findings.errors.append(str(error))
         return jobs
 
-    location = _locate_job(file)
     if job.name in jobs.locations:
         findings.errors.append(f"{location}: {jobs.locations[job.name]} has a job {job.name} too; rename one of them")
         return jobs
@@ -82,7 +82,8 @@ def _check_job(
 
     with findings.recording_error(location):
         with open_commits(scratch_lake, create=True) as commits:
-            register_job(commits, job, retention_s, warns=False)
+            # An existing lake applies the rules of retention only to new and changed tables.
+            register_job(commits, job, retention_s if lake is None else {}, warns=False)
         warnings = describe_steps_without_rows(job) if lake is None else _plan_on_lake(job, retention_s, lake)
         findings.warnings += [f"{location}: {warning}" for warning in warnings]
 

@@ -38,7 +38,7 @@ def check_project(options: UpOptions) -> Findings:
     findings = Findings()
     options = replace(options, config=find_settings_file(options.config, options.directory))
     with findings.recording_error():
-        findings.warnings += StackConfig(options.config).unused_files(options.directory)
+        findings.warnings += StackConfig(options.config).unused_files(options.directory).values()
         options = apply_project(options)
     if not (options.config or options.files or options.functions or options.jobs):
         # A CI job that runs in the wrong folder must not pass.
@@ -50,7 +50,7 @@ def check_project(options: UpOptions) -> Findings:
         with findings.recording_error("--device"):
             check_device(options.device)
 
-    settings = check_settings(options.config, has_functions=bool(functions))
+    settings = check_settings(options.config, options.host, has_functions=bool(functions))
     findings.add(check_functions(functions, settings.function_config))
     lake = _find_lake(options.directory, settings, findings)
     jobs = check_jobs(job_files, settings.retention_s, lake)
@@ -106,7 +106,7 @@ def _find_lake(directory: Path, settings: CheckedSettings, findings: Findings) -
     except (EdgewaterError, OSError) as error:
         findings.warnings.append(f"names are not compared with the lake, which cannot be read: {error}")
         return None
-    return lake
+    return os.path.abspath(lake)  # A user's file may change the current folder.
 
 
 def _describe_unmatched_names(lake: str, settings: CheckedSettings, jobs: CheckedJobs) -> list[str]:

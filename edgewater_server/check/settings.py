@@ -19,6 +19,10 @@ from edgewater.settings.error_collection import collect_errors, skip_on_error
 from edgewater.settings.loading import load_settings
 from edgewater.settings.secret_references import SECRET_PREFIXES, resolve_secret
 from edgewater.settings.toml_file import TomlFile
+from edgewater.system.container import is_container
+from edgewater.system.listen_addresses import is_loopback
+from edgewater_server.mqtt_broker.acl import parse_grants
+from edgewater_server.mqtt_broker.settings import MqttSettings
 from edgewater_server.stack.configuration import StackConfig
 from edgewater_server.stack.settings_check import check_services, errors_in_section
 from lake.maintenance.retention_policy import parse_retention
@@ -52,7 +56,7 @@ class CheckedSettings:
         return f"[{section}] {name}" if self.document is None else self.document.location(section, name)
 
 
-def check_settings(file: Path | None, *, has_functions: bool) -> CheckedSettings:
+def check_settings(file: Path | None, host: str, *, has_functions: bool) -> CheckedSettings:
     """Check the environment's settings, and all of `file` except the alarm settings, which may run a user's code."""
     checked = CheckedSettings()
     findings = checked.findings
@@ -62,6 +66,8 @@ def check_settings(file: Path | None, *, has_functions: bool) -> CheckedSettings
         checked.has_alarm_settings = configuration.has_alarm_settings
         findings.warnings += check_services(configuration)
 
+        with errors_in_section(file, "mqtt"):
+            _check_broker(load_settings(MqttSettings, "mqtt", file=file), host)
         with errors_in_section(file, "worker"):
             checked.lake = configuration.get_value("worker", "lake")
             checked.retention_s = dict(parse_retention(load_settings(WorkerSettings, "worker", file=file).retention))
@@ -78,6 +84,15 @@ def check_settings(file: Path | None, *, has_functions: bool) -> CheckedSettings
     if checked.document is not None:
         findings.warnings += _describe_absent_secrets(checked.document)
     return checked
+
+
+def _check_broker(settings: MqttSettings, requested_host: str) -> None:
+    parse_grants(settings.grants)
+    # On any other address, `up` gives the broker an identity. One that the settings name may exist only on the server.
+    if is_loopback(requested_host or settings.host) and not settings.identity and not is_container():
+        from edgewater_server.mqtt_broker.service import validate_settings
+
+        validate_settings(replace(settings, host=requested_host or settings.host))
 
 
 def _check_agent(settings: AgentSettings) -> None:

@@ -44,7 +44,7 @@ def _run(arguments: argparse.Namespace) -> int:
     from edgewater_server.check.project import check_project
     from edgewater_server.stack.up_options import UpOptions
 
-    # The addresses and ports are not checked, because they are about the machine that will run the project.
+    # Whether addresses and ports are available is not checked, because another machine may run the project.
     options = UpOptions(
         directory=arguments.dir,
         files=tuple(arguments.files),
@@ -52,6 +52,7 @@ def _run(arguments: argparse.Namespace) -> int:
         jobs=tuple(arguments.jobs),
         config=arguments.config,
         device=arguments.device,
+        host=arguments.host,
     )
     findings = check_project(options)
     print(_format_report(findings))
@@ -68,7 +69,7 @@ def _format_report(findings: Findings) -> str:
 
     summary = count_of(len(errors), "error") if errors else "no errors"
     lines.append(f"{summary}, {count_of(len(warnings), 'warning')}" if warnings else summary)
-    return "\n".join(map(make_printable, lines))
+    return "\n".join(make_printable(line).replace("\n", "\n  ") for line in lines)
 
 
 def _sort_by_location(messages: Iterable[str]) -> list[str]:

@@ -25,13 +25,13 @@ from .acl import AccessControlList, build_rules, parse_grants
 from .broker import EmbeddedBroker
 from .settings import MqttSettings
 
-__all__ = ["run"]
+__all__ = ["run", "validate_settings"]
 
 _log = logging.getLogger(__name__)
 _STATUS_INTERVAL_S = 1.0
 
 
-def _validate_settings(settings: MqttSettings) -> None:
+def validate_settings(settings: MqttSettings) -> None:
     """Raise SettingsError for plain text on a non-loopback address, or for a missing or unusable certificate."""
     if settings.plain_text_port and not settings.passwords:
         raise SettingsError(
@@ -85,7 +85,7 @@ def run(run_dir: Path | None, settings: MqttSettings, mapped: Iterable[str] = ()
 
     Raise StopError if a port cannot be bound, and SettingsError for plain text on a non-loopback address.
     """
-    _validate_settings(settings)
+    validate_settings(settings)
     available_files = raise_open_file_limit() - RESERVED_FILES
     if available_files < settings.connections_max:
         _log.warning(

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from edgewater.errors import SettingsError
+from edgewater.settings.error_collection import skip_on_error
 from edgewater.settings.loading import get_accepted_names, load_settings
 from edgewater.settings.project import SETTINGS_FILE, explain_unused, get_project_file, read_project_files
 from edgewater.settings.sections import SECTIONS, import_settings_class
@@ -116,18 +117,21 @@ class StackConfig:
 
     def check(self) -> list[str]:
         """Return warnings for the settings that `up` ignores. Raise SettingsError for those that it cannot accept."""
-        read_project_files(self.file)
+        with skip_on_error():
+            read_project_files(self.file)
         for (section, name), message in _REJECTED_SETTINGS.items():
-            if self.is_set(section, name):
+            with skip_on_error():
+                if self.is_set(section, name):
+                    raise SettingsError(
+                        f"{self._format_location(section, name)}: {message.format(value=self.get_value(section, name))}"
+                    )
+        with skip_on_error():
+            if load_log_connection(self.file).uses_sasl and not self.external_log:
                 raise SettingsError(
-                    f"{self._format_location(section, name)}: {message.format(value=self.get_value(section, name))}"
+                    f"{self._format_location('kafka_client', 'sasl_username')}: the log of `edgewater up` has no "
+                    "users; set bootstrap_servers in [kafka_client] to your Kafka"
                 )
-        if load_log_connection(self.file).uses_sasl and not self.external_log:
-            raise SettingsError(
-                f"{self._format_location('kafka_client', 'sasl_username')}: the log of `edgewater up` has no users; "
-                "set bootstrap_servers in [kafka_client] to your Kafka"
-            )
-        if self._tables.get("mapping") and not self.has_mappings:
+        if isinstance(self._tables.get("mapping"), dict) and self._tables["mapping"] and not self.has_mappings:
             raise SettingsError(
                 f"{self._format_location('mapping')}: there is no [[mappings]] table, so nothing is mapped; write one "
                 "(`edgewater mapping learn` proposes them), or leave [mapping] out"

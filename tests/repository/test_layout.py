@@ -32,7 +32,7 @@ COMMANDS_BY_FEATURE = {
     "mqtt_broker": ["mqtt"],
     "repair": ["repair"],
     "shell_completion": ["completion"],
-    "stack": ["up", "status"],
+    "stack": ["up", "check", "status"],
     "worker": ["worker"],
 }
 """The folder in tests/e2e that tests the feature behind each command. The manual's pages run most commands too."""
