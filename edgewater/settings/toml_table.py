@@ -111,7 +111,9 @@ def _explain_non_table(value: object, place: tuple[str | int, ...]) -> str:
     if place and isinstance(place[-1], int):
         return f"entry {place[-1] + 1} of {name} is not a table; write [[{name}]] above the keys of each entry"
     if not (isinstance(value, list) and value and all(isinstance(entry, dict) for entry in value)):
-        return f"{name} is not a table; write [{name}] above its keys, or {place[-1]} = {{ key = value }}"
+        if any(isinstance(key, int) for key in place):
+            return f"{place[-1]} is not a table; write {place[-1]} = {{ key = value }}"
+        return f"{name} is not a table; write [{name}] above its keys"
     if f"{name}s" in TABLES:
         return f"there is no [[{name}]]; did you mean [[{name}s]]?"
-    return f"there is no [[{name}]]; write [{name}], with one pair of brackets"
+    return f"there is no [[{name}]]; the table [{name}] has single brackets"

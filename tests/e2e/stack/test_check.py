@@ -60,6 +60,7 @@ BROKEN = [
     broken({"a.py": FUNCTION}, "[agent]\nsend_interval_s = 0.5\n", "edgewater.toml:4", "use at least 1", in_ci=True),
     broken({}, "[[calls]]\nsafe = true\n", "edgewater.toml:3", "the function is missing"),
     broken({}, "[[mapping]]\nname = 'a'\n", "edgewater.toml:3", "did you mean [[mappings]]?"),
+    broken({}, "[mappings]\nname = 'a'\n", "edgewater.toml:3", "write one [[mappings]] table"),
     broken({}, "[[alarm]]\nname = 'a'\n", "edgewater.toml:3", "did you mean [[alarms]]?"),
     broken({"token": "short"}, HTTP_MAPPING, "edgewater.toml:3", "needs at least", in_ci=True),
     broken({}, "[to.db]\npython = 'db.py:store'\n" + RULE.format("a", "t"), "edgewater.toml:4", "does not exist"),

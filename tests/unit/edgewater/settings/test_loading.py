@@ -232,6 +232,7 @@ ONCE = "a name may stand once in a section, and a section once in a file"
         ("[example]\nurl = 'x", f"edgewater.toml:2: this is not TOML: Expected \"'\"; {WRITE}"),
         ("[example]\nurl = [\n1,\n", f"edgewater.toml:3: this is not TOML: Invalid value; {WRITE}"),
         ("\n\nexample = 3", "edgewater.toml:3: example is not a table; write [example] above its keys"),
+        ("[[example]]", "edgewater.toml:1: there is no [[example]]; the table [example] has single brackets"),
     ],
 )  # fmt: skip
 def test_error_in_file_gives_line_value_and_advice(tmp_path: Path, content: str, message: str) -> None:
