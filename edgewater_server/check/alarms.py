@@ -20,12 +20,12 @@ from .findings import Findings
 __all__ = ["check_alarms"]
 
 
-def check_alarms(document: TomlFile, directory: Path, lake: str | None, job_tables: Collection[str]) -> Findings:
+def check_alarms(file: Path, directory: Path, lake: str | None, job_tables: Collection[str]) -> Findings:
     """Return all errors and, if there is a lake, a warning for each valid rule that watches nothing."""
     findings = Findings()
     rules = None
     with collect_errors() as errors:
-        rules = AlarmConfig(document.path)
+        rules = AlarmConfig(file)
     findings.errors += errors
     if rules is None:
         return findings
@@ -35,7 +35,7 @@ def check_alarms(document: TomlFile, directory: Path, lake: str | None, job_tabl
     findings.loaded["receivers"] = [*rules.receivers, *rules.calls]
     if lake is not None and (rules.alarms or rules.results):
         with findings.recording_error():
-            findings.warnings += _describe_blind_rules(document, rules, directory, lake, job_tables)
+            findings.warnings += _describe_blind_rules(TomlFile.read(file), rules, directory, lake, job_tables)
     return findings
 
 

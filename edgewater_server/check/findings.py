@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -29,11 +30,16 @@ class Findings(msgspec.Struct):
         for kind, names in other.loaded.items():
             self.loaded.setdefault(kind, []).extend(names)
 
+    def add_error(self, location: str, message: str) -> None:
+        """Record an error. `location` is put before a message that does not name that file."""
+        file = location.rstrip("0123456789").removesuffix(":")
+        is_located = not file or re.search(rf"(?<![\w.-]){re.escape(file)}\b", message)
+        self.errors.append(message if is_located else f"{location}: {message}")
+
     @contextmanager
     def recording_error(self, location: str = "") -> Iterator[None]:
-        """Record an error that ends the block. `location` is put before a message that does not name that file."""
+        """Record an error that ends the block, as `add_error` does."""
         try:
             yield
         except EdgewaterError as error:
-            file = location.rstrip("0123456789").removesuffix(":")
-            self.errors.append(str(error) if file in str(error) else f"{location}: {error}")
+            self.add_error(location, str(error))

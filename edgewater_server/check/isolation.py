@@ -1,6 +1,6 @@
 """Run a check that executes a user's file in a process of its own, because the file may hang, crash or print.
 
-Limits: the process is killed after TIMEOUT_S, together with the processes that it has started.
+Limits: the process is killed after TIMEOUT_S for each file, together with the processes that it has started.
 """
 
 from __future__ import annotations
@@ -8,17 +8,20 @@ from __future__ import annotations
 import contextlib
 import faulthandler
 import os
-import pickle
+import pkgutil
 import re
 import signal
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable
+from collections.abc import Mapping
 from pathlib import Path
-from typing import TypeVar
+from typing import TypeVar, get_type_hints
+
+import msgspec
 
 from edgewater.errors import StopError
+from edgewater.protocol.decoding_types import prepare_type
 
 __all__ = ["run_isolated"]
 
@@ -29,32 +32,37 @@ _EXIT_TIMEOUT_S = 10.0
 _FRAME = re.compile(r'File "(.+)", line (\d+) in <module>')
 
 
-def run_isolated(check: Callable[[], T], file: Path) -> T:
-    """Return `check()`, which must be picklable. Raise StopError, naming `file`, if it hangs or its process exits."""
+def run_isolated(
+    function: str, arguments: Mapping[str, object], result_type: type[T], file: Path, file_count: int = 1
+) -> T:
+    """Call `module:function` and return its result. Both are passed as JSON, and decoded by their annotations.
+
+    Raise StopError, naming `file`, if the function hangs or its process exits.
+    """
+    timeout_s = TIMEOUT_S * max(file_count, 1)
     with tempfile.TemporaryDirectory(prefix="edgewater-check-") as name:
         folder = Path(name)
-        (folder / "request").write_bytes(pickle.dumps((check, TIMEOUT_S)))
-        status = _run_process(folder)
+        (folder / "request").write_bytes(msgspec.json.encode((function, arguments, timeout_s), enc_hook=os.fspath))
+        status = _run_process(folder, timeout_s)
         if (folder / "result").exists():
-            result: T = pickle.loads((folder / "result").read_bytes())  # noqa: S301 - from our own process
-            return result
+            return msgspec.json.decode((folder / "result").read_bytes(), type=prepare_type(result_type))
         stacks = (folder / "stacks").read_text(errors="replace") if (folder / "stacks").exists() else ""
 
     if status is not None and not stacks:
         raise StopError(f"{file}: the process exited with status {status} while loading; see its output above")
     raise StopError(
-        f"{_find_hanging_line(stacks, file)}: loading takes more than {TIMEOUT_S:g} s; move slow work from module "
+        f"{_find_hanging_line(stacks, file)}: loading takes more than {timeout_s:g} s; move slow work from module "
         "level into the functions"
     )
 
 
-def _run_process(folder: Path) -> int | None:
+def _run_process(folder: Path, timeout_s: float) -> int | None:
     """Return the exit status, or None if the process had to be killed."""
     command = [sys.executable, "-P", "-m", "edgewater_server.check.isolation", str(folder)]
     # What a file prints goes to stderr, so that stdout has only the report.
     process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=2, start_new_session=True)
     try:
-        return process.wait(TIMEOUT_S + _EXIT_TIMEOUT_S)
+        return process.wait(timeout_s + _EXIT_TIMEOUT_S)
     except subprocess.TimeoutExpired:
         return None
     finally:
@@ -74,11 +82,16 @@ def _find_hanging_line(stacks: str, file: Path) -> str:
 
 
 def _serve(folder: Path) -> None:
-    check, timeout_s = pickle.loads((folder / "request").read_bytes())  # noqa: S301 - from our own process
+    name, arguments, timeout_s = msgspec.json.decode((folder / "request").read_bytes())
+    function = pkgutil.resolve_name(name)
+    types = get_type_hints(function)
+    for key, value in arguments.items():
+        arguments[key] = msgspec.convert(value, type=prepare_type(types[key]), dec_hook=lambda _, text: Path(text))
+
     with (folder / "stacks").open("w") as stacks:
         # This also ends the process if its parent has been killed.
         faulthandler.dump_traceback_later(timeout_s, file=stacks, exit=True)
-        result = pickle.dumps(check())
+        result = msgspec.json.encode(function(**arguments))
         faulthandler.cancel_dump_traceback_later()
 
     (folder / "result").write_bytes(result)

@@ -10,7 +10,6 @@ import re
 import tempfile
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import partial
 from pathlib import Path
 
 from edgewater.errors import StopError
@@ -28,7 +27,7 @@ from stream_jobs.worker.job_names import list_batch_step_inputs, list_job_query_
 from .findings import Findings
 from .isolation import run_isolated
 
-__all__ = ["CheckedJobs", "check_jobs"]
+__all__ = ["CheckedJobs", "check_job", "check_jobs"]
 
 
 @dataclass(slots=True)
@@ -39,7 +38,7 @@ class CheckedJobs:
     locations: dict[str, str] = field(default_factory=dict)
     """Where each job is defined, by its name."""
     tables: set[str] = field(default_factory=set)
-    references: dict[Reference, str] = field(default_factory=dict)
+    references: list[tuple[Reference, str]] = field(default_factory=list)
     """The tables, streams and readings that the jobs read, each with the place that names it."""
 
     def will_exist(self, reference: Reference) -> bool:
@@ -53,8 +52,15 @@ def check_jobs(files: Sequence[Path], retention_s: Mapping[str, int], lake: str 
     jobs = CheckedJobs()
     with tempfile.TemporaryDirectory(prefix="edgewater-lake-") as scratch_lake:
         for file in files:
+            arguments = {
+                "jobs": jobs,
+                "file": file,
+                "retention_s": retention_s,
+                "scratch_lake": scratch_lake,
+                "lake": lake,
+            }
             try:
-                jobs = run_isolated(partial(_check_job, jobs, file, retention_s, scratch_lake, lake), file)
+                jobs = run_isolated(f"{__name__}:check_job", arguments, CheckedJobs, file)
             except StopError as error:
                 jobs.findings.errors.append(str(error))
 
@@ -62,7 +68,7 @@ def check_jobs(files: Sequence[Path], retention_s: Mapping[str, int], lake: str 
     return jobs
 
 
-def _check_job(
+def check_job(
     jobs: CheckedJobs, file: Path, retention_s: Mapping[str, int], scratch_lake: str, lake: str | None
 ) -> CheckedJobs:
     """Return `jobs` with the job in `file` added."""
@@ -87,11 +93,12 @@ def _check_job(
         warnings = describe_steps_without_rows(job) if lake is None else _plan_on_lake(job, retention_s, lake)
         findings.warnings += [f"{location}: {warning}" for warning in warnings]
 
-    jobs.references |= dict.fromkeys([*list_step_inputs(job), *list_batch_step_inputs(job)], location)
+    jobs.references += [(reference, location) for reference in (*list_step_inputs(job), *list_batch_step_inputs(job))]
     for name, query in job.queries.items():
         query_location = f"{file}:{query.line}"
         findings.warnings += [f"{query_location}: {name}: {warning}" for warning in lint_query(name, query.text)]
-        jobs.references |= dict.fromkeys(list_job_query_references(job.name, [query.text]), query_location)
+        references = list_job_query_references(job.name, [query.text])
+        jobs.references += [(reference, query_location) for reference in references]
     return jobs
 
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 
 from edgewater.errors import EdgewaterError
@@ -23,7 +22,6 @@ from lake.names.checker import check_names
 from lake.names.references import list_retention_references
 from lake.stores.object_store_url import StoreAddress, is_url
 
-from .alarms import check_alarms
 from .findings import Findings
 from .functions import check_functions
 from .isolation import run_isolated
@@ -50,17 +48,19 @@ def check_project(options: UpOptions) -> Findings:
         with findings.recording_error("--device"):
             check_device(options.device)
 
-    settings = check_settings(options.config, options.host, has_functions=bool(functions))
-    findings.add(check_functions(functions, settings.function_config))
+    settings = check_settings(options.config, options.host)
+    if functions or settings.has_builtin_functions:
+        findings.add(check_functions(functions, options.config))
     lake = _find_lake(options.directory, settings, findings)
     jobs = check_jobs(job_files, settings.retention_s, lake)
     findings.add(jobs.findings)
     findings.add(settings.findings)
 
     if settings.document is not None and settings.has_alarm_settings:
-        check = partial(check_alarms, settings.document, options.directory, lake, jobs.tables)
+        file = settings.document.path
+        arguments = {"file": file, "directory": options.directory, "lake": lake, "job_tables": jobs.tables}
         with findings.recording_error():
-            findings.add(run_isolated(check, settings.document.path))
+            findings.add(run_isolated("edgewater_server.check.alarms:check_alarms", arguments, Findings, file))
     if lake is not None:
         with findings.recording_error():
             findings.warnings += _describe_unmatched_names(lake, settings, jobs)
@@ -111,7 +111,7 @@ def _find_lake(directory: Path, settings: CheckedSettings, findings: Findings) -
 
 def _describe_unmatched_names(lake: str, settings: CheckedSettings, jobs: CheckedJobs) -> list[str]:
     retention = list_retention_references(RETENTION_SETTING, settings.retention_s)
-    locations = dict.fromkeys(retention, settings.locate("worker", "retention")) | jobs.references
+    locations = dict.fromkeys(retention, settings.locate("worker", "retention")) | dict(jobs.references)
     references = [reference for reference in locations if not jobs.will_exist(reference)]
     with open_commits(lake) as commits:
         unmatched = check_names(commits.snapshot(), references)

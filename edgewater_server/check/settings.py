@@ -10,10 +10,7 @@ import os
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any
 
-from edge_agent.agent import resolve_sources
-from edge_agent.settings import AgentSettings, parse_function_config, validate_agent_settings
 from edgewater.errors import EdgewaterError, StopError
 from edgewater.settings.error_collection import collect_errors, skip_on_error
 from edgewater.settings.loading import load_settings
@@ -47,16 +44,16 @@ class CheckedSettings:
     findings: Findings = field(default_factory=Findings)
     document: TomlFile | None = None
     has_alarm_settings: bool = False
+    has_builtin_functions: bool = False
     lake: str = ""
     retention_s: dict[str, int] = field(default_factory=dict)
-    function_config: dict[str, Any] = field(default_factory=dict)
 
     def locate(self, section: str, name: str) -> str:
         """Return `file:line` of a setting, or its name if there is no file."""
         return f"[{section}] {name}" if self.document is None else self.document.location(section, name)
 
 
-def check_settings(file: Path | None, host: str, *, has_functions: bool) -> CheckedSettings:
+def check_settings(file: Path | None, host: str) -> CheckedSettings:
     """Check the environment's settings, and all of `file` except the alarm settings, which may run a user's code."""
     checked = CheckedSettings()
     findings = checked.findings
@@ -72,10 +69,7 @@ def check_settings(file: Path | None, host: str, *, has_functions: bool) -> Chec
             checked.lake = configuration.get_value("worker", "lake")
             checked.retention_s = dict(parse_retention(load_settings(WorkerSettings, "worker", file=file).retention))
         with errors_in_section(file, "agent"):
-            agent = load_settings(AgentSettings, "agent", file=file)
-            if has_functions or agent.functions:
-                checked.function_config = dict(parse_function_config(agent.function_config))
-                _check_agent(agent)
+            checked.has_builtin_functions = bool(configuration.get_value("agent", "functions"))
         if file is not None and configuration.has_mappings:
             with skip_on_error():
                 _check_mappings(file, findings)
@@ -93,13 +87,6 @@ def _check_broker(settings: MqttSettings, requested_host: str) -> None:
         from edgewater_server.mqtt_broker.service import validate_settings
 
         validate_settings(replace(settings, host=requested_host or settings.host))
-
-
-def _check_agent(settings: AgentSettings) -> None:
-    if not settings.join:  # Joining fills in the broker and the identity, and needs the network.
-        validate_agent_settings(settings)
-    if settings.functions:
-        resolve_sources((), settings.functions)
 
 
 def _check_mappings(file: Path, findings: Findings) -> None:

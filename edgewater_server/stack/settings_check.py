@@ -29,7 +29,7 @@ from lake.stores.object_store_url import is_url
 
 from .configuration import StackConfig
 
-__all__ = ["check_bucket", "check_file", "check_services", "errors_in_section", "load_sections"]
+__all__ = ["add_location", "check_bucket", "check_file", "check_services", "errors_in_section", "load_sections"]
 
 _SECTIONS = ("mqtt", "log", "bridge", "worker", "agent", "console")
 
@@ -41,10 +41,11 @@ def errors_in_section(file: Path | None, section: str) -> Iterator[None]:
         try:
             yield
         except EdgewaterError as error:
-            raise SettingsError(_add_location(str(error), file, section)) from None
+            raise SettingsError(add_location(str(error), file, section)) from None
 
 
-def _add_location(message: str, file: Path | None, section: str) -> str:
+def add_location(message: str, file: Path | None, section: str) -> str:
+    """Return a message about `section` with its file and line, unless it has them or is about the environment."""
     if file is None or str(file) in message or message.startswith("environment variable"):
         return message
     document = TomlFile.read(file)

@@ -82,7 +82,8 @@ def parse_document(document: TomlFile, *, allow_empty: bool = False) -> tuple[Ma
     file = document.path
     tables = document.tables.get("mappings", [])
     if not isinstance(tables, list) or not all(isinstance(table, dict) for table in tables):
-        raise SettingsError(f"{file}: mappings is {quote_value(tables)}; write one [[mappings]] table for each")
+        location = document.location("mappings")
+        raise SettingsError(f"{location}: mappings is not a list of tables; write one [[mappings]] table for each")
     is_misspelled = isinstance(document.tables.get("mapping"), list)
     if not tables and (is_misspelled or not allow_empty):
         closest = find_closest_name("mappings", document.tables)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import socket
-from functools import partial
 from pathlib import Path
 
 import pyarrow as pa
@@ -13,7 +12,6 @@ import pytest
 from edgewater.errors import StopError
 from edgewater_server.check import isolation
 from lake.commits import open_commits
-from stream_jobs.jobs.loader import load_module
 from tests.support.data.damaged_lake import append_readings
 from tests.support.forked import run
 from tests.support.processes import edgewater
@@ -266,4 +264,4 @@ def test_file_that_hangs_is_stopped_and_its_line_is_named(monkeypatch):
     file.write_text("import threading\nthreading.Event().wait()\n")
 
     with pytest.raises(StopError, match=r"^slow.py:2: loading takes more than 1 s"):
-        isolation.run_isolated(partial(load_module, file), file)
+        isolation.run_isolated("stream_jobs.jobs.loader:load_module", {"file": file}, object, file)
