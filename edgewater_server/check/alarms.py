@@ -23,13 +23,15 @@ __all__ = ["check_alarms"]
 def check_alarms(file: Path, directory: Path, lake: str | None, job_tables: Collection[str]) -> Findings:
     """Return all errors and, if there is a lake, a warning for each valid rule that watches nothing."""
     findings = Findings()
-    rules = None
     with collect_errors() as errors:
-        rules = AlarmConfig(file)
+        findings = _load_and_measure(file, directory, lake, job_tables)
     findings.errors += errors
-    if rules is None:
-        return findings
+    return findings
 
+
+def _load_and_measure(file: Path, directory: Path, lake: str | None, job_tables: Collection[str]) -> Findings:
+    rules = AlarmConfig(file)
+    findings = Findings()
     findings.errors += rules.address_errors
     findings.loaded["alarm rules"] = list(rules.alarms)
     findings.loaded["receivers"] = [*rules.receivers, *rules.calls]

@@ -19,6 +19,7 @@ from edgewater.settings.loading import get_accepted_names, load_settings
 from edgewater.settings.project import SETTINGS_FILE, explain_unused, get_project_file, read_project_files
 from edgewater.settings.sections import SECTIONS, import_settings_class
 from edgewater.settings.toml_file import TomlFile
+from edgewater.settings.toml_table import TomlTable
 from stream_jobs.kafka_connection import load_log_connection
 
 __all__ = ["ALARM_SETTINGS", "ALARM_TABLES", "StackConfig", "as_environment"]
@@ -131,6 +132,11 @@ class StackConfig:
                     f"{self._format_location('kafka_client', 'sasl_username')}: the log of `edgewater up` has no "
                     "users; set bootstrap_servers in [kafka_client] to your Kafka"
                 )
+        for name in ("alarm", "mapping"):
+            # With [[alarm]] for [[alarms]], no service would start that could report the mistake.
+            if self._document is not None and name in self._tables:
+                with skip_on_error():
+                    TomlTable(self._document, self._tables[name], None, name)
         if isinstance(self._tables.get("mapping"), dict) and self._tables["mapping"] and not self.has_mappings:
             raise SettingsError(
                 f"{self._format_location('mapping')}: there is no [[mappings]] table, so nothing is mapped; write one "
