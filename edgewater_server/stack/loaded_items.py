@@ -64,7 +64,7 @@ def list_loaded_items(
     retention = load_settings(import_settings_class("worker"), "worker", file=configuration.file).retention
     return {
         "functions": [function["name"] for function in functions],
-        "jobs": [name if worker is None else worker.job for name, worker in workers.items()],
+        "jobs": [f"{name} (loading)" if worker is None else worker.job for name, worker in workers.items()],
         "mappings": configuration.list_names("mappings", "name"),
         "alarm rules": configuration.list_names("alarms", "name"),
         "results": configuration.list_names("results", "table"),

@@ -124,8 +124,11 @@ def _format_load_error(file: Path, error: BaseException) -> str:
     if isinstance(error, SyntaxError):
         location = f"{error.filename or file}:{error.lineno}" if error.lineno else str(file)
         return f"{location}: {type(error).__name__}: {error.msg}; {_FIX_HINT}"
-    lines = [frame.lineno for frame in traceback.extract_tb(error.__traceback__) if frame.filename == str(file)]
-    location = f"{file}:{lines[-1]}" if lines else str(file)
+    frames = traceback.extract_tb(error.__traceback__)
+    own_frames = [frame for frame in frames if frame.filename == str(file)]
+    # A module that only a step imports is checked after the file has run, so no frame is in the file.
+    candidates = own_frames or [frame for frame in frames if frame.name == "<module>"]
+    location = f"{candidates[-1].filename}:{candidates[-1].lineno}" if candidates else str(file)
     if isinstance(error, EdgewaterError):
         return f"{location}: {error}"
     if isinstance(error, ImportError):

@@ -347,6 +347,16 @@ def test_broken_module_that_is_imported_inside_a_function_fails_the_check(world:
     assert (world.measure(path), world.supervisor.restarted) == (11, [])
 
 
+def test_check_of_a_job_names_the_line_of_a_module_that_only_its_step_imports(world: World) -> None:
+    job = world.folder / "saved_job.py"
+    job.write_text(JOB.format("first").replace("    return rows", "    import saved_shared"))
+    (world.folder / "saved_shared.py").write_text("\nA = 1 / 0\n")
+    copies = watched_files.read_program(job).list_copies(checked_against=watched_files.Version({}))
+    watched_files.write_copies(world.supervisor.copies_dir / "job", copies)
+    with pytest.raises(StopError, match=r"saved_shared\.py:2: ZeroDivisionError"):
+        world.table(job)
+
+
 def test_shared_module_is_kept_for_the_file_that_its_edit_breaks(world: World) -> None:
     shared = world.folder / "saved_shared.py"
     shared.write_text("A = B = 1\n")
