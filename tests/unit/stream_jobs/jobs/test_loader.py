@@ -26,13 +26,14 @@ def alarms(rows):
 
 
 @pytest.fixture(autouse=True)
-def _imports(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+def _imports(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """Undo a job file's changes to this process's imports after each test."""
     monkeypatch.setattr(sys, "path", list(sys.path))
     before = set(sys.modules)
     yield
     for name in set(sys.modules) - before:
-        if not name.startswith(("stream_jobs", "lake", "pyarrow", "numpy", "pandas")):
+        # Libraries stay, because some of them cannot be imported twice.
+        if str(getattr(sys.modules[name], "__file__", "")).startswith(str(tmp_path)):
             del sys.modules[name]
 
 
