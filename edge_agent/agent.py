@@ -33,7 +33,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from edge_agent.agent_folder import ignore_agent_folder_in_git, read_restored_epochs
+from edge_agent.agent_folder import ignore_agent_folder_in_git
 from edge_agent.calls.handler import CallHandler
 from edge_agent.clock.system_clock import LinuxClocks
 from edge_agent.enrollment.renewal import create_renewer
@@ -51,6 +51,7 @@ from edgewater.status.agent import AgentStatus
 from edgewater.system.clock import SystemClock
 from edgewater.system.health import process_health
 from edgewater.system.last_good_files import locate, modules_path
+from edgewater.system.restored_sessions import read_restored_epochs
 from edgewater.system.status_file import StatusFile
 from edgewater.system.stop_signals import handle_stop_signals
 from edgewater.text.plurals import count_of

@@ -57,7 +57,7 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
 
 
 def _create_function_file(arguments: argparse.Namespace) -> int:
-    from edge_agent.functions import template
+    from edgewater.scripts import function_template
 
     name: str = arguments.name
     validate_module_name(name)
@@ -65,8 +65,8 @@ def _create_function_file(arguments: argparse.Namespace) -> int:
     if not folder.is_dir():
         raise StopError(f"folder {folder} does not exist; create it, or give another --dir")
     contents = {
-        folder / f"{name}.py": template.render_function_file(name),
-        folder / f"test_{name}.py": template.render_test_file(name),
+        folder / f"{name}.py": function_template.render_function_file(name),
+        folder / f"test_{name}.py": function_template.render_test_file(name),
     }
     for path in contents:
         if path.exists():

@@ -9,12 +9,13 @@ from __future__ import annotations
 import importlib
 import importlib.util
 import linecache
-import marshal
 import os
 import sys
 from collections.abc import Iterable, Mapping, Sequence
 from importlib import machinery
 from types import CodeType, ModuleType
+
+import msgspec
 
 __all__ = ["check_imports", "encode_copies", "install_copies", "remember_lines"]
 
@@ -32,12 +33,12 @@ _imported_packages: set[str] = set()
 
 def encode_copies(sources: Mapping[str, bytes | None], imports_to_check: Sequence[str]) -> bytes:
     """Pack modules, by their paths from the importing file's folder, so that they are replaced all at once."""
-    return marshal.dumps((dict(sources), list(imports_to_check)))
+    return msgspec.msgpack.encode((dict(sources), list(imports_to_check)))
 
 
 def install_copies(folder: str, encoded: bytes) -> list[str]:
     """Import the modules in `folder` from these copies from now on. Return the names for `check_imports`."""
-    relative_sources, imports_to_check = marshal.loads(encoded)  # noqa: S302 - `up` wrote it, in a private folder
+    relative_sources, imports_to_check = msgspec.msgpack.decode(encoded)
     sources = {os.path.join(folder, name): source for name, source in relative_sources.items()}
     if any(_sources.get(path, source) != source for path, source in sources.items()):
         _forget_imported_copies()
@@ -58,10 +59,13 @@ def check_imports(names: Iterable[str]) -> None:
     """Import each dotted name now. Its last part may be a module or anything that a module defines."""
     for name in names:
         parent, _, last = name.rpartition(".")
-        if not parent:
-            importlib.import_module(name)
-        elif not hasattr(__import__(parent, fromlist=[last]), last) and last != "*":
-            raise ImportError(f"cannot import name {last!r} from {parent!r}")
+        if parent:
+            module = importlib.import_module(parent)
+            if last == "*" or hasattr(module, last):
+                continue
+            if not hasattr(module, "__path__") or importlib.util.find_spec(name) is None:
+                raise ImportError(f"cannot import name {last!r} from {parent!r}")
+        importlib.import_module(name)
 
 
 def remember_lines(path: str, source: bytes) -> None:

@@ -15,13 +15,13 @@ import shutil
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from edge_agent.agent_folder import mark_spool_restored
 from edgewater.errors import EdgewaterError, StopError
 from edgewater.system.durable_copies import PIECE_BYTES, compute_checksum, copy_file, set_mode
 from edgewater.system.durable_folders import make_folder, sync_folder
 from edgewater.system.git_ignore import IGNORE_FILE
+from edgewater.system.restored_sessions import write_restored_epochs
 from edgewater_server.controller.store import mark_restored
-from edgewater_server.stack.data_folder import ignore_data_in_git
+from edgewater_server.stack.data_folder import ignore_data_in_git, list_spool_epochs
 from edgewater_server.status.data_directory import RESTORING, DirectoryLock
 from lake.identity import open_storage
 from lake.stores.paths import CHECKPOINTS, IDENTITY, TABLES
@@ -80,7 +80,7 @@ def _drop_ignore_file(staging: Path, directory: Path) -> None:
 def _mark_spools(staging: Path, warn: Callable[[str], None]) -> None:
     for spool in sorted(staging.glob("agent/*/spool.sqlite")):
         try:
-            mark_spool_restored(spool.parent)
+            write_restored_epochs(spool.parent, list_spool_epochs(spool.parent))
         except StopError as error:
             warn(f"the spool of {spool.parent.name} is restored, but its agent may refuse it: {error}")
 

@@ -83,7 +83,7 @@ def _run(arguments: argparse.Namespace) -> int:
 
 def _render_files() -> dict[str, tuple[str, str]]:
     """Return the text and the purpose of each file, by its name."""
-    from edge_agent.functions.template import render_function_file, render_test_file
+    from edgewater.scripts.function_template import render_function_file, render_test_file
     from stream_jobs.jobs.template import JOB_TEMPLATE, TEST_TEMPLATE
 
     return {

@@ -7,15 +7,18 @@ The name is that of the first start, so the device and its children continue aft
 from __future__ import annotations
 
 import contextlib
+import json
+import subprocess
 from pathlib import Path
 
-from edgewater.errors import EdgewaterError, RejectError, StopError
-from edgewater.protocol.names import check_device, sanitize_device_name
+from edgewater.errors import RejectError, StopError
+from edgewater.protocol.names import check_device, epoch_created_s, sanitize_device_name
 from edgewater.system.atomic_files import Sync, open_replacement
 from edgewater.system.container import get_stable_hostname
 from edgewater.system.git_ignore import ignore_in_git
+from edgewater.system.own_command import edgewater_command
 
-__all__ = ["get_device_name", "ignore_data_in_git", "remember_device_name"]
+__all__ = ["get_device_name", "ignore_data_in_git", "list_spool_epochs", "remember_device_name"]
 
 _DEVICE_FILE = "device-name"
 _OWN_ENTRIES = (
@@ -77,6 +80,15 @@ def remember_device_name(directory: Path, device: str) -> None:
         file.write(f"{name}\n".encode())
 
 
+def list_spool_epochs(spool_folder: Path) -> list[int]:
+    """Return the epochs of a spool's sessions, as its agent reads them. Raise StopError if it cannot."""
+    command = edgewater_command("agent", "spool", "--json", f"--dir={spool_folder}")
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    if result.returncode:
+        raise StopError(result.stderr.strip().removeprefix("edgewater: "))
+    return [session["epoch"] for spool in json.loads(result.stdout)["spools"] for session in spool["epochs"]]
+
+
 def _get_host_device(directory: Path) -> str:
     return sanitize_device_name(get_stable_hostname(directory))
 
@@ -92,9 +104,7 @@ def _find_used_name(directory: Path) -> str:
 
 def _find_last_start_s(spool_folder: Path) -> int:
     """Return when the spool's agent last started. The files' times would not survive a restore."""
-    from edge_agent.spool.inspection import read_spool
-
     try:
-        return max((session.made_s for session in read_spool(spool_folder).epochs), default=0)
-    except EdgewaterError:
+        return max(map(epoch_created_s, list_spool_epochs(spool_folder)), default=0)
+    except StopError:
         return 0  # The agent reports a damaged spool when it opens it.

@@ -16,7 +16,7 @@ COMMANDS_BY_FEATURE = {
     "bridge": ["bridge", "shards"],
     "calls": ["gateway", "trace", "logs"],
     "certificates": ["ca", "enroll"],
-    "console": ["console"],
+    "console": ["console", "dashboards"],
     "demo": ["demo"],
     "deployments": ["deploy", "deployments", "config", "secrets", "controller", "login"],
     "devices": ["devices"],
@@ -32,7 +32,7 @@ COMMANDS_BY_FEATURE = {
     "mqtt_broker": ["mqtt"],
     "repair": ["repair"],
     "shell_completion": ["completion"],
-    "stack": ["up", "check", "status"],
+    "stack": ["init", "up", "check", "status"],
     "worker": ["worker"],
 }
 """The folder in tests/e2e that tests the feature behind each command. The manual's pages run most commands too."""

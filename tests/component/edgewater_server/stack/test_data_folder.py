@@ -8,13 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from edge_agent.agent_folder import ignore_agent_folder_in_git, read_restored_epochs
+from edge_agent.agent_folder import ignore_agent_folder_in_git
 from edge_agent.settings import AgentSettings, resolve_device_name
 from edge_agent.spool.inspection import read_spool
 from edge_agent.spool_file import SpoolFile
 from edge_agent.uplink.clone_detection import CloneDetector
 from edgewater.errors import StopError
 from edgewater.system.git_ignore import ignore_in_git
+from edgewater.system.restored_sessions import read_restored_epochs
 from edgewater.tls.identity_files import KEY, make_staging_folder
 from edgewater_server.ca.authority import CertificateAuthority
 from edgewater_server.ca.local_certificates import CertificateFolders

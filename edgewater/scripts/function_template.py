@@ -1,4 +1,4 @@
-"""Templates for `edgewater functions new`: an example function file and its test.
+"""Templates for `edgewater functions new` and `init`: an example function file and its test.
 
 Edgewater's tests run both generated files unchanged.
 """
