@@ -16,7 +16,8 @@ from edgewater.system.container import prepare_volume
 from edgewater.system.stop_signals import exit_on_sigterm
 
 from .enroll import add_identity_commands
-from .install import add_install_commands
+from .install import add_install_command
+from .maintenance import add_maintenance_commands
 from .replay import add_replay_command
 from .spool import add_spool_command
 
@@ -47,7 +48,8 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
     add_replay_command(subcommands)
     add_spool_command(subcommands)
     add_identity_commands(subcommands)
-    add_install_commands(subcommands)
+    add_install_command(subcommands)
+    add_maintenance_commands(subcommands)
 
 
 def _run_agent(arguments: argparse.Namespace) -> int:

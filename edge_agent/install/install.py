@@ -18,7 +18,6 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from edge_agent.enrollment.client import enroll, join
 from edge_agent.settings import AgentSettings, validate_agent_settings
 from edgewater.errors import EdgewaterError, SettingsError, StopError, redact_url
 from edgewater.protocol.mqtt_url import parse_mqtt_endpoints, parse_mqtt_url
@@ -29,7 +28,7 @@ from edgewater.tls.identity import CERTIFICATE
 from edgewater.tls.join_token import JoinToken
 
 from . import launch
-from .doctor_probes import certificate_days_left
+from .certificate import copy_identity, install_requested_certificate, request_with_join_token, request_with_token
 from .function_files import FunctionFile, activate_functions, check_functions_load, stage_functions
 from .paths import USER, InstallLayout
 from .program_files import ProgramFiles, install_version, render_wrapper_script
@@ -37,7 +36,6 @@ from .steps import (
     FileOwner,
     InstallAction,
     create_owned_folder,
-    is_systemd_running,
     look_up_home,
     look_up_user,
     run_system_command,
@@ -106,6 +104,10 @@ class InstallOptions:
     load_failures: list[str] = field(default_factory=list)
     """The steps add why a file that is installed all the same did not load."""
 
+    @property
+    def requests_certificate(self) -> bool:
+        return bool(self.token or self.joining)
+
 
 def validate_install_options(options: InstallOptions, layout: InstallLayout, *, dry_run: bool = False) -> None:
     """Raise SettingsError or StopError if the installation cannot work. Call this before changing anything."""
@@ -117,7 +119,7 @@ def validate_install_options(options: InstallOptions, layout: InstallLayout, *, 
         )
     )
     uses_tls = [parse_mqtt_url(endpoint.url).tls for endpoint in parse_mqtt_endpoints(options.mqtt, "--mqtt")]
-    if (options.token or options.joining) and options.identity:
+    if options.requests_certificate and options.identity:
         raise SettingsError("--token and --join request a certificate and --identity copies one; give one of them")
     if (options.token or options.identity) and not any(uses_tls):
         raise SettingsError(f"a certificate needs TLS, and {redact_url(options.mqtt)} has none; write mqtts://")
@@ -146,7 +148,7 @@ def _check_upgrades_can_work(options: InstallOptions, layout: InstallLayout) -> 
 def _will_have_certificate(options: InstallOptions, layout: InstallLayout) -> bool:
     if options.keep_settings and (existing := read_installed_settings(layout)):
         return bool(existing.identity or existing.deployments_identity)
-    return bool(options.token or options.joining or options.identity or _identity_setting(layout))
+    return bool(options.requests_certificate or options.identity or _identity_setting(layout))
 
 
 def read_installed_settings(layout: InstallLayout) -> AgentSettings | None:
@@ -187,6 +189,9 @@ def install_steps(options: InstallOptions, layout: InstallLayout, program: Progr
     def owner() -> FileOwner | None:
         return look_up_user(layout.root, USER) if layout.system else None
 
+    # This comes first, so that a wrong server or token changes nothing.
+    if options.requests_certificate:
+        yield InstallAction("request a certificate with the token", lambda: _request_certificate(options, layout))
     if layout.system:
         yield InstallAction(f"create the user {USER}, without a login", lambda: _create_user(layout))
     yield InstallAction(
@@ -205,15 +210,14 @@ def install_steps(options: InstallOptions, layout: InstallLayout, program: Progr
         f"create {at(layout.state)}, private to {USER if layout.system else 'you'}",
         lambda: _create_folders(layout, options.spool, owner()),
     )
-    if options.identity is not None:
+    if (identity := options.identity) is not None:
         yield InstallAction(
-            f"copy the identity in {options.identity} to {at(layout.identity)}",
-            lambda: _copy_identity(options.identity, at(layout.identity), owner()),
+            f"copy the identity in {identity} to {at(layout.identity)}",
+            lambda: copy_identity(identity, at(layout.identity), owner()),
         )
-    if options.token or options.joining:
+    if options.requests_certificate:
         yield InstallAction(
-            f"request a certificate with the token, into {at(layout.identity)}",
-            lambda: _enroll(options, at(layout.identity)),
+            f"put the certificate into {at(layout.identity)}", lambda: install_requested_certificate(layout)
         )
     if not options.keep_settings:
         yield InstallAction(
@@ -240,7 +244,7 @@ def install_steps(options: InstallOptions, layout: InstallLayout, program: Progr
             f"delete the deployed releases and secrets in {at(options.spool)}",
             lambda: _delete_deployments(options, layout),
         )
-    if options.start and layout.root is None and is_systemd_running():
+    if options.start and layout.is_managed_by_systemd:
         yield restart_step(layout)
 
 
@@ -360,30 +364,12 @@ def _create_folders(layout: InstallLayout, spool: Path, owner: FileOwner | None)
     create_owned_folder(layout.resolve(layout.functions), 0o755, None)
 
 
-def _copy_identity(source: Path | None, folder: Path, owner: FileOwner | None) -> None:
-    assert source is not None, "--identity was given"
-    for path in sorted(source.iterdir()):
-        if path.is_file() and not path.name.startswith("."):
-            write_file(folder / path.name, path.read_text("utf-8"), 0o600, owner)
-
-
-def _enroll(options: InstallOptions, folder: Path) -> None:
-    """Request the client certificate. A token works only once, so a certificate from an earlier attempt is kept."""
+def _request_certificate(options: InstallOptions, layout: InstallLayout) -> None:
     proxy = parse_proxy(options.proxy)
     if options.joining is not None:
-        name = join(options.joining, folder, options.device, proxy).name
-        if name != options.device:
-            raise StopError(f"this machine is already enrolled as {name}; run this command again with --device {name}")
-        return
-    if (folder / CERTIFICATE).is_file() and certificate_days_left(folder) > 0:
-        print(f"  a valid certificate exists; `edgewater agent enroll TOKEN --identity {folder}` replaces it")
-        return
-    holder = enroll(options.token, folder, proxy)
-    if holder.name != options.device:
-        raise StopError(
-            f"the token was made for {holder.name}, not for {options.device}; run this command again with "
-            f"--device {holder.name}, or with a token of `edgewater enroll {options.device}`"
-        )
+        request_with_join_token(layout, options.joining, options.device, proxy)
+    else:
+        request_with_token(layout, options.token, options.device, proxy)
 
 
 def _write_settings(options: InstallOptions, layout: InstallLayout, owner: FileOwner | None) -> None:

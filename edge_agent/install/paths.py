@@ -6,7 +6,7 @@ A system-wide installation follows the Filesystem Hierarchy Standard, and a per-
     /opt/edgewater/VERSION, current              ~/.local/share/edgewater/VERSION, current
     /usr/local/bin/edgewater                     ~/.local/bin/edgewater
     /etc/edgewater/agent.toml, functions/        ~/.config/edgewater/...
-    /var/lib/edgewater/identity/, spool/         ~/.local/state/edgewater/...
+    /var/lib/edgewater/identity/, spool/, work/  ~/.local/state/edgewater/...
     /run/edgewater                               $XDG_RUNTIME_DIR/edgewater
     /etc/systemd/system/edgewater-agent.service  ~/.config/systemd/user/...
 
@@ -25,6 +25,7 @@ from pathlib import Path
 from edgewater.errors import SettingsError, StopError
 
 from .launch import ACCEPT_DEPLOYMENTS, ACCEPT_UPGRADES
+from .steps import is_systemd_running
 
 __all__ = ["UNIT", "USER", "InstallLayout", "find_installed_layout", "system_layout", "user_layout"]
 
@@ -75,9 +76,28 @@ class InstallLayout:
         return self.settings.with_name(ACCEPT_UPGRADES)
 
     @property
+    def hardware_marker(self) -> Path:
+        """The file that records `--hardware` for the next installation."""
+        return self.settings.with_name("hardware")
+
+    @property
+    def has_hardware(self) -> bool:
+        return self.resolve(self.hardware_marker).is_file()
+
+    @property
+    def work(self) -> Path:
+        """The folder with a working directory for each function file."""
+        return self.state / "work"
+
+    @property
     def identity(self) -> Path:
         """The folder with the key and certificates."""
         return self.state / "identity"
+
+    @property
+    def scratch_identity(self) -> Path:
+        """The folder in which `install` requests a certificate. A system-wide agent cannot write there."""
+        return self.settings.with_name(".identity")
 
     @property
     def spool(self) -> Path:
@@ -88,6 +108,11 @@ class InstallLayout:
     def systemctl(self) -> str:
         """The command that controls this agent's service manager."""
         return "systemctl" if self.system else "systemctl --user"
+
+    @property
+    def is_managed_by_systemd(self) -> bool:
+        """Whether a running systemd starts this installation. It never does so below another root."""
+        return self.root is None and is_systemd_running()
 
     @property
     def installed(self) -> bool:

@@ -24,6 +24,7 @@ __all__ = [
     "InstallAction",
     "create_owned_folder",
     "is_systemd_running",
+    "look_up_groups",
     "look_up_home",
     "look_up_user",
     "run_steps",
@@ -103,6 +104,20 @@ def look_up_home(root: Path | None, name: str) -> Path | None:
     """Return a user's home folder from the passwd file below `root`, or None if there is no such user."""
     fields = _read_passwd_entry(root, name)
     return None if fields is None else Path(fields[5])
+
+
+def look_up_groups(root: Path | None) -> dict[str, int]:
+    """Return the id of each group in the group file below `root`."""
+    path = (root or Path("/")) / "etc" / "group"
+    if not path.is_file():
+        return {}
+
+    groups = {}
+    for line in path.read_text("utf-8", "replace").splitlines():
+        fields = line.split(":")
+        if len(fields) >= 3 and fields[2].isdecimal():
+            groups[fields[0]] = int(fields[2])
+    return groups
 
 
 def create_owned_folder(path: Path, mode: int, owner: FileOwner | None) -> None:

@@ -29,10 +29,10 @@ def boiler():
 """
 
 
-def run(*words: str | Path, status: int = 0) -> str:
+def run(*words: str | Path, status: int = 0, stdin: str = "") -> str:
     """Run `edgewater WORDS`, check its exit status, and return stdout and stderr."""
     done = subprocess.run(
-        edgewater(*words), capture_output=True, text=True, check=False, timeout=4 * DEADLINE_S, stdin=subprocess.DEVNULL
+        edgewater(*words), capture_output=True, text=True, check=False, timeout=4 * DEADLINE_S, input=stdin
     )
     assert done.returncode == status, f"{words} ended with {done.returncode}:\n{done.stdout}{done.stderr}"
     return done.stdout + done.stderr
@@ -51,7 +51,7 @@ def test_agent_is_installed_below_another_root_with_a_token_and_uninstalled_with
         ca.ready()
         token = run("enroll", "pump-7", "--ca", authority).splitlines()[0]
         options = ("--device", "pump-7", "--mqtt", "mqtts://127.0.0.1", "--root", root, "--python", PYTHON)
-        run("agent", "install", tmp_path / "boiler.py", *options, "--token", token)
+        run("agent", "install", tmp_path / "boiler.py", *options, "--token", "-", stdin=token)
     owners = {path.stat().st_uid for path in layout.resolve(layout.identity).iterdir()}
     assert owners == {look_up_user(root, "edgewater").user} != {0}
     spool = open_spool(layout.resolve(layout.spool))

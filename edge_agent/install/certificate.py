@@ -1,0 +1,143 @@
+"""Give an installation its client certificate, either from the CA or from a folder.
+
+The certificate is requested before anything else is installed, on a copy of the identity in a scratch folder. A later
+step moves the result into place.
+
+Guarantees: if the server is the wrong one or refuses the token, no file has changed. A new key that the CA may have
+registered stays in the scratch folder until it is installed, because the token or the name cannot be used for another.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+
+from edge_agent.enrollment.client import enroll, join, renew
+from edgewater.errors import RetryError, StopError
+from edgewater.system.durable_folders import make_folder
+from edgewater.tls.http_proxy import HttpProxy
+from edgewater.tls.identity_files import (
+    ALLOWED_SERVERS,
+    AUTHORITIES,
+    CERTIFICATE,
+    KEY,
+    NEXT,
+    RENEWAL,
+    REVOKED,
+    install_staged_identity,
+    make_staging_folder,
+    replace_file,
+)
+from edgewater.tls.join_token import JoinToken
+
+from .doctor_probes import certificate_days_left
+from .paths import InstallLayout
+from .steps import FileOwner, write_file
+
+__all__ = ["copy_identity", "install_requested_certificate", "request_with_join_token", "request_with_token"]
+
+_IDENTITY_FILES = (REVOKED, AUTHORITIES, RENEWAL, KEY, CERTIFICATE)
+"""The certificate is last, because it marks a staged identity as complete."""
+_UNCHANGED = "Nothing was installed or changed on this machine"
+
+
+def request_with_join_token(layout: InstallLayout, joining: JoinToken, device: str, proxy: HttpProxy | None) -> None:
+    """Join, unless the installed certificate is from the same CA. Errors are as for `client.enroll`."""
+    installed = layout.resolve(layout.identity)
+    with _open_scratch_identity(layout) as scratch:
+        name = join(joining, scratch, device, proxy).name
+
+        has_new_address = _read_file(installed / RENEWAL).partition("\n")[0] != joining.token.url
+        if has_new_address and not _has_new_key(scratch, installed):
+            # A device that has joined before need not ask the server, so a wrong address would go unnoticed.
+            renew(scratch, proxy)
+
+        if name != device:
+            raise StopError(f"this machine is already enrolled as {name}; run this command again with --device {name}")
+
+
+def request_with_token(layout: InstallLayout, token: str, device: str, proxy: HttpProxy | None) -> None:
+    """Enroll, unless a valid certificate is installed: a token works only once, and this may be a second attempt."""
+    installed = layout.resolve(layout.identity)
+    if (installed / CERTIFICATE).is_file() and certificate_days_left(installed) > 0:
+        print(f"  a valid certificate exists; `edgewater agent enroll TOKEN --identity {installed}` replaces it")
+        shutil.rmtree(layout.resolve(layout.scratch_identity), ignore_errors=True)
+        return
+
+    with _open_scratch_identity(layout) as scratch:
+        name = enroll(token, scratch, proxy).name
+        if name != device:
+            raise StopError(
+                f"the token was made for {name}, not for {device}; run this command again with "
+                f"--device {name}, or with a token of `edgewater enroll {device}`"
+            )
+
+
+@contextlib.contextmanager
+def _open_scratch_identity(layout: InstallLayout) -> Iterator[Path]:
+    """Provide the scratch folder. After an error, remove it unless it has a key that the CA may know."""
+    installed = layout.resolve(layout.identity)
+    scratch = layout.resolve(layout.scratch_identity)
+    new_parents = [folder for folder in scratch.parents if not folder.exists()]
+
+    install_staged_identity(installed)
+    had_unanswered_request = (scratch / NEXT / KEY).exists()
+    if not (had_unanswered_request or _has_new_key(scratch, installed)):
+        _copy_to_scratch(installed, scratch)
+
+    try:
+        yield scratch
+    except (RetryError, StopError) as error:
+        may_retry = isinstance(error, RetryError)
+        has_unanswered_request = (scratch / NEXT / KEY).exists() if may_retry else had_unanswered_request
+        if not (has_unanswered_request or _has_new_key(scratch, installed)):
+            shutil.rmtree(scratch)
+            for folder in new_parents:
+                folder.rmdir()
+
+        error_type = RetryError if may_retry else StopError
+        raise error_type(f"{error}. {_UNCHANGED}") from None
+
+
+def _copy_to_scratch(installed: Path, scratch: Path) -> None:
+    shutil.rmtree(scratch, ignore_errors=True)
+    make_folder(scratch)
+    scratch.chmod(0o700)
+    for name in (ALLOWED_SERVERS, *_IDENTITY_FILES):
+        if (installed / name).is_file() and not (installed / name).is_symlink():
+            replace_file(scratch / name, _read_file(installed / name))
+
+
+def _read_file(path: Path) -> str:
+    """Return the text, or "" if there is none. Root must not follow a link that the agent's user may have made."""
+    if path.is_symlink() or not path.is_file():
+        return ""
+    return path.read_text("utf-8", "replace")
+
+
+def _has_new_key(scratch: Path, installed: Path) -> bool:
+    return (scratch / CERTIFICATE).exists() and _read_file(scratch / KEY) not in ("", _read_file(installed / KEY))
+
+
+def install_requested_certificate(layout: InstallLayout) -> None:
+    """Move the key and the certificate from the scratch folder into the identity folder, both or neither."""
+    installed = layout.resolve(layout.identity)
+    scratch = layout.resolve(layout.scratch_identity)
+    if not (scratch / CERTIFICATE).exists():
+        return
+
+    staging = make_staging_folder(installed)
+    for name in _IDENTITY_FILES:
+        if (scratch / name).exists():
+            replace_file(staging / name, _read_file(scratch / name))
+    install_staged_identity(installed)
+    shutil.rmtree(scratch)
+
+
+def copy_identity(source: Path, folder: Path, owner: FileOwner | None) -> None:
+    """Copy the files of `--identity`."""
+    for path in sorted(source.iterdir()):
+        if path.is_file() and not path.name.startswith("."):
+            write_file(folder / path.name, path.read_text("utf-8"), 0o600, owner)
