@@ -28,7 +28,8 @@ from edgewater import config, every
 INPUT_SIZE = (224, 224)
 MEAN = np.float32([0.485, 0.456, 0.406])
 DEVIATION = np.float32([0.229, 0.224, 0.225])
-PHOTO_SIZE_MAX = (640, 480)
+PHOTO_SIZE_MAX = (1920, 1080)
+PHOTO_BYTES_MAX = 440 * 1024  # A row holds 448 KiB.
 
 model = onnxruntime.InferenceSession("model.onnx")
 labels = Path("labels.txt").read_text("utf-8").splitlines()
@@ -43,11 +44,15 @@ def classify(image: Image.Image) -> tuple[str, float]:
 
 
 def to_jpeg(image: Image.Image) -> bytes:
-    """Shrink the picture, because a row holds 448 KiB at most."""
+    """Return a JPEG that fits a row. A noisy or detailed picture loses quality first, and then resolution."""
     image.thumbnail(PHOTO_SIZE_MAX)
-    jpeg = io.BytesIO()
-    image.save(jpeg, "JPEG", quality=80)
-    return jpeg.getvalue()
+    while True:
+        for quality in (80, 60, 40, 20):
+            jpeg = io.BytesIO()
+            image.save(jpeg, "JPEG", quality=quality)
+            if jpeg.tell() <= PHOTO_BYTES_MAX:
+                return jpeg.getvalue()
+        image = image.reduce(2)
 
 
 @every(5, stream="sightings", timeout=30)
