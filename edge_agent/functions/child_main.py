@@ -368,7 +368,7 @@ class FunctionRunner:
             self._type_counter.record_call(value_warnings.seen_types)
             value_warnings.seen_types.clear()
 
-        self._value_problem = ""
+        self._value_problem = value_warnings.lasting_problem[:TEXT_CHARACTERS_MAX]
         if value_warnings.dropped_count > left_out_before:
             self._calls_with_left_out += 1
             values = count_of(value_warnings.dropped_count, "value")

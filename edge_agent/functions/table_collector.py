@@ -204,9 +204,17 @@ class TableCollector:
             size += self._apply_annotations(type(row), fields, values, types)
         if self._has_case_variants:
             size -= self._drop_case_variants(values, types)
-        while size > limits.ROW_BYTES_MAX:
-            size -= self._drop_largest_value(values, types, size)
+        if size > limits.ROW_BYTES_MAX or self.notes.oversized:
+            size = self._fit_row(values, types, size, child)
         return ts_us, values, types, size
+
+    def _fit_row(self, values: dict[str, Any], types: dict[str, str], size: int, child: str) -> int:
+        """Drop values until the row fits, and return its size. The columns that keep their value have no problem."""
+        while size > limits.ROW_BYTES_MAX:
+            size -= self._drop_largest_value(values, types, size, child)
+        for name in values:
+            self.notes.oversized.pop((child, name), None)
+        return size
 
     def _apply_annotations(
         self, row_type: type, fields: Mapping[Any, object], values: dict[str, Any], types: dict[str, str]
@@ -260,18 +268,19 @@ class TableCollector:
             "which tables do not tell apart"
         )
 
-    def _drop_largest_value(self, values: dict[str, Any], types: dict[str, str], row_size: int) -> int:
+    def _drop_largest_value(self, values: dict[str, Any], types: dict[str, str], row_size: int, child: str) -> int:
         """Remove the largest value of a row that is too large, and return its size."""
         name = max(values, key=lambda name: _get_size(values[name]))
         size = _get_size(values.pop(name))
-        del types[name]
-        error = LimitError(
-            f"bytes of a row of function {self._function} with column {quote_value(name)}",
-            row_size,
-            limits.ROW_BYTES_MAX,
-            "make that value smaller, or put it in an object store and send its URL",
+        is_bytes = types.pop(name) == "bytes"
+
+        advice = "lower a picture's JPEG quality or resolution" if is_bytes else "make that value smaller"
+        owner = f"child {quote_value(child)}" if child else f"function {self._function}"
+        error = RejectError(
+            f"column {quote_value(name)} of {owner} makes a row of {row_size:,} bytes, but the limit is "
+            f"{limits.ROW_BYTES_MAX:,}; {advice}, or put it in an object store and send its URL"
         )
-        self.notes.record_dropped_value(name, error)
+        self.notes.record_oversized_value(child, name, error)
         return size
 
     def _convert_timestamp(self, value: object, clock_us: int) -> int:

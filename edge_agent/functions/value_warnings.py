@@ -55,6 +55,8 @@ class ValueWarnings:
         self.dropped_count = 0
         self.last_reason = ""
         """Why the most recent value was dropped."""
+        self.oversized: dict[tuple[str, str], str] = {}
+        """The problem of each (child, column) whose latest value was too large for a row."""
         self.hints: dict[str, str] = {}
         """The advice for each key that is probably not meant as a reading."""
         self.seen_types: set[tuple[str, str, str]] | None = None
@@ -64,6 +66,17 @@ class ValueWarnings:
         self.dropped_count += 1
         self.last_reason = str(error)
         self.warn_once(name if isinstance(name, str) else None, f"{self.last_reason}; it is left out")
+
+    def record_oversized_value(self, child: str, name: str, error: RejectError) -> None:
+        """Drop a value, and keep that as a problem until the column has a value that fits."""
+        self.record_dropped_value(name, error)
+        if len(self.oversized) < WARNINGS_MAX:
+            self.oversized[child, name] = f"a value was left out: {error}"
+
+    @property
+    def lasting_problem(self) -> str:
+        """A problem that outlasts its call, because a camera may send a picture in only a few of its rows."""
+        return next(reversed(self.oversized.values()), "")
 
     def check_reading_names(self, fields: Mapping[Any, object]) -> None:
         """Warn of keys that seem meant to say when or where the other readings of a mapping were taken."""

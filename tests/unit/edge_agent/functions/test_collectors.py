@@ -292,10 +292,20 @@ class TestBounds:
     def test_oversized_row_loses_only_its_largest_value(self) -> None:
         row = {"small": 1.5, "photo": bytes(300_000), "wave": np.zeros(20_000)}
         assert "column 'photo'" in left_out(row)
-        assert "exceeds its limit of 458752" in left_out(row)
+        assert "the limit is 458,752; lower a picture's JPEG quality or resolution" in left_out(row)
         collector = TableCollector("door", "events", 1000)
         (batch,) = [*collector.add(row, TS), *collector.flush()]
         assert [set(found) for found in decode_rows(batch.body, batch.rows)] == [{"ts", "small", "wave"}]
+
+    def test_oversized_value_stays_a_problem_until_its_column_has_one_that_fits(self) -> None:
+        collector = TableCollector("door", "events", 1000)
+        list(collector.add({"photo": bytes(500_000)}, TS, "north"))
+        list(collector.add({"photo": None, "label": "cat"}, TS, "north"))
+        list(collector.add({"photo": bytes(10)}, TS, "south"))
+        assert "column 'photo' of child 'north' makes a row of 500,031 bytes" in collector.notes.lasting_problem
+
+        list(collector.add({"photo": bytes(10)}, TS, "north"))
+        assert collector.notes.lasting_problem == ""
 
     def test_row_of_the_largest_size_travels_alone_within_the_limit_of_a_batch(self) -> None:
         photo = np.random.default_rng(0).bytes(limits.ROW_BYTES_MAX - 100)
