@@ -489,7 +489,7 @@ class Agent:
             function_rows_lost=self._supervisor.losses.rows,
             function_messages_lost=self._supervisor.losses.messages,
             functions=self._supervisor.describe_functions(),
-            notices=list_hints(self._supervisor.functions),
+            notices=[*self.sender.spool_writer.list_notices(), *list_hints(self._supervisor.functions)],
             warnings=self._stream_names.check(
                 (function.name, function.declaration) for function in self._supervisor.functions
             ),

@@ -218,6 +218,18 @@ class SpoolFile:
         except sqlite3.Error as error:
             raise self.classify_error(error) from None
 
+    def measure_free_bytes(self) -> int | None:
+        """Return the free space on the disk and inside the file, or None if the file system does not report it."""
+        try:
+            disk = os.fstatvfs(self._lock)
+        except OSError:
+            return None
+        if not disk.f_blocks:
+            return None
+
+        free_pages: int = self.database.execute("PRAGMA freelist_count").fetchone()[0]
+        return disk.f_bavail * disk.f_frsize + free_pages * self.page_bytes
+
     def classify_error(self, error: sqlite3.Error) -> EdgewaterError:
         """Convert an SQLite error to RetryError if it is transient, and to StopError otherwise."""
         advice = _get_transient_advice(error)

@@ -61,6 +61,10 @@ _EXTENTS_BY_ENTRY = """
 _FIRST_BATCH = """
     SELECT id, seq_first FROM messages WHERE epoch = ? AND seq_first > ? AND kind = 1 ORDER BY seq_first LIMIT 1
 """
+_FIRST_LARGE_BATCH = """
+    SELECT id, seq_first FROM messages WHERE epoch = ? AND seq_first > ? AND kind = 1 AND length(message) >= rows * ?
+    ORDER BY seq_first LIMIT 1
+"""
 _SIZES_AFTER = "SELECT length(message) FROM messages WHERE epoch = ? AND seq_first > ? AND kind = 1"
 _BATCHES_FROM = """
     SELECT seq_first, stream, rows, length(message) FROM messages
@@ -79,7 +83,7 @@ It searches by `seq_first`, because `seq_last` has no index and a full spool run
 _NEIGHBOURING_SKIPS = """
     SELECT a.seq_first, b.seq_last FROM messages a
     JOIN messages b ON b.epoch = a.epoch AND b.seq_first = a.seq_last + 1 AND b.kind = 2
-    WHERE a.epoch = ? AND a.kind = 2 ORDER BY a.seq_first LIMIT 1
+    WHERE a.epoch = ? AND a.seq_first <= ? AND a.kind = 2 ORDER BY a.seq_first LIMIT 1
 """
 _AT_OR_BEFORE = """
     SELECT epoch, seq_first, seq_last, kind, stream, rows, crc32, message FROM messages
@@ -318,6 +322,11 @@ class MessageTable:
         row: tuple[int, int] | None = self._execute(_FIRST_BATCH, (epoch, after)).fetchone()
         return row
 
+    def find_first_large_batch(self, epoch: int, after: int, row_bytes_min: int) -> tuple[int, int] | None:
+        """Like `find_first_batch`, for the batches whose average row takes at least `row_bytes_min`."""
+        row: tuple[int, int] | None = self._execute(_FIRST_LARGE_BATCH, (epoch, after, row_bytes_min)).fetchone()
+        return row
+
     def count_droppable_bytes(self, epoch: int, after: int, enough: int) -> int:
         """Return the size of the batches of `epoch` above seq `after`. Stop counting once it reaches `enough`."""
         size = 0
@@ -376,9 +385,12 @@ class MessageTable:
         rows = sum(item.rows for item in listed)
         self.insert(MessageRow(epoch, *seqs, Kind.SKIP.value, "", rows, zlib.crc32(message), message), change)
 
-    def compact_gap_records(self, epoch: int, change: PendingChanges) -> None:
-        """Merge the two oldest adjacent gap records of `epoch` into one without a list, to limit their size."""
-        seqs = self._execute(_NEIGHBOURING_SKIPS, (epoch,)).fetchone()
+    def compact_gap_records(self, epoch: int, up_to: int, change: PendingChanges) -> None:
+        """Merge the two oldest adjacent gap records of `epoch` into one without a list, to limit their size.
+
+        The search ends at the seq `up_to`.
+        """
+        seqs = self._execute(_NEIGHBOURING_SKIPS, (epoch, up_to)).fetchone()
         if seqs is not None:
             self.replace_with_gap(epoch, seqs, GapReason.DROPPED, [], change)
 

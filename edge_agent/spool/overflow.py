@@ -5,8 +5,10 @@
     drop-lowest-priority   The oldest batches of the lowest priority are dropped, but never any with a higher priority
                            than the new batch.
 
+Among equally important batches, those with large rows are dropped first, so that pictures do not push out readings.
+
 A gap record, which tells the message log that they will never arrive, replaces the dropped batches. When gap records
-fill an eighth of the spool, the oldest ones lose their lists of batches.
+fill an eighth of the spool, the oldest ones lose their lists of batches, and large rows no longer go first.
 
 A batch is identified by the id of its producer session (the epoch) and by its sequence number in that session (the
 seq).
@@ -17,16 +19,31 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 from sqlite3 import Connection
+from typing import NamedTuple
 
 from edgewater.errors import LimitError, RetryError
 
 from .messages import MessageTable, PendingChanges
+from .reserve import LARGE_BYTES
 from .sessions import PRIORITIES, SpoolSession
 
 __all__ = ["POLICIES", "OverflowPolicy"]
 
 POLICIES = ("reject", "drop-oldest", "drop-lowest-priority")
 _DROP_SLICE = 64
+
+
+class _Candidate(NamedTuple):
+    """A batch that may be dropped. The lowest one goes first, and row ids order by age.
+
+    A batch `is_in_order` if it is simply the oldest of its session, and was not chosen for its large rows.
+    """
+
+    importance: int
+    is_in_order: bool
+    row_id: int
+    epoch: int
+    seq: int
 
 
 class OverflowPolicy:
@@ -39,6 +56,8 @@ class OverflowPolicy:
         self._execute = database.execute
         self.protected: Mapping[int, int] = {}
         """For each epoch, the seq up to which nothing is dropped. Those batches are in flight, and most will arrive."""
+        self._searched_up_to: dict[int, int] = {}
+        """For each epoch, the seq after which the search for large rows continues. No index covers their size."""
 
     def ensure_space(
         self, needed: int, priority: int, sessions: Collection[SpoolSession], change: PendingChanges
@@ -56,10 +75,9 @@ class OverflowPolicy:
         droppable_from = {"reject": PRIORITIES, "drop-oldest": 0, "drop-lowest-priority": priority}[self._policy]
         droppable = [session for session in sessions if session.priority >= droppable_from]
         if not self._can_free(missing, droppable) or not self._drop_until_fits(needed, droppable, change):
-            used_bytes = self._messages.totals.bytes + change.totals.bytes
             raise RetryError(
-                f"spool holds {used_bytes} of spool_bytes_max {self._bytes_max} bytes and has no room for {needed}; "
-                "waiting for batches to be acknowledged"
+                f"the spool has no room within spool_bytes_max ({self._bytes_max} bytes) until batches are "
+                "acknowledged; check the link, or raise that setting"
             )
 
     def _count_missing_bytes(self, needed: int, change: PendingChanges) -> int:
@@ -82,35 +100,48 @@ class OverflowPolicy:
         saved = replace(change.totals), replace(change.counts)
         self._execute("SAVEPOINT dropping")
         while (missing := self._count_missing_bytes(needed, change)) > 0:
-            victim = self._choose_batch_to_drop(droppable)
+            victim = self._choose_batch_to_drop(droppable, change)
             if victim is None:
                 self._execute("ROLLBACK TO dropping")
                 change.totals, change.counts = saved
                 break
 
-            epoch, seq = victim
-            self._messages.drop_batches(epoch, seq, missing, _DROP_SLICE, change)
-            gap_bytes = self._messages.totals.gap_bytes + change.totals.gap_bytes
-            if gap_bytes * 8 > self._bytes_max:
-                self._messages.compact_gap_records(epoch, change)
+            count_max = _DROP_SLICE if victim.is_in_order else 1
+            self._messages.drop_batches(victim.epoch, victim.seq, missing, count_max, change)
+            if victim.is_in_order and self._has_many_gaps(change):
+                self._messages.compact_gap_records(victim.epoch, victim.seq, change)
 
         self._execute("RELEASE dropping")
         return missing <= 0
 
-    def _choose_batch_to_drop(self, droppable: list[SpoolSession]) -> tuple[int, int] | None:
-        """Return the (epoch, seq) of the batch to drop next, or None."""
+    def _has_many_gaps(self, change: PendingChanges) -> bool:
+        gap_bytes = self._messages.totals.gap_bytes + change.totals.gap_bytes
+        return gap_bytes * 8 > self._bytes_max
+
+    def _choose_batch_to_drop(self, droppable: list[SpoolSession], change: PendingChanges) -> _Candidate | None:
         by_priority = self._policy == "drop-lowest-priority"
+        # Gap records between small batches cannot be merged, so only dropping in order limits their size.
+        prefers_large = not self._has_many_gaps(change)
+
         candidates = []
         for session in droppable:
             protected_seq = self.protected.get(session.epoch, 0)
-            first_batch = self._messages.find_first_batch(session.epoch, protected_seq)
+            large_batch = self._find_large_batch(session, protected_seq, change) if prefers_large else None
+            first_batch = large_batch or self._messages.find_first_batch(session.epoch, protected_seq)
             if first_batch is not None:
                 row_id, seq = first_batch
                 importance = -session.priority if by_priority else 0
-                candidates.append((importance, row_id, session.epoch, seq))
-        if not candidates:
-            return None
+                candidates.append(_Candidate(importance, large_batch is None, row_id, session.epoch, seq))
+        return min(candidates, default=None)
 
-        # Among equally important batches, the one with the lowest row id is the oldest.
-        _, _, epoch, seq = min(candidates)
-        return epoch, seq
+    def _find_large_batch(
+        self, session: SpoolSession, protected_seq: int, change: PendingChanges
+    ) -> tuple[int, int] | None:
+        after = max(protected_seq, self._searched_up_to.get(session.epoch, 0))
+        large_batch = self._messages.find_first_large_batch(session.epoch, after, LARGE_BYTES)
+
+        # A rollback would restore the batches that this transaction has dropped, and reuse the seqs that it has added.
+        if not change.counts.dropped_batches:
+            searched_seq = session.last_seq if large_batch is None else large_batch[1] - 1
+            self._searched_up_to[session.epoch] = min(searched_seq, session.last_seq)
+        return large_batch

@@ -11,7 +11,7 @@ Guarantees: a batch that `append` has accepted survives kill -9 and power failur
 Batches that arrive together share one sync. Only batches that a bridge has acknowledged are trimmed.
 
 Limits: all messages together, each counted with OVERHEAD_BYTES, may take `bytes_max`. `overflow.py` describes what
-happens when the spool is full.
+happens when the spool is full, and `reserve.py` the part of it that is reserved for small rows.
 """
 
 from __future__ import annotations
@@ -39,6 +39,7 @@ from .batch_rewriting import BatchRewriter, DroppedValueHandler
 from .messages import OVERHEAD_BYTES, MessageRow, MessageTable, PendingChanges, SpoolCounters, SpooledMessage
 from .metadata import read_properties, write_properties
 from .overflow import OverflowPolicy
+from .reserve import SmallRowReserve
 from .sessions import PRIORITIES, SessionTable, SpoolSession
 
 __all__ = ["NewBatch", "Spool", "SpoolPosition", "SpoolSettings", "SpooledMessage", "read_ledger"]
@@ -119,6 +120,7 @@ class Spool:
         self._messages = MessageTable(self._file.database, device, ledger=settings.ledger)
         self._sessions = SessionTable(self._file.database, clock, random_32)
         self._overflow = OverflowPolicy(settings.policy, settings.bytes_max, self._messages, self._file.database)
+        self._reserve = SmallRowReserve(self._file, settings.bytes_max, drops=settings.policy != "reject")
         self.rewriter = BatchRewriter(self._file, self._messages, self._sessions, compress=settings.compress)
         """Rewrites batches that have never been sent."""
 
@@ -235,6 +237,7 @@ class Spool:
         try:
             if not 0 <= batch.priority < PRIORITIES:
                 raise RejectError(f"priority {batch.priority}; use 0 (most important) to {PRIORITIES - 1}")
+            self._reserve.check(batch.body, batch.rows, self._messages.totals.bytes, change.totals.bytes)
             parts, messages = self._encode_parts(batch, session.epoch, first_seq)
             needed_bytes = sum(len(message) + OVERHEAD_BYTES for message in messages)
             sessions = (*self._sessions.by_epoch.values(), *change.new_sessions.values())

@@ -2,22 +2,27 @@
 
 A batch is acknowledged to its function after the commit, and the function keeps running in the meantime. Commits are at
 least `commit_interval_s` apart, unless a function has EARLY_COMMIT_BATCHES batches of one stream pending and would soon
-block. Batches that do not fit into a full spool are retried.
+block.
+
+Batches that do not fit are retried, and the later batches of their function queue behind them. They neither delay nor
+hasten the commits of other functions.
 """
 
 from __future__ import annotations
 
 import logging
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, TypeAlias
 
 from edge_agent.clock.correction import ClockCorrector
 from edge_agent.functions.child_main import UNACKED_BATCHES_MAX
+from edge_agent.spool.reserve import LARGE_BYTES
 from edge_agent.spool.spool import NewBatch, Spool
 from edgewater.errors import EdgewaterError, RetryError
 from edgewater.system import tracing
+from edgewater.system.notices import Notice
 
 from .problems import ProblemTracker
 from .send_window import SendWindow
@@ -40,11 +45,36 @@ class SubmittedBatch:
     batch: NewBatch
     began_ns: int = field(default_factory=tracing.begin)
 
+    @property
+    def producer(self) -> tuple[str, int]:
+        """The function and the priority. Batches that share them keep their order."""
+        return self.batch.function, self.batch.priority
+
+
+@dataclass(slots=True)
+class _WaitingBatches:
+    reason: str
+    batches: list[SubmittedBatch] = field(default_factory=list)
+
 
 AcknowledgeBatch: TypeAlias = Callable[[Any, str], None]
 """Receives a batch's token and the reason for a permanent rejection, or an empty string. It runs in the sender's
 thread.
 """
+
+
+def _describe_waits(wait_reasons: Mapping[str, str]) -> str:
+    """Return a text such as "function gate waits: the spool has no room ...", which has each reason once."""
+    functions_by_reason: dict[str, list[str]] = {}
+    for function, reason in sorted(wait_reasons.items()):
+        functions_by_reason.setdefault(reason, []).append(function)
+
+    texts = []
+    for reason, functions in functions_by_reason.items():
+        names = ", ".join(functions)
+        subject = f"function {names} waits" if len(functions) == 1 else f"functions {names} wait"
+        texts.append(f"{subject}: {reason}" if names else reason)
+    return "; ".join(texts)
 
 
 class SpoolWriter:
@@ -64,8 +94,12 @@ class SpoolWriter:
         self._acknowledge = answer
         self.commit_interval_s = commit_interval_s
         self.pending: list[SubmittedBatch] = []
+        """The batches for the next commit."""
+        self._wait_reasons: Mapping[str, str] = {}
+        """Why each function waits for the spool. It is replaced as a whole, so other threads may read it."""
         self.resolved_count = 0
         """The number of batches that have been accepted or permanently rejected."""
+        self._waiting: dict[tuple[str, int], _WaitingBatches] = {}
         self._retry_at_s = 0.0
         self._commit_at_s = 0.0
         self._warning = ""
@@ -73,30 +107,68 @@ class SpoolWriter:
 
     @property
     def due_at_s(self) -> float | None:
-        """When to call `write_if_due()`, or None if nothing is pending."""
-        return max(self._retry_at_s, self._commit_at_s) if self.pending else None
+        """When to call `write_if_due()`, or None if there is nothing to write."""
+        due = []
+        if self.pending:
+            due.append(self._commit_at_s)
+        if self._waiting:
+            due.append(self._retry_at_s)
+        return min(due, default=None)
+
+    @property
+    def unresolved_count(self) -> int:
+        """The number of batches that are pending or wait for room."""
+        return len(self.pending) + sum(len(waiting.batches) for waiting in self._waiting.values())
+
+    def list_notices(self) -> list[Notice]:
+        """Return a warning for each function that waits. Other threads may call this."""
+        return [
+            Notice(level="warning", kind="function", name=function, text=_describe_waits({function: reason}))
+            for function, reason in self._wait_reasons.items()
+        ]
 
     def disable_commit_delay(self) -> None:
         """Commit without delay from now on."""
         self.commit_interval_s = self._commit_at_s = 0.0
 
     def write_if_due(self, clock_corrector: ClockCorrector | None, now_s: float) -> None:
-        """Append the pending batches if a commit is due.
+        """Retry the waiting batches and append the pending ones, as far as each is due.
 
         `clock_corrector` is given while the clock needs correcting.
         """
-        if not self.pending or now_s < self._retry_at_s:
+        if self._waiting:
+            self._queue_behind_waiting()
+
+        batches: list[SubmittedBatch] = []
+        if self._waiting and now_s >= self._retry_at_s:
+            for waiting in self._waiting.values():
+                batches += waiting.batches
+            self._waiting.clear()
+        if self.pending and (now_s >= self._commit_at_s or self._would_block_a_function()):
+            batches += self.pending
+            self.pending = []
+            self._commit_at_s = now_s + self.commit_interval_s
+        if not batches:
             return
-        if now_s >= self._commit_at_s or self._would_block_a_function():
-            self._append(clock_corrector, now_s)
+
+        if not self._waiting:
+            self._retry_at_s = now_s + _RETRY_S
+        self._append(batches, clock_corrector)
+        self._report_waiting(now_s)
+
+    def _queue_behind_waiting(self) -> None:
+        """Move the pending batches that must not overtake a waiting one."""
+        batches, self.pending = self.pending, []
+        for submitted in batches:
+            waiting = self._waiting.get(submitted.producer)
+            queue = self.pending if waiting is None else waiting.batches
+            queue.append(submitted)
 
     def _would_block_a_function(self) -> bool:
         pending_by_stream = Counter((submitted.batch.function, submitted.batch.stream) for submitted in self.pending)
         return max(pending_by_stream.values()) >= EARLY_COMMIT_BATCHES
 
-    def _append(self, clock_corrector: ClockCorrector | None, now_s: float) -> None:
-        batches, self.pending = self.pending, []
-        self._commit_at_s = now_s + self.commit_interval_s
+    def _append(self, batches: list[SubmittedBatch], clock_corrector: ClockCorrector | None) -> None:
         self._spool.protect_in_flight(self._send_window.positions)
 
         new_batches = [submitted.batch for submitted in batches]
@@ -105,12 +177,12 @@ class SpoolWriter:
                 new_batches = [clock_corrector.flag_or_correct(batch) for batch in new_batches]
             results = self._spool.append(new_batches)
         except RetryError as error:
-            self._retry_later(batches, error, now_s)
+            self._handle_failed_commit(batches, error, clock_corrector)
             return
 
         for submitted, result in zip(batches, results, strict=True):
             if isinstance(result, RetryError):
-                self._retry_later([submitted], result, now_s)
+                self._retry_later(submitted, result)
             elif isinstance(result, EdgewaterError):
                 self._resolve(submitted, str(result))
             else:
@@ -118,22 +190,42 @@ class SpoolWriter:
                 position = self._spool.device, result.epoch, result.seq
                 tracing.record("agent", "accept", submitted.began_ns, position, function=submitted.batch.function)
                 self._resolve(submitted, "")
-        if not self.pending:
-            self._problems.clear("append")
+
+    def _handle_failed_commit(
+        self, batches: list[SubmittedBatch], error: RetryError, clock_corrector: ClockCorrector | None
+    ) -> None:
+        """Give each function with large batches a commit of its own, because a full disk may have room for the rest."""
+        bulky = {submitted.producer for submitted in batches if len(submitted.batch.body) >= LARGE_BYTES}
+        producers = {submitted.producer for submitted in batches}
+        if not bulky or len(producers) == 1:
+            for submitted in batches:
+                self._retry_later(submitted, error)
+            return
+
+        for group in (producers - bulky, *({producer} for producer in sorted(bulky))):
+            if group:
+                self._append([submitted for submitted in batches if submitted.producer in group], clock_corrector)
 
     def _resolve(self, submitted: SubmittedBatch, refused: str) -> None:
         self.resolved_count += 1
         self._acknowledge(submitted.token, refused)
 
-    def _retry_later(self, batches: list[SubmittedBatch], error: RetryError, now_s: float) -> None:
-        self.pending += batches
-        self._retry_at_s = now_s + _RETRY_S
+    def _retry_later(self, submitted: SubmittedBatch, error: RetryError) -> None:
+        waiting = self._waiting.setdefault(submitted.producer, _WaitingBatches(str(error)))
+        waiting.batches.append(submitted)
 
-        if "append" not in self._problems:
+    def _report_waiting(self, now_s: float) -> None:
+        if not self._waiting:
+            self._wait_reasons = {}
             self._warning = ""
-        # The error has the spool's size, so it changes with every small batch that still fits.
-        if str(error) != self._warning and now_s >= self._warn_at_s:
-            log.warning("%s", error)
-            self._warning = str(error)
+            self._problems.clear("append")
+            return
+
+        self._wait_reasons = {function: waiting.reason for (function, _), waiting in self._waiting.items()}
+        problem = _describe_waits(self._wait_reasons)
+        # On a link that is too slow, the problem comes and goes with every batch.
+        if problem != self._warning and now_s >= self._warn_at_s:
+            log.warning("%s", problem)
+            self._warning = problem
             self._warn_at_s = now_s + _WARNING_INTERVAL_S
-        self._problems.record("append", str(error), quiet=True)
+        self._problems.record("append", problem, quiet=True)

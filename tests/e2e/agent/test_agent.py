@@ -272,6 +272,27 @@ def test_full_spool_with_reject_policy_blocks_functions_and_drops_nothing(tmp_pa
         assert agent.terminate() == 0
 
 
+def test_waiting_camera_holds_up_no_reading_and_every_row_is_delivered(tmp_path: Path, embedded_mqtt: Any) -> None:
+    file = (
+        "import os\nfrom edgewater import every\n"
+        "@every(0.01, stream='photos')\ndef camera(): return {'photo': os.urandom(400_000)}\n"
+        "@every(0.01)\ndef level(): return {'level': 1.0}\n"
+        "sizes = iter([500_000])\n"
+        "@every(0.01, stream='scans')\ndef scanner(): return [{'scan': bytes(size)} for size in sizes]\n"
+    )
+    with Agent(tmp_path, url(embedded_mqtt), "--spool-bytes-max", "8MiB", file=file) as agent:
+        full = until(lambda: next((s for s in [agent.status()] if s and s["notices"]), None), 2 * DEADLINE_S)
+        assert full["notices"][0]["text"].startswith("function camera waits: the spool has no room for large values")
+        assert agent.until_accepted(full["rows_accepted"] + 100)["spool_bytes"] < 7 << 20
+        until(lambda: any("lower a picture's" in function["last_error"] for function in agent.status()["functions"]))
+
+        with Acknowledger(embedded_mqtt.port) as responder:
+            until(lambda: not agent.status()["notices"], what="the camera to continue")
+            assert agent.terminate() == 0
+        assert sorted(responder.accepted) == agent.ledger()
+        assert agent.status()["rows_dropped"] == 0
+
+
 def test_agent_connects_over_tls_only_if_it_trusts_the_broker_certificate(tmp_path: Path) -> None:
     requires("mosquitto")
     requires("openssl")

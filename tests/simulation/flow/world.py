@@ -325,7 +325,9 @@ class World:
 
     def _unrest(self) -> str:
         held = {device.label: device.spool.batches for device in self.devices if not device.spool.drained}
-        waiting = {device.label: len(device.new) + len(device.sender.spool_writer.pending) for device in self.devices}
+        waiting = {
+            device.label: len(device.new) + device.sender.spool_writer.unresolved_count for device in self.devices
+        }
         chains = self.checks.reference.chains
         lags = {
             number: (
@@ -345,7 +347,7 @@ class World:
 
     def _at_rest(self) -> bool:
         if self.up or any(
-            each.new or each.sender.spool_writer.pending or not each.spool.drained for each in self.devices
+            each.new or each.sender.spool_writer.unresolved_count or not each.spool.drained for each in self.devices
         ):
             return False
         service = self.workers[0].service

@@ -99,7 +99,7 @@ class TestSender:
         assert [token for token, _ in bench.answers] == [0, 1, 2, 3]
         bench.spool.close()
 
-    def test_full_spool_warns_once_a_minute_while_small_batches_still_fit(
+    def test_full_spool_warns_once_while_small_batches_still_fit(
         self, tmp_path: Path, caplog: pytest.LogCaptureFixture
     ) -> None:
         bench = Bench(tmp_path, SpoolSettings(compress=False, bytes_max=40_000))
@@ -111,7 +111,7 @@ class TestSender:
         for _ in range(3):
             bench.clock.advance(60)
             bench.sender.run_once([])
-        assert caplog.text.count("has no room") == 2
+        assert caplog.text.count("function tank waits: the spool has no room") == 1
         bench.spool.close()
 
     def test_old_connection_keeps_sending_until_the_new_certificate_is_accepted(self, bench: Bench) -> None:
