@@ -1,9 +1,11 @@
 """The agent's diagnostic calls: `@logs` returns its recent log lines, and `@support` adds its settings and status.
 
-The lines include what deployed functions print.
+The lines include what functions print, and the tracebacks of their errors. `@logs?tracebacks` returns only those, for
+the console. Nothing is sent until someone asks.
 
-Limits: LINES_MAX lines of the agent and OUTPUT_LINES_MAX printed lines are kept in memory, separately, so that a
-function that prints a lot does not displace the agent's lines. A line is cut after CHARACTERS_MAX characters.
+Limits: LINES_MAX lines of the agent, OUTPUT_LINES_MAX printed lines and TRACEBACKS_MAX tracebacks are kept in memory,
+separately, so that a function that prints or fails a lot displaces nothing else. A line is cut after CHARACTERS_MAX
+characters.
 """
 
 from __future__ import annotations
@@ -19,19 +21,21 @@ from collections.abc import Callable
 from dataclasses import asdict
 from typing import Any, NamedTuple
 
+from edge_agent.functions.secret_masking import SECRET_NAMES
+from edge_agent.functions.tracebacks import TRACEBACKS_MAX
 from edge_agent.settings import AgentSettings
 from edgewater.cli.dispatch import version_text
 from edgewater.errors import redact_url
-from edgewater.protocol.call_messages import Call, Reply, json_reply
+from edgewater.protocol.call_messages import TRACEBACKS_QUERY, Call, Reply, json_reply
 
 __all__ = ["DiagnosticsHandler", "redact_secrets"]
 
 LINES_MAX = 300
 OUTPUT_LINES_MAX = 200
 CHARACTERS_MAX = 500
+_INDENT = "    "
 _CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0a-\x1f]")
-_MASKED_KEYS = r"(?i:password|passwd|secret|token|credentials?|[_-]key|apikey)"
-_SECRET_ASSIGNMENT = re.compile(rf"""({_MASKED_KEYS}["']?\s*[=:]\s*|(?i:bearer|basic) )("[^"]*"|'[^']*'|[^\s&,;]+)""")
+_SECRET_ASSIGNMENT = re.compile(rf"""({SECRET_NAMES}["']?\s*[=:]\s*|(?i:bearer|basic) )("[^"]*"|'[^']*'|[^\s&,;]+)""")
 
 
 def redact_secrets(value: Any) -> Any:
@@ -40,7 +44,7 @@ def redact_secrets(value: Any) -> Any:
     This covers passwords in URLs, values after `token=` and similar keys, and the values of environment variables with
     such names.
     """
-    environment_secrets = [text for name, text in os.environ.items() if len(text) > 3 and re.search(_MASKED_KEYS, name)]
+    environment_secrets = [text for name, text in os.environ.items() if len(text) > 3 and re.search(SECRET_NAMES, name)]
 
     def redact(item: Any) -> Any:
         if isinstance(item, dict):
@@ -85,15 +89,23 @@ class DiagnosticsHandler(logging.Handler):
         self._status = status
         self._lines: deque[_Line] = deque(maxlen=LINES_MAX)
         self._output: deque[_Line] = deque(maxlen=OUTPUT_LINES_MAX)
+        self._tracebacks: deque[list[_Line]] = deque(maxlen=TRACEBACKS_MAX)
+        """The lines of each traceback, after the message that it belongs to."""
         self._numbers = itertools.count(1)
         self._id_prefix = f"{os.urandom(4).hex()}-"
 
     def emit(self, record: logging.LogRecord) -> None:
         text = redact_secrets(f"{record.levelname} {record.getMessage()}")[:CHARACTERS_MAX]
-        self._lines.append(_Line(next(self._numbers), record.created, text))
+        message = _Line(next(self._numbers), record.created, text)
+        self._lines.append(message)
+
+        if record.exc_text and not record.exc_info:  # The exception was raised in a function's process.
+            lines = redact_secrets(record.exc_text.split("\n"))
+            details = [_Line(next(self._numbers), record.created, _INDENT + _cut(line)) for line in lines]
+            self._tracebacks.append([message, *details])
 
     def add_output(self, function: str, lines: list[str]) -> None:
-        """Keep the lines that a deployed function has printed."""
+        """Keep the lines that a function has printed."""
         now_s = time.time()
         for line in lines[-OUTPUT_LINES_MAX:]:
             # Redaction is slow, so it waits until someone asks. The margin keeps a password that is cut recognizable.
@@ -104,14 +116,27 @@ class DiagnosticsHandler(logging.Handler):
         after = int(number) if number != line_id and number.isdecimal() and len(number) < 20 else 0
         new_output = [line for line in self._output if line.number > after]
         redacted = redact_secrets([line.text for line in new_output])
-        lines = [line for line in list(self._lines) if line.number > after]
-        lines += [_Line(line.number, line.time_s, _cut(text)) for line, text in zip(new_output, redacted, strict=True)]
+        lines = {line for line in itertools.chain(list(self._lines), *self._tracebacks) if line.number > after}
+        lines |= {_Line(line.number, line.time_s, _cut(text)) for line, text in zip(new_output, redacted, strict=True)}
         return [
             {"id": f"{self._id_prefix}{line.number}", "at": line.time_s, "text": line.text} for line in sorted(lines)
         ]
 
+    def _list_tracebacks(self) -> list[dict[str, Any]]:
+        return [
+            {
+                "at": message.time_s,
+                "text": message.text.partition(" ")[2],
+                "traceback": "\n".join(line.text.removeprefix(_INDENT) for line in details),
+            }
+            for message, *details in self._tracebacks
+        ]
+
     def build_reply(self, call: Call) -> Reply:
         """Return the log lines after the one whose id is the call's query, or all if that is from another run."""
+        if call.query == TRACEBACKS_QUERY:
+            return json_reply(call.id, {"log": self._list_tracebacks()})
+
         report: dict[str, Any] = {}
         if call.function == "@support":
             report = {"edgewater": version_text(), "python": sys.version, "system": list(os.uname())}

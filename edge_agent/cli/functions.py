@@ -145,7 +145,7 @@ def _load_in_subprocess(file: Path, config: dict[str, Any]) -> Loaded:
         decode_from_function,
         encode,
     )
-    from edge_agent.functions.process_handle import start_process
+    from edge_agent.functions.process_start import start_process
 
     process, connection = start_process()
     reader = FrameReader()

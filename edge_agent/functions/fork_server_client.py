@@ -1,7 +1,7 @@
 """Start function processes through the fork server, so that each needs about 2 MB instead of 10 MB.
 
     fork_server = ForkServerClient()
-    process, connection = fork_server.start()  # Like process_handle.start_process(), but takes a few milliseconds.
+    process, connection = fork_server.start()  # Like process_start.start_process(), but takes a few milliseconds.
     fork_server.close()
 
 The fork server (`fork_server.py`) is started together with the first function.
@@ -27,7 +27,7 @@ import sys
 from edgewater.system.service_environment import get_child_output
 
 from .fork_server import FORK, FORK_REPLY, REAP, REAP_REQUEST
-from .process_handle import ROOT, ChildProcess, build_function_environment, start_process
+from .process_start import ROOT, ChildProcess, build_function_environment, start_process
 
 __all__ = ["ForkServerClient"]
 

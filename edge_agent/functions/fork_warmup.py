@@ -13,7 +13,8 @@ from pathlib import Path
 from edgewater.system.clock import SystemClock
 
 from . import ipc_messages
-from .child_main import FunctionRunner, serve
+from .child_main import serve
+from .function_runner import FunctionRunner
 from .loader import load_file
 
 __all__ = ["fill_heap_gaps", "warm_up"]

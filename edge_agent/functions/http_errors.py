@@ -1,13 +1,11 @@
 """WSGI middleware that turns an unhandled exception into a JSON 500 response with an error id.
 
-The traceback is logged under that id and never sent to the client. The app's own responses pass through unchanged.
+The error is logged under that id and never sent to the client. The app's own responses pass through unchanged.
 Flask renders unhandled exceptions as an HTML page; its `got_request_exception` signal reveals them, and that page is
 replaced too.
 
 Guarantees: once the first byte of a response is sent, the response is not replaced. A later exception is logged and the
 connection is closed.
-
-Limits: at most one traceback is logged per second. Further errors get one line each.
 """
 
 from __future__ import annotations
@@ -28,9 +26,9 @@ from http import HTTPStatus
 from types import TracebackType
 from typing import Any
 
-__all__ = ["JsonErrorMiddleware", "RequestCounters", "build_json_error"]
+from .user_errors import format_user_error
 
-_TRACEBACK_INTERVAL_S = 1.0
+__all__ = ["JsonErrorMiddleware", "RequestCounters", "build_json_error"]
 
 log = logging.getLogger("edgewater.functions.http")
 
@@ -41,8 +39,8 @@ StartResponse = Callable[..., Callable[[bytes], object]]
 App = Callable[[Environ, StartResponse], Iterable[bytes]]
 IsAppFile = Callable[[str], bool]
 """Returns True if a filename belongs to the app itself rather than to a library."""
-ReportError = Callable[[str, str], None]
-"""Receives the message and the `file:line` of an error in the app."""
+ReportError = Callable[[str, str, BaseException], None]
+"""Receives the message, the `file:line` and the exception of an error in the app."""
 
 
 @dataclass(slots=True)
@@ -130,7 +128,6 @@ class JsonErrorMiddleware:
         self._is_app_file = own
         self._counts = counts
         self._report_error = tell
-        self._traceback_at_s = float("-inf")
         self._flask_seen = False
 
     def __call__(self, environ: Environ, start_response: StartResponse) -> Iterable[bytes]:
@@ -221,16 +218,10 @@ class JsonErrorMiddleware:
         return [] if exchange.environ.get("REQUEST_METHOD") == "HEAD" else [body]
 
     def _log_error(self, exchange: _RequestState, error: BaseException, note: str) -> None:
-        now_s = time.monotonic()
-        text = f"{exchange.request_line}: {type(error).__name__}: {error} ({note})"
+        text = f"{exchange.request_line}: {format_user_error(error)} ({note})"
         one_line = " ".join(text.split())
-        self._report_error(one_line, self._locate_error(error))
-
-        if now_s - self._traceback_at_s >= _TRACEBACK_INTERVAL_S:
-            self._traceback_at_s = now_s
-            log.error("%s", text, exc_info=error)
-        else:
-            log.error("%s", text)
+        self._report_error(one_line, self._locate_error(error), error)
+        log.error("%s", one_line)  # The agent hears of one error a second, but every id must be in the log.
 
     def _locate_error(self, error: BaseException) -> str:
         """Return `file:line` of the innermost frame in the app's own files, or else of the innermost frame."""

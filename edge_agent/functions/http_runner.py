@@ -14,6 +14,8 @@ from .call_location import locate_thread
 from .http_gateway_call import call_wsgi_app
 from .http_server import THREADS, WsgiService, check_app, require_waitress
 from .ipc_messages import TEXT_CHARACTERS_MAX, AgentChannel, CounterReport, FunctionFailure, Listen, Stop, Stopped
+from .tracebacks import TracebackFilter
+from .user_errors import format_user_error
 
 __all__ = ["HttpRunner"]
 
@@ -32,12 +34,18 @@ class HttpRunner:
         self._service: WsgiService | None = None
         self._calls: queue.Queue[Call] = queue.Queue()
         self._lock = threading.Lock()
-        self._pending_failure: FunctionFailure | None = None
+        self._tracebacks = TracebackFilter(path)
+        self._pending_failures: list[FunctionFailure] = []
 
-    def _record_failure(self, text: str, location: str) -> None:
-        # Request threads call this. Only the last failure of each second is reported.
+    def _record_failure(self, text: str, location: str, error: BaseException) -> None:
+        # Request threads call this. Each second, the new errors and the last one are reported.
         with self._lock:
-            self._pending_failure = FunctionFailure(loading=False, text=text[:TEXT_CHARACTERS_MAX], place=location)
+            traceback = self._tracebacks.format_if_new(error)
+            failure = FunctionFailure(
+                loading=False, text=text[:TEXT_CHARACTERS_MAX], place=location, traceback=traceback
+            )
+            new_errors = [pending for pending in self._pending_failures if pending.traceback]
+            self._pending_failures = [*new_errors, failure]
 
     def run(self) -> None:
         """Run until Stop. Raise EOFError or OSError if the agent is gone, and SystemExit if the app is hung."""
@@ -74,7 +82,7 @@ class HttpRunner:
             with self._service.track_gateway_call(call.deadline_s - device_clock_s()):
                 reply = reply_if_expired(call) or call_wsgi_app(self._service.app, call)
         except Exception as error:  # noqa: BLE001 - an app may raise anything in the middle of its answer
-            self._record_failure(f"{type(error).__name__}: {error}", self._path)
+            self._record_failure(format_user_error(error), self._path, error)
             reply = error_reply(
                 call.id, "done", 502, "the app failed during its response; see the device's log for details"
             )
@@ -102,9 +110,9 @@ class HttpRunner:
             return
 
         with self._lock:
-            pending_failure, self._pending_failure = self._pending_failure, None
-        if pending_failure is not None:
-            self._channel.send(pending_failure)
+            failures, self._pending_failures = self._pending_failures, []
+        for failure in failures:
+            self._channel.send(failure)
 
         counts = self._service.counts
         request_s, thread = self._service.find_slowest_request()

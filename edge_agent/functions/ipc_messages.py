@@ -38,6 +38,7 @@ __all__ = [
     "CallOnce",
     "CallTimeout",
     "CounterReport",
+    "ErrorTraceback",
     "FlushInterval",
     "FrameReader",
     "FromAgent",
@@ -73,8 +74,8 @@ class Load(msgspec.Struct, array_like=True, tag="load", frozen=True):
     folder, and `device` is the agent's name. With `once`, a timer waits for CallOnce, and each call's rows are sent
     before it is counted or acknowledged.
 
-    A `deployed` file runs in its own folder with `import_paths` on `sys.path`, and prints to the pipe that is passed
-    with this frame (SCM_RIGHTS).
+    The process prints to the pipe that is passed with this frame (SCM_RIGHTS), if there is one. A `deployed` file runs
+    in its own folder with `import_paths` on `sys.path`.
     """
 
     builtin: bool
@@ -178,12 +179,23 @@ class InputAck(msgspec.Struct, array_like=True, tag="taken", frozen=True):
     """The process has finished with its oldest input."""
 
 
+class ErrorTraceback(msgspec.Struct, array_like=True, frozen=True):
+    """A formatted traceback. Errors of the same type that took the same path have the same `signature`."""
+
+    signature: str
+    text: str
+
+
 class FunctionFailure(msgspec.Struct, array_like=True, tag="failed", frozen=True):
-    """An error in user code. `place` is `file:line`. After an error during loading, the process exits."""
+    """An error in user code. `place` is `file:line`. After an error during loading, the process exits.
+
+    A process sends the `traceback` of an error only the first time.
+    """
 
     loading: bool
     text: str
     place: str
+    traceback: ErrorTraceback | None = None
 
 
 class ValueWarning(msgspec.Struct, array_like=True, tag="noted", frozen=True):

@@ -9,7 +9,7 @@ The second thread runs alongside user code, but never alongside the main thread'
 during a call, and the main thread waits for it when the call returns.
 
 Limits: an extension that holds the GIL for the whole call blocks the second thread too. The agent then enforces
-the timeout (`process_handle.py`).
+the timeout (`stuck_calls.py`).
 """
 
 from __future__ import annotations

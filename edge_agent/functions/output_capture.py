@@ -1,7 +1,7 @@
-"""Capture what a deployed function prints, mask its secrets, and pass it on line by line.
+"""Capture what a function prints, mask its secrets, and pass it on line by line.
 
 The process's standard output and error are one pipe, so output of C libraries and subprocesses is captured too. Each
-line goes to the agent's standard error, like the output of any other function, and to a callback.
+line goes to the agent's log, and to a callback.
 
 Limits: a line is passed on when it ends, when it exceeds LINE_CHARACTERS_MAX, or when the process ends.
 """
@@ -13,6 +13,8 @@ import contextlib
 import os
 import sys
 from collections.abc import Callable
+
+from edgewater.system.service_environment import wants_json_logs
 
 from .secret_masking import SecretMasker
 
@@ -70,6 +72,12 @@ class OutputCapture:
         os.close(self.write_descriptor)
 
     def _pass_on(self, text: str) -> None:
-        with contextlib.suppress(OSError):  # As in `logging`, a log that cannot be written must not end the agent.
-            print(text, file=sys.stderr, flush=True)
-        self._on_lines(text.split("\n"))
+        lines = text.split("\n")
+        # As in `logging`, a log that cannot be written must not end the agent.
+        with contextlib.suppress(OSError):
+            if wants_json_logs():
+                for line in lines:
+                    print(line)  # Each becomes a record of the level INFO.
+            else:
+                print(text, file=sys.stderr, flush=True)
+        self._on_lines(lines)

@@ -11,26 +11,21 @@ HEALTHY_RUN_S.
 
 from __future__ import annotations
 
-import contextlib
 import os
-import signal
 import socket
-import subprocess
-import sys
 from collections import Counter, deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from pathlib import Path
-from typing import Any, Protocol
+from typing import Any
 
 from edgewater.errors import DecodeError
 from edgewater.protocol.call_messages import REPLY_MARGIN_S, TIMEOUT_MAX_S, Call, Reply, device_clock_s
 from edgewater.system.backoff import Backoff
-from edgewater.system.service_environment import get_child_output
 
 from .api import FunctionDeclaration
-from .child_main import INPUTS_IN_FLIGHT_MAX, REPORT_INTERVAL_S, UNACKED_BATCHES_MAX
-from .deployed_sources import HUNG_AFTER_S, DeployedRun, FunctionCounters
+from .batch_outbox import UNACKED_BATCHES_MAX
+from .deployed_sources import DeployedRun, FunctionCounters
+from .function_runner import INPUTS_IN_FLIGHT_MAX
 from .ipc_messages import (
     BatchAck,
     CounterReport,
@@ -50,52 +45,21 @@ from .ipc_messages import (
     decode_from_function,
     encode,
 )
-from .long_calls import LOCATE_INTERVAL_S
 from .mailbox import Mailbox
 from .output_capture import OutputCapture
+from .process_start import ChildProcess, ProcessFactory, start_process
+from .secret_masking import SecretMasker, list_config_secrets
 
-__all__ = ["ROOT", "ChildProcess", "FunctionProcess", "FunctionSource", "ProcessFactory", "start_process"]
+__all__ = ["FunctionProcess", "FunctionSource"]
 
 RESTART_MIN_S = 0.2
 RESTART_MAX_S = 30.0
 HEALTHY_RUN_S = 10.0
 _EXIT_TIMEOUT_S = 2.0
 _LOADING_GRACE_S = 0.2
-_FROZEN_AFTER_S = LOCATE_INTERVAL_S + 1.0
-"""How long after its timeout a process that sends nothing at all is taken to be frozen."""
 _RESTART_BACKOFF = Backoff(RESTART_MIN_S, RESTART_MAX_S)
 _RECEIVE_BYTES = 256 * 1024
 _NO_REPORT = CounterReport(0, 0, 0)
-ROOT = Path(__file__).resolve().parents[2]
-# -I keeps the environment and the current folder from affecting imports, so the package's path is passed explicitly. -u
-# makes a function's output appear in the log immediately.
-_BOOT = (
-    "import sys; sys.path.insert(0, sys.argv[1]); from edge_agent.functions.child_main import main; "
-    "main(int(sys.argv[2]), int(sys.argv[3]))"
-)
-
-
-class ChildProcess(Protocol):
-    """A function's OS process. Its pid, which is also its group id, is not reused until `wait()` has returned."""
-
-    pid: int
-
-    def kill_group(self) -> None:
-        """Kill the process and its process group. Do nothing if it has already exited."""
-
-    def wait(self) -> int | None:
-        """Wait for the process and return its exit status: negative for a signal, or None if it is unknown."""
-
-
-ProcessFactory = Callable[[], tuple[ChildProcess, socket.socket]]
-
-
-class SpawnedProcess(subprocess.Popen[bytes]):
-    """A function's process that the agent started as a new interpreter, without the fork server."""
-
-    def kill_group(self) -> None:
-        with contextlib.suppress(ProcessLookupError, PermissionError):
-            os.killpg(self.pid, signal.SIGKILL)
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,30 +68,6 @@ class FunctionSource:
 
     path: str
     builtin: bool = False
-
-
-def build_function_environment() -> dict[str, str]:
-    """Return the agent's environment without the broker URLs, so that functions cannot see their passwords."""
-    return {name: value for name, value in os.environ.items() if not (name.startswith("EDGEWATER_") and "://" in value)}
-
-
-def start_process() -> tuple[SpawnedProcess, socket.socket]:
-    """Start `child_main.py` in a new session, and return the process and the agent's end of its socket."""
-    agent_end, child_end = socket.socketpair()
-    with child_end:
-        descriptor = child_end.fileno()
-        process = SpawnedProcess(
-            [sys.executable, "-I", "-u", "-c", _BOOT, str(ROOT), str(descriptor), str(os.getpid())],
-            pass_fds=(descriptor,),
-            stdin=subprocess.DEVNULL,
-            # A function's output goes to stderr, together with the agent's log.
-            stdout=get_child_output(),
-            stderr=subprocess.STDOUT,
-            start_new_session=True,
-            env=build_function_environment(),
-        )
-    agent_end.setblocking(False)
-    return process, agent_end
 
 
 @dataclass(slots=True)
@@ -208,6 +148,13 @@ class FunctionProcess:
     output: OutputCapture | None = None
     reader: FrameReader = field(default_factory=FrameReader)
     unsent: bytearray = field(default_factory=bytearray)
+    masker: SecretMasker = field(init=False)
+
+    def __post_init__(self) -> None:
+        if self.deployed is None:
+            self.masker = SecretMasker(list_config_secrets(self.local_config))
+        else:
+            self.masker = self.deployed.masker
 
     @property
     def path(self) -> str:
@@ -255,11 +202,11 @@ class FunctionProcess:
         self.held_rows = 0
         self.loaded = self.finished = False
 
-        if self.deployed is None:
+        if self.source.builtin and self.deployed is None:
             self.send(self._build_load_message())
         else:
             file_name = os.path.basename(self.path)
-            self.output = OutputCapture(self.deployed.masker, lambda lines: on_output(self.name or file_name, lines))
+            self.output = OutputCapture(self.masker, lambda lines: on_output(self.name or file_name, lines))
             self._send_with_descriptor(self._build_load_message(), self.output.write_descriptor, "its output pipe")
         return self.connection
 
@@ -364,7 +311,9 @@ class FunctionProcess:
 
     def clean_error(self, text: str) -> str:
         """Return a text from the process in the form in which it may be logged and reported."""
-        return text if self.deployed is None or not text else self.deployed.clean_error(text)
+        if not text:
+            return text
+        return self.masker.mask_error(text) if self.deployed is None else self.deployed.clean_error(text)
 
     def record_error(self, text: str) -> None:
         """Note an error of the function or of its process."""
@@ -400,49 +349,6 @@ class FunctionProcess:
                 totals.timeouts += 1
             else:
                 totals.deaths += 1
-
-    def check_for_stuck_call(self, now_s: float) -> None:
-        """Notice a call that does not return. A process reports every second between calls and at a full spool."""
-        self.stuck_s = 0.0
-        if self.state != "running" or self.declaration is None:
-            return
-
-        totals = self.totals
-        if totals is not None and self.declaration.continuous:
-            totals.pause_s = now_s - self.last_call_s
-
-        timeout_s = self.declaration.timeout_s
-        if timeout_s:
-            self._kill_if_frozen(now_s, timeout_s)
-        elif self.declaration.continuous:
-            return  # Without a timeout, it may wait for its next row for as long as it likes.
-
-        limit_s = max(HUNG_AFTER_S, self.declaration.interval_s, timeout_s)
-        silent_s = now_s - self.silent_since_s
-        self.overdue_since_s = min(self.overdue_since_s, now_s) if silent_s >= limit_s else float("inf")
-        # The call may have begun a while after the last report, or the process was suspended along with the agent.
-        if now_s - self.overdue_since_s >= 2 * REPORT_INTERVAL_S:
-            self.stuck_s = silent_s
-        elif self.report.request_s >= limit_s:
-            self.stuck_s = self.report.request_s
-
-        uncounted_s = now_s - max(self.silent_since_s, self.hung_counted_s)
-        if totals is not None and not timeout_s and uncounted_s >= limit_s:
-            totals.hung += 1
-            totals.last_error = f"a call has not returned for over {limit_s:g} s"
-            self.hung_counted_s = now_s
-
-    def _kill_if_frozen(self, now_s: float, timeout_s: float) -> None:
-        """Enforce the timeout for a process that cannot do so itself, because native code holds the GIL."""
-        is_silent = now_s - self.last_message_s >= timeout_s + _FROZEN_AFTER_S
-        self.frozen_since_s = min(self.frozen_since_s, now_s) if is_silent else float("inf")
-        # The process may only have been suspended along with the agent.
-        if now_s - self.frozen_since_s >= REPORT_INTERVAL_S:
-            if (totals := self.totals) is not None and not self.timeout_error:
-                # The process cannot report this call itself.
-                totals.calls += 1
-                totals.failed += 1
-            self.kill_for_timeout("")
 
     def kill_for_timeout(self, place: str) -> None:
         """Kill the process because a call has exceeded its timeout. It is restarted like any that has ended."""

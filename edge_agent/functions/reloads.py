@@ -22,7 +22,7 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from .api import FunctionDeclaration
-from .child_main import UNACKED_BATCHES_MAX
+from .batch_outbox import UNACKED_BATCHES_MAX
 from .losses import LossCounters
 from .mailbox import MailboxRegistry
 from .process_handle import FunctionProcess, FunctionSource

@@ -1,4 +1,4 @@
-"""Mask the values of a deployment's secrets in error messages and printed output.
+"""Mask the values of a function's secrets in error messages and printed output.
 
 A secret is recognized as it is, escaped as in `repr()` or JSON, percent-encoded as in a URL, and line by line. So are
 the parts of it that libraries print on their own (`secret_parts.py`).
@@ -11,17 +11,27 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from urllib.parse import quote, quote_plus
 
 from .secret_parts import list_secret_parts
 
-__all__ = ["SecretMasker"]
+__all__ = ["SECRET_NAMES", "SecretMasker", "list_config_secrets"]
 
+SECRET_NAMES = r"(?i:password|passwd|secret|token|credentials?|[_-]key|apikey)"  # noqa: S105 - this is a pattern
 _MASK = "***"
 _HEAD_CHARACTERS = 16
 _LINE_CHARACTERS_MIN = 4
 """Shorter lines of a secret, such as the braces of a JSON document, would match too much other text."""
+
+
+def list_config_secrets(config: Mapping[str, object]) -> list[str]:
+    """Return the values whose names suggest a secret. A file that is not deployed has no other place for secrets."""
+    return [
+        value
+        for name, value in config.items()
+        if isinstance(value, str) and len(value) >= _LINE_CHARACTERS_MIN and re.search(SECRET_NAMES, name)
+    ]
 
 
 def _list_spellings(secret: str) -> set[str]:

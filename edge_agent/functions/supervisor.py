@@ -35,6 +35,7 @@ from edgewater.system.clock import Clock
 
 from .admission import FunctionAdmission, SetTopicFilters
 from .deployed_sources import DeployedSource, DeploymentStatus
+from .failure_log import FailureLog
 from .function_status import describe_function
 from .http_ports import HttpPorts, HttpSettings
 from .ipc_messages import (
@@ -54,9 +55,11 @@ from .ipc_messages import (
 from .losses import LossCounters
 from .mailbox import MailboxRegistry
 from .output_capture import OutputCapture
-from .process_handle import FunctionProcess, FunctionSource, ProcessFactory, start_process
+from .process_handle import FunctionProcess, FunctionSource
+from .process_start import ProcessFactory, start_process
 from .reloads import ReloadCoordinator
 from .source_table import SourceTable
+from .stuck_calls import check_for_stuck_call
 
 __all__ = ["BatchToken", "FunctionSource", "FunctionSupervisor", "SubmitBatch"]
 
@@ -134,9 +137,7 @@ class FunctionSupervisor:
 
         self._pending_acks: deque[tuple[BatchToken, str]] = deque()
         self._subscription_results: deque[tuple[str, str]] = deque()
-        self._load_errors: dict[str, str] = {}
-        """The load error of each source. Errors are recorded only until any source has loaded."""
-        self._loaded_once = False
+        self._failures = FailureLog()
         self._stopping = False
         self._stop_by_s = float("inf")
 
@@ -146,7 +147,7 @@ class FunctionSupervisor:
         """Asks the broker to send the retained messages of a topic filter again."""
         self.on_reply: Callable[[Reply], None] = lambda _reply: None
         self.on_output: Callable[[str, list[str]], None] = lambda _function, _lines: None
-        """Receives the lines that a deployed function has printed, with its secrets masked."""
+        """Receives the lines that a function has printed, with its secrets masked."""
 
         self.functions = [self._create_first_function(source) for source in sources]
         self._admission = FunctionAdmission(
@@ -236,7 +237,7 @@ class FunctionSupervisor:
 
         immediate_streams = self._mailboxes.immediate_streams
         for function in self.functions:
-            function.check_for_stuck_call(now_s)
+            check_for_stuck_call(function, now_s)
             function.announce_immediate_streams(immediate_streams)
             self.send_queued_inputs(function)
 
@@ -269,6 +270,7 @@ class FunctionSupervisor:
         """Replace the functions of a source, which have no processes, with the code that should run now."""
         # The list is changed in place, because `FunctionAdmission` shares it.
         self.functions[:] = [function for function in self.functions if function.source != source]
+        self._failures.forget_errors(source)
         if self._sources.should_run(source):
             self.functions.append(self._create_first_function(source))
         else:
@@ -378,11 +380,11 @@ class FunctionSupervisor:
         elif isinstance(message, CallTimeout):
             function.kill_for_timeout(message.place)
         elif isinstance(message, FunctionFailure):
-            self._handle_failure(function, message)
+            self._failures.record_failure(function, message)
         elif isinstance(message, ValueWarning):
             log.warning("function %s: %s", function.name, function.clean_error(f"{message.text} ({message.place})"))
         elif isinstance(message, Loaded):
-            self._loaded_once = True
+            self._failures.any_loaded = True
             self._admission.admit(function, message)
         elif isinstance(message, Stopped):
             function.expect_exit(self._clock.monotonic_s())
@@ -402,15 +404,6 @@ class FunctionSupervisor:
         token = BatchToken(function, function.run_number, batch.rows, batch_for_readers)
         self._submit(token, function.name, function.version, batch)
 
-    def _handle_failure(self, function: FunctionProcess, failure: FunctionFailure) -> None:
-        text = f"{failure.text} ({failure.place})" if failure.place else failure.text
-        function.record_error(function.clean_error(text))
-        log.warning("function %s: %s", function.label, function.last_error)
-
-        if failure.loading and not self._loaded_once:
-            load_error = f"{failure.place}: {failure.text}" if failure.place else failure.text
-            self._load_errors[function.source.path] = load_error
-
     def _handle_exit(self, function: FunctionProcess, protocol_error: str) -> None:
         assert function.connection is not None, "the exit was detected on this connection"
         self._selector.unregister(function.connection)
@@ -424,12 +417,7 @@ class FunctionSupervisor:
         self._reclaim(function)
 
         if not stopping:
-            function.record_crash(protocol_error or function.last_error or f"ended with status {status}")
-            restart_delay_s = function.start_at_s - self._clock.monotonic_s()
-            cause = protocol_error or function.timeout_error or status
-            log.warning("function %s: process ended (%s); next start in %.1f s", function.label, cause, restart_delay_s)
-            if not self._loaded_once and not function.name:
-                self._load_errors.setdefault(function.source.path, f"{function.label}: {function.last_error}")
+            self._failures.record_crash(function, protocol_error, status, self._clock.monotonic_s())
 
     def _reclaim(self, function: FunctionProcess) -> None:
         """Keep the unprocessed messages of a process that has ended, and count what ended with it."""
@@ -453,11 +441,11 @@ class FunctionSupervisor:
 
         It is empty if any source has loaded or still may.
         """
-        if self._accepts_deployments or self._loaded_once:
+        if self._accepts_deployments or self._failures.any_loaded:
             return ""
-        if len(self._load_errors) < len({function.source.path for function in self.functions}):
+        if len(self._failures.load_errors) < len({function.source.path for function in self.functions}):
             return ""
-        return "; ".join(self._load_errors.values())
+        return "; ".join(self._failures.load_errors.values())
 
     @property
     def has_started(self) -> bool:

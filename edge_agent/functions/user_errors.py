@@ -45,4 +45,5 @@ def format_user_error(error: BaseException) -> str:
         text = str(error) if isinstance(error, EdgewaterError) else f"{type(error).__name__}: {error}"
     except Exception:  # noqa: BLE001 - a user's exception may have a broken __str__
         text = f"{type(error).__name__} (its message cannot be formatted)"
-    return text.replace("\n", " ")[:TEXT_CHARACTERS_MAX]
+    # A file name that is not UTF-8 has surrogates, which cannot be sent.
+    return text.replace("\n", " ").encode(errors="backslashreplace").decode()[:TEXT_CHARACTERS_MAX]

@@ -32,6 +32,7 @@ __all__ = [
     "REPLY_MARGIN_S",
     "REPLY_TOPIC_PREFIX",
     "TIMEOUT_MAX_S",
+    "TRACEBACKS_QUERY",
     "Call",
     "Offer",
     "Probe",
@@ -50,6 +51,8 @@ CALL_TOPIC_PREFIX = "edgewater/call/"
 REPLY_TOPIC_PREFIX = "edgewater/answer/"
 BODY_BYTES_MAX = 448 * KIB
 HEAD_BYTES_MAX = 32 * KIB
+TRACEBACKS_QUERY = "tracebacks"
+"""The query with which `@logs` returns only the tracebacks of functions. An older agent returns its log instead."""
 REPLY_MARGIN_S = 1.0
 """How long the gateway waits for a reply after the call's deadline, which is the last moment to start the call."""
 TIMEOUT_MAX_S = 300.0

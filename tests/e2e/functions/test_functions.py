@@ -249,7 +249,7 @@ def test_agent_exits_1_with_the_cause_when_its_only_file_cannot_be_loaded(
     product.start()
     assert product.wait() == 1
     assert message in product.tail().splitlines()[-1]
-    assert "Traceback" not in product.tail()
+    assert "edge_agent/" not in product.tail()  # A traceback has only the user's frames.
 
 
 def test_agent_keeps_running_when_one_of_two_files_cannot_be_loaded(

@@ -11,7 +11,7 @@ import pytest
 
 from edge_agent import FunctionKit
 from edge_agent.functions import ipc_messages as frames
-from edge_agent.functions.child_main import FunctionRunner
+from edge_agent.functions.function_runner import FunctionRunner
 from edge_agent.functions.loader import load_file
 from edgewater.errors import EdgewaterError, RejectError, StopError
 from edgewater.protocol.batch_to_rows import decode_rows

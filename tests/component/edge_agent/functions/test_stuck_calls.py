@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from edge_agent.functions import http_errors, http_server, process_handle
+from edge_agent.functions import http_errors, http_server, stuck_calls
 from edgewater.system.clock import ManualClock
 from tests.support.services.function_device import HEADER, Device
 from tests.support.services.http import HttpCaller
@@ -98,7 +98,7 @@ def test_function_that_waits_for_the_spool_is_not_stuck(device: Device) -> None:
 
 
 def test_one_stuck_request_is_reported_until_it_is_answered(device: Device, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(process_handle, "HUNG_AFTER_S", 0.1)
+    monkeypatch.setattr(stuck_calls, "HUNG_AFTER_S", 0.1)
     device.start("def app(environ, start):\n    block('call')\n    start('200 OK', [])\n    return []\n")
     port = int(device.state("file_0")["url"].rpartition(":")[2].rstrip("/"))
     with HttpCaller(port) as caller:

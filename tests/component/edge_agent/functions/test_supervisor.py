@@ -15,7 +15,7 @@ import pytest
 from edge_agent.functions import ipc_messages as frames
 from edge_agent.functions.admission import FUNCTIONS_MAX
 from edge_agent.functions.api import every, get_declaration
-from edge_agent.functions.child_main import INPUTS_IN_FLIGHT_MAX, FunctionRunner
+from edge_agent.functions.function_runner import INPUTS_IN_FLIGHT_MAX, FunctionRunner
 from edge_agent.functions.loader import DeclaredFunction, FunctionModule
 from edge_agent.functions.process_handle import RESTART_MAX_S, FunctionProcess, FunctionSource
 from edge_agent.functions.readings_collector import ReadingsCollector
@@ -591,5 +591,5 @@ class TestProtocolBreach:
         assert pauses[-1] == RESTART_MAX_S
 
     def test_function_limit_fits_the_default_open_file_limit(self) -> None:
-        """Each function needs up to two descriptors."""
-        assert FUNCTIONS_MAX * 2 < 1024
+        """Each function needs a socket, both ends of a pipe, and perhaps a listening socket."""
+        assert FUNCTIONS_MAX * 4 < 1024

@@ -7,16 +7,18 @@ import logging
 from typing import Any
 
 from edge_agent.calls.diagnostics import LINES_MAX, OUTPUT_LINES_MAX, DiagnosticsHandler
+from edge_agent.functions.failure_log import TRACEBACK_BYTES_MAX, TRACEBACK_LINES_MAX
+from edge_agent.functions.tracebacks import TRACEBACKS_MAX
 from edge_agent.settings import AgentSettings
-from edgewater.protocol.call_messages import Call, enforce_reply_limits
+from edgewater.protocol.call_messages import TRACEBACKS_QUERY, Call, enforce_reply_limits
 
 
 def create_handler() -> DiagnosticsHandler:
     return DiagnosticsHandler(AgentSettings(), dict)
 
 
-def warn(handler: DiagnosticsHandler, text: str) -> None:
-    handler.handle(logging.makeLogRecord({"levelname": "WARNING", "msg": text}))
+def warn(handler: DiagnosticsHandler, text: str, traceback: str | None = None) -> None:
+    handler.handle(logging.makeLogRecord({"levelname": "WARNING", "msg": text, "exc_text": traceback}))
 
 
 def fetch(handler: DiagnosticsHandler, after: str = "") -> list[dict[str, Any]]:
@@ -42,6 +44,24 @@ def test_flood_of_output_neither_displaces_nor_repeats_the_lines_of_the_agent() 
     assert [line["text"] for line in fetch(handler)] == ["WARNING disk is full", *newest]
 
 
+def test_traceback_outlasts_the_repetitions_of_its_error_and_is_redacted() -> None:
+    handler = create_handler()
+    warn(handler, "function meter: first", "Traceback\nOSError: mqtt://me:hunter2@plc")
+    assert len(fetch(handler)) == 3
+    for _ in range(LINES_MAX):
+        warn(handler, "again")
+
+    lines = fetch(handler)
+    texts = [line["text"] for line in lines]
+    assert texts[:2] + texts[3:] == ["WARNING function meter: first", "    Traceback", *["WARNING again"] * LINES_MAX]
+    assert texts[2].startswith("    OSError: mqtt://")
+    assert "hunter2" not in texts[2]
+    assert fetch(handler, lines[-1]["id"]) == []
+    assert fetch(handler, TRACEBACKS_QUERY) == [
+        {"at": lines[0]["at"], "text": "function meter: first", "traceback": f"Traceback\n{texts[2].strip()}"}
+    ]
+
+
 def test_id_from_before_a_restart_returns_all_lines() -> None:
     before, after = create_handler(), create_handler()
     warn(before, "old")
@@ -51,7 +71,10 @@ def test_id_from_before_a_restart_returns_all_lines() -> None:
 
 def test_binary_output_leaves_the_reply_within_its_limit() -> None:
     handler = create_handler()
+    traceback = "\n".join(["x" * (TRACEBACK_BYTES_MAX // TRACEBACK_LINES_MAX)] * TRACEBACK_LINES_MAX)
+    for _ in range(TRACEBACKS_MAX + 1):
+        warn(handler, "x" * 500, traceback)
     for _ in range(LINES_MAX):
         warn(handler, "x" * 500)
     handler.add_output("boiler", ["\0" * 8000] * OUTPUT_LINES_MAX)
-    assert len(fetch(handler)) == LINES_MAX + OUTPUT_LINES_MAX
+    assert len(fetch(handler)) == LINES_MAX + OUTPUT_LINES_MAX + TRACEBACKS_MAX * (1 + TRACEBACK_LINES_MAX)

@@ -21,7 +21,7 @@ class Caller:
 
     def __init__(self, app: Any) -> None:
         self.counts = RequestCounters()
-        self.told: list[tuple[str, str]] = []
+        self.told: list[tuple[str, str, BaseException]] = []
         self.app = JsonErrorMiddleware(
             app, own=lambda file: file == __file__, counts=self.counts, tell=lambda *one: self.told.append(one)
         )
@@ -96,18 +96,18 @@ def test_exception_gives_500_with_an_id_that_appears_in_the_log(caplog: pytest.L
     assert status == 500
     assert b"secret" not in body
     assert json.loads(body)["id"] in caplog.text
-    assert "Traceback" in caplog.text
+    assert repr(caller.told[0][2]) == "RuntimeError('secret')"
     assert (caller.counts.errors_5xx, len(caller.told)) == (1, 1)
     assert __file__ in caller.told[0][1]
 
 
-def test_repeated_exceptions_log_one_traceback_per_second(caplog: pytest.LogCaptureFixture) -> None:
+def test_repeated_exceptions_log_one_line_each(caplog: pytest.LogCaptureFixture) -> None:
     caller = Caller(failing)
     with caplog.at_level(logging.ERROR):
         for _ in range(50):
             assert caller.get()[0] == 500
     assert len(caplog.records) == 50
-    assert sum(record.exc_info is not None for record in caplog.records) <= 2
+    assert "Traceback" not in caplog.text
 
 
 def test_exception_before_the_first_byte_gives_500() -> None:
@@ -183,7 +183,7 @@ class TestFlask:
         return app
 
     @pytest.mark.parametrize("debug", [False, True])
-    def test_view_exception_replaces_flasks_page_with_json_and_logs_one_traceback(
+    def test_view_exception_replaces_flasks_page_with_json_and_is_reported_once(
         self, app: Flask, caplog: pytest.LogCaptureFixture, debug: bool
     ) -> None:
         app.debug = debug
@@ -199,18 +199,19 @@ class TestFlask:
         document = json.loads(body)
         assert document == {"error": "internal error", "id": document["id"]}
         assert f"(id {document['id']})" in caplog.text
-        assert caplog.text.count("Traceback") == 1
+        assert (len(caller.told), len(caplog.records)) == (1, 1)
         status, headers, body = caller.get("HEAD", **self.ENVIRON)
         assert (status, headers["content-type"], body) == (500, "application/json", b"")
 
     @pytest.mark.parametrize("answer", [({"mine": True}, 503), ("<title>500 Internal Server Error</title>Sorry", 500)])
-    def test_response_from_the_apps_error_handler_passes_and_the_traceback_is_logged(
+    def test_response_from_the_apps_error_handler_passes_and_the_error_is_reported_once(
         self, app: Flask, caplog: pytest.LogCaptureFixture, answer: tuple[Any, int]
     ) -> None:
         app.register_error_handler(500, lambda _error: answer)
-        status, _, body = Caller(app).get(**self.ENVIRON)
+        caller = Caller(app)
+        status, _, body = caller.get(**self.ENVIRON)
         assert (status, json.loads(body) if status == 503 else body.decode()) == answer[::-1]
-        assert caplog.text.count("Traceback") == 1
+        assert (len(caller.told), len(caplog.records)) == (1, 1)
 
     def test_abort_500_keeps_flasks_page(self, app: Flask) -> None:
         app.add_url_rule("/abort", view_func=lambda: abort(500))
