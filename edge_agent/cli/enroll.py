@@ -29,18 +29,18 @@ def add_identity_commands(subcommands: argparse._SubParsersAction[argparse.Argum
         "renew",
         help="renew the client certificate and update CA certificates and revocation lists",
         description="Update the CA certificates and revocation lists, and renew the client certificate once two "
-        "thirds of its lifetime have passed. A running agent does this automatically. For services on other machines, "
-        "run it daily from a timer.",
+        "thirds of its lifetime have passed. A device's is also renewed after it has expired. A running agent does "
+        "this automatically. For services on other machines, run it daily from a timer.",
         epilog="examples:\n  edgewater agent renew --identity /etc/edgewater/bridge\n",
     )
     renew.set_defaults(run=_renew)
+    proxy_help = "HTTP proxy, http://[user:password@]host:port"
     for subparser in (enroll, renew):
         subparser.add_argument(
             "--identity", type=Path, required=True, metavar="DIR", help="folder of the key and certificate"
         )
-        subparser.add_argument(
-            "--proxy", default="", metavar="URL", help="HTTP proxy, http://[user:password@]host:port"
-        )
+    enroll.add_argument("--proxy", default="", metavar="URL", help=proxy_help)
+    renew.add_argument("--proxy", metavar="URL", help=f"{proxy_help}, or '' for none (default: the one used last)")
 
 
 def _enroll(arguments: argparse.Namespace) -> int:
@@ -53,10 +53,11 @@ def _enroll(arguments: argparse.Namespace) -> int:
 
 
 def _renew(arguments: argparse.Namespace) -> int:
-    from edge_agent.enrollment.client import renew
+    from edge_agent.enrollment.client import read_last_proxy_url, renew
     from edgewater.tls.http_proxy import parse_proxy
 
-    _print_certificate(renew(arguments.identity, parse_proxy(arguments.proxy)), arguments.identity)
+    proxy_url = read_last_proxy_url(arguments.identity) if arguments.proxy is None else arguments.proxy
+    _print_certificate(renew(arguments.identity, parse_proxy(proxy_url)), arguments.identity)
     return 0
 
 

@@ -2,14 +2,15 @@
 
 `enroll` takes four steps:
 
-1. Generate a key and save it in `next/` before any request, so that the same token works again after a crash.
-2. Fetch the CA's certificates, and trust only the one that has the token's fingerprint.
+1. Fetch the CA's certificates, and trust only the one that has the token's fingerprint.
+2. Generate a key and save it in `next/` before the token is used, so that it works again after a crash.
 3. Over a connection verified with that certificate, exchange the token's secret for a client certificate.
 4. Install the key and the certificate together (`edgewater/tls/identity_files.py`).
 
 `join` does the same with a token that is valid for several devices, and skips it for a device that has already joined.
 `renew` authenticates with the current certificate and keeps the key. A certificate that was issued while the CA's clock
-was ahead cannot authenticate, so it is first exchanged for one with an earlier start.
+was ahead cannot authenticate, so it is first exchanged for one with an earlier start. Nor can an expired one, so a
+device then signs its request with the key instead (`edgewater_server/ca/readmission.py`).
 
 The broker and other servers have certificates from the same CA, often for the same host. So credentials are sent only
 to a server whose certificate has the name `service:ca`.
@@ -29,6 +30,7 @@ import socket
 import ssl
 import time
 from pathlib import Path
+from urllib.parse import quote
 
 from edgewater.errors import DecodeError, RetryError, SettingsError, StopError
 from edgewater.system.clock import format_utc_minute
@@ -40,9 +42,11 @@ from edgewater.tls.enrollment_messages import (
     CertificateRefusal,
     EnrollmentToken,
     EnrollRequest,
+    ReadmitRequest,
     RedateRequest,
     RenewRequest,
     authorities_digest,
+    build_readmission_statement,
     certificate_fingerprint,
     decode,
     encode,
@@ -55,9 +59,11 @@ from edgewater.tls.identity_files import (
     AUTHORITIES,
     CERTIFICATE,
     KEY,
+    PROXY,
     RENEWAL,
     REVOKED,
     install_staged_identity,
+    make_identity_folder,
     make_staging_folder,
     replace_file,
 )
@@ -65,14 +71,32 @@ from edgewater.tls.join_token import JoinToken
 from edgewater.tls.server_check import ServerCheck, create_anonymous_context
 from edgewater.tls.sockets import start_tls
 
-from .openssl import make_key, make_request
+from .openssl import make_key, make_request, sign
 
-__all__ = ["describe_expired_certificate", "enroll", "join", "renew"]
+__all__ = [
+    "RENEW_AT",
+    "can_renew_after_expiry",
+    "describe_expired_certificate",
+    "enroll",
+    "join",
+    "read_last_proxy_url",
+    "renew",
+]
 
 TIMEOUT_S = 20.0
+RENEW_AT = 2 / 3
+"""The fraction of its lifetime after which the CA renews a certificate."""
 _PEM_END = "-----END CERTIFICATE-----\n"
 
 log = logging.getLogger("edgewater.identity")
+
+
+class _ConnectionEndedError(RetryError):
+    """The CA has ended the connection, as it does for an expired certificate. Its TLS alert is often lost."""
+
+
+class _UnknownRouteError(StopError):
+    """The CA is of a release that does not have this route."""
 
 
 def enroll(text: str, directory: Path, proxy: HttpProxy | None = None) -> CertificateInfo:
@@ -99,8 +123,8 @@ def _format_renewal_file(url: str, secret: str) -> str:
 
 
 def join(joining: JoinToken, directory: Path, device: str, proxy: HttpProxy | None = None) -> CertificateInfo:
-    """Enroll `device` with a join token, unless `directory` has a valid certificate from that CA. Errors are as for
-    `enroll`.
+    """Enroll `device` with a join token, unless `directory` has a certificate from that CA that is valid or can be
+    renewed. Errors are as for `enroll`.
     """
     install_staged_identity(directory)
     token = joining.token
@@ -108,6 +132,7 @@ def join(joining: JoinToken, directory: Path, device: str, proxy: HttpProxy | No
     if _has_joined(joining, directory, origin, proxy):
         # The server's address may have changed.
         replace_file(directory / RENEWAL, origin)
+        _remember_proxy(directory, proxy)
         return read_certificate_info(directory)
     return _enroll(token, directory, origin, proxy, device)
 
@@ -115,20 +140,23 @@ def join(joining: JoinToken, directory: Path, device: str, proxy: HttpProxy | No
 def _has_joined(joining: JoinToken, directory: Path, origin: str, proxy: HttpProxy | None) -> bool:
     """Return True if `directory` has a certificate from this CA that is still usable."""
     stored_origin = _read_if_exists(directory / RENEWAL)
+    if not stored_origin:
+        return False
     try:
-        if not stored_origin or time.time() >= read_certificate_info(directory).until_s:
-            return False
+        holder = read_certificate_info(directory)
     except SettingsError:
         return False
-    if stored_origin.splitlines()[1:] == origin.splitlines()[1:]:
+
+    is_same_token = stored_origin.splitlines()[1:] == origin.splitlines()[1:]
+    if is_same_token and time.time() < holder.until_s:
         return True
-    if not any(
-        _matches_fingerprint(pem, joining.token) for pem in _split_pem(_read_if_exists(directory / AUTHORITIES))
-    ):
+    trusted = _split_pem(_read_if_exists(directory / AUTHORITIES))
+    if not is_same_token and not any(_matches_fingerprint(pem, joining.token) for pem in trusted):
         return False
-    # This is a new token from the same CA, perhaps because the old certificate was revoked. Ask the CA.
+
+    # The certificate has expired, or the token is new, perhaps because the certificate was revoked. Ask the CA.
     try:
-        _store_renewal(_request_renewal(directory, joining.token.url, proxy), directory)
+        _renew_at(joining.token.url, holder, directory, proxy)
     except StopError as error:
         log.warning("%s; joining again", error)
         return False
@@ -140,12 +168,13 @@ def _has_joined(joining: JoinToken, directory: Path, origin: str, proxy: HttpPro
 def _enroll(
     token: EnrollmentToken, directory: Path, origin: str, proxy: HttpProxy | None, device: str = ""
 ) -> CertificateInfo:
+    pinned = _fetch_pinned_ca_certificate(token, proxy)
     staging = make_staging_folder(directory)
     if not (staging / KEY).exists():
         replace_file(staging / KEY, make_key())
     request = make_request(staging / KEY)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.load_verify_locations(cadata=_fetch_pinned_ca_certificate(token, proxy))
+    context.load_verify_locations(cadata=pinned)
     # A machine that enrolls for the first time has no revocation list yet, which is not worth a warning.
     folders = (directory,) if (directory / REVOKED).exists() else ()
     ServerCheck(CA_SERVICE, folders).install(context)
@@ -158,6 +187,7 @@ def _enroll(
         check=lambda path: _check_certificate_matches_key(path, staging / KEY),
     )
     install_staged_identity(directory)
+    _remember_proxy(directory, proxy)
     return read_certificate_info(directory)
 
 
@@ -167,19 +197,81 @@ def renew(directory: Path, proxy: HttpProxy | None = None) -> CertificateInfo:
     Raise RetryError if the call should be repeated later, and StopError if the user must fix something.
     """
     holder = read_certificate_info(directory)
-    if time.time() >= holder.until_s:
+    if time.time() >= holder.until_s and not can_renew_after_expiry(holder, directory):
         raise StopError(describe_expired_certificate(holder, directory))
     lines = _read_if_exists(directory / RENEWAL).splitlines()
     if not lines:
         raise StopError(f"{directory / RENEWAL} is missing or empty; write the authority's URL into it")
 
-    url = lines[0]
+    _renew_at(lines[0], holder, directory, proxy)
+    _remember_proxy(directory, proxy)
+    return read_certificate_info(directory)
+
+
+def _renew_at(url: str, holder: CertificateInfo, directory: Path, proxy: HttpProxy | None) -> None:
     if time.time() < holder.from_s:
         _redate_certificate(holder.name, directory, url, proxy)
-    if _store_renewal(_request_renewal(directory, url, proxy), directory):
+
+    if time.time() >= holder.until_s:
+        granted = _request_readmission(holder, directory, url, proxy)
+    else:
+        try:
+            granted = _request_renewal(directory, url, proxy)
+        except _ConnectionEndedError as error:
+            # If this machine's clock is behind, a certificate near its end may have expired by the CA's.
+            if time.time() < holder.time_at_fraction(RENEW_AT) or not can_renew_after_expiry(holder, directory):
+                raise
+            try:
+                granted = _request_readmission(holder, directory, url, proxy)
+            except StopError as refusal:
+                raise RetryError(f"{error} (if this machine's clock is behind: {refusal})") from None
+
+    if _store_renewal(granted, directory):
         # A second request shows the CA that the new certificate works and that the new CA certificates are trusted.
         _store_renewal(_request_renewal(directory, url, proxy), directory)
-    return read_certificate_info(directory)
+
+
+def can_renew_after_expiry(holder: CertificateInfo, directory: Path) -> bool:
+    """Return True for a device's certificate from the built-in CA. The names of services and users have a colon."""
+    return ":" not in holder.name and (directory / RENEWAL).exists()
+
+
+def _request_readmission(
+    holder: CertificateInfo, directory: Path, url: str, proxy: HttpProxy | None
+) -> CertificateGrant:
+    """Ask for the successor of an expired certificate. The CA is verified as always."""
+    if not can_renew_after_expiry(holder, directory):
+        raise StopError(describe_expired_certificate(holder, directory))
+
+    certificate = (directory / CERTIFICATE).read_text("utf-8")
+    signature = sign(directory / KEY, build_readmission_statement(certificate))
+    context = create_anonymous_context(CA_SERVICE, directory / AUTHORITIES)
+    try:
+        return _ask(context, url, "/readmit", encode(ReadmitRequest(holder.name, certificate, signature)), proxy)
+    except _UnknownRouteError:
+        raise StopError(
+            f"the authority at {url} is of an earlier release, which renews no expired certificate: "
+            f"{describe_expired_certificate(holder, directory)}"
+        ) from None
+    except StopError as error:
+        raise StopError(
+            f"the certificate of {holder.name} expired on {format_utc_minute(holder.until_s)}, and {error}. "
+            f"With a token, run `edgewater agent enroll TOKEN --identity {directory}` here"
+        ) from None
+
+
+def read_last_proxy_url(directory: Path) -> str:
+    """Return the URL of the proxy with which this identity last enrolled or renewed, or "" if there was none."""
+    return _read_if_exists(directory / PROXY).strip()
+
+
+def _remember_proxy(directory: Path, proxy: HttpProxy | None) -> None:
+    if proxy is None:
+        (directory / PROXY).unlink(missing_ok=True)
+        return
+    login = f"{quote(proxy.login, safe=':')}@" if proxy.login else ""
+    make_identity_folder(directory)  # The .gitignore of an earlier release lacks this file.
+    replace_file(directory / PROXY, f"http://{login}{proxy}\n", private=True)
 
 
 def _redate_certificate(name: str, directory: Path, url: str, proxy: HttpProxy | None) -> None:
@@ -279,7 +371,8 @@ def _ask(context: ssl.SSLContext, url: str, path: str, body: bytes | None, proxy
         response = connection.getresponse()
         data = response.read(RESPONSE_BYTES_MAX)
         if response.status != http.client.OK:
-            raise StopError(f"the authority at {url} refuses: {decode(data, CertificateRefusal).reason}")
+            error_type = _UnknownRouteError if response.status == http.client.NOT_FOUND else StopError
+            raise error_type(f"the authority at {url} refuses: {decode(data, CertificateRefusal).reason}")
         return decode(data, CertificateGrant)
     except ServerRefusedError as error:
         raise RetryError(f"the server at {url} is not the CA service: {error}. No request was sent") from None
@@ -288,7 +381,11 @@ def _ask(context: ssl.SSLContext, url: str, path: str, body: bytes | None, proxy
     except ssl.SSLError as error:
         if proxy is not None and is_unknown_ca(error):
             raise RetryError(f"{url}: {proxy.describe_interception(host)}") from None
-        raise RetryError(f"{url}: {_describe_tls_error(error)}") from None
+        if isinstance(error, ssl.SSLCertVerificationError):
+            raise RetryError(f"{url}: {_describe_verification_error(error)}") from None
+        raise _ConnectionEndedError(
+            f"{url}: the secure connection failed: {error.reason or error}; is this identity of another authority?"
+        ) from None
     except socket.gaierror:
         raise RetryError(f"{url}: there is no host {host}; check the network and its name service") from None
     except (OSError, http.client.HTTPException, DecodeError) as error:
@@ -296,7 +393,8 @@ def _ask(context: ssl.SSLContext, url: str, path: str, body: bytes | None, proxy
             # Such a proxy does not trust the CA either, and answers with its own error page.
             raise RetryError(f"{url}: {proxy.describe_interception(host)}") from None
         reason = getattr(error, "strerror", None) or str(error) or type(error).__name__
-        raise RetryError(
+        has_ended = isinstance(error, ConnectionResetError | BrokenPipeError)
+        raise (_ConnectionEndedError if has_ended else RetryError)(
             f"the authority at {url} does not answer: {reason}; check that `edgewater up` or `edgewater ca serve` runs "
             f"there, and that a firewall lets port {port} through"
         ) from None
@@ -304,11 +402,13 @@ def _ask(context: ssl.SSLContext, url: str, path: str, body: bytes | None, proxy
         connection.close()
 
 
-def _describe_tls_error(error: ssl.SSLError) -> str:
-    if isinstance(error, ssl.SSLCertVerificationError):
+def _describe_verification_error(error: ssl.SSLCertVerificationError) -> str:
+    problem = f"its certificate is not accepted: {error.verify_message}"
+    if is_unknown_ca(error):
         return (
-            f"its certificate is not accepted: {error.verify_message}; "
-            f"this machine's clock says {format_utc_minute(time.time())} "
-            "(set it: sudo timedatectl set-ntp true)"
+            f"{problem}; if its CA was replaced while this machine was off, make a token with `edgewater enroll NAME` "
+            "there, and run `edgewater agent enroll` here"
         )
-    return f"the secure connection failed: {error.reason or error}; is this identity of another authority?"
+    return (
+        f"{problem}; this machine's clock says {format_utc_minute(time.time())} (set it: sudo timedatectl set-ntp true)"
+    )

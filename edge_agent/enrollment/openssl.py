@@ -1,4 +1,4 @@
-"""Generate a device's EC P-256 key and certificate signing request with the system's `openssl` program.
+"""Generate a device's EC P-256 key, and sign with it, using the system's `openssl` program.
 
 The standard library cannot do this, and a package that can would double the size of the device's installation.
 
@@ -15,37 +15,47 @@ from pathlib import Path
 
 from edgewater.errors import StopError
 
-__all__ = ["make_key", "make_request"]
+__all__ = ["make_key", "make_request", "sign"]
 
 TIMEOUT_S = 60.0
 
 
 def make_key() -> str:
     """Return a new private key in PEM format."""
-    return _run_openssl("genpkey", "-algorithm", "EC", "-pkeyopt", "ec_paramgen_curve:P-256")
+    return _make_pem("genpkey", "-algorithm", "EC", "-pkeyopt", "ec_paramgen_curve:P-256")
 
 
 def make_request(key: Path) -> str:
     """Return a PKCS #10 request for `key` in PEM format. The CA takes the device's name from the token."""
-    return _run_openssl("req", "-new", "-key", str(key), "-subj", "/CN=edgewater")
+    return _make_pem("req", "-new", "-key", str(key), "-subj", "/CN=edgewater")
 
 
-def _run_openssl(*arguments: str) -> str:
+def sign(key: Path, statement: bytes) -> bytes:
+    """Return the signature (ECDSA with SHA-256, DER) of `statement`."""
+    return _run_openssl("dgst", "-sha256", "-sign", str(key), stdin=statement)
+
+
+def _make_pem(*arguments: str) -> str:
+    return _run_openssl(*arguments, expected=b"-----BEGIN").decode()
+
+
+def _run_openssl(*arguments: str, stdin: bytes = b"", expected: bytes = b"") -> bytes:
     try:
         result = subprocess.run(
             ["openssl", *arguments],
-            stdin=subprocess.DEVNULL,
+            input=stdin,
             capture_output=True,
-            text=True,
             timeout=TIMEOUT_S,
             check=False,
         )
     except FileNotFoundError:
-        raise StopError("the program openssl, which makes the key, is missing; apt-get install openssl") from None
+        raise StopError(
+            "the program openssl, which makes and uses the key, is missing; apt-get install openssl"
+        ) from None
     except subprocess.TimeoutExpired:
         raise StopError(
             f"openssl {arguments[0]} did not end within {TIMEOUT_S:g} s; is this machine overloaded?"
         ) from None
-    if result.returncode != 0 or "-----BEGIN" not in result.stdout:
-        raise StopError(f"openssl {arguments[0]} failed: {result.stderr.strip()[-500:]}")
+    if result.returncode != 0 or expected not in result.stdout:
+        raise StopError(f"openssl {arguments[0]} failed: {result.stderr.decode(errors='replace').strip()[-500:]}")
     return result.stdout

@@ -3,7 +3,7 @@
 The CA is contacted soon after startup, and then once a day or every tenth of the certificate's lifetime, whichever is
 shorter. It is also contacted at two thirds of the lifetime, when it issues a new certificate. Failures are retried with
 backoff. The CA is contacted sooner while the agent is disconnected, because the broker may have switched to a new CA or
-this certificate may have been revoked.
+this certificate may have been revoked. A device that starts with an expired certificate asks within seconds.
 
 An agent that runs only briefly calls `renew_if_due()` instead. It keeps the time of its last contact with the CA as the
 modification time of the file RENEWAL.
@@ -31,15 +31,15 @@ from edgewater.tls.http_proxy import parse_proxy
 from edgewater.tls.identity import identity_file_versions, read_certificate_info
 from edgewater.tls.identity_files import RENEWAL
 
-from .client import describe_expired_certificate, renew
+from .client import RENEW_AT, can_renew_after_expiry, describe_expired_certificate, renew
 
 __all__ = ["CertificateRenewer", "create_renewer"]
 
 INTERVAL_S = 24 * 3600.0
-RENEW_AT = 2 / 3
 ALERT_AT = 5 / 6
 _BACKOFF_MIN_S = 30.0
 _JITTER_MAX_S = 60.0
+_EXPIRED_JITTER_MAX_S = 5.0
 _DISCONNECTED_INTERVAL_S = 600.0
 
 log = logging.getLogger("edgewater.identity")
@@ -72,7 +72,11 @@ class CertificateRenewer:
         self._renamed = ""
         self.last_error = ""
         # The jitter keeps devices from contacting the CA all at once, for example after a power failure.
-        self._next_at_s = clock.monotonic_s() + generator.uniform(0, min(_JITTER_MAX_S, self._interval_s()))
+        jitter_max_s = _EXPIRED_JITTER_MAX_S if self._has_expired() else _JITTER_MAX_S
+        self._next_at_s = clock.monotonic_s() + generator.uniform(0, min(jitter_max_s, self._interval_s()))
+
+    def _has_expired(self) -> bool:
+        return self._clock.time_us() / 1e6 >= self.holder.until_s
 
     def _interval_s(self) -> float:
         return min(INTERVAL_S, (self.holder.until_s - self.holder.from_s) / 10)
@@ -172,15 +176,16 @@ class CertificateRenewer:
         now_s = self._clock.time_us() / 1e6
         if self._renamed:
             return f"{self._directory} is the identity of {self._renamed} now; start the agent again"
-        if now_s >= self.holder.until_s:
+        if self._has_expired() and not can_renew_after_expiry(self.holder, self._directory):
             return describe_expired_certificate(self.holder, self._directory)
         if self._refused:
             return self.last_error
         if now_s < self.holder.time_at_fraction(ALERT_AT):
             return ""
         reason = self.last_error or "the CA has not issued a new one yet"
+        verb = "expired" if self._has_expired() else "ends"
         return (
-            f"the certificate of {self.holder.name} ends on {format_utc_minute(self.holder.until_s)} and is "
+            f"the certificate of {self.holder.name} {verb} on {format_utc_minute(self.holder.until_s)} and is "
             f"not renewed: {reason}"
         )
 

@@ -4,6 +4,7 @@
     POST /enrol         EnrollRequest: the token's secret and a certificate signing request.
     POST /renew         RenewRequest. The current certificate in the TLS handshake identifies the caller.
     POST /redate        RedateRequest. Anyone may ask, since the new certificate is for the same key.
+    POST /readmit       ReadmitRequest. A signature identifies the caller, because TLS refuses its expired certificate.
 
 All POST requests return a CertificateGrant or a CertificateRefusal.
 
@@ -38,9 +39,11 @@ __all__ = [
     "CertificateRefusal",
     "EnrollRequest",
     "EnrollmentToken",
+    "ReadmitRequest",
     "RedateRequest",
     "RenewRequest",
     "authorities_digest",
+    "build_readmission_statement",
     "certificate_fingerprint",
     "decode",
     "decode_token_bytes",
@@ -82,6 +85,14 @@ class RedateRequest(msgspec.Struct, forbid_unknown_fields=True):
 
     name: str
     certificate: str
+
+
+class ReadmitRequest(msgspec.Struct, forbid_unknown_fields=True):
+    """A request to renew the expired `certificate` (PEM) of `name`. See `build_readmission_statement`."""
+
+    name: str
+    certificate: str
+    signature: bytes
 
 
 class CertificateGrant(msgspec.Struct):
@@ -165,7 +176,12 @@ def authorities_digest(authorities: str) -> bytes:
     return hashlib.sha256(authorities.encode()).digest()
 
 
-def encode(message: EnrollRequest | RenewRequest | RedateRequest | CertificateGrant | CertificateRefusal) -> bytes:
+def build_readmission_statement(certificate: str) -> bytes:
+    """Return what a device signs with its key. The first line keeps other signatures from serving as this proof."""
+    return f"edgewater: renew this expired certificate\n{certificate}".encode()
+
+
+def encode(message: msgspec.Struct) -> bytes:
     """Encode a message as JSON."""
     return msgspec.json.encode(message)
 

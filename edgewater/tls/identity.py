@@ -5,6 +5,7 @@
     authorities.pem      the trusted CA, or two of them during a CA rotation
     revoked.pem          the CAs' revocation lists, which servers and clients enforce (optional)
     renewal.url          where to renew the certificate, and a hash of the enrollment token (optional)
+    proxy.url            the proxy through which the CA was last reached, mode 0600 (optional)
     allowed-servers.txt  names that a server may have instead of its service's, one on each line (optional)
 
 Devices and services use the same files, so they all have one setting for them: `identity`. The files may be replaced

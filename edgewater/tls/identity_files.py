@@ -24,6 +24,7 @@ __all__ = [
     "CERTIFICATE",
     "KEY",
     "NEXT",
+    "PROXY",
     "RENEWAL",
     "REVOKED",
     "install_staged_identity",
@@ -36,11 +37,12 @@ CERTIFICATE = "certificate.pem"
 AUTHORITIES = "authorities.pem"
 REVOKED = "revoked.pem"
 RENEWAL = "renewal.url"
+PROXY = "proxy.url"
 ALLOWED_SERVERS = "allowed-servers.txt"
 NEXT = "next"
 
 _INSTALL_ORDER = (REVOKED, AUTHORITIES, RENEWAL, KEY, CERTIFICATE)
-_OWN_ENTRIES = (*_INSTALL_ORDER, f"{NEXT}/")
+_OWN_ENTRIES = (*_INSTALL_ORDER, PROXY, f"{NEXT}/")
 """The trusted CAs are installed before anything that needs a new CA. The certificate is last and marks completion."""
 
 

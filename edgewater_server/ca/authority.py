@@ -5,6 +5,7 @@
     renew    A client with a certificate from this CA gets the current CA certificates and revocation lists. When
     renewal is due, it also gets a new certificate for the same name, hosts and key.
     redate   A client whose certificate is not valid yet, and which TLS therefore refuses, gets one that is.
+    readmit  See `readmission.py`.
     revoke   All certificates of a name are revoked. The name can return only with a new token.
     rotate   See `rotation.py`.
 
@@ -195,6 +196,12 @@ class CertificateAuthority:
         """Return True if a token with this secret exists, whether it has been used or not."""
         return bool(self.store.execute("SELECT 1 FROM tokens WHERE digest = ?", _hash_secret(secret)))
 
+    def check_token(self, secret: bytes, now_s: int) -> None:
+        """Raise RejectError if the token with this secret has expired. This does not use it up."""
+        rows = self.store.execute("SELECT name, until_s FROM tokens WHERE digest = ?", _hash_secret(secret))
+        for name, until_s in rows:
+            _check_token_date(name, until_s, now_s)
+
     def enroll(self, secret: bytes, request: str, now_s: int, device: str = "") -> CertificateGrant:
         """Issue a certificate for the key in the signing `request`. Raise RejectError if the token is not usable.
 
@@ -233,7 +240,7 @@ class CertificateAuthority:
         existing = self.store.newest_certificate(device, key)
         if existing is not None and existing.revoked_s is None and existing.until_s > now_s:
             return existing.serial  # The device is retrying because it got no response.
-        if certificates_in_use(self.store.certificates(device), now_s) or device in self.reserved_names():
+        if self.has_certificate(device, now_s) or device in self.reserved_names():
             raise RejectError(
                 f"{device} is the name of another machine already; add --device and another name. To enroll this "
                 f"machine again, run `edgewater ca revoke {device} --dir {self.directory}` on the CA's machine, then "
@@ -241,6 +248,10 @@ class CertificateAuthority:
             )
         log.info("%s joins", device)
         return self._issue(device, (), key, now_s)
+
+    def has_certificate(self, name: str, now_s: int) -> bool:
+        """Return True if `name` has a certificate that is in use, or an expired one with which it may come back."""
+        return bool(certificates_in_use(self.store.certificates(name), now_s) or self.store.absent_devices(now_s, name))
 
     def reserved_names(self) -> set[str]:
         """Return the names of devices without a certificate: the agent of `edgewater up`, and password users."""
@@ -278,12 +289,13 @@ class CertificateAuthority:
     def renew(self, der: bytes, trusts: bytes, now_s: int) -> CertificateGrant:
         """Return the current CA certificates and revocation lists, plus a new certificate if renewal is due.
 
-        `der` is the client's certificate, which TLS has already verified. `trusts` is the digest of the CA certificates
+        `der` is the client's certificate, whose key it has proved to own. `trusts` is the digest of the CA certificates
         that the client has. Raise RejectError if the certificate was revoked.
         """
         presented = parse_certificate(der)
         with self.store.transaction():
             certificate = self._record_presented_certificate(presented)
+            self.store.confirm_validity(presented.serial, now_s)
             if trusts == authorities_digest(self.authorities) and certificate.learned < self.trusted[-1]:
                 self.store.execute(
                     "UPDATE certificates SET learned = ? WHERE serial = ?", self.trusted[-1], presented.serial
@@ -343,8 +355,9 @@ class CertificateAuthority:
                 f"the certificate of {presented.name} is not from this CA; make a token with `edgewater enroll`"
             )
         log.warning("%s has a certificate that is not in the CA's database; was the CA restored?", presented.name)
+        revoked_s = self.store.find_revocation_time(presented.name, presented.key)
         certificate = CertificateRecord(
-            presented.name, presented.serial, number, number, presented.from_s, presented.until_s, None, False
+            presented.name, presented.serial, number, number, presented.from_s, presented.until_s, revoked_s, False
         )
         self.store.add_certificate(certificate, presented.key, ssl.DER_cert_to_PEM_cert(presented.der))
         return certificate
@@ -355,7 +368,7 @@ class CertificateAuthority:
         """Revoke all certificates and unused tokens of `name`, and return the number of certificates revoked.
 
         Tokens that are valid for any device are revoked too, because the device still knows the token it enrolled with.
-        So is everything that seems to have expired, because the clock may be ahead.
+        So are expired certificates, because a device can renew them, and because the clock may be ahead.
 
         Raises:
             RejectError: `name` has no certificate or token, unless `missing_ok` is set.
@@ -377,13 +390,14 @@ class CertificateAuthority:
         return len(serials)
 
     def update_revocation_lists(self, now_s: int) -> None:
-        """Sign and store a new revocation list for each trusted CA. A certificate stays on it while it is on record."""
+        """Sign and store a new revocation list for each trusted CA. A certificate stays on it until it is archived."""
         number = int(self.store.setting("list_number")) + 1
         lists = []
         for authority in self.trusted:
-            rows = self.store.execute(
-                "SELECT serial, revoked_s FROM certificates WHERE authority = ? AND revoked_s NOT NULL", authority
+            sql = (
+                "SELECT serial, revoked_s FROM certificates WHERE authority = ? AND revoked_s NOT NULL AND NOT archived"
             )
+            rows = self.store.execute(sql, authority)
             lists.append(self.signer(authority).sign_revocation_list(rows, number, now_s))
         self.store.set_settings(list_number=number, revoked="".join(lists))
 
@@ -411,7 +425,8 @@ class CertificateAuthority:
         trusted = self.trusted
         # To a clock that is ahead, everything has expired and nobody would be locked out.
         confirmed_s = min(now_s, self._contact_s + _CLOCK_TOLERANCE_S)
-        blocking = names_blocking_step(step, trusted, self.store.certificates(), confirmed_s)
+        in_use = certificates_in_use(self.store.certificates(), confirmed_s) + self.store.absent_devices(confirmed_s)
+        blocking = names_blocking_step(step, trusted, in_use)
         reasons = {
             RotationStep.SWITCH: "these do not trust the new CA yet; they learn of it within a day if they are online",
             RotationStep.DROP: (

@@ -3,8 +3,9 @@
 Guarantees: each change is one synced transaction (`with store.transaction()`), so a certificate is recorded before it
 is handed out. The commands and the server can use the file at the same time.
 
-Limits: expired certificates and tokens are deleted only while the server runs (see `delete_expired`). A transaction
-waits at most BUSY_TIMEOUT_S for another process.
+Limits: expired certificates and tokens are deleted only while the server runs (see `delete_expired`). Of each
+key of a device, the first and the last certificate stay for good. A transaction waits at most BUSY_TIMEOUT_S for
+another process.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from __future__ import annotations
 import os
 import sqlite3
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -43,6 +45,9 @@ CREATE TABLE tokens (
 CREATE TABLE folders (path TEXT PRIMARY KEY, name TEXT, hosts TEXT, reload TEXT, stale INTEGER) WITHOUT ROWID;
 """
 _CERTIFICATE_COLUMNS = "name, serial, authority, learned, from_s, until_s, revoked_s, replaced"
+_IS_DEVICE = "instr(name, ':') = 0"
+_NEWEST_KEY = "SELECT key FROM certificates AS other WHERE other.name = {} GROUP BY key ORDER BY min(id) DESC LIMIT 1"
+"""Keys are ordered by their first certificate, so that a replaced machine does not become the newest by renewing."""
 
 
 class CaDatabase:
@@ -76,6 +81,28 @@ class CaDatabase:
         (version,) = self._connection.execute("PRAGMA user_version").fetchone()
         if version != _VERSION:
             raise StopError(f"{path} has version {version}, this release knows {_VERSION}; upgrade Edgewater")
+        if not self._has_readmission_columns():
+            self._add_readmission_columns()
+
+    def _has_readmission_columns(self) -> bool:
+        return bool(self.execute("SELECT 1 FROM pragma_table_info('certificates') WHERE name = 'outlasts_expiry'"))
+
+    def _add_readmission_columns(self) -> None:
+        """Add two columns that earlier releases ignore, so the version stays.
+
+        `outlasts_expiry` is set if the certificate was valid under a release that keeps and revokes expired ones.
+        `archived` is set if it has certainly expired, so that revocation lists can leave it out.
+        """
+        with self.transaction():
+            if self._has_readmission_columns():
+                return  # Another process was faster.
+            self.execute("ALTER TABLE certificates ADD COLUMN outlasts_expiry INTEGER DEFAULT 0")
+            self.execute("ALTER TABLE certificates ADD COLUMN archived INTEGER DEFAULT 0")
+
+            # A clock that is behind must not make expired certificates look valid.
+            ((last_issue_s,),) = self.execute("SELECT coalesce(max(from_s), 0) FROM certificates")
+            upgrade_s = max(int(time.time()), last_issue_s, self.setting("contact_s") or 0)
+            self.execute("UPDATE certificates SET outlasts_expiry = 1 WHERE until_s > ?", upgrade_s)
 
     def close(self) -> None:
         with self._lock:
@@ -124,14 +151,45 @@ class CaDatabase:
         """Return the latest certificate for this name and key, if any."""
         return next(reversed(self._select_certificates("name = ? AND key = ?", name, key)), None)
 
+    def newest_key(self, name: str) -> bytes | None:
+        """Return the public key with which `name` enrolled last, if any."""
+        rows = self.execute(_NEWEST_KEY.format("?"), name)
+        return rows[0][0] if rows else None
+
+    def find_revocation_time(self, name: str, key: bytes) -> int | None:
+        """Return when a certificate for this name and key was first revoked, if ever."""
+        ((revoked_s,),) = self.execute("SELECT min(revoked_s) FROM certificates WHERE name = ? AND key = ?", name, key)
+        return None if revoked_s is None else int(revoked_s)
+
+    def readmissible_certificates(self, name: str | None = None) -> list[CertificateRecord]:
+        """Return the certificates, of all names or of `name`, that can be renewed after they have expired."""
+        where = f"""{_IS_DEVICE} AND outlasts_expiry AND revoked_s IS NULL
+            AND authority IN (SELECT number FROM authorities)
+            AND key = ({_NEWEST_KEY.format("certificates.name")})"""  # noqa: S608 - constants
+        if name is None:
+            return self._select_certificates(where)
+        return self._select_certificates(f"name = ? AND {where}", name)
+
+    def absent_devices(self, now_s: int, name: str | None = None) -> list[CertificateRecord]:
+        """Return the expired certificates with which devices may come back. They count as in use."""
+        certificates = self.readmissible_certificates(name)
+        return [
+            certificate for certificate in certificates if certificate.until_s <= now_s and not certificate.replaced
+        ]
+
+    def confirm_validity(self, serial: str, now_s: int) -> None:
+        """Let a certificate outlast its expiry if it is valid now. The clock may have been ahead at the upgrade."""
+        sql = "UPDATE certificates SET outlasts_expiry = 1 WHERE serial = ? AND until_s > ? AND NOT outlasts_expiry"
+        self.execute(sql, serial, now_s)
+
     def _select_certificates(self, where: str, *values: object) -> list[CertificateRecord]:
         rows = self.execute(f"SELECT {_CERTIFICATE_COLUMNS} FROM certificates WHERE {where} ORDER BY id", *values)  # noqa: S608 - constants
         return [CertificateRecord(*row) for row in rows]
 
     def add_certificate(self, certificate: CertificateRecord, key: bytes, pem: str) -> None:
         self.execute(
-            "INSERT INTO certificates (name, serial, authority, learned, from_s, until_s, key, pem) "
-            "VALUES (?, ?, ?, ?, ?, ?, ?, ?)",
+            "INSERT INTO certificates (name, serial, authority, learned, from_s, until_s, key, pem, outlasts_expiry) "
+            "VALUES (?, ?, ?, ?, ?, ?, ?, ?, 1)",
             certificate.name,
             certificate.serial,
             certificate.authority,
@@ -165,11 +223,14 @@ class CaDatabase:
         """Delete the certificates and tokens that every reading of the clock has called expired for a whole lifetime.
 
         That lifetime is the sum of `elapsed_s`, the monotonic time since the previous call. So they have really
-        expired, however wrong the clock is.
+        expired, however wrong the clock is. The records that decide whether a device may come back are only archived.
         """
         certificate_wait_s = max(int(self.setting("life_s")), TOKEN_LIFE_MAX_S)
         with self.transaction():
-            for table, wait_s in (("certificates", certificate_wait_s), ("tokens", TOKEN_LIFE_MAX_S)):
+            for table, wait_s, delete in (
+                ("certificates", certificate_wait_s, self._delete_certificates),
+                ("tokens", TOKEN_LIFE_MAX_S, self._delete_tokens),
+            ):
                 cutoff_name, waited_name = f"{table}_cutoff_s", f"{table}_waited_s"
                 if self.setting(cutoff_name) is None:
                     cutoff_s, waited_s = now_s, 0.0
@@ -178,6 +239,19 @@ class CaDatabase:
                     waited_s = self.setting(waited_name) + elapsed_s
 
                 if waited_s >= wait_s:
-                    self.execute(f"DELETE FROM {table} WHERE until_s < ?", cutoff_s)  # noqa: S608 - a constant
+                    delete(cutoff_s)
                     cutoff_s, waited_s = now_s, 0.0
                 self.set_settings(**{cutoff_name: cutoff_s, waited_name: waited_s})
+
+    def _delete_certificates(self, cutoff_s: int) -> None:
+        # A device holds a certificate that is not replaced. The first one of each key gives the order of the keys.
+        self.execute(
+            f"""DELETE FROM certificates WHERE until_s < ? AND NOT (
+                {_IS_DEVICE} AND (NOT replaced OR id IN (SELECT min(id) FROM certificates GROUP BY name, key))
+            )""",  # noqa: S608 - a constant
+            cutoff_s,
+        )
+        self.execute("UPDATE certificates SET archived = 1 WHERE until_s < ? AND NOT archived", cutoff_s)
+
+    def _delete_tokens(self, cutoff_s: int) -> None:
+        self.execute("DELETE FROM tokens WHERE until_s < ?", cutoff_s)

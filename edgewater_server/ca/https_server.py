@@ -31,6 +31,7 @@ from edgewater.tls.enrollment_messages import (
     CertificateGrant,
     CertificateRefusal,
     EnrollRequest,
+    ReadmitRequest,
     RedateRequest,
     RenewRequest,
     decode,
@@ -39,6 +40,7 @@ from edgewater.tls.enrollment_messages import (
 
 from .authority import CertificateAuthority
 from .rate_limit import FailureRateLimiter
+from .readmission import readmit
 from .server_certificate import CaServerCertificate
 from .settings import CaSettings
 
@@ -153,7 +155,7 @@ class _CaRequestHandler(BaseHTTPRequestHandler):
 
     def do_POST(self) -> None:
         """Handle an enrollment or renewal request."""
-        actions = {"/enrol": self._enroll, "/renew": self._renew, "/redate": self._redate}
+        actions = {"/enrol": self._enroll, "/renew": self._renew, "/redate": self._redate, "/readmit": self._readmit}
         if self.path not in actions:
             self.send_error(HTTPStatus.NOT_FOUND)
             return
@@ -205,6 +207,9 @@ class _CaRequestHandler(BaseHTTPRequestHandler):
     def _redate(self, body: bytes) -> CertificateGrant:
         message = decode(body, RedateRequest)
         return self.server.authority.redate(message.name, message.certificate, int(time.time()))
+
+    def _readmit(self, body: bytes) -> CertificateGrant:
+        return readmit(self.server.authority, decode(body, ReadmitRequest), int(time.time()))
 
     def send_error(self, code: int, message: str | None = None, explain: str | None = None) -> None:
         """Send the error as a JSON message instead of an HTML page."""

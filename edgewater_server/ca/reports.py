@@ -24,9 +24,12 @@ _EXPIRY_WARNING_S = 90 * 24 * 3600
 
 
 def describe_ca(authority: CertificateAuthority, now_s: int) -> dict[str, Any]:
-    """Return the CAs, active certificates, password users and unused tokens for JSON output, with Unix times."""
+    """Return the CAs, active and expired certificates, password users and unused tokens, with Unix times."""
     signing = authority.store.setting("signing")
     trusted = authority.trusted
+    active = authority.active_certificates(now_s)
+    active_names = {certificate.name for certificate in active}
+    absent = {certificate.name: certificate for certificate in authority.store.absent_devices(now_s)}
     return {
         "authorities": [
             {"number": number, "until": until_s, "issues": number == signing}
@@ -40,7 +43,11 @@ def describe_ca(authority: CertificateAuthority, now_s: int) -> dict[str, Any]:
                 "authority": certificate.authority,
                 "knows_authority": certificate.learned,
             }
-            for certificate in authority.active_certificates(now_s)
+            for certificate in active
+        ],
+        "expired": [
+            {"name": name, "until": absent[name].until_s, "authority": absent[name].authority}
+            for name in sorted(absent.keys() - active_names)
         ],
         "passwords": sorted(read_sensors(authority.directory / PASSWORDS)),
         "tokens": [
@@ -63,6 +70,10 @@ def format_ca_description(document: dict[str, Any], now_s: float) -> str:
     rows += [
         (entry["name"], format_utc_minute(entry["until"]), str(entry["authority"]))
         for entry in document["certificates"]
+    ]
+    rows += [
+        (entry["name"], format_utc_minute(entry["until"]), f"{entry['authority']}, expired, may come back")
+        for entry in document["expired"]
     ]
     rows += [
         (

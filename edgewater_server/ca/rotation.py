@@ -6,7 +6,8 @@ An operator replaces the CA in three steps, running `edgewater ca rotate` for ea
     switch     The second CA issues the certificates. This is rejected while any client does not trust it yet.
     drop       The first CA is no longer trusted. This is rejected while its certificates or tokens are in use.
 
-Everything keeps working between the steps, however long that takes.
+Everything keeps working between the steps, however long that takes. A device that may come back with an expired
+certificate counts like any other.
 """
 
 from __future__ import annotations
@@ -76,13 +77,10 @@ def next_step(trusted: Sequence[int], signing: int) -> RotationStep:
     return RotationStep.SWITCH if signing == trusted[0] else RotationStep.DROP
 
 
-def names_blocking_step(
-    step: RotationStep, trusted: Sequence[int], certificates: Iterable[CertificateRecord], now_s: float
-) -> list[str]:
+def names_blocking_step(step: RotationStep, trusted: Sequence[int], in_use: Iterable[CertificateRecord]) -> list[str]:
     """Return the sorted names that this step would lock out if it were performed now."""
-    active = certificates_in_use(certificates, now_s)
     if step is RotationStep.SWITCH:
-        return sorted({certificate.name for certificate in active if certificate.learned < trusted[-1]})
+        return sorted({certificate.name for certificate in in_use if certificate.learned < trusted[-1]})
     if step is RotationStep.DROP:
-        return sorted({certificate.name for certificate in active if certificate.authority == trusted[0]})
+        return sorted({certificate.name for certificate in in_use if certificate.authority == trusted[0]})
     return []

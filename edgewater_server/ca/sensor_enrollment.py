@@ -10,7 +10,6 @@ from edgewater.text.tables import align_columns
 from edgewater.tls.identity_files import AUTHORITIES
 
 from .authority import CertificateAuthority
-from .rotation import certificates_in_use
 from .sensor_passwords import PASSWORDS, add_sensor
 
 __all__ = ["enroll_sensor"]
@@ -21,7 +20,7 @@ def enroll_sensor(authority: CertificateAuthority, name: str, now_s: int) -> str
 
     Raise RejectError if the name is invalid or belongs to a machine with a certificate.
     """
-    if certificates_in_use(authority.store.certificates(name), now_s) or name == authority.store.setting("own_device"):
+    if authority.has_certificate(name, now_s) or name == authority.store.setting("own_device"):
         raise RejectError(f"{name} is the name of a machine with a certificate; give this device another one")
     password = add_sensor(authority.directory / PASSWORDS, name)
     rows = [*_broker_details(authority), ("user", name), ("password", password)]

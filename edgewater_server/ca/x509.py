@@ -41,6 +41,7 @@ __all__ = [
     "extract_request_key",
     "generate_ca",
     "generate_key",
+    "is_signed_with",
     "parse_certificate",
     "read_revocation_list_date",
 ]
@@ -125,6 +126,15 @@ def extract_request_key(request: str) -> bytes:
     except (ValueError, UnsupportedAlgorithm):
         raise DecodeError("this is not a signing request (PKCS #10, PEM)") from None
     return key.public_bytes(*_PUBLIC_KEY_FORMAT)
+
+
+def is_signed_with(public_key: bytes, statement: bytes, signature: bytes) -> bool:
+    """Return True if `signature` (ECDSA with SHA-256, DER) of `statement` was made by the owner of `public_key`."""
+    try:
+        _load_public_key(public_key).verify(signature, statement, ec.ECDSA(hashes.SHA256()))
+    except InvalidSignature:
+        return False
+    return True
 
 
 _PUBLIC_KEY_FORMAT = (Encoding.DER, PublicFormat.SubjectPublicKeyInfo)

@@ -53,8 +53,8 @@ def add_ca_commands(parser: argparse.ArgumentParser) -> None:
         "--certificate-life",
         default=CERTIFICATE_LIFE,
         metavar="TIME",
-        help=f"how long certificates are valid; they are renewed after two thirds of that time, so a device may be "
-        f"offline for the last third (default: {CERTIFICATE_LIFE})",
+        help=f"how long certificates are valid; they are renewed after two thirds of that time, and a device's also "
+        f"after it has expired (default: {CERTIFICATE_LIFE})",
     )
     init.set_defaults(run=_init)
     serve = commands.add_parser(
@@ -85,7 +85,7 @@ def add_ca_commands(parser: argparse.ArgumentParser) -> None:
     listing = commands.add_parser(
         "list",
         help="list certificates and when they expire",
-        description="Show the CAs, and the devices and services that have a valid certificate.",
+        description="Show the CAs, the valid certificates, and the expired ones with which devices may come back.",
         epilog="examples:\n  edgewater ca list --dir /var/lib/edgewater-ca\n",
     )
     listing.add_argument("--json", action="store_true", help="as one JSON document, with times in Unix seconds")

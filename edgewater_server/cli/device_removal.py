@@ -268,7 +268,9 @@ def _list_remains(snapshot: InternalSnapshot, device: str, directory: Path) -> l
         return [*remains, f"its rows in the spool of {gateway}, and whatever {gateway} goes on reporting for it"]
     if (directory / "controller").is_dir():
         remains.append("its name in the history of deployments, and the configuration and secrets that were set for it")
-    remains.append(f"its certificate or password, if it has one (`edgewater ca revoke {device}`)")
+    remains.append(
+        f"its certificate or password, if it has one (`edgewater ca revoke {device}`); the CA keeps the name"
+    )
     return remains
 
 

@@ -24,6 +24,7 @@ from edgewater.tls.enrollment_messages import (
     CertificateGrant,
     EnrollmentToken,
     EnrollRequest,
+    ReadmitRequest,
     RenewRequest,
     authorities_digest,
     decode,
@@ -31,6 +32,7 @@ from edgewater.tls.enrollment_messages import (
 from edgewater.tls.identity_files import AUTHORITIES, CERTIFICATE, KEY, REVOKED, make_staging_folder, replace_file
 from edgewater.tls.identity_files import install_staged_identity as adopt_files
 from edgewater_server.ca.authority import CertificateAuthority
+from edgewater_server.ca.readmission import readmit
 from edgewater_server.ca.x509 import derive_public_key, generate_key
 
 __all__ = ["DAY_S", "LIFE_S", "TestedAuthority", "request_for", "route_enrollment_to_new_ca", "write_identity"]
@@ -55,6 +57,8 @@ def route_enrollment_to_new_ca(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
             if path == "/enrol":
                 request = decode(body, EnrollRequest)
                 return ca.authority.enroll(request.secret, request.request, ca.now_s, request.name)
+            if path == "/readmit":
+                return readmit(ca.authority, decode(body, ReadmitRequest), ca.now_s)
             certificate = (tmp_path / "identity" / "certificate.pem").read_text()
             trusts = decode(body, RenewRequest).trusts
             return ca.authority.renew(ssl.PEM_cert_to_DER_cert(certificate), trusts, ca.now_s)

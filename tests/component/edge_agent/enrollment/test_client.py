@@ -90,14 +90,15 @@ def test_power_failure_during_enrollment_leaves_the_old_or_new_identity_and_the_
     assert (identity / "key.pem").stat().st_mode & 0o777 == 0o600
 
 
+@pytest.mark.parametrize("days", [61, 365])
 def test_power_failure_during_renewal_leaves_consistent_files(
-    place: TestedAuthority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    place: TestedAuthority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, days: int
 ) -> None:
     """At every point, the certificate's issuer must be trusted and must have a revocation list."""
     identity = tmp_path / "identity"
     enroll(place.token("pump-7").text(), identity)
     key = (identity / "key.pem").read_text()
-    place.now_s += 61 * DAY_S
+    place.now_s += days * DAY_S
     for _ in range(2):
         place.authority.rotate(place.now_s, force=True)
     for _ in cuts(monkeypatch, identity, lambda: renew(identity)):
@@ -115,13 +116,15 @@ def test_power_failure_during_renewal_leaves_consistent_files(
     assert [path.name for path in identity.iterdir() if path.name.startswith(".")] == [".gitignore"]
 
 
-def test_renewing_an_expired_certificate_fails_with_enrollment_advice(place: TestedAuthority, tmp_path: Path) -> None:
+def test_renewing_an_expired_certificate_of_a_service_fails_with_advice(place: TestedAuthority, tmp_path: Path) -> None:
     identity = tmp_path / "identity"
-    enroll(place.token("pump-7").text(), identity)
+    enroll(place.token("service:bridge").text(), identity)
     place.now_s += LIFE_S
-    with pytest.raises(StopError, match=r"expired on 2027-04-15 .* `edgewater enroll pump-7` .* agent enroll TOKEN"):
+    with pytest.raises(
+        StopError, match=r"expired on 2027-04-15 .* `edgewater enroll service:bridge` .* agent enroll TOKEN"
+    ):
         renew(identity)
-    enroll(place.token("pump-7").text(), identity)
+    enroll(place.token("service:bridge").text(), identity)
     assert renew(identity).until_s == place.now_s + LIFE_S
 
 

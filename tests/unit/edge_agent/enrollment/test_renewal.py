@@ -100,6 +100,22 @@ def test_externally_replaced_certificate_is_detected_and_clears_the_problem(benc
     assert "is the identity of pump-8 now; start the agent again" in bench.upkeep.problem
 
 
+def test_device_that_starts_with_an_expired_certificate_asks_within_seconds_until_it_is_renewed(bench: Bench) -> None:
+    (bench.directory / RENEWAL).touch()
+    bench.clock.advance(365 * DAY_S)
+    bench.upkeep = CertificateRenewer(bench.directory, bench.clock, random.Random(0), bench.renew)
+    bench.answer = RetryError("no network")
+    bench.run(7, 1, connected=False)
+    assert (
+        bench.upkeep.problem
+        == "the certificate of pump-7 expired on 2027-04-15 08:00 UTC and is not renewed: no network"
+    )
+
+    bench.answer = None
+    assert bench.run(62, 1, connected=False) == 1
+    assert bench.upkeep.problem == ""
+
+
 def wake(bench: Bench, after_s: float) -> CertificateRenewer:
     """Let a device sleep, and start it for a single run."""
     bench.clock.advance(after_s)
@@ -117,6 +133,11 @@ def test_hourly_single_runs_ask_once_a_day_and_renew_in_time(bench: Bench) -> No
     assert len(bench.asked_s) == 3
     assert wake(bench, 56.5 * DAY_S).holder.until_s < bench.place.now_s + LIFE_S / 2
     assert wake(bench, 0.6 * DAY_S).holder.until_s == bench.place.now_s + LIFE_S
+
+
+def test_single_run_after_a_year_renews_before_it_connects(bench: Bench) -> None:
+    (bench.directory / RENEWAL).touch()
+    assert wake(bench, 365 * DAY_S).holder.until_s == bench.place.now_s + LIFE_S
 
 
 def test_single_run_that_cannot_reach_the_ca_leaves_the_contact_due(bench: Bench) -> None:

@@ -192,15 +192,17 @@ def test_join_command_names_a_function_that_exists_and_has_the_token_as_its_sixt
     assert command_parser("agent").parse_args(words[2:]).join == words[5]
 
 
-def test_agent_with_an_expired_certificate_starts_although_its_token_no_longer_works(
+def test_agent_with_an_expired_and_revoked_certificate_starts_although_its_token_no_longer_works(
     place: TestedAuthority, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     settings = AgentSettings(join=line_of(place).text(), device="pump-7", dir=tmp_path)
     joined = resolve_join_setting(settings)
     place.now_s += 100 * DAY_S
-    assert resolve_join_setting(settings) == joined
-    assert "the certificate has expired, and joining again has failed: this token expired" in caplog.text
     with pytest.raises(StopError, match="this token expired"):
         resolve_join_setting(AgentSettings(join=settings.join, device="pump-8", dir=tmp_path / "other"))
+    place.authority.revoke("pump-7", place.now_s)
+    assert resolve_join_setting(settings) == joined
+    assert "the certificate of pump-7 was revoked" in caplog.text
+    assert "the certificate has expired, and joining again has failed: this token is not known" in caplog.text
     resolve_join_setting(AgentSettings(join=line_of(place).text(), device="pump-7", dir=tmp_path))
     assert read_certificate_info(tmp_path / "identity").until_s > place.now_s

@@ -118,14 +118,14 @@ def test_redating_refuses_certificates_that_are_valid_expired_replaced_or_foreig
 
 
 @pytest.mark.parametrize("step", [RotationStep.SWITCH, RotationStep.DROP])
-def test_rotation_leaves_an_expired_device_behind_only_once_another_confirms_the_clock(ca, step) -> None:
-    ca.enrol("pump", generate_key())
+def test_rotation_leaves_an_expired_service_behind_only_once_a_device_confirms_the_clock(ca, step) -> None:
+    ca.enrol("service:bridge", generate_key())
     ca.authority.rotate(ca.now_s)
     if step is RotationStep.DROP:
         ca.authority.rotate(ca.now_s, force=True)
 
     ca.now_s += YEAR_S
-    with pytest.raises(StopError, match=r"pump .*no device has confirmed this machine's clock"):
+    with pytest.raises(StopError, match=r"service:bridge .*no device has confirmed this machine's clock"):
         ca.authority.rotate(ca.now_s)
     ca.authority.record_contact(ca.now_s)
     assert ca.authority.rotate(ca.now_s) is step
@@ -153,4 +153,6 @@ def test_revocations_and_tokens_last_until_they_really_expire_whatever_the_clock
     for _ in range(3):
         ca.now_s += LIFE_S + 1
         store.delete_expired(ca.now_s, LIFE_S + 1)
-    assert store.certificates() == store.execute("SELECT * FROM tokens") == []
+    ca.authority.update_revocation_lists(ca.now_s)
+    assert not any(is_revoked(certificate, ca.authority.revoked) for _, certificate, _ in issued)
+    assert store.execute("SELECT * FROM tokens") == []
