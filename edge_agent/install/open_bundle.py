@@ -93,7 +93,8 @@ def main() -> int:
         except BundleError as error:
             print(f"edgewater: {error}", file=sys.stderr)
             return 1
-        command = [sys.executable, "-m", "edgewater.cli.main", "agent", *(sys.argv[1:] or ["--help"])]
+        # Without -P, modules in the working directory would take the place of the bundle's, and run as root.
+        command = [sys.executable, "-P", "-m", "edgewater.cli.main", "agent", *(sys.argv[1:] or ["--help"])]
         return subprocess.run(command, env={**os.environ, "PYTHONPATH": name}, check=False).returncode
 
 

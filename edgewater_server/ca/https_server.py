@@ -7,7 +7,7 @@ Guarantees: a response is sent only after it has been committed, and a request w
 
 Limits: a connection carries one request of at most REQUEST_BYTES_MAX plus headers. It must finish within
 `request_timeout_s`, from the start of the handshake to the end of the response. There are at most `connections_max`
-threads, and `invalid_tokens_max` limits failed attempts.
+threads, and `invalid_tokens_max` limits failed attempts. The holder of a token has longer to receive a bundle.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ import threading
 import time
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler
-from typing import Any
+from typing import Any, TypeVar
 
 from edgewater.errors import DecodeError, RejectError
 from edgewater.tls.enrollment_messages import (
@@ -39,6 +39,9 @@ from edgewater.tls.enrollment_messages import (
 )
 
 from .authority import CertificateAuthority
+from .bootstrap import DIGEST_HEADER
+from .bundle_cache import BUNDLES, BundleCache, BundleRequest
+from .install_line import BOOTSTRAP_PATH, read_bootstrap
 from .rate_limit import FailureRateLimiter
 from .readmission import readmit
 from .server_certificate import CaServerCertificate
@@ -47,6 +50,8 @@ from .settings import CaSettings
 __all__ = ["CaServer"]
 
 _HEADER_BYTES_MAX = 16 * 1024
+_BUNDLE_TIMEOUT_S = 300.0
+_TokenRequest = TypeVar("_TokenRequest", EnrollRequest, BundleRequest)
 
 log = logging.getLogger("edgewater.ca")
 
@@ -63,6 +68,7 @@ class CaServer(socketserver.ThreadingTCPServer):
         self.authority = authority
         self.settings = settings
         self.attempts = FailureRateLimiter(settings.invalid_tokens_max)
+        self.bundles = BundleCache(authority.directory / BUNDLES)
         self._identity = identity
         self._connection_slots = threading.BoundedSemaphore(settings.connections_max)
         self.address_family = socket.AF_INET6 if ":" in settings.host else socket.AF_INET
@@ -147,7 +153,10 @@ class _CaRequestHandler(BaseHTTPRequestHandler):
         """Log nothing, so that anonymous clients cannot write to the service log."""
 
     def do_GET(self) -> None:
-        """Return the trusted CA certificates."""
+        """Return the trusted CA certificates, or the bootstrap of the install line."""
+        if self.path == BOOTSTRAP_PATH:
+            self._send(HTTPStatus.OK, read_bootstrap(), "text/x-python")
+            return
         if self.path != "/authorities":
             self.send_error(HTTPStatus.NOT_FOUND)
             return
@@ -156,7 +165,7 @@ class _CaRequestHandler(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         """Handle an enrollment or renewal request."""
         actions = {"/enrol": self._enroll, "/renew": self._renew, "/redate": self._redate, "/readmit": self._readmit}
-        if self.path not in actions:
+        if self.path not in actions and self.path != "/bundle":
             self.send_error(HTTPStatus.NOT_FOUND)
             return
         size = self.headers.get("Content-Length", "")
@@ -164,7 +173,11 @@ class _CaRequestHandler(BaseHTTPRequestHandler):
             self.send_error(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, f"a request has at most {REQUEST_BYTES_MAX} bytes")
             return
         try:
-            self._respond(HTTPStatus.OK, actions[self.path](self.rfile.read(int(size))))
+            body = self.rfile.read(int(size))
+            if self.path == "/bundle":
+                self._send_bundle(body)
+            else:
+                self._respond(HTTPStatus.OK, actions[self.path](body))
         except RejectError as error:
             self.send_error(HTTPStatus.FORBIDDEN, str(error))
         except OSError:
@@ -173,23 +186,45 @@ class _CaRequestHandler(BaseHTTPRequestHandler):
             log.exception("a request to %s failed", self.path)
             self.send_error(HTTPStatus.INTERNAL_SERVER_ERROR, "the CA failed; its log says why")
 
-    def _enroll(self, body: bytes) -> CertificateGrant:
+    def _authenticate(self, body: bytes, kind: type[_TokenRequest]) -> _TokenRequest:
+        """Decode a request that has a token. Raise RejectError, and count the failure, unless the token is known."""
         address = str(self.client_address[0])
         now_s = time.monotonic()
         attempts = self.server.attempts
-        authority = self.server.authority
         if not attempts.is_allowed(address, now_s):
             raise RejectError("too many wrong tokens came from this address; wait a minute")
+
         try:
-            message = decode(body, EnrollRequest)
-            if authority.has_token(message.secret):
-                return authority.enroll(message.secret, message.request, int(time.time()), message.name)
+            message = decode(body, kind)
         except DecodeError as error:
             attempts.record_failure(address, now_s)
             raise RejectError(str(error)) from None
-        attempts.record_failure(address, now_s)
-        log.warning("%s presented an unknown token", address)
-        raise RejectError("this token is not known here; make one with `edgewater enroll NAME`")
+
+        if not self.server.authority.has_token(message.secret):
+            attempts.record_failure(address, now_s)
+            log.warning("%s presented an unknown token", address)
+            raise RejectError("this token is not known here; make one with `edgewater enroll NAME`")
+        return message
+
+    def _enroll(self, body: bytes) -> CertificateGrant:
+        message = self._authenticate(body, EnrollRequest)
+        try:
+            return self.server.authority.enroll(message.secret, message.request, int(time.time()), message.name)
+        except DecodeError as error:
+            self.server.attempts.record_failure(str(self.client_address[0]), time.monotonic())
+            raise RejectError(str(error)) from None
+
+    def _send_bundle(self, body: bytes) -> None:
+        """Send the agent for a device's processor, or status 202 while it is being built."""
+        message = self._authenticate(body, BundleRequest)
+        self.server.authority.check_token(message.secret, int(time.time()))
+
+        bundle = self.server.bundles.fetch(message)
+        self._deadline_s = time.monotonic() + _BUNDLE_TIMEOUT_S
+        if bundle is None:
+            self._send(HTTPStatus.ACCEPTED, b"", "text/plain")
+        else:
+            self._send(HTTPStatus.OK, bundle.data, "application/zip", digest=bundle.digest)
 
     def _renew(self, body: bytes) -> CertificateGrant:
         certificate = self.connection.getpeercert(binary_form=True)
@@ -216,9 +251,13 @@ class _CaRequestHandler(BaseHTTPRequestHandler):
         self._respond(code, CertificateRefusal(message or explain or HTTPStatus(code).phrase))
 
     def _respond(self, status: int, message: CertificateGrant | CertificateRefusal) -> None:
-        data = encode(message)
+        self._send(status, encode(message), "application/json")
+
+    def _send(self, status: int, data: bytes, content_type: str, *, digest: str = "") -> None:
         self.send_response(status)
-        self.send_header("Content-Type", "application/json")
+        self.send_header("Content-Type", content_type)
+        if digest:
+            self.send_header(DIGEST_HEADER, digest)
         self.send_header("Content-Length", str(len(data)))
         self.end_headers()
         self.wfile.write(data)

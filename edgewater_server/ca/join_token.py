@@ -1,4 +1,4 @@
-"""Build the command line with which other machines join a stack, each under its own name.
+"""Build the commands with which other machines join a stack, each under its own name.
 
 A stack is the set of server processes that `edgewater up` runs, including the MQTT broker and the certificate authority
 (CA).
@@ -7,27 +7,45 @@ A stack is the set of server processes that `edgewater up` runs, including the M
 from __future__ import annotations
 
 import shlex
+from dataclasses import dataclass
 from pathlib import Path
 
 from edgewater.errors import SettingsError
 from edgewater.protocol.mqtt_url import parse_mqtt_url
+from edgewater.tls.enrollment_messages import EnrollmentToken
 from edgewater.tls.join_token import JoinToken
 
 from .authority import ANY_DEVICE, CertificateAuthority
+from .install_line import format_install_line
+from .subject_names import is_device
 
-__all__ = ["JOIN_TOKEN_LIFE_S", "create_join_command", "create_replacement_command"]
+__all__ = [
+    "JOIN_TOKEN_LIFE_S",
+    "JoinCommands",
+    "create_join_commands",
+    "create_replacement_command",
+    "format_device_install_line",
+]
 
 JOIN_TOKEN_LIFE_S = 24 * 3600
 _EXAMPLE_FILE = "boiler.py"
 
 
-def create_join_command(authority: CertificateAuthority, life_s: int, now_s: int) -> str:
-    """Return an example command to run on other machines, with a new token that any device may use for `life_s`.
+@dataclass(frozen=True, slots=True)
+class JoinCommands:
+    """Two ways to join with the same token."""
 
-    The token is always the sixth word, because scripts take it from there.
+    install: str
+    """The install line, for a machine that does not have Edgewater yet."""
+    run: str
+    """Runs the agent in a terminal. The token is always the sixth word, because scripts take it from there."""
+
+
+def create_join_commands(authority: CertificateAuthority, life_s: int, now_s: int) -> JoinCommands:
+    """Return the commands to run on other machines, with a new token that any device may use for `life_s`.
 
     Raise SettingsError if the addresses of the CA and the broker have not been recorded yet. `edgewater up --host
-    0.0.0.0` starts a broker that other machines can reach, records both addresses and prints this command.
+    0.0.0.0` starts a broker that other machines can reach, records both addresses and prints these commands.
     """
     url = authority.store.setting("url")
     broker_address = authority.store.setting("mqtt")
@@ -39,7 +57,10 @@ def create_join_command(authority: CertificateAuthority, life_s: int, now_s: int
         )
     token = authority.create_token(ANY_DEVICE, (), url, life_s, now_s)
     join_token = JoinToken(parse_mqtt_url(f"mqtts://{broker_address}"), token)
-    return f"edgewater agent run {_choose_function(authority)} --join {join_token.text()}"
+    return JoinCommands(
+        install=format_install_line(join_token, "--accept-deployments"),
+        run=f"edgewater agent run {_choose_function(authority)} --join {join_token.text()}",
+    )
 
 
 def _choose_function(authority: CertificateAuthority) -> str:
@@ -50,11 +71,29 @@ def _choose_function(authority: CertificateAuthority) -> str:
     return _EXAMPLE_FILE if Path(_EXAMPLE_FILE).is_file() else "--functions=host"
 
 
+def _add_broker(authority: CertificateAuthority, token: EnrollmentToken) -> JoinToken | None:
+    """Return `token` as a join token, or None if no broker is known on the host of its CA."""
+    broker_address = authority.store.setting("mqtt")
+    if not broker_address or token.url != authority.store.setting("url"):
+        return None
+    return JoinToken(parse_mqtt_url(f"mqtts://{broker_address}"), token)
+
+
+def format_device_install_line(authority: CertificateAuthority, device: str, token: EnrollmentToken) -> str:
+    """Return the install line for the one-time `token` of `device`, or "" for a service, a user or no broker."""
+    join_token = _add_broker(authority, token)
+    if join_token is None or not is_device(device):
+        return ""
+    return format_install_line(join_token, "--device", device, "--accept-deployments")
+
+
 def create_replacement_command(authority: CertificateAuthority, device: str, life_s: int, now_s: int) -> str:
-    """Return the command that installs the agent on new hardware, with a one-time token for `device`."""
+    """Return the commands that install the agent on new hardware, with a one-time token for `device`."""
     token = authority.create_token(device, (), authority.store.setting("url"), life_s, now_s)
-    if broker_address := authority.store.setting("mqtt"):
-        options = f"--join {JoinToken(parse_mqtt_url(f'mqtts://{broker_address}'), token).text()}"
-    else:
-        options = f"--mqtt mqtts://BROKER --token {token.text()}"
-    return f"sudo edgewater agent install --device {device} {options}"
+    command = f"sudo edgewater agent install --device {device}"
+    join_token = _add_broker(authority, token)
+    if join_token is None:
+        return f"{command} --mqtt mqtts://BROKER --token {token.text()}"
+
+    install_line = format_install_line(join_token, "--device", device)
+    return f"{install_line}\nOr, if it has Edgewater already:\n  {command} --join {join_token.text()}"

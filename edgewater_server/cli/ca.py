@@ -21,6 +21,7 @@ from edgewater.text.plurals import count_of
 from edgewater.tls.certificate_names import is_user
 from edgewater.tls.enrollment_messages import parse_ca_url
 from edgewater.tls.login_token import CONTROLLER_PORT, LoginToken
+from edgewater_server.ca.install_line import introduce_install_line
 from edgewater_server.ca.settings import TOKEN_LIFE_MAX_S, CaSettings
 
 if TYPE_CHECKING:
@@ -118,8 +119,9 @@ def add_enroll_command(parser: argparse.ArgumentParser) -> None:
     """Add the arguments of `edgewater enroll`."""
     parser.description = (
         "Print a one-time token with which a device or service gets its certificate: `edgewater agent enroll TOKEN "
-        "--identity DIR` there. The token is a secret until it is used. Without a name, print the command with "
-        "which other machines join `edgewater up --host 0.0.0.0`. Their device name defaults to the hostname; "
+        "--identity DIR` there. The token is a secret until it is used. Without a name, print the line that "
+        "installs the agent on other machines and joins `edgewater up --host 0.0.0.0`, and on standard output the "
+        "command that only runs it. Their device name defaults to the hostname; "
         "--device overrides it. For user:NAME, print the `edgewater login` command with which that person can deploy "
         "functions from another machine."
     )
@@ -216,6 +218,7 @@ def _issue(arguments: argparse.Namespace) -> int:
 
 def _enroll(arguments: argparse.Namespace) -> int:
     from edgewater_server.ca.authority import CertificateAuthority
+    from edgewater_server.ca.join_token import format_device_install_line
 
     life = arguments.life or (TOKEN_LIFETIME if arguments.name else JOIN_COMMAND_LIFETIME)
     life_s = _parse_lifetime("life", life, 1, TOKEN_LIFE_MAX_S)
@@ -242,6 +245,8 @@ def _enroll(arguments: argparse.Namespace) -> int:
         advice = "on the device: edgewater agent enroll TOKEN --identity DIR"
     print(line, flush=True)
     print(f"valid once, until {format_utc_minute(now_s + life_s)}; {advice}", file=sys.stderr)
+    if install_line := format_device_install_line(authority, arguments.name, token):
+        print(f"\n{introduce_install_line(install_line)}", file=sys.stderr)
     if host in _THIS_MACHINE:
         print(
             f"the token contains {url}, which only this machine can reach; for other machines: edgewater ca serve "
@@ -281,11 +286,16 @@ def _create_password(authority: CertificateAuthority, name: str) -> int:
 
 
 def _print_join_command(authority: CertificateAuthority, life_s: int) -> int:
-    from edgewater_server.ca.join_token import create_join_command
+    from edgewater_server.ca.join_token import create_join_commands
 
     now_s = _now_s()
-    print(create_join_command(authority, life_s, now_s), flush=True)
-    print(f"for other machines, until {format_utc_minute(now_s + life_s)}", file=sys.stderr)
+    commands = create_join_commands(authority, life_s, now_s)
+
+    # Standard output has only the second command, because scripts take the token from it.
+    print(f"{introduce_install_line(commands.install)}\n", file=sys.stderr)
+    until = format_utc_minute(now_s + life_s)
+    print(f"The token works until {until}. Where Edgewater is installed, you can also run:", file=sys.stderr)
+    print(commands.run, flush=True)
     return 0
 
 

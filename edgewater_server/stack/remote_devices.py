@@ -37,6 +37,7 @@ from edgewater_server.supervisor import Service
 
 from .configuration import StackConfig
 from .stack import START_TIMEOUT_S, Stack
+from .startup_banner import format_join_commands
 
 if TYPE_CHECKING:
     from edgewater_server.ca.authority import CertificateAuthority
@@ -179,7 +180,7 @@ class RemoteDeviceAccess:
 
     def create_join_command(self) -> str:
         """Return the command that a user pastes on another machine, followed by its expiry time."""
-        from edgewater_server.ca.join_token import JOIN_TOKEN_LIFE_S, create_join_command
+        from edgewater_server.ca.join_token import JOIN_TOKEN_LIFE_S, create_join_commands
 
         self._authority.store.set_settings(
             url=self._get_ca_url(),
@@ -194,7 +195,7 @@ class RemoteDeviceAccess:
         note = f"until {format_utc_minute(now_s + JOIN_TOKEN_LIFE_S)}"
         if is_container() and not self._settings.url:
             note += f"; for devices on other machines, set EDGEWATER_CA__URL=https://THIS-MACHINE:{self._ports['ca']}"
-        return f"{create_join_command(self._authority, JOIN_TOKEN_LIFE_S, now_s)}\n          ({note})"
+        return format_join_commands(create_join_commands(self._authority, JOIN_TOKEN_LIFE_S, now_s), note)
 
     def poll_address_change(self) -> bool:
         """Update the servers' certificates if needed, and return True if this machine's address has changed."""

@@ -6,17 +6,22 @@ import shlex
 import socket
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from edgewater.errors import redact_url
 from edgewater.protocol.mqtt_url import MqttAddress
 from edgewater.system.listen_addresses import client_host, is_loopback
 from edgewater.text.escaping import escape_text
+from edgewater_server.ca.install_line import introduce_install_line
 from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
 
 from .configuration import StackConfig
 from .stack import StackAddresses
 
-__all__ = ["format_banner"]
+if TYPE_CHECKING:
+    from edgewater_server.ca.join_token import JoinCommands
+
+__all__ = ["format_banner", "format_join_commands"]
 
 _NAMES_MAX = 10
 _QUERY = "SELECT name, count(*), avg(value) FROM readings GROUP BY name"
@@ -41,8 +46,9 @@ def format_banner(
 ) -> str:
     """Return the banner.
 
-    `taken` explains why "mqtt" or "http" is not on its default port. `join` is the command with which other machines
-    join, and `console` is the console's line. `loaded` has the names of the user's functions, jobs and rules, by kind.
+    `taken` explains why "mqtt" or "http" is not on its default port. `join` has the lines of
+    `format_join_commands`, and `console` is the console's line. `loaded` has the names of the user's functions, jobs
+    and rules, by kind.
     """
     dir_option = "" if directory == DIRECTORY_DEFAULT else f" --dir {shlex.quote(str(directory))}"
     lake_dir_option = f" --dir {shlex.quote(addresses.lake)}" if configuration.is_set("worker", "lake") else dir_option
@@ -72,8 +78,20 @@ def format_banner(
         urls = configuration.get_value("agent", "mqtt") or configuration.get_value("agent", "join").partition("#")[0]
         lines.append(f"  your functions send to {redact_url(urls)}, as configured")
     if join:
-        lines.append(f"  join    {join}")
+        lines += ["", join]
     return "\n".join([*lines, "", "Ctrl-C ends"])
+
+
+def format_join_commands(commands: JoinCommands, note: str) -> str:
+    """Return the lines that say how to add a device. `note` says how long they work."""
+    lines = [
+        f"  {introduce_install_line(commands.install)}",
+        "",
+        "  Where Edgewater is installed, you can also run the agent in a terminal:",
+        f"  join    {commands.run}",
+        f"          ({note})",
+    ]
+    return "\n".join(lines)
 
 
 def _format_loaded(loaded: Mapping[str, Sequence[str]]) -> list[str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 from pathlib import Path
 
@@ -12,6 +13,7 @@ import pytest
 import lake
 from edge_agent.install import launch
 from edge_agent.install.paths import user_layout
+from tests.support.ports import free_port
 from tests.support.processes import Product, edgewater
 from tests.support.required import requires
 from tests.support.services.emulated_arm import AARCH64, ARMV7, Board, cross_built_msgspec, emulated_python
@@ -79,3 +81,36 @@ def test_bundle_installs_an_agent_whose_rows_arrive_once(board: Board, reading: 
         assert read_rows() == [(YEAR_2040_S + number, 2**40 + number) for number in range(accepted)]
     # A certificate from another CA may be valid for this long.
     assert run(layout.current / "bin/python3", "-c", FORMAT_EXPIRY, environment=device) == "2040-01-01 00:00 UTC\n"
+
+
+@pytest.mark.timeout(900)
+def test_install_line_downloads_an_agent_that_starts_on_aarch64(tmp_path: Path) -> None:
+    requires("arm-emulation")
+    programs = tmp_path / "bin"
+    programs.mkdir()
+    for name, script in (("python3", f'exec {emulated_python(AARCH64)} "$@"'), ("sudo", 'exec "$@"')):
+        (programs / name).write_text(f"#!/bin/sh\n{script}\n")
+        (programs / name).chmod(0o755)
+    device = {"PATH": f"{programs}:/usr/bin", "HOME": str(tmp_path / "home"), "XDG_RUNTIME_DIR": str(tmp_path / "run")}
+    layout = user_layout(device, os.getuid())
+    (tmp_path / "board.py").write_text(FUNCTION)
+
+    port = free_port()
+    config = tmp_path / "edgewater.toml"
+    config.write_text(f'[ca]\nport = {port}\nurl = "https://127.0.0.1:{port}"\n')
+    options = ("--host", "0.0.0.0", "--mqtt-port", "0", "--http-port", "0", "--config", str(config))
+    server = RunningStack(tmp_path / "server", *options)
+    with server.start().product:
+        (line,) = re.findall(r"^echo .*", server.output, re.MULTILINE)
+        assert not (server.directory / "ca" / "bundles").exists()
+        output = run("sh", "-c", f"{line} --user --no-start --device pi {tmp_path / 'board.py'}", environment=device)
+        assert "downloading the agent for aarch64 and Python 3.13" in output
+
+        def read_devices() -> list[dict[str, str]]:
+            with lake.open(server.directory / "lake") as opened:
+                return list(opened.query("SELECT DISTINCT device FROM readings WHERE name = 'aarch64_64'").dicts())
+
+        command = launch.agent_command(layout.program, layout.run, layout.settings, layout.functions)
+        with Product(layout.run, "agent-pi", command, environment=device | {"PYTHONPATH": ""}) as agent:
+            agent.ready(2 * DEADLINE_S)
+            assert until(read_devices, 2 * DEADLINE_S, "rows of the function", poll_s=1) == [{"device": "pi"}]

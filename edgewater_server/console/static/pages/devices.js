@@ -1,5 +1,6 @@
 // The device list. The server searches and sorts it. The filters are kept in the URL.
 
+import { AddDevice } from "../shared/add_device.js";
 import { get } from "../shared/api.js";
 import { Button, Choice, ErrorNotice, handleValue, moveFocusByArrow, Warnings } from "../shared/controls.js";
 import { useRequest, useWindowEvent } from "../shared/hooks.js";
@@ -134,6 +135,8 @@ function DevicesPage() {
       <section id="start">
         <p>No device has sent anything yet. A device appears here automatically with its first row.</p>
         <p><a class="button" href="./">Show the first steps</a></p>
+        <h2>Add a device</h2>
+        <${AddDevice} />
       </section>
     `;
   }
@@ -165,6 +168,7 @@ function DevicesPage() {
       ${values.error && html`<p class="bad">The last values could not be loaded. ${values.error.message}</p>`}
       ${list && html`<${DeviceTable} list=${list} hasQuery=${!!list.q} values=${values.data ?? {}} onMore=${onMore} />`}
     </section>
+    <details id="add-device"><summary>Add a device</summary><${AddDevice} /></details>
   `;
 }
 

@@ -18,7 +18,7 @@ from edgewater.tls.identity import client_context, read_certificate_info
 from edgewater.tls.join_token import JoinToken
 from edgewater_server.ca.authority import ANY_DEVICE
 from edgewater_server.ca.https_server import CaServer
-from edgewater_server.ca.join_token import create_join_command
+from edgewater_server.ca.join_token import create_join_commands
 from edgewater_server.ca.server_certificate import CaServerCertificate
 from edgewater_server.ca.settings import CaSettings
 from edgewater_server.ca.x509 import generate_key
@@ -36,7 +36,7 @@ def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> TestedAuthority:
 def line_of(place: TestedAuthority, broker: str = "10.0.0.5:8883") -> JoinToken:
     """Create a join token and return it as a machine would parse it."""
     place.authority.store.set_settings(url="https://10.0.0.5:8443", mqtt=broker)
-    return JoinToken.read(create_join_command(place.authority, HOUR_S, place.now_s).rpartition(" ")[2])
+    return JoinToken.read(create_join_commands(place.authority, HOUR_S, place.now_s).run.rpartition(" ")[2])
 
 
 def test_join_token_round_trips_and_any_damage_is_rejected_without_leaking_it(place: TestedAuthority) -> None:
@@ -163,7 +163,7 @@ def test_device_with_a_slow_clock_is_told_how_to_set_it(tmp_path: Path, monkeypa
         thread.start()
         try:
             place.authority.store.set_settings(url=f"https://127.0.0.1:{server.port}", mqtt="127.0.0.1:8883")
-            line = JoinToken.read(create_join_command(place.authority, HOUR_S, place.now_s).rpartition(" ")[2])
+            line = JoinToken.read(create_join_commands(place.authority, HOUR_S, place.now_s).run.rpartition(" ")[2])
             with pytest.raises(RetryError, match=r"not yet valid[^;]*; this machine's clock says .*timedatectl set-"):
                 join(line, tmp_path / "identity", "pump-7")
         finally:
@@ -186,7 +186,7 @@ def test_join_command_names_a_function_that_exists_and_has_the_token_as_its_sixt
     monkeypatch.chdir(tmp_path)
     (tmp_path / in_folder).touch()
     place.authority.store.set_settings(url="https://10.0.0.5:8443", mqtt="10.0.0.5:8883", function_file=running)
-    words = create_join_command(place.authority, HOUR_S, place.now_s).split(" ")
+    words = create_join_commands(place.authority, HOUR_S, place.now_s).run.split(" ")
     assert words[:5] == ["edgewater", "agent", "run", word, "--join"]
     assert JoinToken.read(words[5]).token.url == "https://10.0.0.5:8443"
     assert command_parser("agent").parse_args(words[2:]).join == words[5]

@@ -1,7 +1,8 @@
 // The deployments page: the rollout of each deployment, with buttons to pause, resume and roll back.
 
+import { AddDevice } from "../../shared/add_device.js";
 import { get, submit } from "../../shared/api.js";
-import { Command, StackCommand, withDirectory } from "../../shared/commands.js";
+import { StackCommand, withDirectory } from "../../shared/commands.js";
 import { Button, Confirmation, ErrorNotice } from "../../shared/controls.js";
 import { settle, useRequest } from "../../shared/hooks.js";
 import { failures, showToast } from "../../shared/messages.js";
@@ -168,10 +169,7 @@ function FirstSteps({ controller }) {
     <p class="soft">A deployment takes a function file to your devices in stages, and rolls it back if it fails.</p>
     <ol class="steps">
       ${controller === "none" && openingStep}
-      <li>
-        <p>On each device, join with the address and token that the server prints, and opt in:</p>
-        <${Command} text="sudo edgewater agent install --join ADDRESS#TOKEN --accept-deployments" />
-      </li>
+      <li><${AddDevice} /></li>
       <li><p>Deploy a file:</p><${StackCommand} text="edgewater deploy boiler.py --to all" /></li>
     </ol>
   `;

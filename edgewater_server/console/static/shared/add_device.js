@@ -1,0 +1,20 @@
+// How to get the line that adds a device. The console never shows the line itself, because its token is a secret.
+
+import { Command, quoteForShell } from "./commands.js";
+import { html } from "./preact.js";
+import { status } from "./status.js";
+import { useStore } from "./store.js";
+
+export function AddDevice() {
+  useStore(status);
+  const directory = status.value.overview?.directory ?? "edgewater-data";
+  const option = directory === "edgewater-data" ? "" : ` --ca ${quoteForShell(`${directory}/ca`)}`;
+  return html`
+    <p>On the server, while it runs with <code>--host 0.0.0.0</code>, this prints one line:</p>
+    <${Command} text="edgewater enroll${option}" />
+    <p>
+      Paste that line on Debian or Raspberry Pi OS. It installs the agent and joins, and its last option accepts
+      deployments.
+    </p>
+  `;
+}
