@@ -1,11 +1,11 @@
 """List the addresses and host names under which other machines can reach this one.
 
-Only the kernel and the system's settings are consulted, never the network. Each interface contributes at most one IPv4
-address.
+Only the kernel and the system's settings are consulted, never the network.
 """
 
 from __future__ import annotations
 
+import array
 import fcntl
 import ipaddress
 import socket
@@ -18,8 +18,11 @@ from .subject_names import check_host
 
 __all__ = ["machine_addresses", "machine_names"]
 
-_SIOCGIFADDR = 0x8915
-"""The ioctl that returns an interface's address. See netdevice(7)."""
+_SIOCGIFCONF = 0x8912
+"""The ioctl that lists all IPv4 addresses, also the secondary ones of an interface. See netdevice(7)."""
+_ENTRY_BYTES = struct.calcsize("16sLLHBBB0L")
+"""The size of `struct ifreq`, which depends on the processor."""
+_ENTRIES_MAX = 4096
 _ROUTES = Path("/proc/net/route")
 _ADDRESSES_6 = Path("/proc/net/if_inet6")
 _GLOBAL_SCOPE = "00"
@@ -58,16 +61,24 @@ def _ipv6_addresses() -> list[str]:
 def _ipv4_addresses() -> list[str]:
     default_interface = _default_route_interface()
     ranks: dict[str, tuple[bool, bool]] = {}
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ioctl_socket:
-        for _, name in socket.if_nameindex():
-            try:
-                response = fcntl.ioctl(ioctl_socket.fileno(), _SIOCGIFADDR, struct.pack("256s", name.encode()[:15]))
-            except OSError:
-                continue  # The interface has no address or has disappeared.
-            address = socket.inet_ntoa(response[20:24])
-            if not ipaddress.ip_address(address).is_loopback:
-                ranks.setdefault(address, (name != default_interface, name.startswith(_VIRTUAL_INTERFACE_PREFIXES)))
+    for name, address in _list_interface_addresses():
+        if not ipaddress.ip_address(address).is_loopback:
+            ranks.setdefault(address, (name != default_interface, name.startswith(_VIRTUAL_INTERFACE_PREFIXES)))
     return sorted(ranks, key=lambda address: ranks[address])
+
+
+def _list_interface_addresses() -> list[tuple[str, str]]:
+    """Return each IPv4 address with the name of its interface, whose primary address comes first."""
+    buffer = array.array("B", bytes(_ENTRIES_MAX * _ENTRY_BYTES))
+    request = struct.pack("iP", len(buffer), buffer.buffer_info()[0])
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ioctl_socket:
+        used_bytes, _ = struct.unpack("iP", fcntl.ioctl(ioctl_socket.fileno(), _SIOCGIFCONF, request))
+
+    addresses = []
+    for offset in range(0, used_bytes, _ENTRY_BYTES):
+        name, address = struct.unpack_from("16s4x4s", buffer, offset)
+        addresses.append((name.partition(b"\0")[0].decode(errors="replace"), socket.inet_ntoa(address)))
+    return addresses
 
 
 def _default_route_interface() -> str:

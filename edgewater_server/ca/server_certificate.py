@@ -1,6 +1,7 @@
 """Issue and renew the certificate of the CA's own HTTPS server.
 
-It is always signed by the oldest trusted CA, because every client trusts that one and tokens pin it.
+It is always signed by the oldest trusted CA, because every client trusts that one and tokens pin it. It also names
+the hosts that devices were given earlier (see `given_hosts.py`).
 
 Its files need no backup. They are recreated at each start, after two thirds of the certificate's lifetime, and whenever
 the CAs or this machine's addresses change, or the clock goes back to before the certificate's start.
@@ -17,6 +18,7 @@ from edgewater.tls.certificate_names import CA_SERVICE
 from edgewater.tls.identity_files import CERTIFICATE, KEY, make_identity_folder, replace_file
 
 from .authority import CertificateAuthority
+from .given_hosts import list_given_hosts, record_given_host
 from .rotation import RENEWAL_FRACTION
 from .x509 import derive_public_key, generate_key
 
@@ -38,6 +40,7 @@ class CaServerCertificate:
         self._issued_for: tuple[str, Sequence[str]] = ("", ())
         self._next_check_s = self._due_s = 0.0
         self._from_s = self._until_s = 0
+        record_given_host(authority.store)
 
     def context(self) -> ssl.SSLContext:
         """Return the TLS context for the next connection, renewing the certificate first if necessary."""
@@ -45,7 +48,7 @@ class CaServerCertificate:
             now_s = time.monotonic()
             if self._context is None or now_s >= self._next_check_s:
                 self._next_check_s = now_s + CHECK_INTERVAL_S
-                hosts = self._hosts()
+                hosts = [*dict.fromkeys([*self._hosts(), *list_given_hosts(self._authority.store)])]
                 current = (self._authority.authorities, hosts)
                 is_due = not self._from_s <= time.time() < self._due_s
                 if self._context is None or current != self._issued_for or is_due:

@@ -16,7 +16,7 @@ from edgewater.tls.certificate_names import CA_SERVICE, USER_PREFIX, is_user
 __all__ = ["NAME_CHARACTERS_MAX", "SERVICE_PREFIX", "check_host", "check_subject_name", "is_device", "is_service"]
 
 NAME_CHARACTERS_MAX = 64
-HOSTS_MAX = 20
+HOSTS_MAX = 50
 SERVICE_PREFIX = "service:"
 _ROLE = re.compile(r"[a-z][a-z0-9_.-]*\Z")
 _USER = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]*\Z")

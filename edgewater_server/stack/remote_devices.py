@@ -1,7 +1,7 @@
 """Let devices on other machines join a stack that runs with `edgewater up --host`.
 
     DIR/ca          the certificate authority, whose server runs as a service of the stack
-    DIR/broker      the MQTT broker's key and certificate, valid for every address of this machine
+    DIR/broker      the MQTT broker's key and certificate, valid for this machine's addresses and its earlier ones
     DIR/identities  those of the controller, and of its clients on this machine: the console and the commands
 
 Each start prints a new join command, as `edgewater enroll` does. Its token works for any number of machines until it
@@ -113,20 +113,27 @@ class RemoteDeviceAccess:
     def _update_server_certificates(self) -> bool:
         """Reissue certificates that are revoked or have outdated names. Return True if the main address changed."""
         from edgewater_server.ca.authority import validate_hosts
+        from edgewater_server.ca.given_hosts import list_given_hosts, record_given_host
         from edgewater_server.ca.local_certificates import CertificateFolders
         from edgewater_server.ca.machine_addresses import machine_addresses, machine_names
 
         all_addresses = machine_addresses(6 if ":" in self.host else 4)[:10]
         addresses = all_addresses if client_host(self.host) != self.host else [self.host]
         configured = [parse_ca_url(self._settings.url)[0]] if self._settings.url else []
-        hosts = validate_hosts([*configured, *addresses, *machine_names(), "localhost", "127.0.0.1", "::1"])
-        previous_address, self._address = self._address, (configured or addresses or [_LOOPBACK])[0]
+        main_address = (configured or addresses or [_LOOPBACK])[0]
+        current_hosts = validate_hosts([*configured, *addresses, *machine_names(), "localhost", "127.0.0.1", "::1"])
+
+        record_given_host(self._authority.store, main_address)
+        hosts = [*dict.fromkeys([*current_hosts, *list_given_hosts(self._authority.store)])]
+
         folders = CertificateFolders(self._authority)
         now_s = int(time.time())
         for name, folder in self._servers.items():
             if folders.needs_certificate(name, hosts, folder) and folders.can_replace(folder, now_s):
                 folders.issue(name, hosts, folder, "", now_s)
-        return previous_address != self._address
+
+        previous_address, self._address = self._address, main_address
+        return previous_address != main_address
 
     # While it runs
 
