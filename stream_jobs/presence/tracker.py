@@ -9,7 +9,8 @@ A child is silent only once its gateway has been seen after the child was due. I
 or not expected, and its timeout restarts when the gateway returns.
 
 The silence of a device that is not expected is `excused`, and counts as no problem. A retired device is forgotten. If
-it sends again, that is its problem.
+it sends again, that is its problem. An agent stays listed until it is retired, because it may be unable to connect.
+Other devices come and go with the names in a mapping's messages, so they count as decommissioned after a week.
 
 A device's clock is reported as wrong if it is off by about the same amount in two successive transmissions. Rows of a
 backlog do not look like that, because they catch up.
@@ -62,6 +63,7 @@ SHOWN_BYTES_MAX = STATUS_BYTES_MAX - 16 * 1024
 """The size limit for the device entries. It leaves space for the rest of the status file."""
 _CLOCK_OFFSET_MAX_US = 120_000_000
 _CLOCK_JITTER_US = 10_000_000
+_EXPIRY_INTERVAL_US = 60_000_000
 _IN_FLIGHT_US = 30_000_000
 """How long after a device's retirement its messages may still arrive."""
 _RETIRED_PROBLEM = "it is retired, but sends again; stop it, or run `edgewater devices set {} expected=yes`"
@@ -85,6 +87,7 @@ class PresenceTracker:
         """A heap of the times at which to check devices for silence. Each device occurs at most once."""
         self._watches = itertools.count()
         self._silent: dict[str, TrackedDevice] = {}
+        self._expired_at_us = 0
         self._wrong_clocks_us: dict[str, int] = {}
         self._children: dict[str, set[str]] = {}
         """The full names of each gateway's children."""
@@ -143,7 +146,7 @@ class PresenceTracker:
         """Continue from what another process has seen. A device that was not silent gets a new timeout from now."""
         for record in sorted(records, key=lambda record: record.seen_us, reverse=True):
             device = self._devices.get(record.device)
-            is_gone = is_decommissioned(now_us - record.seen_us, record.usual_ms * 1000)
+            is_gone = record.report is None and is_decommissioned(now_us - record.seen_us, record.usual_ms * 1000)
             if device is not None and device.seen_us > record.seen_us:
                 if not device.usual_us:
                     device.copy_interval(record)
@@ -154,7 +157,7 @@ class PresenceTracker:
                 self._devices.move_to_end(device.name, last=False)
             if device is not None and device.name not in self._silent:
                 self._schedule_silence_check(device, now_us)
-        # Silent devices expire from the front.
+        # The status lists first the devices that have been silent longest.
         self._silent = dict(sorted(self._silent.items(), key=lambda item: item[1].seen_us))
 
     def mirror(self, record: PresenceRecord) -> None:
@@ -305,11 +308,14 @@ class PresenceTracker:
                 self._silent[device.name] = device
                 if self._changed is not None:
                     self._changed.add(device.name)
-        while self._silent:
-            first = next(iter(self._silent.values()))
-            if not is_decommissioned(now_us - first.seen_us, first.interval_us):
-                break
-            del self._silent[first.name]
+        if abs(now_us - self._expired_at_us) >= _EXPIRY_INTERVAL_US:
+            self._expire_silence(now_us)
+
+    def _expire_silence(self, now_us: int) -> None:
+        self._expired_at_us = now_us
+        for device in [*self._silent.values()]:
+            if device.report is None and is_decommissioned(now_us - device.seen_us, device.interval_us):
+                del self._silent[device.name]
 
     def _was_seen_after(self, name: str, time_us: float) -> bool:
         return name in self._devices and self._devices[name].seen_us > time_us

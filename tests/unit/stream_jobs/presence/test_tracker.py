@@ -191,3 +191,20 @@ def test_device_that_does_not_return_after_a_restart_becomes_silent() -> None:
     assert _silent(devices, start_us + 5 * _MINUTE_US) == ["meter"]
     for nonsense in ({}, {"devices": [None, {}, {"device": "x", "seen_at": "y"}]}, {"devices": 7}):
         PresenceTracker(100).load_previous(nonsense, start_us)
+
+
+def test_agent_stays_silent_for_120_days_and_across_a_restart_but_a_mapped_device_expires() -> None:
+    devices = PresenceTracker(10)
+    for time_us in range(0, 60_000_000, 10_000_000):
+        devices.record_report("pump", time_us, _report())
+        devices.record_batch("plug", time_us + 1, 1, 0, "tasmota")
+    assert devices.status_fields(600_000_000)["silent"] == 2
+
+    later_us = 120 * 86_400_000_000
+    status = devices.status_fields(later_us)
+    assert [device["device"] for device in status["devices"] if device.get("silent")] == ["pump"]
+
+    restarted = PresenceTracker(10)
+    restarted.load_previous(status, later_us)
+    listed = restarted.status_fields(later_us)["devices"]
+    assert [(device["device"], device.get("silent")) for device in listed] == [("pump", True)]
