@@ -80,6 +80,7 @@ from .uplink.reconnect import ReconnectPolicy
 from .uplink.sender import Sender
 
 if TYPE_CHECKING:
+    from .connection_watchdog import ConnectionWatchdog
     from .deployments.service import DeploymentService
 
 __all__ = ["Agent"]
@@ -221,6 +222,7 @@ class Agent:
         self._status_at_s = 0.0
         self._stuck_functions: set[str] = set()
         self._notifier = SystemdNotifier()
+        self._watchdog = None if once else self._create_connection_watchdog()
         self._sender_iterations = 0
         self._stop_signal_count = 0
 
@@ -237,6 +239,22 @@ class Agent:
             get_status = functools.partial(self.get_status_fields, "running")
             upgrader = create_upgrader(launch, link.send, self._supervisor.wake, self._clock, get_status, self._stop)
         return DeploymentService(self._settings, self._supervisor, link, self._clock, upgrader)
+
+    def _create_connection_watchdog(self) -> ConnectionWatchdog | None:
+        """Return None unless something would start the agent again after its exit."""
+        settings = self._settings
+        if not (self._notifier.has_watchdog and settings.run_dir):
+            return None
+
+        from .broker_probe import could_connect_after_restart
+        from .connection_watchdog import ConnectionWatchdog
+
+        probe = functools.partial(could_connect_after_restart, settings, self.device)
+        return ConnectionWatchdog(Path(settings.run_dir), probe, settings.send_interval_s, self._clock.monotonic_s())
+
+    @property
+    def _is_stuck(self) -> bool:
+        return self._watchdog is not None and self._watchdog.is_stuck
 
     def _stop(self) -> None:
         self._stop_signal_count += 1
@@ -282,7 +300,7 @@ class Agent:
             self.sender.disable_commit_delay()
             self._supervisor.stop()
             self._poll_while(lambda: not self._supervisor.has_stopped, "stopping")
-            return self._drain() if self.sender.failure is None else EXIT_FAILED
+            return self._drain() if self.sender.failure is None and not self._is_stuck else EXIT_FAILED
         finally:
             self._supervisor.close()
             self._fork_server.close()
@@ -290,10 +308,14 @@ class Agent:
             self._supervisor.record_shutdown_losses()
             self._write_status("stopped")
             self._notifier.close()
+            if self._watchdog is not None and self._watchdog.is_stuck:
+                self._watchdog.record_restart(self._clock.monotonic_s())
             if self.sender.failure is not None:
                 raise _to_exit_error(self.sender.failure)
 
     def _should_run(self) -> bool:
+        if self._is_stuck:
+            return False
         return self._stop_signal_count == 0 and (self._single_run is None or self._single_run.advance())
 
     def _renew_for_single_run(self) -> None:
@@ -341,6 +363,8 @@ class Agent:
             if now_s >= self._status_at_s:
                 self._status_at_s = now_s + _STATUS_INTERVAL_S
                 self._poll_certificate()
+                if self._watchdog is not None:
+                    self._watchdog.poll(bool(self.sender.status.connected_url), now_s)
                 if self._settings.send_interval_s:
                     self._choose_flush_intervals()
                 self._calls.update_subscriptions()
@@ -433,8 +457,9 @@ class Agent:
         certificate_problem = "" if self._identity is None else self._identity.problem
         deployment_problem = "" if self._deployments is None else self._deployments.problem
         run_problem = "" if self._single_run is None else self._single_run.problem
+        restart_problem = "" if self._watchdog is None else self._watchdog.problem
         self.sender.health_reporter.other_problem = join_problems(
-            (certificate_problem, deployment_problem, run_problem, self._supervisor.problem)
+            (certificate_problem, deployment_problem, run_problem, self._supervisor.problem, restart_problem)
         )
         self._report_stuck_calls()
         self._status.write(self._build_status(state))

@@ -41,6 +41,11 @@ class SystemdNotifier:
         self._alive_at_s = self._status_at_s = float("-inf")
         self._status = ""
 
+    @property
+    def has_watchdog(self) -> bool:
+        """Whether systemd watches the agent, and so is set up to restart it."""
+        return self._interval_s > 0
+
     def _send(self, text: str) -> None:
         if self._socket is None:
             return

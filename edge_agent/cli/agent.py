@@ -62,7 +62,7 @@ def _run_agent(arguments: argparse.Namespace) -> int:
         # The file may be written for a newer agent, and the device must still be able to fall back to this one.
         on_unknown=_warn_of_unknown_setting if launch else None,
     )
-    from edge_agent.agent import EXIT_NOT_DRAINED, EXIT_OK, Agent
+    from edge_agent.agent import EXIT_FAILED, EXIT_NOT_DRAINED, EXIT_OK, Agent
 
     if arguments.once:
         if settings.accept_deployments:
@@ -82,7 +82,7 @@ def _run_agent(arguments: argparse.Namespace) -> int:
                     check_syntax(Path(file))
             settings = resolve_join_setting(settings)
         exit_status = Agent(settings, arguments.files, once=arguments.once, launch=launch).run()
-        if launch:
+        if launch and exit_status != EXIT_FAILED:
             record_clean_stop(Path(settings.run_dir))
         return exit_status
 

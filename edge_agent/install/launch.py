@@ -25,6 +25,7 @@ LAUNCH_VARIABLE compatible with it.
 Guarantees: each start of a trial is counted on disk before it happens. A version that crashes the machine is therefore
 rolled back after TRIES_MAX starts, even across power cuts. If an agent ends TRIES_MAX times in a row outside of a
 trial, the next one starts: the two downloaded agents that passed last, the installed one, and then the first again.
+An agent that has stopped connecting asks for the same (see `edge_agent/connection_watchdog.py`).
 
 Limits: a trial allows TRIES_MAX starts without a verdict. Each start has one watcher, which waits for `trial_s`.
 """
@@ -68,6 +69,7 @@ __all__ = [
     "read_trial",
     "read_verdict",
     "record_clean_stop",
+    "request_fallback",
     "summarize_functions",
     "switch_version",
     "write_json",
@@ -441,6 +443,11 @@ def record_clean_stop(run: Path) -> None:
     """Note that the agent was asked to stop, so that its start does not count as failed."""
     with contextlib.suppress(OSError):
         (run / _STARTS).unlink()
+
+
+def request_fallback(run: Path, steps: int, now_s: float) -> None:
+    """Make the next start skip the `steps` newest agents, as if each had ended TRIES_MAX times."""
+    write_json(run / _STARTS, {"failed": steps * TRIES_MAX - 1, "at_s": now_s})
 
 
 def choose_agent(folder: Path, run: Path, now_s: float) -> tuple[dict[str, Any], dict[str, Any]]:

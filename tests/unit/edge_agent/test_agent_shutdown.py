@@ -13,7 +13,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from edge_agent.agent import Agent
+from edge_agent.agent import EXIT_FAILED, Agent
 from edge_agent.settings import AgentSettings
 
 
@@ -62,3 +62,20 @@ def test_agent_reports_its_stop_before_it_waits_for_its_functions(
         monkeypatch.setattr(agent, "_poll_while", lambda _condition, state: events.append(state))
         assert agent.run() == 0
     assert events == ["running", "report", "stopping"]
+
+
+@pytest.mark.usefixtures("_own_signals")
+def test_agent_whose_uplink_is_stuck_stops_cleanly_with_a_failure_status(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("WATCHDOG_USEC", "60000000")
+    monkeypatch.setattr("edge_agent.connection_watchdog.FIRST_WAIT_S", 0.0)
+    monkeypatch.setattr("edge_agent.connection_watchdog.GRACE_S", 0.0)
+    monkeypatch.setattr("edge_agent.broker_probe.could_connect_after_restart", lambda *_: True)
+    monkeypatch.setattr("edge_agent.uplink.mqtt_connection.UplinkConnection.start", lambda _: None)
+    settings = AgentSettings(device="pump-7", dir=tmp_path / "spool", run_dir=str(tmp_path / "run"))
+
+    agent = Agent(settings, [])
+    assert agent.run() == EXIT_FAILED
+    assert agent.get_status_fields("stopped")["function_rows_lost"] == 0
+    assert (tmp_path / "run" / "stuck-restarts").read_text() == "1"
