@@ -12,15 +12,32 @@ from edgewater.text.plurals import count_of
 from .base import Count, Status, Time
 from .problems import Problem
 
-__all__ = ["DropEntry", "KafkaStatus", "LogStatus", "MqttStatus"]
+__all__ = ["DropEntry", "KafkaStatus", "LogStatus", "MqttStatus", "RefusedClientEntry", "describe_refusal"]
 
 _RECENT_DROP_S = 60.0
 """A broker is reported as dropping messages for this long after its last drop."""
+_REFUSED_NAMED_MAX = 5
 
 
 class DropEntry(TypedDict):
     at: Time
     text: str
+
+
+class RefusedClientEntry(TypedDict):
+    """A client that keeps being refused. `device` is empty if it is unknown, and `reason` includes the remedy."""
+
+    address: str
+    device: str
+    reason: str
+    count: Count
+    revoked: bool
+
+
+def describe_refusal(client: RefusedClientEntry) -> str:
+    """Return a text such as "refuses 10.0.0.7 (last used by pump), which failed the TLS handshake: ..."."""
+    device = f" (last used by {client['device']})" if client["device"] else ""
+    return f"refuses {client['address']}{device}, which {client['reason']}"
 
 
 class MqttStatus(Status):
@@ -40,6 +57,8 @@ class MqttStatus(Status):
     refused_names: Sequence[dict[str, Any]] = ()
     dropped: Count = 0
     last_drop: DropEntry | None = None
+    handshakes_refused: Count = 0
+    refused_clients: Sequence[RefusedClientEntry] = ()
 
     def find_problems(self, part: str) -> Iterator[Problem]:
         yield from super().find_problems(part)
@@ -47,6 +66,23 @@ class MqttStatus(Status):
         if self.last_drop is not None and self.at - self.last_drop["at"] < _RECENT_DROP_S:
             text = f"drops messages: {self.last_drop['text']}"
             yield Problem(part, part, text, cause="drops", count=count_of(self.dropped, "time"))
+
+        # Refusing a revoked certificate is what the operator has asked for.
+        clients = [client for client in self.refused_clients if not client["revoked"]]
+        for client in clients[:_REFUSED_NAMED_MAX]:
+            yield Problem(
+                part,
+                part,
+                describe_refusal(client),
+                cause="refuses",
+                name=client["address"],
+                count=count_of(client["count"], "time"),
+                device=client["device"],
+                mild=True,
+            )
+        if (unnamed := len(clients) - _REFUSED_NAMED_MAX) > 0:
+            text = f"refuses at least {count_of(unnamed, 'more client')}; its log names them"
+            yield Problem(part, part, text, cause="refuses-more", mild=True)
 
     def shift(self, offset_s: float) -> Self:
         last_drop = None if self.last_drop is None else {**self.last_drop, "at": self.last_drop["at"] + offset_s}

@@ -38,12 +38,14 @@ from .acl import AccessControlList, Action
 from .amqtt_adapter import AmqttBroker, AMQTTError, BrokerError, MQTTError
 from .connection import ClientConnection, ConnectionReader, ConnectionWriter, UnexpectedTlsError, Version5Error
 from .denied_publishes import DenialTracker
-from .handshake_errors import explain_client_handshake_error
+from .handshake_errors import classify_handshake_error, explain_client_handshake_error
 from .password_auth import PasswordAuthenticator
+from .refused_clients import RefusalKind, RefusedClients
 from .sensor_acl import describe_allowed_topics, is_routine_denial
 from .settings import MqttSettings
 from .subscriber_queues import SubscriberCache
 from .tls_listener import TlsListener
+from .withheld_subscriptions import WithheldSubscriptions, describe_missing_grant, is_function_subscription
 
 __all__ = ["EmbeddedBroker"]
 
@@ -72,6 +74,7 @@ class EmbeddedBroker(AmqttBroker):
         super().__init__(binds)
         self.settings = settings
         self.refusals = DenialTracker()
+        self.refused_clients = RefusedClients()
         self._access = self._base_access = access
         self._logins = PasswordAuthenticator(Path(settings.passwords)) if settings.passwords else None
         self._tls_listener: TlsListener | None = None
@@ -91,6 +94,7 @@ class EmbeddedBroker(AmqttBroker):
         self._retained_bytes = 0
         self._retained_log = TokenBucket(1 / 60, 1)
         self._cache: SubscriberCache[Any] = SubscriberCache(self._may_read)
+        self._withheld = WithheldSubscriptions()
         self._filters: dict[int, dict[str, None]] = {}
         """The topic filters of each session, keyed by `id(session)`."""
         self.reload_passwords()
@@ -138,7 +142,10 @@ class EmbeddedBroker(AmqttBroker):
         await self.stream_connected(reader, writer, "default", trust)
 
     def _on_handshake_failed(self, address: str, error: ssl.SSLError) -> None:
-        self._report_rejected_client(address, f"failed the TLS handshake: {explain_client_handshake_error(error)}")
+        reason = f"failed the TLS handshake: {explain_client_handshake_error(error)}"
+        self.refused_clients.record_refusal(address, reason, classify_handshake_error(error), time.monotonic())
+        if error.reason != "HTTP_REQUEST":  # That is a health check or a browser, and no MQTT client.
+            self._report_rejected_client(address, reason)
 
     def _report_rejected_client(self, address: str, reason: str) -> None:
         self.refusals.record_rejected_client(address, reason, now_s=time.monotonic(), time_s=time.time())
@@ -232,6 +239,7 @@ class EmbeddedBroker(AmqttBroker):
                 await self._refuse(session, writer, reason, _CONNACK_NOT_AUTHORIZED)
         if writer.name is not None:
             session.client_id = f"{writer.name}/{session.client_id}"
+            self.refused_clients.record_connection(str(session.remote_address), writer.name)
         writer.delay_tcp_probes(session.keep_alive)
         # Every session is clean. CONNACK says "no session present", which MQTT always allows.
         session.clean_session = True
@@ -250,6 +258,9 @@ class EmbeddedBroker(AmqttBroker):
             address, session.username, session.password, plain_text=writer.get_ssl_info() is None
         )
         if failure:
+            is_sensor = session.username in self._logins.sensors
+            kind = RefusalKind.DEVICE if is_sensor else RefusalKind.STRANGER
+            self.refused_clients.record_refusal(address, failure, kind, time.monotonic(), session.username or "")
             connack = _CONNACK_WRONG_PASSWORD if session.username else _CONNACK_NOT_AUTHORIZED
             await self._refuse(session, writer, failure, connack)
         writer.name = session.username
@@ -289,10 +300,15 @@ class EmbeddedBroker(AmqttBroker):
         topic_filter, qos = subscription
         if topic_filter.startswith("$share/") or len(topic_filter) > _FILTER_CHARACTERS_MAX:
             return _SUBACK_FAILURE  # amqtt would grant a shared subscription but never deliver to it.
+        is_new = topic_filter not in self.subscriptions and topic_filter not in self._withheld.by_filter
+        if is_new and len(self.subscriptions) + len(self._withheld.by_filter) >= _FILTERS_MAX:
+            return _SUBACK_FAILURE
+        if self._must_withhold(session, topic_filter):
+            self._add_withheld_subscription(topic_filter, session)
+            return min(qos, 1)
         if session.username is not None and not self.allows(session.username, "subscribe to", topic_filter):
             return _SUBACK_FAILURE
-        if topic_filter not in self.subscriptions and len(self.subscriptions) >= _FILTERS_MAX:
-            return _SUBACK_FAILURE
+
         self.remove_subscription(topic_filter, session)
         granted = int(await super().add_subscription((topic_filter, min(qos, 1)), session))
         if granted != _SUBACK_FAILURE:
@@ -300,8 +316,26 @@ class EmbeddedBroker(AmqttBroker):
             self._cache.on_subscription_changed(topic_filter, subscribed=True)
         return granted
 
+    def _must_withhold(self, session: Any, topic_filter: str) -> bool:
+        handler = self._find_connection(session)
+        if handler is None or not handler.certified or not is_function_subscription(session.username, topic_filter):
+            return False
+        return self._access.denies(session.username, "subscribe to", topic_filter)
+
+    def _add_withheld_subscription(self, topic_filter: str, session: Any) -> None:
+        self._withheld.add(topic_filter, session)
+        self._filters.setdefault(id(session), {})[topic_filter] = None
+        if retained := next((topic for topic in self.retained_messages if filter_matches(topic_filter, topic)), ""):
+            self._report_withheld_message(session.username, retained)
+
+    def _report_withheld_message(self, name: str, topic: str) -> None:
+        advice = describe_missing_grant(name)
+        self.refusals.record_denial(name, "read", topic, advice, now_s=time.monotonic(), time_s=time.time())
+
     def remove_subscription(self, topic_filter: str, session: Any) -> int:
         """Unsubscribe a session from one filter, and return the number of subscriptions removed."""
+        self._withheld.remove(topic_filter, session)
+        self._filters.get(id(session), {}).pop(topic_filter, None)
         entries = self.subscriptions.get(topic_filter, [])
         # Sessions are compared by identity, because a reconnected client has the same client id.
         remaining = [entry for entry in entries if entry[0] is not session]
@@ -310,7 +344,6 @@ class EmbeddedBroker(AmqttBroker):
             entries[:] = remaining
             if not remaining:
                 del self.subscriptions[topic_filter]
-            self._filters.get(id(session), {}).pop(topic_filter, None)
             self._cache.on_subscription_changed(topic_filter, subscribed=bool(remaining))
         return removed
 
@@ -322,6 +355,10 @@ class EmbeddedBroker(AmqttBroker):
         """Put a message into each subscriber's queue. Wait while one is full, and disconnect a stalled subscriber."""
         self.received += 1
         self.received_bytes += len(payload)
+        if self._withheld.by_filter:
+            for name in self._withheld.find_subscribers(topic):
+                self._report_withheld_message(name, topic)
+
         encoded_topic = topic.encode()
         topic_field = len(encoded_topic).to_bytes(2, "big") + encoded_topic
         for session, qos_max in self._cache.subscribers(topic, self.subscriptions):

@@ -8,12 +8,15 @@ import time
 from edgewater.system.clock import format_utc_minute
 from edgewater.tls.handshake_errors import explain_tls_error
 
-__all__ = ["explain_client_handshake_error"]
+from .refused_clients import RefusalKind
+
+__all__ = ["classify_handshake_error", "explain_client_handshake_error"]
 
 _FIX_ENROLL_AGAIN = (
     "run the line that `edgewater enroll` prints here on that client, or give it a token: `edgewater enroll NAME`"
 )
 _OTHER_AUTHORITY = f"its certificate is from another CA; {_FIX_ENROLL_AGAIN}"
+_REVOKED = 23
 _VERIFICATION_ERRORS = {
     7: _OTHER_AUTHORITY,
     18: _OTHER_AUTHORITY,
@@ -21,12 +24,13 @@ _VERIFICATION_ERRORS = {
     20: _OTHER_AUTHORITY,
     21: _OTHER_AUTHORITY,
     10: f"its certificate has expired; {_FIX_ENROLL_AGAIN}",
-    23: f"its certificate was revoked; to let it in again, {_FIX_ENROLL_AGAIN}",
+    _REVOKED: f"its certificate was revoked; to let it in again, {_FIX_ENROLL_AGAIN}",
 }
 """What is wrong with the client's certificate, by OpenSSL verification code (x509_vfy.h)."""
 _HANDSHAKE_ERRORS = {
     "TLSV1_ALERT_UNKNOWN_CA": "it does not trust the broker's CA; give it authorities.pem from the broker's folder, "
     "or turn off its certificate verification",
+    "TLSV1_ALERT_DECRYPT_ERROR": f"it trusts another CA of the same name; {_FIX_ENROLL_AGAIN}",
     "SSLV3_ALERT_CERTIFICATE_EXPIRED": "it reports that the broker's certificate has expired; is its clock right?",
     "SSLV3_ALERT_BAD_CERTIFICATE": "it rejects the broker's certificate; use a host name listed in that certificate",
     "SSLV3_ALERT_CERTIFICATE_UNKNOWN": "it rejects the broker's certificate; check its clock and its trusted CAs",
@@ -47,3 +51,12 @@ def explain_client_handshake_error(error: ssl.SSLError) -> str:
     if error.reason in _NO_TLS:
         return "it does not use TLS, which this port requires; write mqtts:// there, or turn TLS on"
     return _HANDSHAKE_ERRORS.get(error.reason or "") or explain_tls_error(error)
+
+
+def classify_handshake_error(error: ssl.SSLError) -> RefusalKind:
+    """Tell devices from scanners and health checks, which neither present a certificate nor verify the broker's."""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return RefusalKind.REVOKED if error.verify_code == _REVOKED else RefusalKind.DEVICE
+    reason = error.reason or ""
+    rejects_broker = "ALERT" in reason and reason in _HANDSHAKE_ERRORS
+    return RefusalKind.DEVICE if rejects_broker else RefusalKind.STRANGER

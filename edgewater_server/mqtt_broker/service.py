@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Iterable
 from dataclasses import replace
 from pathlib import Path
@@ -67,6 +68,8 @@ async def _serve(run_dir: Path | None, settings: MqttSettings, access: AccessCon
                 host=settings.host,
                 port=broker.port,
                 local_port=settings.local_port,
+                handshakes_refused=broker.refused_clients.count,
+                refused_clients=broker.refused_clients.list_lasting(time.monotonic()),
                 **broker.refusals.status_fields() | broker.counters(),
             )
         )

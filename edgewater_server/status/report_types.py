@@ -72,6 +72,7 @@ class BrokerStats(TypedDict):
     dropped: int
     last_drop: str
     last_drop_at: float | None
+    handshakes_refused: int
 
 
 class BrokerConnection(TypedDict):

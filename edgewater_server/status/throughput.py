@@ -131,6 +131,7 @@ def get_broker_stats(name: str, status: MqttStatus) -> BrokerStats:
         "dropped": status.dropped,
         "last_drop": "" if drop is None else drop["text"],
         "last_drop_at": None if drop is None else drop["at"],
+        "handshakes_refused": status.handshakes_refused,
     }
 
 

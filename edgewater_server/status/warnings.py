@@ -13,11 +13,13 @@ from dataclasses import dataclass, replace
 from edgewater.errors import quote_value
 from edgewater.settings.unmatched_names import WARNINGS_MAX, UnmatchedName, find_nearest
 from edgewater.status.base import Status
+from edgewater.status.brokers import MqttStatus, describe_refusal
 from edgewater.status.decoding import DEVICES_SUFFIX
 from edgewater.status.ingest import DevicesStatus, SourceStatus, WrongClockEntry
 from edgewater.status.jobs import WorkerStatus
 from edgewater.status.services import UpStatus
 from edgewater.system.notices import NOTICES_MAX
+from edgewater.text.plurals import count_of
 from edgewater.text.units import format_duration
 from stream_jobs.kafka_connection import format_unreported_warning
 
@@ -108,7 +110,20 @@ def collect_warnings(observation: StackObservation) -> list[WarningEntry]:
     }
     log_warnings = [*_list_unreported_settings(files), *_list_sharing_warnings(observation, files)]
     notices = collect_notices(observation, "warning")
-    return [*saved_files, *_list_lasting_alerts(files), *notices, *warnings.values(), *clocks.values(), *log_warnings]
+    alerts = [*_list_lasting_alerts(files), *_list_revoked_clients(files)]
+    return [*saved_files, *alerts, *notices, *warnings.values(), *clocks.values(), *log_warnings]
+
+
+def _list_revoked_clients(files: Mapping[str, Status]) -> list[WarningEntry]:
+    """Return a warning for each of the first clients that keep presenting a revoked certificate."""
+    warnings = []
+    for service, file in files.items():
+        clients = file.refused_clients if isinstance(file, MqttStatus) else ()
+        for client in clients:
+            if client["revoked"]:
+                text = f"{service} {describe_refusal(client)} ({count_of(client['count'], 'time')})"
+                warnings.append(make_warning(service, "client", client["address"], text))
+    return warnings[:WARNINGS_MAX]
 
 
 def _list_lasting_alerts(files: Mapping[str, Status]) -> list[WarningEntry]:

@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
+import ssl
 import struct
+import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -217,3 +219,68 @@ def test_missing_and_wrong_passwords_get_different_connack_codes(tmp_path: Path)
             await broker.shutdown()
 
     assert asyncio.run(scenario()) == [5, 4, 0]
+
+
+@contextlib.asynccontextmanager
+async def _tls_broker(folder: Path, authority: Authority) -> AsyncIterator[EmbeddedBroker]:
+    identity = authority.identity(folder / "server", "service:mqtt", hosts=["127.0.0.1"])
+    broker = EmbeddedBroker(MqttSettings(port=0, identity=str(identity)), AccessControlList(()))
+    await broker.start()
+    try:
+        yield broker
+    finally:
+        await broker.shutdown()
+
+
+def test_device_may_subscribe_to_a_topic_without_a_grant_and_only_a_withheld_message_is_reported(
+    tmp_path: Path,
+) -> None:
+    authority = Authority()
+    context = client_context(authority.identity(tmp_path / "device", "boiler"))
+
+    async def scenario() -> None:
+        async with _tls_broker(tmp_path, authority) as broker:
+            reader, writer = await asyncio.open_connection("127.0.0.1", broker.port, ssl=context)
+            writer.write(CONNECT + _packet(0x82, b"\x00\x01" + _text("valve/+") + b"\x01"))
+            assert await reader.readexactly(9) == b"\x20\x02\x00\x00\x90\x03\x00\x01\x01"
+            await broker.deliver("pump/set", b"1", 0)
+            assert broker.refusals.status_fields()["last_drop"] is None
+
+            await broker.deliver("valve/set", b"1", 0)
+            assert broker.refusals.status_fields()["last_drop"]["text"] == (
+                "'boiler' may not read 'valve/set', to which it subscribes; "
+                "allow it with grants = 'boiler read TOPIC' in [mqtt]"
+            )
+            writer.write(_packet(0x82, b"\x00\x02" + _text("edgewater/ack/pump") + b"\x01"))
+            assert await reader.readexactly(5) == b"\x90\x03\x00\x02\x80", "no message came before this refusal"
+
+            writer.close()
+            await writer.wait_closed()
+            await until_async(lambda: not broker._withheld.by_filter)
+
+    asyncio.run(scenario())
+
+
+def test_device_of_another_ca_is_listed_as_refused_but_a_health_check_is_not(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("edgewater_server.mqtt_broker.refused_clients.LASTING_S", 0.0)
+    context = client_context(Authority().identity(tmp_path / "device", "boiler"))
+
+    async def scenario() -> None:
+        async with _tls_broker(tmp_path, Authority()) as broker:
+            for request in (b"", b"GET /health HTTP/1.1\r\n\r\n") * 3:
+                _, writer = await asyncio.open_connection("127.0.0.1", broker.port)
+                writer.write(request)
+                writer.close()
+            await until_async(lambda: broker.refused_clients.count == 3)
+            assert broker.refused_clients.list_lasting(time.monotonic()) == []
+            assert broker.refusals.status_fields()["alarms"] == []
+
+            for _ in range(3):
+                with socket.create_connection(("127.0.0.1", broker.port)) as plain, pytest.raises(ssl.SSLError):
+                    await asyncio.to_thread(context.wrap_socket, plain, server_hostname="127.0.0.1")
+            (client,) = await until_async(lambda: broker.refused_clients.list_lasting(time.monotonic()))
+            assert (client["address"], client["count"]) == ("127.0.0.1", 3)
+
+    asyncio.run(scenario())
