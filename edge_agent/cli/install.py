@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from .install_options import UMASK, add_python_option, add_scope_options, add_subcommand, choose_python
 
 if TYPE_CHECKING:
-    from edge_agent.install.install import InstallOptions
+    from edge_agent.install.options import InstallOptions
     from edge_agent.install.paths import InstallLayout
     from edge_agent.settings import AgentSettings
 
@@ -35,6 +35,7 @@ def add_install_command(subcommands: argparse._SubParsersAction[argparse.Argumen
         "the settings. A file's header can name packages and other files. `edgewater agent uninstall` removes it all.",
         "  sudo edgewater agent install boiler.py --join 192.168.1.5:8883#TOKEN\n"
         "  sudo edgewater agent install --join 192.168.1.5:8883#TOKEN --accept-deployments\n"
+        "  sudo edgewater agent install well.py --hardware --once --send-interval-s 3600\n"
         "  sudo edgewater agent install boiler.py --device pump-7 --mqtt mqtts://broker.example --token TOKEN\n"
         "  edgewater agent install --user --device laptop --mqtt mqtt://10.0.0.5\n",
     )
@@ -84,18 +85,10 @@ def add_install_command(subcommands: argparse._SubParsersAction[argparse.Argumen
     )
     parser.add_argument("--spool", type=Path, default=None, help=argparse.SUPPRESS)  # This is the former name of --dir.
 
-    deployments_group = parser.add_mutually_exclusive_group()
-    deployments_group.add_argument(
-        "--accept-deployments", action="store_true", help="run the functions that `edgewater deploy` sends from now on"
-    )
-    deployments_group.add_argument(
-        "--no-accept-deployments", action="store_true", help="take back --accept-deployments"
-    )
-    upgrades_group = parser.add_mutually_exclusive_group()
-    upgrades_group.add_argument(
-        "--accept-upgrades", action="store_true", help="also run the agents that `edgewater deploy BUNDLE.pyz` sends"
-    )
-    upgrades_group.add_argument("--no-accept-upgrades", action="store_true", help="take back --accept-upgrades")
+    _add_opt_in(parser, "accept-deployments", "run the functions that `edgewater deploy` sends from now on")
+    _add_opt_in(parser, "accept-upgrades", "also run the agents that `edgewater deploy BUNDLE.pyz` sends")
+    _add_opt_in(parser, "hardware", "let functions use GPIO, I2C, SPI, serial ports, cameras, CAN and Bluetooth")
+    _add_opt_in(parser, "once", "on a battery: call each function once, at boot and every --send-interval-s")
 
     parser.add_argument("--no-check", action="store_true", help="do not try to load the function files first")
     add_python_option(parser)
@@ -105,8 +98,15 @@ def add_install_command(subcommands: argparse._SubParsersAction[argparse.Argumen
     parser.set_defaults(run=_install)
 
 
+def _add_opt_in(parser: argparse.ArgumentParser, name: str, help: str) -> None:
+    """Add an option that later installations remember, and the option that takes it back."""
+    group = parser.add_mutually_exclusive_group()
+    group.add_argument(f"--{name}", action="store_true", help=help)
+    group.add_argument(f"--no-{name}", action="store_true", help=f"take back --{name}")
+
+
 def _choose_opt_in(*, accept: bool, decline: bool) -> bool | None:
-    """Return the choice of an --accept option and its --no-accept counterpart, or None if neither was given."""
+    """Return the choice of an option and its --no counterpart, or None if neither was given."""
     if decline:
         return False
     if accept:
@@ -129,7 +129,7 @@ def _read_token(argument: str) -> str:
 
 def _read_replaceable_settings(layout: InstallLayout) -> AgentSettings | None:
     """Return the settings of the previous installation, or None if there are none that can be read."""
-    from edge_agent.install.install import read_installed_settings
+    from edge_agent.install.options import read_installed_settings
     from edgewater.errors import SettingsError
 
     try:
@@ -156,7 +156,8 @@ def _choose_link_settings(arguments: argparse.Namespace, layout: InstallLayout) 
 
 def _install(arguments: argparse.Namespace) -> int:
     from edge_agent.install.first_contact import list_agent_pids
-    from edge_agent.install.install import install_steps, validate_install_options
+    from edge_agent.install.install import install_steps
+    from edge_agent.install.options import validate_install_options
     from edge_agent.install.paths import system_layout, user_layout
     from edge_agent.install.program_files import running_program
     from edge_agent.install.steps import run_steps
@@ -191,7 +192,7 @@ def _build_install_options(arguments: argparse.Namespace, layout: InstallLayout)
     """Combine the command line with the previous installation. Raise SettingsError if they name no broker."""
     from edge_agent.enrollment.join import parse_join_line
     from edge_agent.install.function_files import read_function_files
-    from edge_agent.install.install import InstallOptions, read_installed_settings
+    from edge_agent.install.options import InstallOptions, read_installed_settings
     from edge_agent.settings import default_device_name
     from edgewater.errors import SettingsError
 
@@ -235,6 +236,8 @@ def _build_install_options(arguments: argparse.Namespace, layout: InstallLayout)
         proxy=link.proxy,
         send_interval_s=link.send_interval_s,
         sets_link=has_link_option or bool(link.proxy or link.send_interval_s),
+        hardware=_choose_opt_in(accept=arguments.hardware, decline=arguments.no_hardware),
+        once=_choose_opt_in(accept=arguments.once, decline=arguments.no_once),
         keep_settings=installed is not None,
         start=not arguments.no_start,
         python=choose_python(arguments.python, layout.system),

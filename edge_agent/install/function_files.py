@@ -140,11 +140,16 @@ def _links_into_folder(file: FunctionFile, functions: Path) -> bool:
 
 
 def check_functions_load(
-    files: Sequence[FunctionFile], functions: Path, python: Path, owner: FileOwner | None, config: str
+    files: Sequence[FunctionFile],
+    functions: Path,
+    python: Path,
+    owner: FileOwner | None,
+    config: str,
+    groups: Sequence[int] = (),
 ) -> list[str]:
     """Load each staged file with `python`, and return the failures. `config` is `function_config`.
 
-    Raise StopError if a file with `[tool.edgewater]` fails.
+    `groups` are the supplementary groups of `owner`. Raise StopError if a file with `[tool.edgewater]` fails.
     """
     failures = []
     for file in files:
@@ -163,7 +168,7 @@ def check_functions_load(
                 cwd="/",
                 user=owner.user if owner else None,
                 group=owner.group if owner else None,
-                extra_groups=[] if owner else None,
+                extra_groups=groups if owner else None,
                 timeout=LOAD_TIMEOUT_S,
                 check=False,
             )
@@ -173,8 +178,8 @@ def check_functions_load(
         if reason and file.must_pass_checks:
             shutil.rmtree(functions / _STAGING)
             raise StopError(
-                f"{file.path} cannot load: {reason}. No function file was installed. Fix it, or add --no-check if it "
-                "loads only in the service, for example because it opens hardware"
+                f"{file.path} cannot load: {reason}. No function file was installed. Fix it, add --hardware if it "
+                "opens hardware, or add --no-check if it loads only in the service"
             )
         if reason:
             failures.append(f"{file.path} cannot load here: {reason}")

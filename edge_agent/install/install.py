@@ -10,28 +10,26 @@ The agent's resource limits are in `systemd_unit.py`.
 from __future__ import annotations
 
 import json
-import os
 import re
 import secrets
 import shutil
-from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from edge_agent.settings import AgentSettings, validate_agent_settings
-from edgewater.errors import EdgewaterError, SettingsError, StopError, redact_url
-from edgewater.protocol.mqtt_url import parse_mqtt_endpoints, parse_mqtt_url
+from edge_agent.settings import AgentSettings
+from edgewater.errors import EdgewaterError, SettingsError, StopError
 from edgewater.settings.loading import load_settings
 from edgewater.system.durable_folders import sync_folder
 from edgewater.tls.http_proxy import parse_proxy
-from edgewater.tls.identity import CERTIFICATE
-from edgewater.tls.join_token import JoinToken
 
 from . import launch
 from .certificate import copy_identity, install_requested_certificate, request_with_join_token, request_with_token
-from .function_files import FunctionFile, activate_functions, check_functions_load, stage_functions
+from .function_files import activate_functions, check_functions_load, stage_functions
+from .hardware import find_hardware_groups
+from .options import InstallOptions, get_identity_setting, read_installed_settings
 from .paths import USER, InstallLayout
 from .program_files import ProgramFiles, install_version, render_wrapper_script
+from .service import restart_step, write_units
 from .steps import (
     FileOwner,
     InstallAction,
@@ -39,22 +37,15 @@ from .steps import (
     look_up_home,
     look_up_user,
     run_system_command,
-    systemd_version,
     write_file,
 )
-from .systemd_unit import render_unit
 from .uninstall import delete_deployments
 
-__all__ = [
-    "InstallOptions",
-    "install_steps",
-    "read_installed_settings",
-    "render_settings",
-    "renew_upgrades_marker",
-    "restart_step",
-    "validate_install_options",
-]
+__all__ = ["install_steps", "render_settings", "renew_upgrades_marker", "restart_step"]
 
+_DRAIN_TIMEOUT_S = 10
+_ONCE_DRAIN_TIMEOUT_S = 30
+"""A single run must also connect in this time."""
 _SETTINGS_TEMPLATE = """\
 # Written by `edgewater agent install`. `edgewater settings agent` shows every setting.
 # After a change: {systemctl} restart {unit}
@@ -72,89 +63,8 @@ flush_interval_s = 10
 spool_commit_interval_s = 10
 
 # When the agent is stopped, it keeps sending for at most this long. The rest is sent after the next start.
-drain_timeout_s = 10
+drain_timeout_s = {drain_timeout_s}
 """
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class InstallOptions:
-    """The options of the command line.
-
-    The client certificate is either copied from the folder `identity`, or requested with `token` or `joining`.
-    """
-
-    device: str
-    mqtt: str
-    spool: Path
-    python: Path
-    token: str = ""
-    joining: JoinToken | None = None
-    identity: Path | None = None
-    functions: Sequence[FunctionFile] = ()
-    check_functions: bool = True
-    accept_deployments: bool | None = None
-    """None keeps the choice of the previous installation."""
-    accept_upgrades: bool | None = None
-    proxy: str = field(default="", repr=False)
-    send_interval_s: float = 0.0
-    sets_link: bool = False
-    """Whether the settings file may need a change for `proxy` and `send_interval_s`."""
-    keep_settings: bool = False
-    start: bool = True
-    load_failures: list[str] = field(default_factory=list)
-    """The steps add why a file that is installed all the same did not load."""
-
-    @property
-    def requests_certificate(self) -> bool:
-        return bool(self.token or self.joining)
-
-
-def validate_install_options(options: InstallOptions, layout: InstallLayout, *, dry_run: bool = False) -> None:
-    """Raise SettingsError or StopError if the installation cannot work. Call this before changing anything."""
-    if layout.system and os.geteuid() != 0 and not dry_run:
-        raise StopError("an installation for the system needs root: put sudo before this command, or add --user")
-    validate_agent_settings(
-        AgentSettings(
-            device=options.device, mqtt=options.mqtt, proxy=options.proxy, send_interval_s=options.send_interval_s
-        )
-    )
-    uses_tls = [parse_mqtt_url(endpoint.url).tls for endpoint in parse_mqtt_endpoints(options.mqtt, "--mqtt")]
-    if options.requests_certificate and options.identity:
-        raise SettingsError("--token and --join request a certificate and --identity copies one; give one of them")
-    if (options.token or options.identity) and not any(uses_tls):
-        raise SettingsError(f"a certificate needs TLS, and {redact_url(options.mqtt)} has none; write mqtts://")
-    if options.identity is not None and not (options.identity / CERTIFICATE).is_file():
-        raise SettingsError(f"--identity {options.identity} has no {CERTIFICATE}; `edgewater agent enroll` makes one")
-    if not options.spool.is_absolute():
-        raise SettingsError(f"--dir {options.spool} is not an absolute path; start it with /")
-    if options.accept_deployments and not _will_have_certificate(options, layout):
-        raise SettingsError(
-            "--accept-deployments needs a certificate, with which the device checks who deploys; add --join or --token"
-        )
-    if options.accept_upgrades:
-        _check_upgrades_can_work(options, layout)
-
-
-def _check_upgrades_can_work(options: InstallOptions, layout: InstallLayout) -> None:
-    accepts_deployments = options.accept_deployments
-    if accepts_deployments is None:
-        accepts_deployments = layout.resolve(layout.deployments_marker).is_file()
-    if not accepts_deployments:
-        raise SettingsError("upgrades arrive as deployments, so --accept-upgrades needs --accept-deployments too")
-    if not layout.system and os.geteuid() == 0:
-        raise SettingsError("a downloaded agent never runs as root; leave out --user, or install as another user")
-
-
-def _will_have_certificate(options: InstallOptions, layout: InstallLayout) -> bool:
-    if options.keep_settings and (existing := read_installed_settings(layout)):
-        return bool(existing.identity or existing.deployments_identity)
-    return bool(options.requests_certificate or options.identity or _identity_setting(layout))
-
-
-def read_installed_settings(layout: InstallLayout) -> AgentSettings | None:
-    """Return the installed agent's settings, or None if there are none. Raise SettingsError if they are invalid."""
-    path = layout.resolve(layout.settings)
-    return load_settings(AgentSettings, "agent", file=path, environment={}) if path.exists() else None
 
 
 def _toml_string(value: object) -> str:
@@ -162,14 +72,9 @@ def _toml_string(value: object) -> str:
     return json.dumps(str(value))
 
 
-def _identity_setting(layout: InstallLayout) -> str:
-    """Return the value for the `identity` setting: the identity folder if it has a certificate, otherwise ""."""
-    return str(layout.identity) if (layout.resolve(layout.identity) / CERTIFICATE).is_file() else ""
-
-
 def render_settings(options: InstallOptions, layout: InstallLayout) -> str:
     """Return the text of a new agent's `agent.toml`."""
-    identity = _identity_setting(layout)
+    identity = get_identity_setting(layout)
     line = f"identity = {_toml_string(identity)}\n" if identity else ""
     return _SETTINGS_TEMPLATE.format(
         systemctl=layout.systemctl,
@@ -179,6 +84,7 @@ def render_settings(options: InstallOptions, layout: InstallLayout) -> str:
         identity=line,
         spool=_toml_string(options.spool),
         run=_toml_string(layout.run),
+        drain_timeout_s=_ONCE_DRAIN_TIMEOUT_S if options.will_run_once(layout) else _DRAIN_TIMEOUT_S,
     )
 
 
@@ -236,9 +142,7 @@ def install_steps(options: InstallOptions, layout: InstallLayout, program: Progr
             f"copy {names} to {at(layout.functions)}",
             lambda: activate_functions(options.functions, at(layout.functions)),
         )
-    yield InstallAction(
-        f"write the unit, {at(layout.unit)}, and enable it at boot", lambda: _write_unit(options, layout)
-    )
+    yield from _service_steps(options, layout, owner)
     if options.accept_deployments is False:
         yield InstallAction(
             f"delete the deployed releases and secrets in {at(options.spool)}",
@@ -264,11 +168,59 @@ def _function_preparation_steps(
         except SettingsError:
             existing = None  # A later step replaces these settings.
         config = existing.function_config if existing else ""
-        options.load_failures.extend(check_functions_load(options.functions, folder, python, owner(), config))
+        groups = list(find_hardware_groups(None).values()) if options.will_have_hardware(layout) else []
+        options.load_failures.extend(check_functions_load(options.functions, folder, python, owner(), config, groups))
 
     # Below another root, the files are meant for another machine's packages and hardware.
     if options.check_functions and layout.root is None:
         yield InstallAction("check that they load", check)
+
+
+def _service_steps(
+    options: InstallOptions, layout: InstallLayout, owner: Callable[[], FileOwner | None]
+) -> Iterator[InstallAction]:
+    if options.hardware is not None:
+        yield _hardware_step(layout, grant=options.hardware)
+
+    if options.once is not None:
+        once = options.once
+        says = f"run at boot and every {options.send_interval_s:g} s" if once else "run all the time"
+        yield InstallAction(says, lambda: _set_once(layout, owner(), once=once))
+
+    units = str(layout.resolve(layout.unit))
+    if options.will_run_once(layout):
+        units += f", with {layout.timer.name}"
+    yield InstallAction(
+        f"write the unit, {units}, and enable it at boot",
+        lambda: write_units(layout, options.python, options.spool, options.send_interval_s),
+    )
+
+
+def _hardware_step(layout: InstallLayout, *, grant: bool) -> InstallAction:
+    marker = layout.resolve(layout.hardware_marker)
+    if not grant:
+        return InstallAction(f"grant no hardware: remove {marker}", lambda: _remove_marker(marker))
+
+    says = "grant CAN and Bluetooth"
+    if layout.system:
+        says += f", and the devices of these groups: {', '.join(find_hardware_groups(layout.root)) or 'none'}"
+    text = "While this file exists, `edgewater agent install` grants the agent the usual hardware.\n"
+    return InstallAction(says, lambda: write_file(marker, text, 0o644))
+
+
+def _set_once(layout: InstallLayout, owner: FileOwner | None, *, once: bool) -> None:
+    """Switch the mode, together with the drain timeout unless the user has chosen another."""
+    old_s, new_s = (_DRAIN_TIMEOUT_S, _ONCE_DRAIN_TIMEOUT_S) if once else (_ONCE_DRAIN_TIMEOUT_S, _DRAIN_TIMEOUT_S)
+    if once != layout.runs_once:
+        path = layout.resolve(layout.settings)
+        text = path.read_text("utf-8").replace(f"\ndrain_timeout_s = {old_s}\n", f"\ndrain_timeout_s = {new_s}\n")
+        _write_settings_file(path, text, owner)
+
+    marker = layout.resolve(layout.once_marker)
+    if once:
+        write_file(marker, "While this file exists, the agent exits after one round of calls.\n", 0o644)
+    else:
+        _remove_marker(marker)
 
 
 def _remove_marker(marker: Path) -> None:
@@ -306,20 +258,6 @@ def _delete_deployments(options: InstallOptions, layout: InstallLayout) -> None:
     except (StopError, OSError) as error:
         # The next step must still restart the agent.
         print(f"warning: the releases and secrets are not deleted: {error}; then run this command again")
-
-
-def restart_step(layout: InstallLayout) -> InstallAction:
-    """Return the step that starts or restarts the agent through systemd."""
-    scope = layout.systemctl.split()
-
-    def restart() -> None:
-        if not layout.system:
-            # Without lingering, a user's services stop at logout and do not start at boot.
-            run_system_command("loginctl", "enable-linger")
-        run_system_command(*scope, "daemon-reload")
-        run_system_command(*scope, "restart", "--no-block", layout.unit.name)
-
-    return InstallAction(f"start it: {layout.systemctl} restart {layout.unit.name}", restart)
 
 
 def _create_user(layout: InstallLayout) -> None:
@@ -378,7 +316,7 @@ def _write_settings(options: InstallOptions, layout: InstallLayout, owner: FileO
         try:
             existing = load_settings(AgentSettings, "agent", file=path, environment={})
             existing_values = (existing.device, existing.mqtt, existing.dir, getattr(existing, "identity", ""))
-            same = existing_values == (options.device, options.mqtt, options.spool, _identity_setting(layout))
+            same = existing_values == (options.device, options.mqtt, options.spool, get_identity_setting(layout))
         except EdgewaterError:
             same = False
         if same:
@@ -411,14 +349,3 @@ def _set_link(options: InstallOptions, layout: InstallLayout, owner: FileOwner |
         if value:
             text = f"{text[: header.end()]}{name} = {json.dumps(value, ensure_ascii=False)}\n{text[header.end() :]}"
     _write_settings_file(path, text, owner)
-
-
-def _write_unit(options: InstallOptions, layout: InstallLayout) -> None:
-    text = render_unit(layout, options.python, options.spool, systemd_version())
-    write_file(layout.resolve(layout.unit), text, 0o644)
-    wants = layout.resolve(layout.wanted_by)
-    wants.mkdir(parents=True, exist_ok=True)
-    link = wants / layout.unit.name
-    if not link.is_symlink():
-        # This has the effect of `systemctl enable`, but works without a running systemd.
-        link.symlink_to(layout.unit)

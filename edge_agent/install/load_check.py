@@ -15,6 +15,7 @@ from pathlib import Path
 from edge_agent.functions.loader import load_file
 from edge_agent.functions.user_errors import format_user_error, locate_error
 from edge_agent.settings import parse_function_config
+from edge_agent.working_folder import WORK_VARIABLE, enter_working_folder
 
 __all__: list[str] = []
 
@@ -24,8 +25,10 @@ def _main(path: str, *folders: str) -> int:
     os.dup2(2, 1)
     sys.path[:0] = folders
     try:
-        with tempfile.TemporaryDirectory(prefix="edgewater-state-", ignore_cleanup_errors=True) as state_dir:
-            load_file(Path(path), parse_function_config(sys.stdin.read()), state_dir)
+        with tempfile.TemporaryDirectory(prefix="edgewater-state-", ignore_cleanup_errors=True) as scratch:
+            os.environ[WORK_VARIABLE] = os.path.join(scratch, "work")
+            enter_working_folder(path)
+            load_file(Path(path), parse_function_config(sys.stdin.read()), os.path.join(scratch, "state"))
     except (Exception, SystemExit) as error:  # noqa: BLE001 - a user's file may raise anything when it is loaded
         reason = format_user_error(error) + (f" ({place})" if (place := locate_error(error, path)) else "")
         if isinstance(error, ModuleNotFoundError):

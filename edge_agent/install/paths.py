@@ -24,7 +24,7 @@ from pathlib import Path
 
 from edgewater.errors import SettingsError, StopError
 
-from .launch import ACCEPT_DEPLOYMENTS, ACCEPT_UPGRADES
+from .launch import ACCEPT_DEPLOYMENTS, ACCEPT_UPGRADES, ONCE
 from .steps import is_systemd_running
 
 __all__ = ["UNIT", "USER", "InstallLayout", "find_installed_layout", "system_layout", "user_layout"]
@@ -83,6 +83,25 @@ class InstallLayout:
     @property
     def has_hardware(self) -> bool:
         return self.resolve(self.hardware_marker).is_file()
+
+    @property
+    def once_marker(self) -> Path:
+        """The file that makes the launcher start the agent with `--once`."""
+        return self.settings.with_name(ONCE)
+
+    @property
+    def runs_once(self) -> bool:
+        return self.resolve(self.once_marker).is_file()
+
+    @property
+    def timer(self) -> Path:
+        """The unit that starts the service if the agent runs with `--once`."""
+        return self.unit.with_suffix(".timer")
+
+    def list_unit_names(self) -> list[str]:
+        """Return the units to stop or start. The timer is first, so that it cannot start a service that has stopped."""
+        has_timer = self.resolve(self.timer).exists()
+        return [self.timer.name, self.unit.name] if has_timer else [self.unit.name]
 
     @property
     def work(self) -> Path:

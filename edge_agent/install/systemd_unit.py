@@ -1,16 +1,20 @@
 """Generate the agent's systemd unit. See systemd.service(5), systemd.exec(5) and systemd.resource-control(5).
 
-The unit sandboxes the agent and limits its memory, processes and journal lines. A device can relax these restrictions
-in a drop-in (`systemctl edit edgewater-agent`), as docs/devices.md shows.
+The unit sandboxes the agent and limits its memory, processes and journal lines. `install --hardware` relaxes the
+sandbox for the usual hardware, and a drop-in (`systemctl edit edgewater-agent`) can change anything else.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
 
+from edge_agent.working_folder import WORK_VARIABLE
+
+from .hardware import ADDRESS_FAMILIES
 from .paths import USER, InstallLayout
 
-__all__ = ["MEMORY_MAX", "RESTART_BACKOFF_VERSION", "render_unit"]
+__all__ = ["MEMORY_MAX", "RESTART_BACKOFF_VERSION", "render_timer", "render_unit"]
 
 MEMORY_MAX = "256M"
 RESTART_BACKOFF_VERSION = 254
@@ -23,24 +27,19 @@ Description=Edgewater agent: collects and sends this device's readings
 After=network.target time-sync.target
 # Never stop restarting, because the device may be unattended.
 StartLimitIntervalSec=0
-{mounts}
+{dependencies}
 [Service]
-Type=notify
 NotifyAccess=main
 SyslogIdentifier=edgewater-agent
 ExecStartPre={privileged}{python} -I {launcher} prepare {program} {state}
 ExecStart={python} -I {launcher} run {program} {state} {run} {settings} {functions}
-# The agent is ready once all function files are loaded.
-TimeoutStartSec=180
+Environment={work}
 TimeoutStopSec=30
 KillMode=mixed
-WatchdogSec=60
-Restart=always
 # Status 3 means that it was stopped with rows left in the spool, which is not a failure.
 SuccessExitStatus=3
-{back_off}
+{life_cycle}
 RuntimeDirectory=edgewater
-RuntimeDirectoryPreserve=restart
 UMask=0027
 
 # The agent needs 30 MB, and a function 2 MB plus its libraries. If a function leaks memory, only it is killed.
@@ -56,7 +55,7 @@ RestrictRealtime=yes
 RestrictSUIDSGID=yes
 RestrictNamespaces=yes
 # The C library uses netlink when it resolves names.
-RestrictAddressFamilies=AF_UNIX AF_INET AF_INET6 AF_NETLINK
+RestrictAddressFamilies=AF_UNIX AF_INET AF_INET6 AF_NETLINK{families}
 SystemCallArchitectures=native
 # The agent uses the four named system calls to sandbox functions further.
 SystemCallFilter=@system-service seccomp landlock_create_ruleset landlock_add_rule landlock_restrict_self
@@ -76,17 +75,49 @@ AmbientCapabilities=
 ProtectSystem=strict
 ProtectHome=yes
 PrivateTmp=yes
-PrivateDevices=yes
 # ProtectClock is not set, because it also forbids asking whether the clock is synchronized.
 ProtectControlGroups=yes
 ProtectHostname=yes
 ProtectKernelLogs=yes
 ProtectKernelModules=yes
-ProtectKernelTunables=yes
 # ProcSubset=pid is not set, because the function `host` reads /proc/stat and similar files.
 ProtectProc=invisible
 RemoveIPC=yes
 # MemoryDenyWriteExecute is not set, because libraries that functions use may generate code (numba, cffi).
+"""
+_WITHOUT_HARDWARE = """\
+# `edgewater agent install --hardware` lifts these two.
+PrivateDevices=yes
+ProtectKernelTunables=yes
+"""
+_CONTINUOUS = """\
+# The agent is ready once all function files are loaded.
+Type=notify
+TimeoutStartSec=180
+WatchdogSec=60
+RuntimeDirectoryPreserve=restart
+Restart=always
+"""
+_ONCE = """\
+# The timer of the same name starts each run. A run that fails is not repeated, to spare the battery.
+Type=exec
+# A run may renew the certificate before its first ping.
+WatchdogSec=180
+# `edgewater agent doctor` and `upgrade` read the status of the latest run.
+RuntimeDirectoryPreserve=yes"""
+_NEEDS_NETWORK = "Wants=network-online.target\nAfter=network-online.target\n"
+_TIMER_TEMPLATE = """\
+# `edgewater agent install --once` writes and overwrites this file. Its period is --send-interval-s.
+[Unit]
+Description=Edgewater agent: runs at boot and every {interval_s} s
+
+[Timer]
+OnActiveSec=0
+OnUnitActiveSec={interval_s}
+AccuracySec=1
+
+[Install]
+WantedBy=timers.target
 """
 
 
@@ -99,7 +130,7 @@ def _restart_options(version: int) -> str:
     )
 
 
-def _quote_path(path: Path) -> str:
+def _quote_path(path: Path | str) -> str:
     """Quote a path as one word of a unit file (systemd.syntax(7)), and escape %, which starts a specifier."""
     text = str(path).replace("%", "%%")
     if not any(character in text for character in " \t\"'\\"):
@@ -107,9 +138,25 @@ def _quote_path(path: Path) -> str:
     return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'
 
 
-def render_unit(layout: InstallLayout, python: Path, spool: Path, systemd_version: int) -> str:
-    """Return the text of the unit. `spool` may be outside the layout's state folder."""
+def render_unit(
+    layout: InstallLayout,
+    python: Path,
+    spool: Path,
+    systemd_version: int,
+    *,
+    hardware_groups: Sequence[str] | None = None,
+    once: bool = False,
+) -> str:
+    """Return the text of the service. `spool` may be outside the layout's state folder.
+
+    Unless `hardware_groups` is None, the agent may use the hardware of those groups.
+    """
     spool_is_external = not spool.is_relative_to(layout.state)
+    dependencies = _NEEDS_NETWORK if once else ""
+    if spool_is_external:
+        dependencies += f"RequiresMountsFor={_quote_path(spool)}\n"
+    families = () if hardware_groups is None else ADDRESS_FAMILIES
+
     text = _UNIT_TEMPLATE.format(
         systemctl=layout.systemctl,
         unit=layout.unit.name,
@@ -121,12 +168,27 @@ def render_unit(layout: InstallLayout, python: Path, spool: Path, systemd_versio
         settings=_quote_path(layout.settings),
         functions=_quote_path(layout.functions),
         memory=MEMORY_MAX,
-        back_off=_restart_options(systemd_version),
+        work=_quote_path(f"{WORK_VARIABLE}={layout.work}"),
+        life_cycle=_ONCE if once else _CONTINUOUS + _restart_options(systemd_version),
         privileged="+" if layout.system else "",
-        mounts=f"RequiresMountsFor={_quote_path(spool)}\n" if spool_is_external else "",
+        dependencies=dependencies,
+        families="".join(f" {family}" for family in families),
     )
+
     if layout.system:
         text += _SYSTEM_WIDE_OPTIONS
+        if hardware_groups is None:
+            text += _WITHOUT_HARDWARE
+        elif hardware_groups:
+            text += f"SupplementaryGroups={' '.join(hardware_groups)}\n"
         if spool_is_external:
             text += f"ReadWritePaths={_quote_path(spool)}\n"
+
+    if once:
+        return text
     return f"{text}\n[Install]\nWantedBy={layout.wanted_by.name.removesuffix('.wants')}\n"
+
+
+def render_timer(interval_s: float) -> str:
+    """Return the text of the timer that starts the service at boot, and then every `interval_s`."""
+    return _TIMER_TEMPLATE.format(interval_s=max(1, round(interval_s)))

@@ -23,7 +23,8 @@ from edgewater.system.file_locks import try_lock
 from edgewater.text.plurals import count_of
 
 from .paths import USER, InstallLayout
-from .steps import InstallAction, is_systemd_running, look_up_home, run_system_command
+from .service import remove_units, run_systemctl
+from .steps import InstallAction, look_up_home, run_system_command
 
 __all__ = [
     "confirm_discard",
@@ -47,13 +48,13 @@ def find_spool_folder(layout: InstallLayout) -> Path:
 
 
 def _is_managed_by_systemd(layout: InstallLayout) -> bool:
-    return layout.root is None and is_systemd_running() and layout.unit.exists()
+    return layout.is_managed_by_systemd and layout.unit.exists()
 
 
 def stop_agent(layout: InstallLayout, spool: Path) -> None:
-    """Stop the agent's service. Raise StopError if some other process still has the spool open."""
+    """Stop the agent's service and timer. Raise StopError if some other process still has the spool open."""
     if _is_managed_by_systemd(layout):
-        run_system_command(*layout.systemctl.split(), "stop", layout.unit.name)
+        run_systemctl(layout, "stop", *layout.list_unit_names())
     _check_spool_is_unused(spool)
 
 
@@ -71,7 +72,7 @@ def _check_spool_is_unused(spool: Path) -> None:
 def restart_agent(layout: InstallLayout) -> None:
     """Start the service again after a cancelled uninstallation."""
     if _is_managed_by_systemd(layout):
-        run_system_command(*layout.systemctl.split(), "start", "--no-block", layout.unit.name)
+        run_systemctl(layout, "start", "--no-block", *layout.list_unit_names())
 
 
 def count_unsent(spool: Path) -> tuple[int, int]:
@@ -97,7 +98,7 @@ def confirm_discard(batches: int, rows: int, *, terminal: bool, answer: Callable
 def removal_steps(layout: InstallLayout, spool: Path, *, keep_data: bool) -> Iterator[InstallAction]:
     """Yield the removal steps in order. The agent must be stopped before they run."""
     at = layout.resolve
-    yield InstallAction(f"remove the unit, {at(layout.unit)}", lambda: _remove_unit(layout))
+    yield InstallAction(f"remove the unit, {at(layout.unit)}", lambda: remove_units(layout))
     yield InstallAction(
         f"remove the program, {at(layout.program)}, {at(layout.command)}",
         lambda: _remove(at(layout.program), at(layout.command), at(layout.run)),
@@ -119,12 +120,6 @@ def _remove(*paths: Path) -> None:
             shutil.rmtree(path)
         else:
             path.unlink(missing_ok=True)
-
-
-def _remove_unit(layout: InstallLayout) -> None:
-    _remove(layout.resolve(layout.wanted_by) / layout.unit.name, layout.resolve(layout.unit))
-    if layout.root is None and is_systemd_running():
-        run_system_command(*layout.systemctl.split(), "daemon-reload")
 
 
 def _spool_files(spool: Path) -> list[Path]:

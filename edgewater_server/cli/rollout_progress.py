@@ -82,7 +82,8 @@ def explain_unreached(devices: Sequence[TargetDevice], name: str = "") -> str:
         return f"no target accepts upgrades; run `{UPGRADE_OPT_IN}` there"
     return (
         f"there is no agent that accepts deployments on {_format_names([device.device for device in devices])}; "
-        "check the targets, or run `sudo edgewater agent install --accept-deployments` there"
+        "check the targets. A device that runs with --once takes no deployments, so install the file on it. "
+        "On one that runs all the time, run `sudo edgewater agent install --accept-deployments`"
     )
 
 

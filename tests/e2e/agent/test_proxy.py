@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_pem_private_key
 
-from edge_agent.install.install import read_installed_settings
+from edge_agent.install.options import read_installed_settings
 from edge_agent.install.paths import user_layout
 from edgewater.system.status_file import read_status
 from edgewater.tls.identity import read_certificate_info

@@ -39,6 +39,22 @@ def sandbox():
         "can_ask_the_clock": ctypes.CDLL(None).adjtimex(ctypes.create_string_buffer(256)) >= 0,
     }
 """
+HARDWARE = """
+# /// script
+# [tool.edgewater]
+# include = ["offset.txt"]
+# ///
+import os
+from edgewater import every
+
+os.mkfifo(f".pipe-{os.getpid()}")  # lgpio does this on import.
+
+@every(1)
+def port():
+    with open("/dev/ttyTEST0"), open("offset.txt") as file:
+        return {"offset": int(file.read())}
+"""
+TIMER = "edgewater-agent.timer"
 
 
 def build_versions(folder: Path) -> None:
@@ -74,14 +90,15 @@ class Device:
         before = self.machine.read_ledger(LEDGER)
         until(lambda: self.machine.read_ledger(LEDGER) != before, what="a row of the function")
 
-    def install(self) -> None:
+    def install(self, *options: str) -> None:
         self.machine.write(f"/etc/systemd/system/{UNIT}.d/test.conf", DROP_IN)
         self.machine.exec("install", "--directory", "--mode", "777", "/ledger")
         self.machine.write("/srv/counter.py", counter_function(LEDGER))
         printed = until(lambda: self.server.attempt("edgewater", "enroll").stdout, 3 * DEADLINE_S, "a token", poll_s=1)
         until(lambda: "Ctrl-C ends" in self.server.logs(), 3 * DEADLINE_S, "the server's start")
-        options = ("--join", re.findall(r"--join (\S+)", printed)[0], "--device", "pump-7", "--accept-deployments")
-        self.machine.exec("python3", "/files/agent.pyz", "install", "/srv/counter.py", *options)
+        token = re.findall(r"--join (\S+)", printed)[0]
+        command = ("python3", "/files/agent.pyz", "install", "/srv/counter.py", "--join", "-", "--device", "pump-7")
+        assert "the server has heard from pump-7" in self.machine.exec(*command, *options, stdin=token)
 
     def check_health(self) -> None:
         assert self.machine.check_unit(UNIT) <= EXPOSURE_MAX
@@ -131,7 +148,7 @@ def test_every_row_arrives_once_through_install_upgrades_rollbacks_and_uninstall
     server = podman.start(server_image(), "up", "--host", "0.0.0.0", options=["--network", "host"])
     with SystemdMachine(podman, ["--volume", f"{tmp_path}:/files:ro"]) as machine:
         device = Device(machine, server)
-        device.install()
+        device.install("--accept-deployments")
         device.wait_until_running(first)
         device.deploy()
         device.check_health()
@@ -158,6 +175,64 @@ def test_every_row_arrives_once_through_install_upgrades_rollbacks_and_uninstall
         )
         expected = {"is_root": 0, "can_write_elsewhere": 0, "can_ask_the_clock": 1}
         assert device.read_sandbox() == expected
+
+
+def test_battery_device_with_hardware_runs_on_a_timer_through_upgrades_and_changes_of_mode(
+    podman: Podman, tmp_path: Path
+) -> None:
+    build_versions(tmp_path)
+    first = running_program().version
+    server = podman.start(server_image(), "up", "--host", "0.0.0.0", options=["--network", "host"])
+    with SystemdMachine(podman, ["--volume", f"{tmp_path}:/files:ro"]) as machine:
+        device = Device(machine, server)
+        install = ("edgewater", "agent", "install")
+
+        def wait_for_a_run() -> None:
+            runs = len(machine.read_ledger(LEDGER))
+            until(lambda: len(machine.read_ledger(LEDGER)) > runs, 2 * DEADLINE_S, "a run", poll_s=1)
+            machine.wait_for(UNIT, ActiveState="inactive", Result="success")
+
+        def diagnose_agent() -> tuple[str, str]:
+            findings = json.loads(machine.attempt("edgewater", "agent", "doctor", "--json").stdout)["findings"]
+            return next((item["status"], item["evidence"]) for item in findings if item["name"] == "agent")
+
+        device.install("--once", "--send-interval-s", "15")
+        wait_for_a_run()
+        assert machine.check_unit(UNIT) <= EXPOSURE_MAX
+        assert "runs on a timer" in diagnose_agent()[1]
+        assert "takes no deployments" in machine.attempt(*install, "--accept-deployments").stderr
+
+        # A plain file stands in for a serial port, because a container may not create devices.
+        machine.exec("install", "--group", "dialout", "--mode", "660", "/dev/null", "/dev/ttyTEST0")
+        machine.write("/srv/port.py", HARDWARE)
+        machine.write("/srv/offset.txt", "7")
+        machine.exec(*install, "/srv/port.py", "--send-interval-s", "3600")
+        until(lambda: "install --hardware" in machine.journal(UNIT), 2 * DEADLINE_S, "the advice", poll_s=1)
+        machine.exec(*install, "--hardware")
+        until(lambda: device.read_sandbox() == {"offset": 7}, 2 * DEADLINE_S, "the port's row", poll_s=1)
+        machine.wait_for(UNIT, ActiveState="inactive")
+
+        assert f"its run failed; {first} is in use" in device.fail_to_upgrade("9.0")
+        machine.wait_for(UNIT, ActiveState="inactive")
+        assert "version 9.2 works" in machine.exec("python3", "/files/good.pyz", "upgrade")
+        runs = len(machine.read_ledger(LEDGER))
+        machine.reboot()
+        until(lambda: len(machine.read_ledger(LEDGER)) > runs, 2 * DEADLINE_S, "the run at boot", poll_s=1)
+        machine.wait_for(UNIT, ActiveState="inactive", Result="success")
+        assert diagnose_agent()[0] == "ok"
+        machine.exec("systemctl", "stop", TIMER)
+        assert diagnose_agent() == ("fail", "its timer does not run (inactive)")
+
+        machine.exec(*install, "--no-once", "--send-interval-s", "0")
+        device.wait_until_running("9.2")
+        assert machine.show(TIMER)["LoadState"] == "not-found"
+        assert "dialout" in machine.show(UNIT)["SupplementaryGroups"]
+        assert "AF_CAN" in machine.show(UNIT)["RestrictAddressFamilies"]
+
+        machine.exec(*install, "--once", "--send-interval-s", "15")
+        wait_for_a_run()
+        device.uninstall()
+        assert machine.show(TIMER)["ActiveState"] == "inactive"
 
 
 def test_install_repairs_a_device_that_the_launcher_of_a_release_no_longer_starts(

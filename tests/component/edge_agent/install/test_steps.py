@@ -17,7 +17,8 @@ import pytest
 from edge_agent.install import bundle as bundle_module
 from edge_agent.install import install, open_bundle
 from edge_agent.install.bundle import build_bundle
-from edge_agent.install.install import InstallOptions, render_settings, validate_install_options
+from edge_agent.install.install import render_settings
+from edge_agent.install.options import InstallOptions, validate_install_options
 from edge_agent.install.paths import InstallLayout, system_layout, user_layout
 from edge_agent.install.program_files import (
     THIS_PYTHON,

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from edge_agent.install.paths import UNIT, InstallLayout, system_layout, user_layout
-from edge_agent.install.systemd_unit import render_unit
+from edge_agent.install.systemd_unit import render_timer, render_unit
 from tests.support.required import requires
 
 EXPOSURE_MAX = 2.0
@@ -21,23 +21,31 @@ USER = user_layout({"HOME": "/srv/a home", "XDG_STATE_HOME": "relative"}, 1000)
 
 
 @pytest.mark.parametrize("layout", [SYSTEM, USER], ids=["system", "user"])
-@pytest.mark.parametrize("version", [252, 257])
-def test_unit_passes_systemd_analyze_verify(layout: InstallLayout, version: int, tmp_path: Path) -> None:
+@pytest.mark.parametrize("version", [252, 257, "once"])
+def test_unit_passes_systemd_analyze_verify(layout: InstallLayout, version: int | str, tmp_path: Path) -> None:
     """Warnings about the restart backoff options are ignored, because an older systemd does not know them."""
     requires("systemd-analyze")
     unit = tmp_path / UNIT
-    unit.write_text(render_unit(layout, Path("/bin/sh"), Path("/mnt/usb stick/100%"), version))
+    paths = (Path("/bin/sh"), Path("/mnt/usb stick/100%"))
+    timer = unit.with_suffix(".timer")
+    timer.write_text(render_timer(3600))
+    if isinstance(version, int):
+        unit.write_text(render_unit(layout, *paths, version))
+    else:
+        unit.write_text(render_unit(layout, *paths, 252, hardware_groups=["dialout"], once=True))
     scope = [] if layout.system else ["--user"]
     environment = {**os.environ, "XDG_RUNTIME_DIR": str(tmp_path), "SYSTEMD_LOG_LEVEL": "warning"}
     done = subprocess.run(
-        ["systemd-analyze", *scope, "verify", "--man=no", unit],
+        ["systemd-analyze", *scope, "verify", "--man=no", unit, timer],
         capture_output=True,
         text=True,
         check=False,
         env=environment,
     )
     newer = "'RestartSteps'", "'RestartMaxDelaySec'"
-    output = [line for line in done.stderr.splitlines() if UNIT in line and not any(name in line for name in newer)]
+    output = [
+        line for line in done.stderr.splitlines() if unit.stem in line and not any(name in line for name in newer)
+    ]
     assert (done.returncode, output) == (0, []), done.stderr
 
 

@@ -191,7 +191,12 @@ def test_deploy_does_not_wait_forever_for_devices_or_the_controller(run, control
 
 
 @pytest.mark.parametrize(
-    ("names", "reason"), [([], "no device matches"), (["old"], "no agent that accepts deployments on old; check")]
+    ("names", "reason"),
+    [
+        ([], "no device matches"),
+        (["old"], "no agent that accepts deployments on old; check"),
+        (["well"], "--once takes no deployments, so install the file on it"),
+    ],
 )
 def test_targets_that_reach_no_device_are_explained(run, controller: FakeController, names, reason: str) -> None:
     controller.devices = [TargetDevice(device=name, online=False, accepts=False) for name in names]

@@ -1,0 +1,147 @@
+"""Test what `agent install --hardware` and `--once` write, and that later installations keep it."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from edge_agent.install import hardware, install, launch
+from edge_agent.install.options import read_installed_settings
+from edge_agent.install.paths import InstallLayout, system_layout
+from edge_agent.install.program_files import ProgramFiles
+from edge_agent.install.steps import FileOwner, write_file
+from edgewater.cli.main import main
+from tests.support.required import requires
+
+Install = Callable[..., int]
+ONCE = ("--once", "--send-interval-s", "600")
+
+
+@pytest.fixture
+def layout(tmp_path: Path) -> InstallLayout:
+    """Return a system that has two of the groups for hardware."""
+    write_file(tmp_path / "etc" / "passwd", "edgewater:x:999:999::/var/lib/edgewater:/bin/sh\n", 0o644)
+    write_file(tmp_path / "etc" / "group", "disk:x:6:\ndialout:x:20:\ni2c:x:998:\n", 0o644)
+    return system_layout(tmp_path)
+
+
+@pytest.fixture
+def run_install(layout: InstallLayout, monkeypatch: pytest.MonkeyPatch) -> Install:
+    """Install an agent without its program files, and return the function that installs it again."""
+
+    def place_version(program: ProgramFiles, folder: Path, _python: Path) -> None:
+        (folder / program.version / "bin").mkdir(parents=True, exist_ok=True)
+
+    def run(*options: str) -> int:
+        return main(["agent", "install", "--root", str(layout.root), *options])
+
+    requires("root")
+    monkeypatch.setattr(install, "install_version", place_version)
+    assert run("--device", "pump-7", "--mqtt", "mqtt://127.0.0.1:9") == 0
+    return run
+
+
+def read_lines(layout: InstallLayout, unit: Path) -> list[str]:
+    return layout.resolve(unit).read_text().splitlines()
+
+
+def list_enabled_units(layout: InstallLayout) -> list[str]:
+    units = layout.resolve(layout.unit.parent)
+    return [str(link.relative_to(units)) for link in units.glob("*.wants/*")]
+
+
+def starts_once(layout: InstallLayout) -> bool:
+    paths = (layout.program, layout.run, layout.settings, layout.functions)
+    return "--once" in launch.agent_command(*map(layout.resolve, paths))
+
+
+def test_hardware_names_only_existing_groups_and_stays_until_it_is_taken_back(
+    layout: InstallLayout, run_install: Install
+) -> None:
+    closed = read_lines(layout, layout.unit)
+
+    assert run_install("--hardware") == run_install() == 0
+    opened = read_lines(layout, layout.unit)
+    assert set(opened) - set(closed) == {
+        "SupplementaryGroups=i2c dialout",
+        "RestrictAddressFamilies=AF_UNIX AF_INET AF_INET6 AF_NETLINK AF_CAN AF_BLUETOOTH",
+    }
+    assert {"PrivateDevices=yes", "ProtectKernelTunables=yes"} <= set(closed) - set(opened)
+
+    assert run_install("--no-hardware") == 0
+    assert read_lines(layout, layout.unit) == closed
+
+
+def test_once_enables_a_timer_in_place_of_the_service_until_it_is_taken_back(
+    layout: InstallLayout, run_install: Install
+) -> None:
+    continuous = read_lines(layout, layout.unit)
+
+    assert run_install(*ONCE) == run_install("--send-interval-s", "900") == 0
+    assert list_enabled_units(layout) == ["timers.target.wants/edgewater-agent.timer"]
+    assert "OnUnitActiveSec=900" in read_lines(layout, layout.timer)
+    assert "Restart=always" not in read_lines(layout, layout.unit)
+    assert (starts_once(layout), read_installed_settings(layout).drain_timeout_s) == (True, 30)
+
+    assert run_install("--no-once") == 0
+    assert list_enabled_units(layout) == ["multi-user.target.wants/edgewater-agent.service"]
+    assert not layout.resolve(layout.timer).exists()
+    assert read_lines(layout, layout.unit) == continuous
+    assert (starts_once(layout), read_installed_settings(layout).drain_timeout_s) == (False, 10)
+
+
+def test_uninstall_removes_the_timer(layout: InstallLayout, run_install: Install) -> None:
+    assert run_install(*ONCE) == 0
+
+    assert main(["agent", "uninstall", "--root", str(layout.root), "--keep-data"]) == 0
+    assert list(layout.resolve(layout.unit.parent).rglob("edgewater*")) == []
+
+
+def test_once_needs_an_interval_and_excludes_deployments(
+    layout: InstallLayout, run_install: Install, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def reject(*options: str) -> str:
+        assert run_install(*options) != 0
+        return capsys.readouterr().err
+
+    assert "add --send-interval-s" in reject("--once")
+    assert "leave out --accept-deployments" in reject(*ONCE, "--accept-deployments")
+    layout.resolve(layout.deployments_marker).touch()
+    assert "add --no-accept-deployments" in reject(*ONCE)
+    assert not layout.runs_once
+
+    assert run_install(*ONCE, "--no-accept-deployments") == 0
+    assert "add --no-once" in reject("--accept-deployments")
+
+
+@pytest.mark.parametrize(
+    ("error", "is_advised"),
+    [
+        ("PermissionError: [Errno 13] Permission denied: '/dev/gpiomem'", True),
+        ("FileNotFoundError: [Errno 2] No such file or directory: '/dev/i2c-1'", True),
+        ("FileNotFoundError: [Errno 2] No such file or directory", True),
+        ("OSError: [Errno 97] Address family not supported by protocol", True),
+        ("OSError: [Errno 30] Read-only file system: '/sys/class/pwm/pwmchip0/export'", True),
+        ("BadPinFactory: Unable to load any default pin factory!", True),
+        ("error: 'can not open gpiochip'", True),
+        ("FileNotFoundError: [Errno 2] No such file or directory: 'model.npz'", False),
+        ("ModuleNotFoundError: No module named 'gpiozero'", False),
+    ],
+)
+def test_error_names_the_option_only_in_a_service_without_hardware(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: str, is_advised: bool
+) -> None:
+    layout = replace(system_layout(), unit=tmp_path / "unit", settings=tmp_path / "agent.toml")
+    monkeypatch.setattr(hardware, "system_layout", lambda: layout)
+    monkeypatch.setattr(hardware, "look_up_user", lambda *_: FileOwner(os.geteuid(), 0))
+    assert hardware.explain_hardware_error(error) == ""
+
+    layout.unit.touch()
+    assert ("install --hardware" in hardware.explain_hardware_error(error)) is is_advised
+
+    layout.hardware_marker.touch()
+    assert "install --hardware" not in hardware.explain_hardware_error(error)
