@@ -45,9 +45,12 @@ class SingleRun:
                 return True
             self._start_calls(functions)
 
-        busy = [function.name for function in functions if self._is_busy(function)]
+        busy = [function for function in functions if self._is_busy(function)]
         if busy and self._clock.monotonic_s() >= self._started_s + self._limit_s:
-            self.problem = f"function {', '.join(busy)} did not finish within {self._limit_s:g} s; see timeout="
+            names = ", ".join(function.name for function in busy)
+            waits_for_spool = all(function.submitted_rows for function in busy)
+            advice = "the spool has no room for its rows" if waits_for_spool else "see timeout="
+            self.problem = f"function {names} did not finish within {self._limit_s:g} s; {advice}"
             log.warning("%s", self.problem)
             return False
         return bool(busy)

@@ -41,7 +41,7 @@ from .steps import (
 )
 from .uninstall import delete_deployments
 
-__all__ = ["install_steps", "render_settings", "renew_upgrades_marker", "restart_step"]
+__all__ = ["install_steps", "render_settings", "renew_upgrades_marker"]
 
 _DRAIN_TIMEOUT_S = 10
 _ONCE_DRAIN_TIMEOUT_S = 30

@@ -8,6 +8,7 @@ so it works even if a new version does not.
     launch.py run PROGRAM STATE RUN SETTINGS FUNCTIONS
         Replaces this process with the agent. It accepts deployments only if the file ACCEPT_DEPLOYMENTS is beside
         SETTINGS. That is a file and not a setting, because older agents refuse to start with an unknown setting.
+        Likewise, the file ONCE selects `--once`.
 
 `edgewater agent upgrade` starts a trial by writing PROGRAM/trial.json. During a trial, `run` forks a watcher that polls
 the agent's status file. Once a bridge has answered and the functions that worked before work again, the watcher writes
@@ -50,6 +51,7 @@ __all__ = [
     "ACCEPT_UPGRADES",
     "FOLDER_SUFFIX",
     "LAUNCH_VARIABLE",
+    "ONCE",
     "REPLACED_PREFIX",
     "REQUEST",
     "TRIAL",
@@ -81,6 +83,7 @@ VERDICT = "verdict.json"
 CURRENT = "current"
 ACCEPT_DEPLOYMENTS = "accept-deployments"
 ACCEPT_UPGRADES = "accept-upgrades"
+ONCE = "once"
 AGENTS = "agents"
 REQUEST = "request.json"
 RECORD = "record.json"
@@ -523,6 +526,7 @@ def agent_command(program: Path, run_dir: Path, settings: Path, functions: Path)
         "--run-dir",
         str(run_dir),
         *(["--accept-deployments"] if accepts else []),
+        *(["--once"] if settings.with_name(ONCE).is_file() else []),
         *(str(_follow_own_link(path)) for path in sorted(functions.glob("*.py"))),
     ]
 

@@ -26,9 +26,11 @@ from tempfile import TemporaryDirectory
 from edgewater.errors import SettingsError, StopError
 
 from . import launch, open_bundle
-from .install import renew_upgrades_marker, restart_step
+from .install import renew_upgrades_marker
+from .once import try_version_once
 from .paths import InstallLayout
 from .program_files import THIS_PYTHON, ProgramFiles, install_version, running_program, unpacked_program
+from .service import restart_step
 from .steps import is_systemd_running
 from .version_download import download_version
 
@@ -129,6 +131,9 @@ def upgrade(layout: InstallLayout, program: ProgramFiles, python: Path, *, trial
         launch.switch_version(folder, program.version)
         _delete_other_versions(folder, {current, program.version})
         return _restart(layout, "it is used from the next start on")
+    if layout.runs_once:
+        _delete_other_versions(folder, {current, program.version})
+        return try_version_once(layout, current, program.version, trial_s)
     trial = {
         "id": secrets.token_hex(8),
         "old": current,
