@@ -24,17 +24,17 @@ from edgewater.tls.identity_files import (
     CERTIFICATE,
     KEY,
     NEXT,
+    PROXY,
     RENEWAL,
     REVOKED,
     install_staged_identity,
-    make_staging_folder,
     replace_file,
 )
 from edgewater.tls.join_token import JoinToken
 
 from .doctor_probes import certificate_days_left
 from .paths import InstallLayout
-from .steps import FileOwner, write_file
+from .steps import FileOwner, create_owned_folder, write_file
 
 __all__ = ["copy_identity", "install_requested_certificate", "request_with_join_token", "request_with_token"]
 
@@ -121,18 +121,24 @@ def _has_new_key(scratch: Path, installed: Path) -> bool:
     return (scratch / CERTIFICATE).exists() and _read_file(scratch / KEY) not in ("", _read_file(installed / KEY))
 
 
-def install_requested_certificate(layout: InstallLayout) -> None:
+def install_requested_certificate(layout: InstallLayout, owner: FileOwner | None) -> None:
     """Move the key and the certificate from the scratch folder into the identity folder, both or neither."""
     installed = layout.resolve(layout.identity)
     scratch = layout.resolve(layout.scratch_identity)
     if not (scratch / CERTIFICATE).exists():
         return
 
-    staging = make_staging_folder(installed)
+    staging = installed / NEXT
+    create_owned_folder(staging, 0o700, owner)
     for name in _IDENTITY_FILES:
         if (scratch / name).exists():
             replace_file(staging / name, _read_file(scratch / name))
     install_staged_identity(installed)
+
+    if (scratch / PROXY).exists():
+        replace_file(installed / PROXY, _read_file(scratch / PROXY), private=True)
+    else:
+        (installed / PROXY).unlink(missing_ok=True)
     shutil.rmtree(scratch)
 
 

@@ -123,7 +123,7 @@ def install_steps(options: InstallOptions, layout: InstallLayout, program: Progr
         )
     if options.requests_certificate:
         yield InstallAction(
-            f"put the certificate into {at(layout.identity)}", lambda: install_requested_certificate(layout)
+            f"put the certificate into {at(layout.identity)}", lambda: install_requested_certificate(layout, owner())
         )
     if not options.keep_settings:
         yield InstallAction(

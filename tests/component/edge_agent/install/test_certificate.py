@@ -60,8 +60,10 @@ def refuse_connection(*_arguments: object) -> None:
 
 
 def test_token_from_standard_input_installs_a_device_without_function_files(machine: Machine) -> None:
-    assert machine.install(machine.make_token(), "--device", "pump-7", "--accept-deployments") == 0
+    proxy = ("--proxy", "http://127.0.0.1:9")
+    assert machine.install(machine.make_token(), "--device", "pump-7", "--accept-deployments", *proxy) == 0
 
+    assert (machine.layout.identity / "proxy.url").stat().st_mode & 0o777 == 0o600
     assert read_certificate_info(machine.layout.identity).name == "pump-7"
     assert machine.layout.deployments_marker.exists()
     assert not machine.layout.scratch_identity.exists()
@@ -96,6 +98,13 @@ def test_refused_join_leaves_every_file_as_it_was(
     assert ("is not the authority" if fault == "wrong server" else "expired") in error
     assert "Nothing was installed or changed" in error
     assert machine.read_files() == before
+
+
+def test_server_that_does_not_answer_leaves_no_file(machine: Machine) -> None:
+    machine.monkeypatch.setattr(client, "_ask", refuse_connection)
+
+    assert machine.install(machine.make_token(), "--device", "pump-7") != 0
+    assert machine.read_files() == {}
 
 
 def test_used_token_with_an_address_that_does_not_answer_keeps_the_old_address(machine: Machine) -> None:

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from edge_agent.install import function_packages, install, launch, uninstall
+from edge_agent.install import function_packages, install, launch, paths, service
 from edge_agent.install.paths import user_layout
 from edgewater.cli.main import main
 from tests.support.data.certificates import Authority
@@ -39,7 +39,7 @@ class Device:
         monkeypatch.setenv("HOME", str(folder / "home"))
         monkeypatch.setenv("PIP_NO_INDEX", "1")
         monkeypatch.setattr(install, "install_version", self._install_version)
-        monkeypatch.setattr(install, "systemd_version", lambda: 0)
+        monkeypatch.setattr(service, "systemd_version", lambda: 0)
         monkeypatch.setattr(os, "sync", lambda: None)
         monkeypatch.setattr(os, "umask", lambda _mask: 0)
         monkeypatch.chdir(folder)
@@ -266,9 +266,8 @@ def test_opting_out_stops_the_service_before_deleting_and_starts_it_afterwards(
     state.parent.mkdir(parents=True)
     state.write_text("{}")
     commands: list[tuple[tuple[str, ...], bool]] = []
-    for module in (install, uninstall):
-        monkeypatch.setattr(module, "is_systemd_running", lambda: True)
-        monkeypatch.setattr(module, "run_system_command", lambda *words: commands.append((words[2:3], state.exists())))
+    monkeypatch.setattr(paths, "is_systemd_running", lambda: True)
+    monkeypatch.setattr(service, "run_system_command", lambda *words: commands.append((words[2:3], state.exists())))
     options = ["--user", "--device", "d", "--mqtt", "mqtt://127.0.0.1:1", "--no-accept-deployments"]
     assert main(["agent", "install", *options]) == 0
     assert (commands[0], commands[-1]) == ((("stop",), True), (("restart",), False))
