@@ -33,7 +33,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from edge_agent.agent_folder import ignore_agent_folder_in_git
+from edge_agent.agent_folder import KEEPALIVE_FILE, ignore_agent_folder_in_git
 from edge_agent.calls.handler import CallHandler
 from edge_agent.clock.system_clock import LinuxClocks
 from edge_agent.enrollment.renewal import create_renewer
@@ -76,6 +76,7 @@ from .single_run import SingleRun
 from .spool.spool import NewBatch, Spool, SpoolSettings
 from .stream_names import StreamNameChecker
 from .systemd_notify import SystemdNotifier
+from .uplink.idle_keepalive import IdleKeepalive
 from .uplink.reconnect import ReconnectPolicy
 from .uplink.sender import Sender
 
@@ -209,6 +210,9 @@ class Agent:
             clock_keeper=create_clock_corrector(self._spool, LinuxClocks(), settings.clock_wait_s),
         )
         self.sender.health_reporter.will_wake_again = once and settings.send_interval_s > 0
+        if settings.send_interval_s:
+            keepalive_file = settings.dir / KEEPALIVE_FILE
+            self.sender.failover.idle_keepalive = IdleKeepalive(keepalive_file, has_proxy=bool(settings.proxy))
 
         self._single_run = SingleRun(self._supervisor, self._clock) if once else None
         self._calls = CallHandler(settings, self._supervisor, self.sender, lambda: self.get_status_fields("running"))
@@ -374,7 +378,7 @@ class Agent:
     def _poll_certificate(self) -> None:
         if self._identity is None or self._single_run is not None:
             return
-        if self._identity.poll(bool(self.sender.status.connected_url)):
+        if self._identity.poll(self.sender.failover.is_link_healthy):
             self._connect.rotate_client_id()
             self.sender.request_reconnect()
 

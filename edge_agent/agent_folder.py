@@ -7,13 +7,15 @@ from pathlib import Path
 from edgewater.system.git_ignore import ignore_in_git
 from edgewater.system.restored_sessions import RESTORED_FILE
 
-__all__ = ["ignore_agent_folder_in_git"]
+__all__ = ["KEEPALIVE_FILE", "ignore_agent_folder_in_git"]
 
+KEEPALIVE_FILE = "keepalive.json"
 _OWN_ENTRIES = (
     "deployments/",
     "function-state/",
     "hostname",
     "identity/",
+    KEEPALIVE_FILE,
     RESTORED_FILE,
     "spool.lock",
     "spool.sqlite*",

@@ -46,6 +46,11 @@ class ControllerLink:
         """Whether the agent is connected to a broker."""
         return bool(self._sender.status.connected_url)
 
+    @property
+    def is_healthy(self) -> bool:
+        """Whether the agent is connected, or only replacing a connection that was lost to idleness."""
+        return self._sender.failover.is_link_healthy
+
     def on_subscription_result(self, refused: str) -> None:
         """Record the broker's response to the subscription. The sender's thread calls this."""
         self._subscribed = None if refused else self._sender.failover.connection

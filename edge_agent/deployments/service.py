@@ -178,7 +178,7 @@ class DeploymentService:
         if not (has_news or self._report_requested or now_s >= self._step_at_s):
             return
         if self._renewer is not None:
-            self._renewer.poll(self.link.connected)
+            self._renewer.poll(self.link.is_healthy)
         self._reconciler.step(self.link.connected)
         # What is reported must survive a power cut, and the nonce must outlast the report.
         if not (self._reconciler.is_saving or self._verifier.busy):

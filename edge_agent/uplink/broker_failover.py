@@ -9,6 +9,7 @@ packets as life, and a proxy can hide that bytes still move. So if a connection 
 message, the next one gets twice the keep-alive, up to KEEPALIVE_MAX_S.
 
 With a send interval, the keep-alive is a little longer than that interval, so the health reports replace all pings.
+`IdleKeepalive` adds packets in between only on a network that drops idle connections.
 
 Limits: there are at most two connections. `ReconnectPolicy` sets the backoff. A rejected new certificate is tried again
 after CERTIFICATE_RETRY_S.
@@ -21,6 +22,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Protocol
 
+from .idle_keepalive import IdleKeepalive
 from .mqtt_connection import KEEPALIVE_S, Connected, ConnectionEvent, Disconnected, UplinkConnection
 from .problems import ProblemTracker
 from .reconnect import ReconnectPolicy
@@ -61,6 +63,8 @@ class BrokerFailover:
         self.resubscriptions: deque[str] = deque()
         self.filters: tuple[str, ...] = ()
         """The functions' topic filters, which are subscribed on every connection."""
+        self.idle_keepalive = IdleKeepalive()
+        """To keep its state in a file, replace this before the first connection."""
 
         self._reconnect = reconnect
         self._connect = connect
@@ -94,6 +98,14 @@ class BrokerFailover:
         """The active connection, if the broker has accepted it."""
         return self.connection if self.usable else None
 
+    @property
+    def is_link_healthy(self) -> bool:
+        """Whether the agent is connected, or only replacing a connection that was lost to idleness.
+
+        Any other loss is a reason to visit the CA, because the broker may have been revoked. Any thread may read this.
+        """
+        return self.usable or self.idle_keepalive.is_replacing_idle_connection
+
     # -- events ------------------------------------------------------------------------------------------------
 
     def route_event(self, event: ConnectionEvent, now_s: float) -> bool:
@@ -122,9 +134,10 @@ class BrokerFailover:
             else:
                 self._reconnect.on_failback_failed(now_s)
 
-    def on_connected(self) -> None:
+    def on_connected(self, now_s: float) -> None:
         """Record that the broker has accepted the active connection."""
         self.usable = True
+        self.idle_keepalive.on_connected(now_s)
         self._unanswered_since_s = None
         self._problems.clear("connect")
         self._problems.clear("identity")
@@ -132,6 +145,7 @@ class BrokerFailover:
     def on_disconnected(self, connection: UplinkConnection, reason: str, now_s: float) -> None:
         """Record that the active connection has ended."""
         self._adapt_keepalive(connection)
+        self.idle_keepalive.on_disconnected(connection.idle_timer.suspect_silence_s)
         self.connection = None
         self.usable = False
         self._unanswered_since_s = None
@@ -186,6 +200,9 @@ class BrokerFailover:
             self.connection.abort()
             self.on_disconnected(self.connection, reason, now_s)
             return True
+
+        self.idle_keepalive.count_connected_time(now_s)
+        self.connection.keepalive_step = self.idle_keepalive.step
 
         self._open_candidate_if_due(self.connection, now_s)
         while self.resubscriptions:

@@ -42,6 +42,7 @@ from edgewater.tls.handshake_errors import explain_tls_error, is_unknown_ca
 from edgewater.tls.http_proxy import HttpProxy, ProxyError
 from edgewater.tls.server_check import create_anonymous_context
 
+from .idle_keepalive import NO_KEEPALIVE, IdleTimer
 from .send_queue import SendQueue
 from .subscriptions import SubscriptionPlanner
 
@@ -184,6 +185,9 @@ class UplinkConnection:
         self.send_queue = SendQueue(queued_bytes_max, time.monotonic)
         self.keepalive_s = KEEPALIVE_S
         """Set this before `start()`."""
+        self.keepalive_step = NO_KEEPALIVE
+        """This may be changed at any time."""
+        self.idle_timer = IdleTimer()
 
         self._full = False
         self._disconnect_reason = ""
@@ -349,13 +353,24 @@ class UplinkConnection:
             checked_at_s = now_s
             if self._client.check_transfer():
                 self.send_queue.on_transfer()
-            if not self._accepted and now_s > started_at_s + _ACCEPT_TIMEOUT_S:
+            if self._accepted:
+                self._keep_open(now_s)
+            elif now_s > started_at_s + _ACCEPT_TIMEOUT_S:
                 self._disconnect_reason = f"the broker has not accepted the connection within {_ACCEPT_TIMEOUT_S:g} s"
                 break
 
         if (sock := self._client.socket()) is not None:
             self._on_socket_close(self._client, None, sock)
             sock.close()
+
+    def _keep_open(self, now_s: float) -> None:
+        is_sending, has_received = self._client.check_activity()
+        self.idle_timer.observe(now_s, is_sending=is_sending, has_received=has_received)
+
+        step = self.keepalive_step
+        self._client.set_tcp_probes(step.probe_s)
+        if step.ping_s and self.idle_timer.silent_s >= step.ping_s:
+            self._client.ping()
 
     def _on_socket_close(self, _client: paho.Client, _userdata: Any, sock: Any) -> None:
         if self._accepted and not self._close_requested:

@@ -361,7 +361,7 @@ class Sender:
             self._handle_bridge_message(event.payload, now_s)
         elif isinstance(event, Connected):
             log.info("connected to %s", event.connection.name)
-            self.failover.on_connected()
+            self.failover.on_connected(now_s)
             self._message_size.on_connected(event.connection)
             self.status.connections += 1
             self.status.connected_url = event.connection.name

@@ -28,6 +28,8 @@ _READ_BYTES = 64 * KIB
 _PUBACK = struct.Struct("!BBH")
 _TCPI_SACKED = struct.Struct("28xI")
 """The field `tcpi_sacked` of Linux's `struct tcp_info`."""
+_PROBE_RETRY_S = 5
+_PROBES_MAX = 9
 
 
 def _set_tcp_nodelay(_client: paho.Client, _userdata: Any, sock: Any) -> None:
@@ -101,6 +103,36 @@ class TruncatingPahoClient(BasePahoClient):
         self._packet_bytes_max = packet_bytes_max
         self._written_bytes = 0
         self._previous_check = (0, 0, 0, 0)
+        self._has_written = self._has_read = False
+        self._probe_s = 0
+
+    def check_activity(self) -> tuple[bool, bool]:
+        """Return whether the client has been sending since the last call, and whether it has received anything.
+
+        A message that waits for its PUBACK counts as being sent. Call this from the thread that runs the loop.
+        """
+        activity = self._has_written or bool(self._out_messages), self._has_read
+        self._has_written = self._has_read = False
+        return activity
+
+    def set_tcp_probes(self, probe_s: int) -> None:
+        """Make the kernel send a TCP keep-alive probe after each `probe_s` of silence, or none if that is 0."""
+        sock: Any = self.socket()
+        if sock is None or probe_s == self._probe_s:
+            return
+
+        self._probe_s = probe_s
+        if probe_s:
+            idle_option = getattr(socket, "TCP_KEEPALIVE" if sys.platform == "darwin" else "TCP_KEEPIDLE")
+            sock.setsockopt(socket.IPPROTO_TCP, idle_option, probe_s)
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, _PROBE_RETRY_S)
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, _PROBES_MAX)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, bool(probe_s))
+
+    def ping(self) -> None:
+        """Send a PINGREQ."""
+        # paho pings only at the keep-alive of CONNECT, and a short one would let the broker cut slow messages.
+        self._send_pingreq()
 
     def check_transfer(self) -> bool:
         """Return True if a transfer in either direction has advanced since the last call, but is still incomplete.
@@ -124,6 +156,7 @@ class TruncatingPahoClient(BasePahoClient):
         # paho does not report how much it has written.
         count = super()._sock_send(buf)
         self._written_bytes += count
+        self._has_written = True
         # paho means to note each write, but returns before it does. It would ping a busy connection too.
         self._last_msg_out = time.monotonic()
         return count
@@ -137,7 +170,9 @@ class TruncatingPahoClient(BasePahoClient):
         """Read from the socket. For a packet's body, paho passes the number of all missing bytes as `bufsize`."""
         packet = self._in_packet  # paho has no limit on the size of a packet, and no callback while it reads one.
         if bufsize <= _READ_BYTES or len(packet["packet"]) < self._packet_bytes_max:
-            return super()._sock_recv(min(bufsize, _READ_BYTES))
+            data = super()._sock_recv(min(bufsize, _READ_BYTES))
+            self._has_read |= bool(data)
+            return data
         # More than _READ_BYTES remain, so this never discards the end of the packet, which paho has to see.
         discarded = len(super()._sock_recv(_READ_BYTES))
         if not discarded:

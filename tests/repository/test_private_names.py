@@ -32,6 +32,7 @@ INHERITED_NAMES = {
         "_out_messages",
         "_packet_queue",
         "_ping_t",
+        "_send_pingreq",
         "_sock_recv",
         "_sock_send",
         "_ssl_wrap_socket",

@@ -46,7 +46,7 @@ __all__ = [
     "requires",
 ]
 
-MAY_SKIP = frozenset({"own-network", "root", "shared-inputs", "small-disk", "tc-netem", "two-machines"})
+MAY_SKIP = frozenset({"iptables", "own-network", "root", "shared-inputs", "small-disk", "tc-netem", "two-machines"})
 """Prerequisites that may always be missing. Containers often forbid traffic control, namespaces and mounting."""
 SHARED_INPUTS = Path(os.environ.get("EDGEWATER_SHARED") or ROOT.parent / "shared") / "inputs"
 """Public files and payloads, which are kept outside the repository."""
@@ -75,6 +75,10 @@ def _nginx() -> str:
 def _nginx_stream() -> str:
     missing = "nginx's stream module is missing (apt-get install libnginx-mod-stream)"
     return _nginx() or ("" if NGINX_STREAM_MODULE.exists() else missing)
+
+
+def _iptables() -> str:
+    return "" if shutil.which("iptables") else "iptables is missing (apt-get install iptables)"
 
 
 def _tinyproxy() -> str:
@@ -193,6 +197,7 @@ _CHECKS: dict[str, Callable[[], str]] = {
     "curl": _curl,
     "docker-compose": _docker_compose,
     "git": _git,
+    "iptables": _iptables,
     "jdbc": missing_jdbc,
     "jdk": _jdk,
     "kafka": _kafka,

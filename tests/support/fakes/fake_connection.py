@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from edge_agent.uplink.idle_keepalive import NO_KEEPALIVE, IdleTimer
 from edge_agent.uplink.mqtt_connection import KEEPALIVE_S, SubscriptionResult, UplinkConnection
 from edge_agent.uplink.send_queue import SendQueue
 from edgewater.limits import UNACKED_BYTES_MAX_DEFAULT
@@ -24,6 +25,8 @@ class FakeConnection(UplinkConnection):
         self.connect_refused = False
         self.was_rejected = False
         self.keepalive_s = KEEPALIVE_S
+        self.keepalive_step = NO_KEEPALIVE
+        self.idle_timer = IdleTimer()
         # The link is infinitely fast, so the queue stays empty.
         self.send_queue = SendQueue(UNACKED_BYTES_MAX_DEFAULT, lambda: 0.0)
         self.send_queue.window_bytes = UNACKED_BYTES_MAX_DEFAULT

@@ -36,13 +36,13 @@ def _run_server(command: Sequence[str | Path], port: int, log_path: Path) -> Ite
 
 
 @contextmanager
-def run_tinyproxy(folder: Path, allowed_port: int) -> Iterator[str]:
+def run_tinyproxy(folder: Path, allowed_port: int, idle_timeout_s: int = 600) -> Iterator[str]:
     """Yield the URL, with the login, of a proxy that opens tunnels only to `allowed_port`."""
     requires("tinyproxy")
     port = free_port()
     settings = folder / "tinyproxy.conf"
     settings.write_text(
-        f"Listen {_HOST}\nPort {port}\nBind {PROXY_SOURCE}\nTimeout 600\n"
+        f"Listen {_HOST}\nPort {port}\nBind {PROXY_SOURCE}\nTimeout {idle_timeout_s}\n"
         f"ConnectPort {allowed_port}\nBasicAuth anna {PROXY_PASSWORD}\n"
     )
     with _run_server(["tinyproxy", "-d", "-c", settings], port, folder / "tinyproxy.out"):

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["Machine", "missing_machines", "two_machines"]
+__all__ = ["Machine", "missing_machines", "open_machine", "two_machines"]
 
 HOSTS = {"server": "10.77.0.1", "device": "10.77.0.2"}
 
@@ -39,23 +39,27 @@ class Machine:
 
 
 @contextlib.contextmanager
+def open_machine(name: str, address: str) -> Iterator[Machine]:
+    """Yield a machine without any link. Raise CalledProcessError if the kernel forbids namespaces."""
+    script = f"hostname {name} && echo there && exec sleep infinity"
+    holder = subprocess.Popen(
+        ["unshare", "--net", "--uts", "sh", "-c", script], stdout=subprocess.PIPE, stderr=subprocess.PIPE
+    )
+    try:
+        assert holder.stdout is not None
+        if holder.stdout.readline() != b"there\n":
+            raise subprocess.CalledProcessError(holder.wait(), "unshare --net --uts", stderr=holder.communicate()[1])
+        yield Machine(name, address, holder.pid)
+    finally:
+        holder.kill()
+        holder.communicate()
+
+
+@contextlib.contextmanager
 def two_machines() -> Iterator[tuple[Machine, Machine]]:
     """Yield the server and the device. Raise CalledProcessError if the kernel forbids namespaces."""
     with contextlib.ExitStack() as cleanup:
-        machines = []
-        for name, address in HOSTS.items():
-            script = f"hostname {name} && echo there && exec sleep infinity"
-            holder = subprocess.Popen(
-                ["unshare", "--net", "--uts", "sh", "-c", script], stdout=subprocess.PIPE, stderr=subprocess.PIPE
-            )
-            cleanup.callback(holder.communicate)
-            cleanup.callback(holder.kill)
-            assert holder.stdout is not None
-            if holder.stdout.readline() != b"there\n":
-                raise subprocess.CalledProcessError(
-                    holder.wait(), "unshare --net --uts", stderr=holder.communicate()[1]
-                )
-            machines.append(Machine(name, address, holder.pid))
+        machines = [cleanup.enter_context(open_machine(name, address)) for name, address in HOSTS.items()]
         server, device = machines
         server.run("ip", "link", "add", "cable", "type", "veth", "peer", "name", "cable", "netns", str(device.holder))
         for machine in machines:

@@ -29,7 +29,7 @@ from tests.support.wait import until
 class World:
     """A device, and the link and controller that the test plays for it."""
 
-    connected = True
+    connected = is_healthy = True
     problem = ""
 
     def __init__(self, folder: Path) -> None:

@@ -17,6 +17,7 @@ from edge_agent.file_import.device_senders import DeviceSenderPool
 from edge_agent.functions.mailbox import MESSAGE_BYTES_MAX
 from edge_agent.settings import AgentSettings
 from edge_agent.uplink import broker_failover, mqtt_connection
+from edge_agent.uplink.idle_keepalive import KeepaliveStep
 from edge_agent.uplink.mqtt_connection import (
     PACKET_BYTES_MAX,
     Connected,
@@ -44,6 +45,7 @@ class FewLines:
     def __init__(self, refused: set[str]) -> None:
         self.refused = refused
         self.asked: list[str] = []
+        self.pings = 0
         self._server = socket.create_server(("127.0.0.1", 0))
         self.port = self._server.getsockname()[1]
         self._client: socket.socket | None = None
@@ -70,6 +72,9 @@ class FewLines:
                 kind, body = self._packet(client)
                 if kind == 0x10:
                     client.sendall(CONNACK)
+                elif kind == 0xC0:
+                    self.pings += 1
+                    client.sendall(b"\xd0\x00")
                 elif kind == 0x82:
                     (size,) = struct.unpack_from("!H", body, 2)
                     topic = body[4 : 4 + size].decode()
@@ -296,3 +301,17 @@ def test_listen_after_disconnect_sends_nothing(bench: Bench) -> None:
     assert not bench.connection.was_rejected
     bench.connection.listen(("late",))
     assert bench.broker.asked == ["edgewater/ack/d"]
+
+
+def test_open_connection_follows_its_keepalive_step(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(mqtt_connection, "_LOOP_S", 0.02)
+    assert isinstance(bench.event(), Connected)
+    sock: Any = bench.connection._client.socket()
+
+    bench.connection.keepalive_step = KeepaliveStep(probe_s=240)
+    until(lambda: sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE), what="the probes")
+    assert (sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE), bench.broker.pings) == (240, 0)
+
+    bench.connection.keepalive_step = KeepaliveStep(ping_s=1)
+    until(lambda: bench.broker.pings, DEADLINE_S / 6, "a ping before the keep-alive of CONNECT is due")
+    assert not sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
