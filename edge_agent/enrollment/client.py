@@ -255,7 +255,7 @@ def _request_readmission(
         ) from None
     except StopError as error:
         raise StopError(
-            f"the certificate of {holder.name} expired on {format_utc_minute(holder.until_s)}, and {error}. "
+            f"the certificate expired on {format_utc_minute(holder.until_s)}, and {error}. "
             f"With a token, run `edgewater agent enroll TOKEN --identity {directory}` here"
         ) from None
 

@@ -86,17 +86,22 @@ def _describe_refusal(authority: CertificateAuthority, presented: PresentedCerti
 
 def _is_retired(name: str, ca_directory: Path) -> bool:
     """Look the device up in the registry of the CA's stack, if it has one. Raise RejectError if that is unreadable."""
-    stack_directory = ca_directory.parent
-    if ca_directory.name != "ca" or not (stack_directory / "run").is_dir():
+    if ca_directory.name != "ca":
         return False
 
     # These load the query engine, which the CA needs for nothing else.
-    from edgewater_server.status.reader import open_stack_lake
+    from lake.commits import open_commits
     from lake.devices.expectation import is_retired
     from lake.devices.registry import read_registry
+    from lake.location import locate_lake
+
+    default_lake = ca_directory.parent / "lake"
+    location = locate_lake(ca_directory.parent)
+    if location is None and not default_lake.exists():
+        return False
 
     try:
-        with _registry_lock, open_stack_lake(stack_directory) as lake:
+        with _registry_lock, open_commits(location or default_lake) as lake:
             entry = read_registry(lake.snapshot(), name).get(name)
     except (EdgewaterError, OSError) as error:
         _log_once(logging.WARNING, f"expired certificates are not renewed while the registry is unreadable: {error}")

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import re
+import time
 from pathlib import Path
 from typing import Any
 
@@ -17,12 +18,15 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from kafka import KafkaConsumer, KafkaProducer, TopicPartition
 
 import lake
+from edge_agent.enrollment.openssl import sign
+from edgewater.errors import RejectError
 from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.protocol.wire import batch_body, decode_header
 from edgewater.system.clock import ManualClock
-from edgewater.tls.enrollment_messages import authorities_digest
+from edgewater.tls.enrollment_messages import ReadmitRequest, authorities_digest, build_readmission_statement
 from edgewater.tls.identity import client_context, read_certificate_info, server_context
 from edgewater_server.ca.authority import CertificateAuthority
+from edgewater_server.ca.readmission import readmit
 from tests.compatibility.releases.samples import releases_with, unpacked
 from tests.support import forked
 from tests.support.data.spooled import append_batches, batch, open_spool
@@ -190,4 +194,25 @@ def test_released_ca_recognizes_and_renews_its_certificates(release: Path, tmp_p
         assert newer.not_valid_after_utc > certificate.not_valid_after_utc
     authority.revoke("pump", at_s + 62 * DAY_S)
     assert {one.name for one in authority.active_certificates(at_s + 62 * DAY_S)} == {"service:bridge"}
+    authority.close()
+
+
+@pytest.mark.parametrize("upgrade_after_days", [1, 100])
+def test_released_ca_readmits_only_a_device_that_expires_after_the_upgrade(
+    release: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, upgrade_after_days: int
+) -> None:
+    place, at_s = unpacked(release, "certificates", tmp_path), expected(release)["at_s"]
+    with monkeypatch.context() as patched:
+        patched.setattr(time, "time", lambda: at_s + upgrade_after_days * DAY_S)
+        authority = CertificateAuthority(place / "ca")
+    certificate = (place / "pump" / "certificate.pem").read_text()
+    signature = sign(place / "pump" / "key.pem", build_readmission_statement(certificate))
+    request, back_s = ReadmitRequest("pump", certificate, signature), at_s + 365 * DAY_S
+
+    if upgrade_after_days == 1:
+        readmit(authority, request, back_s)
+        assert [one.name for one in authority.active_certificates(back_s)] == ["pump"]
+    else:
+        with pytest.raises(RejectError, match="expired before the server was upgraded"):
+            readmit(authority, request, back_s)
     authority.close()

@@ -189,6 +189,8 @@ def test_erased_device_returns_a_retired_one_waits_and_a_removed_one_stays_out(s
 
     fan = site.add("fan", "fan")
     (site.directory / "run").mkdir()
+    site.assert_returns(site.add("lamp", "lamp"))  # A CA may have a run directory and no lake.
+    (site.directory / "lake").mkdir()
     site.assert_refused(site.pump, "cannot tell now whether pump-7 is retired")
 
     lake.open(site.directory / "lake", create=True).close()
@@ -301,7 +303,7 @@ def test_device_that_was_readmitted_during_a_jump_of_the_clock_recovers(site: Si
     assert holder.from_s <= time.time() < holder.until_s
 
 
-def test_proof_goes_only_to_the_ca_service_of_the_trusted_ca(site: Site, tmp_path: Path) -> None:
+def test_proof_is_not_sent_to_a_server_of_another_ca(site: Site, tmp_path: Path) -> None:
     stranger = TestedAuthority(tmp_path / "stranger", site.now_s).identity(tmp_path / "fan", "fan")
     shutil.copy(site.pump / RENEWAL, stranger)
     with pytest.raises(RetryError, match="its certificate is not accepted"):
