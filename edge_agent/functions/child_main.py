@@ -14,6 +14,7 @@ import socket
 from pathlib import Path
 from typing import Protocol
 
+from edge_agent.working_folder import enter_working_folder
 from edgewater.system.clock import SystemClock
 
 from .batch_outbox import UNACKED_BATCHES_MAX
@@ -60,15 +61,17 @@ def _create_runner(channel: AgentChannel, load: Load, program: FunctionModule, n
     return FunctionRunner(channel, load, program, SystemClock())
 
 
-def _redirect_output(descriptor: int) -> None:
-    os.dup2(descriptor, 1)
-    os.dup2(descriptor, 2)
-    os.close(descriptor)
+def _prepare_process(load: Load, output_descriptor: int) -> None:
+    """Prepare this process for a user's file. This follows the fork, so each release can have its own packages."""
+    os.dup2(output_descriptor, 1)
+    os.dup2(output_descriptor, 2)
+    os.close(output_descriptor)
 
+    if load.deployed:
+        os.chdir(os.path.dirname(load.path))
+    elif load.installed:
+        enter_working_folder(load.path)
 
-def _enter_release(load: Load) -> None:
-    """Prepare this process for a deployed file. This follows the fork, so each release can have its own packages."""
-    os.chdir(os.path.dirname(load.path))
     if load.import_paths:
         from .release_packages import activate_packages
 
@@ -84,9 +87,7 @@ def serve(channel: AgentChannel) -> None:
 
     try:
         if channel.descriptors:
-            _redirect_output(channel.descriptors.pop(0))
-        if load.deployed:
-            _enter_release(load)
+            _prepare_process(load, channel.descriptors.pop(0))
         program = load_builtin(load.path) if load.builtin else load_file(Path(load.path), load.config, load.state_dir)
         name, _ = program.get_function(load.name)
         runner = None if load.check else _create_runner(channel, load, program, name)

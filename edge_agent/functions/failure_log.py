@@ -34,11 +34,14 @@ class FailureLog:
         self.load_errors: dict[str, str] = {}
         """The load error of each source. Errors are recorded only until any source has loaded."""
         self._known_errors: defaultdict[FunctionSource, deque[int]] = defaultdict(lambda: deque(maxlen=_REMEMBERED_MAX))
+        self._advice: defaultdict[FunctionSource, dict[tuple[str, str], str]] = defaultdict(dict)
+        """What the traceback of an error suggested, by its place and type, because its repetitions have none."""
 
     def record_failure(self, function: FunctionProcess, failure: FunctionFailure) -> None:
         """Log an error that a process has reported, and make it the function's current problem."""
         text = f"{failure.text} ({failure.place})" if failure.place else failure.text
-        function.record_error(function.clean_error(text))
+        advice = self._find_advice(function.source, failure)
+        function.record_error(function.clean_error(text) + advice)
 
         # The exception stayed in the other process, so the record gets the text that a formatter would have cached.
         arguments = (function.label, function.last_error)
@@ -50,7 +53,7 @@ class FailureLog:
 
         if failure.loading and not self.any_loaded:
             load_error = f"{failure.place}: {failure.text}" if failure.place else failure.text
-            self.load_errors[function.source.path] = function.clean_error(load_error)
+            self.load_errors[function.source.path] = function.clean_error(load_error) + advice
 
     def record_crash(self, function: FunctionProcess, protocol_error: str, status: int | None, now_s: float) -> None:
         """Log that a process has ended without being asked to."""
@@ -65,6 +68,21 @@ class FailureLog:
     def forget_errors(self, source: FunctionSource) -> None:
         """Treat all errors of `source` as new, because its code has changed."""
         self._known_errors.pop(source, None)
+        self._advice.pop(source, None)
+
+    def _find_advice(self, source: FunctionSource, failure: FunctionFailure) -> str:
+        """Return "; " and the next step if the service may have denied access to hardware, and otherwise ""."""
+        from edge_agent.install.hardware import explain_hardware_error
+
+        known = self._advice[source]
+        key = (failure.place, failure.text.partition(":")[0])
+        if failure.traceback is None:
+            advice = known.get(key) or explain_hardware_error(failure.text)
+        else:
+            advice = explain_hardware_error(failure.traceback.text)
+            if len(known) < _REMEMBERED_MAX:
+                known[key] = advice
+        return f"; {advice}" if advice else ""
 
     def _remember(self, source: FunctionSource, traceback: ErrorTraceback) -> bool:
         """Remember an error, and return whether it is new."""

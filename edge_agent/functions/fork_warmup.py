@@ -44,7 +44,8 @@ def warm_up() -> None:
     for _ in range(ROUNDS):
         agent_end, child_end = socket.socketpair()
         with agent_end, child_end:
-            agent_end.sendall(ipc_messages.encode(load) + stop)
+            # Standard error stands in for the output pipe. It is the same file as standard output here.
+            socket.send_fds(agent_end, [ipc_messages.encode(load) + stop], [sys.stderr.fileno()])
             channel = ipc_messages.AgentChannel(child_end)
             serve(channel)
             # Outside `run()`, a call starts no thread, which a process that forks must not have.

@@ -75,7 +75,7 @@ class Load(msgspec.Struct, array_like=True, tag="load", frozen=True):
     before it is counted or acknowledged.
 
     The process prints to the pipe that is passed with this frame (SCM_RIGHTS), if there is one. A `deployed` file runs
-    in its own folder with `import_paths` on `sys.path`.
+    in its own folder with `import_paths` on `sys.path`, and any other in its working folder if the agent is `installed`.
     """
 
     builtin: bool
@@ -90,6 +90,7 @@ class Load(msgspec.Struct, array_like=True, tag="load", frozen=True):
     state_dir: str = ""
     device: str = ""
     once: bool = False
+    installed: bool = False
 
 
 class BatchAck(msgspec.Struct, array_like=True, tag="answer", frozen=True):

@@ -18,6 +18,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from edge_agent.working_folder import WORK_VARIABLE
 from edgewater.errors import DecodeError
 from edgewater.protocol.call_messages import REPLY_MARGIN_S, TIMEOUT_MAX_S, Call, Reply, device_clock_s
 from edgewater.system.backoff import Backoff
@@ -231,6 +232,7 @@ class FunctionProcess:
             state_dir=self.state_dir,
             device=self.device,
             once=self.once,
+            installed=WORK_VARIABLE in os.environ,
         )
 
     def send(self, message: FromAgent) -> None:

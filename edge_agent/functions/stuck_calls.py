@@ -1,4 +1,7 @@
-"""Notice, on the agent's side, a call that does not return. `long_calls.py` is the process's side."""
+"""Notice, on the agent's side, a process that does not finish a call, its loading or its stop.
+
+`long_calls.py` is the process's side.
+"""
 
 from __future__ import annotations
 
@@ -7,10 +10,32 @@ from .function_runner import REPORT_INTERVAL_S
 from .long_calls import LOCATE_INTERVAL_S
 from .process_handle import FunctionProcess
 
-__all__ = ["check_for_stuck_call"]
+__all__ = ["check_for_stuck_call", "get_kill_time_s", "kill_if_overdue"]
 
+LOAD_TIMEOUT_S = 120.0
 _FROZEN_AFTER_S = LOCATE_INTERVAL_S + 1.0
 """How long after its timeout a process that sends nothing at all is taken to be frozen."""
+
+
+def get_kill_time_s(function: FunctionProcess) -> float:
+    """Return when the function's process must have loaded or stopped, or infinity if it is doing neither."""
+    if function.process is None:
+        return float("inf")
+    if function.state == "starting":
+        return min(function.kill_at_s, function.started_at_s + LOAD_TIMEOUT_S)
+    return function.kill_at_s
+
+
+def kill_if_overdue(function: FunctionProcess, now_s: float) -> None:
+    """Kill a process that takes too long to load or to stop."""
+    if now_s < get_kill_time_s(function):
+        return
+    if now_s < function.kill_at_s:
+        function.last_error = function.clean_error(
+            f"its file {function.path} did not finish loading in {LOAD_TIMEOUT_S:g} s; put "
+            'long-running code, such as a server or a loop, under if __name__ == "__main__"'
+        )
+    function.kill()
 
 
 def check_for_stuck_call(function: FunctionProcess, now_s: float) -> None:

@@ -59,12 +59,11 @@ from .process_handle import FunctionProcess, FunctionSource
 from .process_start import ProcessFactory, start_process
 from .reloads import ReloadCoordinator
 from .source_table import SourceTable
-from .stuck_calls import check_for_stuck_call
+from .stuck_calls import check_for_stuck_call, get_kill_time_s, kill_if_overdue
 
 __all__ = ["BatchToken", "FunctionSource", "FunctionSupervisor", "SubmitBatch"]
 
 STOP_TIMEOUT_S = 2.0
-LOAD_TIMEOUT_S = 120.0
 
 log = logging.getLogger("edgewater.functions")
 
@@ -286,14 +285,8 @@ class FunctionSupervisor:
                 self._selector.register(connection, selectors.EVENT_READ, function)
                 if function.output is not None:
                     self._selector.register(function.output, selectors.EVENT_READ, function.output)
-            elif now_s >= function.kill_at_s:
-                function.kill()
-            elif function.state == "starting" and now_s >= function.started_at_s + LOAD_TIMEOUT_S:
-                function.last_error = function.clean_error(
-                    f"its file {function.path} did not finish loading in {LOAD_TIMEOUT_S:g} s; put "
-                    'long-running code, such as a server or a loop, under if __name__ == "__main__"'
-                )
-                function.kill()
+            else:
+                kill_if_overdue(function, now_s)
 
     def reload_source(self, source: FunctionSource) -> None:
         """Reload one source during the following polls, unless a deployment hides it. Other sources keep running."""
@@ -343,14 +336,9 @@ class FunctionSupervisor:
                 self._selector.modify(function.connection, events, function)
 
     def _time_until_next_deadline_s(self, now_s: float) -> float:
-        due = []
-        for function in self.functions:
-            if function.state == "waiting" and not self._stopping:
-                due.append(function.start_at_s)
-            if function.state == "starting":
-                due.append(function.started_at_s + LOAD_TIMEOUT_S)
-            if function.process is not None:
-                due.append(function.kill_at_s)
+        due = [get_kill_time_s(function) for function in self.functions]
+        if not self._stopping:
+            due += [function.start_at_s for function in self.functions if function.state == "waiting"]
         return min(due, default=float("inf")) - now_s
 
     def _read_messages(self, function: FunctionProcess) -> None:

@@ -12,6 +12,8 @@ from dataclasses import dataclass, field
 from edgewater.text.doctor_findings import Finding
 from edgewater.text.plurals import count_of
 
+from .doctor_functions import FunctionEvidence, check_functions
+
 __all__ = ["BrokerEvidence", "DeploymentEvidence", "DeviceEvidence", "evaluate_device"]
 
 CLOCK_SKEW_WARN_S = 5.0
@@ -102,6 +104,14 @@ class DeviceEvidence:
     skipped: tuple[str, ...] = field(default=())
     deployments: DeploymentEvidence | None = None
     """None if the device does not accept deployments."""
+    timer: Finding | None = None
+    """The state of a device that runs on a timer, and so has no running agent."""
+    functions: FunctionEvidence = field(default_factory=FunctionEvidence)
+
+    @property
+    def journal(self) -> str:
+        """The command that prints the agent's log."""
+        return f"{self.systemctl.replace('systemctl', 'journalctl')} -u {self.unit}"
 
 
 def evaluate_device(evidence: DeviceEvidence) -> Iterator[Finding]:
@@ -113,7 +123,8 @@ def evaluate_device(evidence: DeviceEvidence) -> Iterator[Finding]:
         yield from _check_broker(evidence, broker)
     if evidence.identity:
         yield _check_certificate(evidence)
-    yield _check_agent(evidence)
+    yield from check_functions(evidence.functions, evidence.journal)
+    yield evidence.timer or _check_agent(evidence)
     yield _check_bridge(evidence)
     yield _check_spool(evidence)
     if evidence.deployments is not None:
@@ -209,12 +220,13 @@ def _check_certificate(evidence: DeviceEvidence) -> Finding:
     days = evidence.identity_days
     text = f"{evidence.identity}, valid for {count_of(round(days), 'day')}" if days is not None else evidence.identity
     if days is not None and days < EXPIRES_SOON_DAYS:
-        return Finding("identity", "fail" if days < 0 else "warn", text, fix)
+        renew = f"sudo edgewater agent renew --identity {evidence.identity}"
+        return Finding("identity", "fail" if days < 0 else "warn", text, renew)
     return Finding("identity", "ok", text)
 
 
 def _check_agent(evidence: DeviceEvidence) -> Finding:
-    journal = f"{evidence.systemctl.replace('systemctl', 'journalctl')} -u {evidence.unit} -n 50"
+    journal = f"{evidence.journal} -n 50"
     trial = f"; {evidence.trial}" if evidence.trial else ""
     if not evidence.running:
         state = evidence.service_state or "no process has the spool open"

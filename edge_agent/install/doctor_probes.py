@@ -53,6 +53,8 @@ from edgewater.tls.sockets import start_tls
 
 from . import launch
 from .doctor_checks import BrokerEvidence, DeploymentEvidence, DeviceEvidence
+from .doctor_functions import probe_functions
+from .once import check_timer
 from .paths import USER, InstallLayout
 from .steps import is_systemd_running, look_up_user
 
@@ -102,6 +104,10 @@ def collect_device_evidence(layout: InstallLayout) -> DeviceEvidence:
         spool_problem=problem,
         spool_bytes_max=settings.spool_bytes_max,
         **_summarize_backlog(view),
+        timer=check_timer(layout) if layout.runs_once else None,
+        functions=probe_functions(
+            layout.resolve(layout.functions), status.functions, is_current=running or layout.runs_once
+        ),
         deployments=_probe_deployments(layout, settings, device, brokers, status if running else None),
     )
 

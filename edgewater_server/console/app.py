@@ -7,6 +7,7 @@
     GET  /api/devices           the device list; ?q= &state= &rows=
     GET  /api/values            the latest readings of the same devices; with ?times each is {"value": ..., "at": ...}
     GET  /api/device            one device; ?id=
+    GET  /api/tracebacks        the tracebacks of one device's functions, fetched from the device; ?id=
     GET  /api/newest            the newest pictures, arrays and other bytes of one device; ?id=
     GET  /api/series            chart data; ?device= &from= &to= (Unix seconds) &points= &name=
     GET  /api/columns           the same for the numeric columns of a device's streams; ?device= &from= &to= &points=
@@ -110,6 +111,7 @@ class ConsoleApp:
             Route("/api/devices", self._get_devices),
             Route("/api/values", self._get_values),
             Route("/api/device", self._get_device),
+            Route("/api/tracebacks", self._get_tracebacks),
             Route("/api/newest", self._get_newest_values),
             Route("/api/series", self._get_series),
             Route("/api/columns", self._get_stream_columns),
@@ -238,6 +240,11 @@ class ConsoleApp:
         values = query_last_values(self.get_snapshot(), name) if device["readings"] else []
         stats = live_status[0] if live_status else self._devices.get_stats(name)
         return JSONResponse({**device, "heard": stats, "functions": functions, "values": values})
+
+    def _get_tracebacks(self, request: Request) -> Response:
+        from .device_tracebacks import fetch_tracebacks
+
+        return _encode_response(fetch_tracebacks(self._poller.directory, request.query_params.get("id", "")))
 
     def _get_newest_values(self, request: Request) -> Response:
         from .large_values import query_newest_values

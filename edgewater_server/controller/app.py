@@ -1,8 +1,8 @@
 """The controller's HTTPS API, as an ASGI app. `client.py` is its client, and `api_types.py` has the messages.
 
 Guarantees: TLS has verified the caller's certificate. `user:NAME` may do everything. `service:console` may read the
-state, pause, end its own pause and undo the last rollout. Every other name, such as a device's, may do nothing. No
-response holds a secret.
+state and a device's tracebacks, pause, end its own pause and undo the last rollout. Every other name, such as a
+device's, may do nothing. No response holds a secret.
 
 Limits: a JSON request has at most REQUEST_BYTES_MAX.
 """
@@ -22,10 +22,12 @@ import msgspec
 
 from edgewater.errors import LimitError, RejectError, RetryError, quote_value
 from edgewater.limits import MIB
+from edgewater.protocol.call_messages import TRACEBACKS_QUERY
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.names import check_device
 from edgewater.tls.certificate_names import CONSOLE_SERVICE, USER_PREFIX, is_user
+from edgewater_server.gateway.tracebacks import parse_tracebacks
 
 from . import changes, views
 from .api_types import ConfigRequest, DeployRequest, ErrorResponse, RemoveRequest, RollbackRequest, RolloutRequest
@@ -105,6 +107,7 @@ class ControllerApp:
             "GET deployments/*/history": self._get_history,
             "GET deployments/*/config": self._get_config,
             "GET devices/*": self._get_device,
+            "GET devices/*/tracebacks": self._get_tracebacks,
             "POST deployments/*/pause": self._pause,
             "POST deployments/*/resume": self._resume,
             "POST deployments/*/rollback": self._roll_back,
@@ -209,6 +212,10 @@ class ControllerApp:
 
     async def _get_logs(self, request: _Request) -> object:
         return await asyncio.to_thread(self._fetch_log, request.name, request.query.get("after", [""])[0])
+
+    async def _get_tracebacks(self, request: _Request) -> object:
+        entries = await asyncio.to_thread(self._fetch_log, request.name, TRACEBACKS_QUERY)
+        return parse_tracebacks(request.name, entries)
 
     # Files
 

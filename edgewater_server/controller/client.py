@@ -34,6 +34,7 @@ from edgewater.text.escaping import escape_text
 from edgewater.tls.certificate_names import CONTROLLER_SERVICE
 from edgewater.tls.handshake_errors import ServerRefusedError, explain_tls_error
 from edgewater.tls.identity import client_context
+from edgewater_server.gateway.tracebacks import DeviceTraceback
 from edgewater_server.status.reader import read_status_files
 
 from .api_types import (
@@ -145,6 +146,10 @@ class ControllerClient:
         """Return a device's log lines (`id`, `at` and `text`) that follow the line whose id is `after`."""
         path = f"/devices/{quote(device, safe='')}/logs?{urlencode({'after': after})}"
         return self._call("GET", path, list[dict[str, Any]])
+
+    def get_tracebacks(self, device: str) -> list[DeviceTraceback]:
+        """Return the tracebacks that a device has kept of its functions, oldest first."""
+        return self._call("GET", f"/devices/{quote(device, safe='')}/tracebacks", list[DeviceTraceback])
 
     # Files
 

@@ -104,6 +104,10 @@ declare namespace Api {
     failed: number;
     last_error: string;
   }
+  interface Tracebacks {
+    tracebacks: { at: number; text: string; traceback: string }[];
+    problem: string;
+  }
   interface Device extends ListedDevice {
     heard: {
       part: string;

@@ -92,6 +92,10 @@ def test_secret_reaches_only_its_device_and_is_not_in_broker_traffic_logs_output
     fleet.wait_for_latest("key", {"pump-7": sum(SECRET.encode()), "pump-8": 0})
     outputs.append(fleet.wait(lambda: "was rejected" in (log := fleet.run("logs", "pump-7")) and log, "the error"))
     assert "using" in outputs[-1]
+    assert outputs[-1].count("Traceback (most recent call last)") == 1
+    (kept,) = call(get_port(fleet, "console"), "GET", "/api/tracebacks?id=pump-7").json["tracebacks"]
+    assert kept["traceback"].splitlines()[1] == '  File "meter.py", line 13, in meter'
+    assert kept["traceback"].endswith("ValueError: the key *** was rejected")
     fleet.devices["pump-7"].terminate()
     fleet.devices["pump-7"].start()
 

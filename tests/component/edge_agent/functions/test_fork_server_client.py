@@ -212,7 +212,7 @@ def test_each_additional_function_uses_about_2_mb_of_private_memory(tmp_path: Pa
 def test_file_that_never_finishes_loading_is_killed_with_a_hint(
     tmp_path: Path, warm: ForkServerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("edge_agent.functions.supervisor.LOAD_TIMEOUT_S", 0.5)
+    monkeypatch.setattr("edge_agent.functions.stuck_calls.LOAD_TIMEOUT_S", 0.5)
     (tmp_path / "loop.py").write_text("while True:\n    pass\n")
     supervisor, _ = supervised(warm, tmp_path / "loop.py")
     poll_until(supervisor, lambda: "did not finish loading" in supervisor.describe_functions()[0]["last_error"])

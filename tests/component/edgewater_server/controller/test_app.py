@@ -99,6 +99,8 @@ def test_console_may_read_pause_and_undo_but_not_change(fleet):
         ):
             with pytest.raises(RejectError, match="the console may only"):
                 forbidden()
+        with pytest.raises(RejectError, match="too old to keep tracebacks"):
+            client.get_tracebacks("north-1")  # The answer is a whole log, which the console may not read.
         assert client.pause(NAME, by="ben", seen=2).state == "paused"
         client.roll_back(NAME, by="ben", seen=2)
         assert client.get_history(NAME)[0].user == "ben (console)"

@@ -12,6 +12,7 @@ from edge_agent.functions.failure_log import TRACEBACK_BYTES_MAX, TRACEBACK_LINE
 from edge_agent.functions.fork_server_client import ForkServerClient
 from edge_agent.functions.process_handle import RESTART_MAX_S
 from edge_agent.functions.tracebacks import TRACEBACKS_MAX
+from edge_agent.install import hardware
 from tests.support.services.function_device import Device
 from tests.support.services.http import call
 
@@ -91,6 +92,20 @@ def test_each_distinct_error_of_a_web_app_has_one_traceback(device: Device, capl
         "IndexError",
         "ZeroDivisionError",
     ]
+
+
+def test_advice_that_only_the_traceback_suggests_stays_when_the_error_repeats(
+    device: Device, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(hardware, "explain_hardware_error", lambda text: "use --hardware" * ("driver.py" in text))
+    device.start(METER)
+
+    def has_repeated() -> bool:
+        process_messages(device, 1)
+        return caplog.text.count("function meter: IndexError") > 1
+
+    device.wait(has_repeated)
+    assert device.state("meter")["last_error"].endswith("); use --hardware")
 
 
 def test_tracebacks_are_bounded_in_number_and_size(device: Device, caplog: pytest.LogCaptureFixture) -> None:

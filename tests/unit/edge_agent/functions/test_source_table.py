@@ -17,7 +17,7 @@ from edge_agent.functions.deployed_sources import HUNG_AFTER_S, DeployedSource, 
 from edge_agent.functions.fork_server_client import ForkServerClient
 from edge_agent.functions.process_handle import RESTART_MAX_S
 from edge_agent.functions.reloads import RELOAD_TIMEOUT_S, URGENT_WAIT_S
-from edge_agent.functions.supervisor import LOAD_TIMEOUT_S
+from edge_agent.functions.stuck_calls import LOAD_TIMEOUT_S
 from tests.support.services.function_device import HEADER, Device, listener
 from tests.support.services.http import HttpCaller
 

@@ -14,6 +14,7 @@ import { formatAgo, now } from "../../shared/time.js";
 import { NewestValues } from "./newest_values.js";
 import { Readings } from "./readings.js";
 import { RegistryForm } from "./registry_form.js";
+import { Tracebacks } from "./tracebacks.js";
 
 /** @import { Column } from "../../shared/table.js" */
 
@@ -64,7 +65,7 @@ function StatusLine({ device }) {
 function Functions({ functions }) {
   const empty = gateway
     ? "None. A function on its gateway reports this device."
-    : "Available only for devices on this machine. On the device, run: edgewater status";
+    : "Available only for devices on this machine. On the device, run: sudo edgewater agent doctor";
   return html`
     <section id="functions">
       <h2>Functions</h2>
@@ -72,6 +73,16 @@ function Functions({ functions }) {
       ${functions.map((item) => item.last_error && html`<pre>${safeLines(item.last_error)}</pre>`)}
     </section>
   `;
+}
+
+/**
+ * Opening the page costs a metered device nothing, because its tracebacks wait for a click.
+ * @param {{ device: Api.Device }} props
+ */
+function DeviceTracebacks({ device }) {
+  const isFailing = /\bfunction .+: /.test(device.trouble) || device.functions.some((item) => item.last_error);
+  const isAutomatic = isFailing && !device.heard?.send_interval_s;
+  return !gateway && html`<${Tracebacks} device=${id} isAutomatic=${isAutomatic} />`;
 }
 
 /** @param {{ device: Api.Device }} props */
@@ -144,6 +155,7 @@ function DevicePage() {
     <${NewestValues} device=${id} />
     <${Deployments} ...${deployments} />
     <div class="split"><${Functions} functions=${device.functions} /><${Facts} device=${device} /></div>
+    <${DeviceTracebacks} device=${device} />
     <div class="split"><${RegistryForm} device=${device} onSaved=${reload} /></div>
   `;
   return html`
