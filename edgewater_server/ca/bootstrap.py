@@ -77,6 +77,12 @@ def parse_token(text: str) -> Token:
     return Token(host, port, fingerprint, secret)
 
 
+def _is_ca_service(connection: ssl.SSLSocket) -> bool:
+    """The host's name is not enough, because the broker has a certificate for it from the same authority."""
+    certificate = connection.getpeercert() or {}
+    return (("commonName", _CA_SERVICE),) in certificate.get("subject", ())
+
+
 def _request(token: Token, authority: str | None, path: str, body: bytes | None) -> tuple[int, str, bytes]:
     """Return the status, the digest and the body of a response. Without `authority`, the server is not verified."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -91,8 +97,7 @@ def _request(token: Token, authority: str | None, path: str, body: bytes | None)
     connection = http.client.HTTPSConnection(token.host, token.port, timeout=TIMEOUT_S, context=context)
     try:
         connection.connect()
-        # The broker has a certificate from the same authority, for the same host.
-        if authority is not None and (("commonName", _CA_SERVICE),) not in connection.sock.getpeercert()["subject"]:
+        if authority is not None and not _is_ca_service(connection.sock):
             raise BootstrapError(f"{token.server} is not the CA service; check which program listens on that port")
 
         connection.request("GET" if body is None else "POST", path, body)
@@ -136,14 +141,17 @@ def download_bundle(token: Token) -> bytes:
     }
     print("downloading the agent for {machine} and Python {python}".format(**request), flush=True)
 
+    request_body = json.dumps(request).encode()
+    status, digest, body = _request(token, authority, "/bundle", request_body)
+    if status == http.client.ACCEPTED:
+        print("the server builds it first, which can take a minute", flush=True)
+
     deadline_s = time.monotonic() + BUILD_TIMEOUT_S
-    while True:
-        status, digest, body = _request(token, authority, "/bundle", json.dumps(request).encode())
-        if status != http.client.ACCEPTED:
-            break
+    while status == http.client.ACCEPTED:
         if time.monotonic() >= deadline_s:
             raise BootstrapError(f"{token.server} has not built the agent in {BUILD_TIMEOUT_S:g} s; see its log")
         time.sleep(POLL_INTERVAL_S)
+        status, digest, body = _request(token, authority, "/bundle", request_body)
 
     if status != http.client.OK:
         raise BootstrapError(f"{token.server} refuses: {json.loads(body)['reason']}")
