@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from typing import Any, TypeAlias
 
 from edge_agent.clock.correction import ClockCorrector
-from edge_agent.functions.child_main import UNACKED_BATCHES_MAX
+from edge_agent.functions.batch_outbox import UNACKED_BATCHES_MAX
 from edge_agent.spool.reserve import LARGE_BYTES
 from edge_agent.spool.spool import NewBatch, Spool
 from edgewater.errors import EdgewaterError, RetryError
