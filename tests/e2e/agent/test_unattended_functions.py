@@ -88,3 +88,20 @@ def test_counter_survives_a_kill_a_deployment_and_a_rollback(fleet):
     totals = [row["value"] for row in fleet.query("SELECT value FROM readings WHERE name = 'total' ORDER BY ts")]
     assert totals == sorted(set(totals))
     assert totals[0] == 1
+
+
+@pytest.mark.extended
+def test_one_picture_over_the_limit_stays_a_problem_in_the_status_of_the_server(fleet):
+    source = (
+        "from edgewater import every\nphotos = iter([bytes(600_000)])\n"
+        "@every(0.1, stream='photos')\ndef gate(): return {'label': 'cat', 'photo': next(photos, None)}\n"
+    )
+    agent = fleet.add_device("gate-1", fleet.write("gate.py", source), accepts=False)
+    fleet.wait(lambda: (agent.status() or {}).get("rows_durable", 0) > 20, "later rows without a picture")
+
+    def read_status():
+        return " ".join(fleet.run("status", "--dir", fleet.data_dir, status=1).split())
+
+    problem = "function gate: a value was left out: column 'photo' of function gate makes a row of 600,029 bytes"
+    fleet.wait(lambda: problem in read_status(), "the problem")
+    assert "lower a picture's JPEG quality or resolution" in read_status()
