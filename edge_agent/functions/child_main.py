@@ -28,7 +28,9 @@ __all__ = ["UNACKED_BATCHES_MAX", "exit_with_parent", "main", "serve"]
 
 _LOAD_POLL_S = 60.0
 _PR_SET_PDEATHSIG = 1
-_prctl = ctypes.CDLL(None).prctl
+_libc = ctypes.CDLL(None)
+_prctl = _libc.prctl
+_malloc_trim = getattr(_libc, "malloc_trim", None)  # Only glibc has it.
 
 
 class _Runnable(Protocol):
@@ -88,7 +90,11 @@ def serve(channel: AgentChannel) -> None:
     try:
         if channel.descriptors:
             _prepare_process(load, channel.descriptors.pop(0))
-        program = load_builtin(load.path) if load.builtin else load_file(Path(load.path), load.config, load.state_dir)
+        program = (
+            load_builtin(load.path)
+            if load.builtin
+            else load_file(Path(load.path), load.config, load.state_dir, load.folder)
+        )
         name, _ = program.get_function(load.name)
         runner = None if load.check else _create_runner(channel, load, program, name)
     except (Exception, SystemExit) as error:  # noqa: BLE001 - a user's file may raise anything when it is loaded
@@ -98,5 +104,7 @@ def serve(channel: AgentChannel) -> None:
         raise SystemExit(1) from None
 
     channel.send(Loaded(name, program.declarations, program.version))
+    if _malloc_trim is not None:
+        _malloc_trim(0)  # Return the memory that compiling and importing have freed.
     if runner is not None:
         runner.run()

@@ -25,6 +25,7 @@ import struct
 
 from .child_main import exit_with_parent, main
 from .fork_warmup import fill_heap_gaps, warm_up
+from .ipc_messages import receive_with_descriptor
 
 __all__ = ["FORK", "FORK_REPLY", "REAP", "REAP_REQUEST", "run"]
 
@@ -53,7 +54,8 @@ def run(descriptor: int, agent_pid: int) -> None:
     gc.freeze()
 
     while True:
-        request, descriptors, _, _ = socket.recv_fds(control, REAP_REQUEST.size, 1)
+        descriptors: list[int] = []
+        request = receive_with_descriptor(control, REAP_REQUEST.size, descriptors)
         if request == FORK:
             (child_descriptor,) = descriptors
             pid = _try_fork()

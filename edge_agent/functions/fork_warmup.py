@@ -30,7 +30,8 @@ def fill_heap_gaps() -> list[bytes]:
     A child would otherwise put its new objects into these gaps, and copy a whole page for each.
     """
     overhead = sys.getsizeof(b"")
-    block_sizes = range(48, 513, 16)  # These are the size classes of CPython's allocator.
+    # These are some sizes that malloc serves, and the size classes of CPython's allocator.
+    block_sizes = (4096, 2048, 1536, 1024, 896, 768, 640, *range(48, 513, 16))
     return [bytes(size - overhead) for size in block_sizes for _ in range(_FILLER_BYTES // size)]
 
 

@@ -71,7 +71,7 @@ class FunctionRunner:
     def __init__(self, channel: AgentChannel, load: Load, program: FunctionModule, clock: Clock) -> None:
         self.name, declared = program.get_function(load.name)
         self._path = load.path
-        self._location = locate_function(load.path, declared.call)
+        self._call = declared.call
         self._invoker = FunctionInvoker(
             self.name,
             declared,
@@ -92,8 +92,10 @@ class FunctionRunner:
         self._immediate_streams: frozenset[str] = frozenset()
         """The streams that the agent has last named. The invoker adopts them between calls."""
 
-        self._type_counter = TypeCounter()
+        # Each module that a forked process uses costs it copied pages, so what it may never need is created late.
+        self._type_counter: TypeCounter | None = None
         if load.deployed:
+            self._type_counter = TypeCounter()
             self._invoker.value_warnings.seen_types = set()
         self._calls_with_left_out = 0
         self._value_problem = ""
@@ -101,7 +103,7 @@ class FunctionRunner:
         self._stop_received_s = float("inf")
         self._failed = 0
         self._failing = declared.declaration.continuous  # An earlier process's error stands until the first `yield`.
-        self._tracebacks = TracebackFilter(load.path)
+        self._tracebacks: TracebackFilter | None = None
         self._failure_reported_s = float("-inf")
         self._report_at_s = clock.monotonic_s() + REPORT_INTERVAL_S
 
@@ -113,6 +115,10 @@ class FunctionRunner:
             timeout_s=declared.declaration.timeout_s,
             on_timeout=self._report_timeout,
         )
+
+    @property
+    def _location(self) -> str:
+        return locate_function(self._path, self._call)
 
     def run(self) -> None:
         """Run until Stop, then send the buffered rows. Raise EOFError or OSError if the agent is gone."""
@@ -347,7 +353,7 @@ class FunctionRunner:
 
     def _account_for_values(self, left_out_before: int) -> None:
         value_warnings = self._invoker.value_warnings
-        if value_warnings.seen_types:
+        if self._type_counter is not None and value_warnings.seen_types:
             self._type_counter.record_call(value_warnings.seen_types)
             value_warnings.seen_types.clear()
 
@@ -365,6 +371,7 @@ class FunctionRunner:
         self._failed += 1
         self._failing = True
         now_s = self._clock.monotonic_s()
+        self._tracebacks = self._tracebacks or TracebackFilter(self._path)
         traceback = self._tracebacks.format_if_new(error)
         if traceback or now_s - self._failure_reported_s >= REPORT_INTERVAL_S or self._invoker.has_ended:
             self._failure_reported_s = now_s
@@ -412,7 +419,7 @@ class FunctionRunner:
                 lost=outbox.lost_rows,
                 calls_with_left_out=self._calls_with_left_out,
                 left_out_reason=invoker.value_warnings.last_reason[:TEXT_CHARACTERS_MAX],
-                new_types=self._type_counter.pop_counts(),
+                new_types={} if self._type_counter is None else self._type_counter.pop_counts(),
             )
         )
 

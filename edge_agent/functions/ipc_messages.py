@@ -58,11 +58,14 @@ __all__ = [
     "ValueWarning",
     "decode_from_function",
     "encode",
+    "receive_with_descriptor",
 ]
 
 _LENGTH = struct.Struct("<I")
 _RECEIVE_BYTES = 256 * 1024
-_DESCRIPTORS_MAX = 4
+_DESCRIPTOR = struct.Struct("i")
+_ANCILLARY_BYTES = socket.CMSG_LEN(_DESCRIPTOR.size)
+"""A frame brings at most one descriptor, and a read ends with that frame."""
 TEXT_CHARACTERS_MAX = 2000
 
 
@@ -75,7 +78,8 @@ class Load(msgspec.Struct, array_like=True, tag="load", frozen=True):
     before it is counted or acknowledged.
 
     The process prints to the pipe that is passed with this frame (SCM_RIGHTS), if there is one. A `deployed` file runs
-    in its own folder with `import_paths` on `sys.path`, and any other in its working folder if the agent is `installed`.
+    in its own folder with `import_paths` on `sys.path`, and an `installed` one in its working folder. `folder` is
+    the file's real folder, if the agent has resolved it so that the process need not.
     """
 
     builtin: bool
@@ -91,6 +95,7 @@ class Load(msgspec.Struct, array_like=True, tag="load", frozen=True):
     device: str = ""
     once: bool = False
     installed: bool = False
+    folder: str = ""
 
 
 class BatchAck(msgspec.Struct, array_like=True, tag="answer", frozen=True):
@@ -326,6 +331,15 @@ class FrameReader:
         return frames
 
 
+def receive_with_descriptor(connection: socket.socket, bytes_max: int, descriptors: list[int]) -> bytes:
+    """Return the bytes that have arrived, and add the descriptor that came with them, if any, to `descriptors`."""
+    # With `socket.recv_fds`, each forked process copies more pages.
+    data, ancillary, _, _ = connection.recvmsg(bytes_max, _ANCILLARY_BYTES)
+    for _, _, descriptor in ancillary:
+        descriptors += _DESCRIPTOR.unpack(descriptor)
+    return data
+
+
 class AgentChannel:
     """The function's end of the socket. Sending blocks, and receiving has a timeout."""
 
@@ -351,8 +365,7 @@ class AgentChannel:
             readable, _, _ = select.select([self._connection], [], [], max(0.0, timeout_s))
             if not readable:
                 return None
-            data, descriptors, _, _ = socket.recv_fds(self._connection, _RECEIVE_BYTES, _DESCRIPTORS_MAX)
-            self.descriptors += descriptors
+            data = receive_with_descriptor(self._connection, _RECEIVE_BYTES, self.descriptors)
             if not data:
                 raise EOFError("the agent has closed the connection")
             self._received = [_from_agent.decode(frame) for frame in self._reader.feed(data)]

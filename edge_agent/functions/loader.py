@@ -115,7 +115,8 @@ def _collect_functions(module: types.ModuleType, source: bytes, where: str, file
         raise RejectError(_NOTHING_DECLARED.format(where))
 
     program = FunctionModule(functions, version_of(source), file_config)
-    if cycle := describe_cycle(program.declarations):
+    has_readers = any(declared.declaration.reads for declared in functions.values())
+    if has_readers and (cycle := describe_cycle(program.declarations)):
         raise RejectError(f"{where}: {cycle}")
     return program
 
@@ -169,7 +170,9 @@ def _check_stem(path: Path) -> None:
         )
 
 
-def load_file(path: Path, overrides: Mapping[str, Any] | None = None, state_dir: str = "") -> FunctionModule:
+def load_file(
+    path: Path, overrides: Mapping[str, Any] | None = None, state_dir: str = "", folder: str = ""
+) -> FunctionModule:
     """Execute the file as a module named after it, with its folder on `sys.path` as for a script.
 
     From now on, `edgewater.config` has the defaults of the file's header and the `overrides`, and
@@ -188,7 +191,7 @@ def load_file(path: Path, overrides: Mapping[str, Any] | None = None, state_dir:
     sys.modules[module.__name__] = module
     config.active = file_config = FileConfig(str(path), source, overrides, state_dir)
 
-    with _disable_flask_run(), importing_beside(path):
+    with _disable_flask_run(), importing_beside(path, folder):
         exec(compile_source(source, path), vars(module))  # noqa: S102 - running the user's file is what this is for
     return _collect_functions(module, source, str(path), file_config)
 

@@ -232,6 +232,7 @@ class FunctionProcess:
             state_dir=self.state_dir,
             device=self.device,
             once=self.once,
+            folder=os.path.dirname(os.path.realpath(self.path)),
             installed=WORK_VARIABLE in os.environ,
         )
 

@@ -47,12 +47,13 @@ def modules_path(script: Path) -> Path:
 
 
 @contextlib.contextmanager
-def importing_beside(script: Path) -> Iterator[None]:
+def importing_beside(script: Path, folder: str = "") -> Iterator[None]:
     """Wrap the execution of a user's file: its folder goes on the import path, with the last good modules.
 
     When `up` checks a saved module, the imports inside functions follow the block, so that their errors show too.
     """
-    folder = os.path.dirname(os.path.realpath(script))  # With `pathlib`, each forked process copies more pages.
+    # A forked process copies more pages if it resolves the folder itself, and more again with `pathlib`.
+    folder = folder or os.path.dirname(os.path.realpath(script))
     if folder not in sys.path:
         sys.path.insert(0, folder)
     if VARIABLE not in os.environ or (copies := locate(modules_path(script))) == modules_path(script):
@@ -74,7 +75,7 @@ def version_of(source: bytes) -> bytes:
 def compile_source(source: bytes, path: Path) -> CodeType:
     """Compile the content of a user's Python file under the user's file name."""
     code = compile(source, str(path), "exec", dont_inherit=True)
-    if locate(path) != path:
+    if locate(path) is not path:
         # Imported here because an agent on a device has no copies, and its memory is counted.
         from .module_copies import remember_lines
 
