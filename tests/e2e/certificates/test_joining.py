@@ -39,9 +39,10 @@ def test_second_machine_joins_with_the_printed_command_and_bad_credentials_are_e
     machines: tuple[Machine, Machine], tmp_path: Path
 ) -> None:
     server, device = machines
-    for name in ("boiler.py", "edgewater.toml"):
-        (tmp_path / name).write_text(PAGE[name])
-    config = str(tmp_path / "edgewater.toml")
+    (tmp_path / "boiler.py").write_text(PAGE["boiler.py"])
+    # The device runs in this folder too, and would warn about an edgewater.toml that it does not use.
+    (tmp_path / "server.toml").write_text(PAGE["edgewater.toml"])
+    config = str(tmp_path / "server.toml")
     up = RunningStack(
         tmp_path / "data", str(tmp_path / "boiler.py"), "--host", "0.0.0.0", "--device", "attic", "--config", config
     )
