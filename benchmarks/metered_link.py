@@ -101,9 +101,9 @@ class Device:
         (join_token,) = set(re.findall(r"--join (\S+)", site.run(site.server, "enroll").stdout))
         self.agent_words = ["agent", "run", "--join", join_token, "--device", self.name, "--dir", str(self.folder)]
 
-    def create_agent(self, *options: str) -> Product:
+    def create_agent(self, send_interval_s: float) -> Product:
         speed = self.site.speed
-        words = [*self.agent_words, "--send-interval-s", str(SEND_INTERVAL_S / speed), *options]
+        words = [*self.agent_words, "--send-interval-s", str(send_interval_s), "--accept-deployments"]
         words += ["--run-dir", str(self.folder / "run")]
         command = edgewater(*words)
         if speed > 1:
@@ -139,10 +139,11 @@ def open_site(speed: int) -> Iterator[Site]:
             yield Site(folder, server, up, speed)
 
 
-def deploy_function(device: Device, agent: Product) -> None:
+def deploy_function(device: Device) -> None:
     site = device.site
     deploy = ("deploy", device.function_file, "--to", device.name, "--now")
-    with agent:
+    # This agent is never idle, so it learns nothing about the NAT that the measured one could use.
+    with device.create_agent(send_interval_s=1) as agent:
         until(lambda: agent.ready()["bridge_answered"], what="the connection")
         until(lambda: site.run(site.server, *deploy, "--dry-run", check=False).returncode == 0, what="its report")
         site.run(site.server, *deploy)
@@ -157,13 +158,12 @@ def measure_month(site: Site, number: int, nat: Nat | None) -> str:
 
     with device_behind_router(site.server, number, scaled_nat) as machine:
         device = Device(site, machine, number)
-        agent = device.create_agent("--accept-deployments")
-        deploy_function(device, agent)
+        deploy_function(device)
         ca_bytes = device.measure_ca_request()
         rows_before = device.count_rows()
 
         bytes_before = count_ip_bytes(machine)
-        with agent:
+        with device.create_agent(interval_s) as agent:
             agent.ready()
             time.sleep((start_intervals - 0.05) * interval_s)
             start_bytes = count_ip_bytes(machine) - bytes_before
