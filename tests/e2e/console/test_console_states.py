@@ -171,6 +171,7 @@ def test_deployments_page_shows_the_next_step_without_a_controller_or_a_deployme
         wait_for_text(browser, "#title", "The controller is not running")
         install_fake_controller(monkeypatch).list_deployments.return_value = []
         wait_for_text(browser, "#start", "edgewater deploy boiler.py --to all")
+        wait_for_text(browser, "#start", "edgewater enroll --ca ")
         assert "edgewater up" not in browser.value("$('#start').innerText")
 
 
