@@ -17,14 +17,13 @@ from typing import Protocol
 from edge_agent.working_folder import enter_working_folder
 from edgewater.system.clock import SystemClock
 
-from .batch_outbox import UNACKED_BATCHES_MAX
 from .function_runner import FunctionRunner
 from .ipc_messages import AgentChannel, FunctionFailure, Load, Loaded
 from .loader import FunctionModule, load_builtin, load_file
 from .tracebacks import TracebackFilter
 from .user_errors import format_user_error, locate_error
 
-__all__ = ["UNACKED_BATCHES_MAX", "exit_with_parent", "main", "serve"]
+__all__ = ["exit_with_parent", "main", "serve"]
 
 _LOAD_POLL_S = 60.0
 _PR_SET_PDEATHSIG = 1
