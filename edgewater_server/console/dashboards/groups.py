@@ -15,7 +15,7 @@ from typing import Any
 from edgewater.errors import EdgewaterError, RejectError, quote_value
 
 from .document import ChartPanel, Panel, SqlPanel, StatePanel
-from .pacing import PAUSE_MIN_S
+from .pacing import CURRENT_LANE, PAUSE_MIN_S
 
 __all__ = ["answer_in_groups"]
 
@@ -71,7 +71,7 @@ def _group_panels(panels: tuple[Panel, ...]) -> dict[tuple[str, object], list[in
             case ChartPanel() | StatePanel():
                 groups["history", type(panel)].append(index)
             case _:
-                groups["current", None].append(index)
+                groups[CURRENT_LANE, None].append(index)
     return groups
 
 

@@ -25,7 +25,7 @@ from weakref import WeakValueDictionary
 
 from edgewater.errors import RetryError
 
-__all__ = ["RefreshPacer"]
+__all__ = ["CURRENT_LANE", "RefreshPacer"]
 
 RUNNING_MAX = 3
 RUNNING_PER_DASHBOARD_MAX = 2
@@ -34,6 +34,9 @@ WAIT_MAX_S = 30.0
 BUSY_SHARE = 0.25
 PAUSE_MIN_S = 2.0
 PAUSE_MAX_S = 300.0
+CURRENT_LANE = "current"
+CURRENT_PAUSE_MAX_S = 30.0
+"""One slow read, as in a short outage of the store, must not hide new values and alarms for minutes."""
 _BUSY = "the console is busy with other dashboards; try again in a moment"
 
 Answer = dict[str, Any]
@@ -75,11 +78,12 @@ class RefreshPacer:
                 raise RetryError(_BUSY)
             self._lanes[lane].pending += 1
             refresh = self._refreshes[key] = _Refresh()
-            refresh.task = asyncio.create_task(self._run(refresh, self._lanes[lane], dashboard_id, compute))
+            refresh.task = asyncio.create_task(self._run(refresh, lane, dashboard_id, compute))
             refresh.task.add_done_callback(_mark_error_as_seen)
         return await asyncio.shield(self._refreshes[key].task)
 
-    async def _run(self, refresh: _Refresh, lane: _Lane, dashboard_id: str, compute: Callable[[], Answer]) -> Answer:
+    async def _run(self, refresh: _Refresh, lane_name: str, dashboard_id: str, compute: Callable[[], Answer]) -> Answer:
+        lane = self._lanes[lane_name]
         pause_s = PAUSE_MIN_S
         own_slots = lane.dashboard_slots.setdefault(dashboard_id, asyncio.Semaphore(RUNNING_PER_DASHBOARD_MAX))
         try:
@@ -95,6 +99,8 @@ class RefreshPacer:
                     answer = await asyncio.wrap_future(lane.threads.submit(compute))
                 finally:
                     fair_s = (self._clock() - started_s) * len(self._refreshes) / BUSY_SHARE
+                    if lane_name == CURRENT_LANE:
+                        fair_s = min(fair_s, CURRENT_PAUSE_MAX_S)
                     pause_s = min(max(fair_s, PAUSE_MIN_S), PAUSE_MAX_S)
             return {**answer, "refresh_s": pause_s}
         finally:

@@ -38,7 +38,7 @@ from .document import Dashboard, Panel, decode_dashboard
 from .errors import StaleRevisionError, UnknownDashboardError
 from .files import decode_file_text, make_file_stem
 from .groups import answer_in_groups
-from .pacing import RefreshPacer
+from .pacing import CURRENT_LANE, RefreshPacer
 from .selection import Selection
 from .view import parse_view
 
@@ -172,7 +172,7 @@ class _DashboardApi:
 
             return summarize_fleet(snapshot, self._fleet_reader.read(snapshot))
 
-        return _respond(await self._pacer.get_answer("overview", "overview", compute, "current"))
+        return _respond(await self._pacer.get_answer("overview", "overview", compute, CURRENT_LANE))
 
     async def post_preview(self, request: DashboardRequest) -> DashboardResponse:
         return _respond(

@@ -122,3 +122,20 @@ def test_failure_is_shared_and_paced_like_an_answer() -> None:
         assert (await displays.request("a", "day", 0.0))["key"] == "day"
 
     asyncio.run(run())
+
+
+@pytest.mark.parametrize(("lane", "temperature"), [("current", 12), ("history", 4)])
+def test_one_stalled_read_does_not_freeze_current_values(lane, temperature) -> None:
+    async def run() -> None:
+        displays = Displays()
+
+        def stall() -> dict[str, Any]:
+            displays.now_s += 60
+            return {"temperature": 4}
+
+        await displays.pacer.get_answer("wall", "fridges", stall, lane)
+        displays.now_s += 30
+        answer = await displays.pacer.get_answer("wall", "fridges", lambda: {"temperature": 12}, lane)
+        assert answer["temperature"] == temperature
+
+    asyncio.run(run())
