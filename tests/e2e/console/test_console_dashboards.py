@@ -223,7 +223,7 @@ def test_selection_and_zoom_apply_to_all_panels_and_are_in_the_shared_link(brows
     wait_for_text(browser, ".legend", "Boiler")
     browser.open(link, width=1440, height=900)
     wait_for_text(browser, "[data-kind=chart]", "No values in this time range")
-    assert list_texts(browser, ".about a") == ["Boiler"]
+    until(lambda: list_texts(browser, ".about a") == ["Boiler"], what="the value panel to show the site")
 
 
 def test_selectors_are_typed_for_the_dashboard_and_for_a_panel_and_are_saved(
