@@ -61,6 +61,11 @@ class StatefulStep:
         if isinstance(self.state, dict):
             object.__setattr__(self, "fields", StateFields(self.state))
 
+    @property
+    def forget_us(self) -> int | None:
+        """The longest gap between two rows that a state survives."""
+        return None if self.forget_s is None else int(self.forget_s * 1e6)
+
     def describe_error(self, error: BaseException) -> RejectError:
         """Return the error for a call that has failed. Its cause has the traceback for the dead letter."""
         described = RejectError(_format_step_error(self, error))

@@ -197,7 +197,7 @@ def _plan_run(step: StepDescription, work: _Work, timing: Timing, is_last: bool)
     head = work.history.checkpoints[-1] if work.history.checkpoints else None
     if head is not None:
         run.previous_us = head.row_us
-        run.is_idle = head.last > head.row_us
+        run.is_idle = head.is_idle
     work.events = run.times
     if is_last and step.idle_us and timing.watermark_us is not None:
         _plan_idle_call(work, step.idle_us, timing.watermark_us)

@@ -47,6 +47,11 @@ class Checkpoint(msgspec.Struct, array_like=True, gc=False):
     stored: int | None = None
 
     @property
+    def is_idle(self) -> bool:
+        """Whether the idle function has been called since the last row."""
+        return self.last > self.row_us
+
+    @property
     def is_live(self) -> bool:
         """Whether the state exists only as an object in the runner."""
         return self.state is None and self.stored is None

@@ -26,7 +26,9 @@ _BATCH_ROWS = 5000
 def describe_job(job: Job) -> JobDescription:
     """Return the stateful steps of `job`."""
     steps = [
-        StepDescription(step.name, step.stream.lower(), step.tables, step.key, step.idle_us, step.codec is not None)
+        StepDescription(
+            step.name, step.stream.lower(), step.tables, step.key, step.idle_us, step.codec is not None, step.forget_us
+        )
         for step in job.stateful_steps
     ]
     return JobDescription(job.name, tuple(steps))

@@ -33,6 +33,7 @@ class StepDescription(msgspec.Struct, frozen=True):
     key: tuple[str, ...]
     idle_us: int | None = None
     has_codec: bool = False
+    forget_us: int | None = None
 
     @property
     def id(self) -> str:

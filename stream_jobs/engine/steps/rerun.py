@@ -359,6 +359,7 @@ class Rerun:
             share.progress,
             refreshed_us=self._clock.time_us(),
             keep_from=find_keep_from(source.plan, share.progress.horizon, read_retentions(store, source.plan.tables)),
+            freed_before=live.freed_before,
             incomplete=live.incomplete,
             ignored=live.ignored,
             excluded_before=max(live.excluded_before, share.progress.excluded_before),

@@ -42,7 +42,7 @@ class RowLoop:
         self.warning = ""
         self._schema = schema
         self._store = step.fields.store if step.fields is not None and step.codec is None else None
-        self._forget_us = None if step.forget_s is None else step.forget_s * 1e6
+        self._forget_us = step.forget_us
         self._gap_us = min((gap_us for gap_us in (step.idle_us, self._forget_us) if gap_us is not None), default=None)
         # The rest belongs to the current key.
         self.state: Any = None

@@ -10,6 +10,7 @@ An entry is written only by the owner of its key's slot, in a transaction that a
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
 from itertools import count
 
 import msgspec
@@ -19,7 +20,10 @@ from edgewater.errors import RejectError
 from lake.derived.progress import Progress
 from lake.internal_snapshot import InternalSnapshot
 from lake.tables.schema import JOB_MEMORY
+from lake.tables.staging import Removal
 from lake.transaction_log.regions import BEFORE_ALL
+from lake.user_transactions.predicates import parse_predicate
+from lake.user_transactions.row_deletion import plan_deletion
 from stream_jobs.jobs.state_store import SCHEMA, TOMBSTONE, StateEntries
 
 from .history import Checkpoint, History
@@ -73,6 +77,21 @@ class StateTable:
         sql = f"""SELECT DISTINCT entry FROM {JOB_MEMORY}_partials
             WHERE job = ? AND step = ? AND split_part(entry, ' ', 1) IN ('history', 'state', 'rewound')"""  # noqa: S608
         return [*snapshot.query(sql, [self.job, self._step]).arrow()[0].to_pylist()]
+
+    def plan_removal(self, snapshot: InternalSnapshot, keys: Collection[str]) -> Removal | None:
+        """Plan the deletion of all versions of the entries of `keys`. Tombstones would keep a row for each for ever."""
+        if not keys or JOB_MEMORY not in snapshot.tables:
+            return None
+
+        of_step = parse_predicate(
+            JOB_MEMORY, "job = ? AND step = ?", [self.job, self._step], snapshot.columns(JOB_MEMORY)
+        )
+        # The parser is for users' conditions and takes no subquery, but list_contains() would take quadratic time.
+        sql = f"{of_step.sql} AND substr(entry, strpos(entry, '[')) IN (SELECT unnest(?::JSON::VARCHAR[]))"
+        of_keys = replace(of_step, sql=sql, parameters=(*of_step.parameters, msgspec.json.encode([*keys]).decode()))
+
+        deletion = plan_deletion(snapshot, JOB_MEMORY, [of_keys])
+        return None if deletion is None else deletion.removal
 
     def build_rows(self, snapshot: InternalSnapshot, entries: StateEntries) -> pa.Table:
         """Return the rows that replace these entries. `snapshot` must include their last change."""

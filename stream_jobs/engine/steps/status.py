@@ -37,6 +37,7 @@ def combine_progress(items: Sequence[Progress]) -> Progress:
         provisional=merge_spans(span for item in items for span in item.provisional),
         error=max(item.error for item in items),
         horizon=earliest.horizon,
+        freed_before=max(item.freed_before for item in items),
         keep_from=earliest.keep_from,
         excluded_before=max(item.excluded_before for item in items),
         applied_from=dict(sorted(change for item in items for change in item.applied_from.items())),

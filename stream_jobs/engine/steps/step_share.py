@@ -5,7 +5,8 @@ only with checkpoints, so after a crash the rows since then are processed again,
 
 Guarantees: every transaction advances the progress of the slots that it concerns, which fences a former owner.
 
-Limits: memory holds the history of every key. After any exception, the object must be discarded.
+Limits: memory holds the history of every key that has not been freed (see `ended_keys.py`). After any exception, the
+object must be discarded.
 """
 
 from __future__ import annotations
@@ -33,8 +34,10 @@ from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, EVERYTHING, Regi
 from stream_jobs.jobs.keyed_state import ROW_TS_COLUMN
 from stream_jobs.jobs.state_store import StateEntries
 
+from .ended_keys import find_ended_keys
 from .feeding import Feeder, Part, Timing
 from .history import UNKNOWN, History
+from .idle_keys import IdleKeys
 from .protocol import StepRunner
 from .results import conform_results, list_result_keys, plan_results
 from .retention import list_horizons
@@ -84,12 +87,16 @@ class StepShare:
         self.histories = load_histories(source, self._states, slots, self._progress.horizon)
         self._pending = {key for key, history in self.histories.items() if history.resume is not None}
         self._unsaved = {key for key, history in self.histories.items() if not history.checkpoints}
+        self._unsaved_bytes = 0
+        """The size of the states of a step with a codec that are encoded, but not stored."""
+        self._idle_keys = IdleKeys(self.histories, step.idle_us)
         self._seen_files: tuple[str, ...] | None = None
         """The files with uncommitted rows in the last pass. None before the first one."""
         self._seen_rows: dict[str, pa.Table | None] | None = None
         """Those rows, by table."""
         self._prepared_horizon = BEFORE_ALL
-        self._saved_s = self._credited_s = clock.monotonic_s()
+        self._swept_horizon = BEFORE_ALL
+        self._saved_s = self._credited_s = self._fed_s = clock.monotonic_s()
         self._credit_bytes = float(_BURST_BYTES)
 
     @property
@@ -107,13 +114,13 @@ class StepShare:
         now_us = self._lake.coordinator.find_trusted_time(self._clock.time_us())
         self._find_work(source, retentions)
         horizons = list_horizons(source.plan, retentions, now_us)
-        keys = {key: self.histories[key] for key in (*self._pending, *self._list_idle_keys(watermark_us))}
+
+        keys = {key: self.histories[key] for key in (*self._pending, *self._idle_keys.pop_due(watermark_us))}
         marks = mark_rewound(keys)
         timing = Timing(self._progress.horizon, horizons, now_us, watermark_us)
-        report = PassReport(self._feeder.feed(source, keys, timing) if keys else Part())
-        self._unsaved.update(keys)
-        self._pending = {key for key, history in keys.items() if history.resume is not None}
+        report = PassReport(self._feed(source, keys, timing) if keys else Part())
         changes = self._plan_changes(source, report)
+
         if horizons:
             self._move_horizon(source, horizons[0])
         if self._progress.horizon > before.horizon:
@@ -121,9 +128,11 @@ class StepShare:
             self._progress = replace(self._progress, excluded_before=excluded_before)
         keep_from = find_keep_from(source.plan, self._progress.horizon, retentions)
         self._progress = replace(self._progress, keep_from=keep_from, readings=source.plan.readings, error="")
-        is_urgent = _extract_facts(before) != _extract_facts(self._progress)
+        freed = self._free_ended_keys()
+
+        is_urgent = bool(freed) or _extract_facts(before) != _extract_facts(self._progress)
         if is_urgent or self._is_checkpoint_due(has_results=bool(changes)):
-            report.part.warning = self.save(source, changes) or report.part.warning
+            report.part.warning = self.save(source, changes, freed) or report.part.warning
         elif changes or marks:
             self._commit_results(source.snapshot, changes, marks, {history.slot for history in keys.values()})
         else:
@@ -131,13 +140,25 @@ class StepShare:
         report.has_committed = True
         return report
 
+    def _feed(self, source: StepInput, keys: Mapping[str, History], timing: Timing) -> Part:
+        part = self._feeder.feed(source, keys, timing)
+
+        self._unsaved.update(keys)
+        self._pending = {key for key, history in keys.items() if history.resume is not None}
+        self._idle_keys.update(keys)
+        if self._step.has_codec:
+            self._unsaved_bytes = self._count_unsaved_bytes()
+        if part.rows:
+            self._fed_s = self._clock.monotonic_s()
+        return part
+
     @property
     def has_unsaved_progress(self) -> bool:
         processed = self._progress.processed
         return bool(self._unsaved) or any(stored.processed < processed for stored in self._stored.values())
 
-    def save(self, source: StepInput, changes: Mapping[str, Replacement]) -> str:
-        """Commit a checkpoint of every changed key together with `changes`. Return a warning, or an empty string."""
+    def save(self, source: StepInput, changes: Mapping[str, Replacement], freed: Collection[str] = ()) -> str:
+        """Commit `changes`, a checkpoint of each changed key, and the deletion of `freed`. Return a warning, if any."""
         keys = {key: self.histories[key] for key in self._unsaved}
         warning = self._feeder.encode_live_states(source, keys, self._progress.horizon)
         entries: StateEntries = {}
@@ -151,8 +172,9 @@ class StepShare:
         if self._pending:
             start = min(self.histories[key].resume or BEFORE_ALL for key in self._pending)
             progress = replace(progress, invalid=(Span(start, AFTER_ALL),))
-        self._commit(source.snapshot, changes, entries, dict.fromkeys(self._stored, progress))
+        self._commit(source.snapshot, changes, entries, dict.fromkeys(self._stored, progress), freed)
         self._unsaved.clear()
+        self._unsaved_bytes = 0
         self._saved_s = self._clock.monotonic_s()
         self._credit_bytes -= _COMMIT_BYTES + sum(len(name) + len(value) for name, value in entries.items())
         return warning
@@ -241,16 +263,6 @@ class StepShare:
         ignored = merge_spans((*self._progress.ignored, *spans), REPORTED_SPANS_MAX)
         self._progress = replace(self._progress, ignored=ignored)
 
-    def _list_idle_keys(self, watermark_us: int | None) -> list[str]:
-        if self._step.idle_us is None or watermark_us is None:
-            return []
-        before = watermark_us - self._step.idle_us
-        return [
-            key
-            for key, history in self.histories.items()
-            if history.checkpoints and history.checkpoints[-1].row_us == history.last < before
-        ]
-
     # Retention
 
     def _note_unapplied_changes(self, source: StepInput, retentions: Mapping[str, Retention]) -> None:
@@ -269,7 +281,7 @@ class StepShare:
 
         checkpoints = (checkpoint for history in self.histories.values() for checkpoint in history.checkpoints)
         frozen_ends = [checkpoint.last + 1 for checkpoint in checkpoints if checkpoint.first < progress.horizon]
-        horizon = max([allowed.start, *frozen_ends])
+        horizon = max([allowed.start, progress.freed_before, *frozen_ends])
         if horizon > allowed.end:
             return False
 
@@ -333,6 +345,21 @@ class StepShare:
             self._unsaved.add(key)
         self._progress = replace(progress, horizon=horizon)
 
+    def _free_ended_keys(self) -> Collection[str]:
+        """Drop and return the keys that no row can reach. They are looked for once for each horizon."""
+        progress = self._progress
+        if progress.horizon == self._swept_horizon:
+            return ()
+        self._swept_horizon = progress.horizon
+
+        quiet_us = int((self._clock.monotonic_s() - self._fed_s) * 1_000_000)
+        ends = find_ended_keys(self._step, self.histories, progress.horizon, quiet_us)
+        for key in ends:
+            del self.histories[key]
+        self._unsaved.difference_update(ends)
+        self._progress = replace(progress, freed_before=max([progress.freed_before, *ends.values()]))
+        return ends
+
     # Writing
 
     def _plan_changes(self, source: StepInput, report: PassReport) -> dict[str, Replacement]:
@@ -358,7 +385,7 @@ class StepShare:
         self._credited_s = now_s
         if not self.has_unsaved_progress:
             return False
-        if self._step.has_codec and self._count_unsaved_bytes() > _UNSAVED_BYTES_MAX:
+        if self._unsaved_bytes > _UNSAVED_BYTES_MAX:
             return True
         is_wanted = (has_results and not self._step.has_codec) or now_s >= self._saved_s + CHECKPOINT_INTERVAL_S
         return is_wanted and self._credit_bytes > 0
@@ -385,9 +412,12 @@ class StepShare:
         changes: Mapping[str, Replacement],
         entries: StateEntries,
         progress: Mapping[int, Progress],
+        freed: Collection[str] = (),
     ) -> None:
-        if entries:
-            changes = {**changes, JOB_MEMORY: Replacement(self._states.build_rows(snapshot, entries))}
+        rows = self._states.build_rows(snapshot, entries) if entries else None
+        if states := Replacement(rows, self._states.plan_removal(snapshot, freed)):
+            changes = {**changes, JOB_MEMORY: states}
+
         links = [snapshot.progress.update_progress(self._step.id, item, slot) for slot, item in progress.items()]
         self._transactions |= dict.fromkeys(progress, commit_replacements(self._lake, changes, links))
         self._stored |= progress

@@ -1,0 +1,63 @@
+"""Find the keys whose idle function is due, without looking at the others."""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterable, Mapping
+
+from lake.transaction_log.regions import AFTER_ALL
+
+from .history import History
+
+__all__ = ["IdleKeys"]
+
+
+class IdleKeys:
+    """A queue of the keys of `histories` that wait for their idle call, by the time of their last row.
+
+    A key that gets a later row keeps its place until that is due, so the queue does not grow with the rows.
+    """
+
+    def __init__(self, histories: Mapping[str, History], idle_us: int | None) -> None:
+        self._histories = histories
+        self._idle_us = idle_us
+        self._heap: list[tuple[int, str]] = []
+        self._queued_us: dict[str, int] = {}
+        self.update(histories)
+
+    def update(self, keys: Iterable[str]) -> None:
+        """Queue those of `keys` that wait. Call this for all keys that were fed, and so for those of `pop_due()`."""
+        if self._idle_us is None:
+            return
+
+        for key in keys:
+            row_us = self._find_waiting_since(key)
+            if row_us < self._queued_us.get(key, AFTER_ALL):
+                self._queued_us[key] = row_us
+                heapq.heappush(self._heap, (row_us, key))
+
+    def pop_due(self, watermark_us: int | None) -> list[str]:
+        """Remove and return the keys that have become idle before the watermark."""
+        if self._idle_us is None or watermark_us is None:
+            return []
+
+        before_us = watermark_us - self._idle_us
+        due = []
+        while self._heap and self._heap[0][0] < before_us:
+            queued_us, key = heapq.heappop(self._heap)
+            if self._queued_us.get(key) != queued_us:
+                continue  # A rewind has given the key an earlier place.
+
+            del self._queued_us[key]
+            if self._find_waiting_since(key) < before_us:
+                due.append(key)
+            else:
+                self.update([key])
+        return due
+
+    def _find_waiting_since(self, key: str) -> int:
+        """Return the time of the key's last row, or AFTER_ALL if it needs no idle call."""
+        history = self._histories.get(key)
+        if history is None or not history.checkpoints or history.checkpoints[-1].is_idle:
+            return AFTER_ALL
+        return history.last
