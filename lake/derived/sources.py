@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "DEVICES_VIEW",
+    "HAS_TIME",
     "Source",
     "describe_missing",
     "describe_source",
@@ -38,7 +39,7 @@ __all__ = [
 
 DEVICES_VIEW = "devices"
 
-_HAS_TIME = f"{UNSET_CLOCK} IS NULL AND ts IS NOT NULL"
+HAS_TIME = f"{UNSET_CLOCK} IS NULL AND ts IS NOT NULL"
 """Rows of a stream without a usable time belong to no window and have no place in the order of time."""
 
 
@@ -154,7 +155,7 @@ def describe_table(
     time, device = (axis if axis in names else None for axis in (find_time_axis(columns), find_device_column(columns)))
     is_stream = not is_derived and time == "ts" and {UNSET_CLOCK, "received_at"} <= {*names}
     select = f"SELECT {', '.join(map(quote_identifier, names))} FROM {quote_identifier(name)}"  # noqa: S608
-    select += f" WHERE {_HAS_TIME}" if is_stream else ""
+    select += f" WHERE {HAS_TIME}" if is_stream else ""
     is_stream = is_stream or table in BUILTIN_TABLES
     return Source(
         name, names, select, (table,), time, device, is_stream, is_derived, types=tuple(map(types.__getitem__, names))
@@ -163,7 +164,7 @@ def describe_table(
 
 def describe_wide(columns: Sequence[WideColumn]) -> Source:
     tables = READINGS, READINGS_TEXT
-    with_times = ", ".join(f"{table} AS NOT MATERIALIZED (FROM main.{table} WHERE {_HAS_TIME})" for table in tables)
+    with_times = ", ".join(f"{table} AS NOT MATERIALIZED (FROM main.{table} WHERE {HAS_TIME})" for table in tables)
     names = ("device", "ts", *(column.name for column in columns))
     types = ("string", "timestamp", *("string" if column.is_text else "double" for column in columns))
     select = f"WITH {with_times} {wide_sql(columns)}"

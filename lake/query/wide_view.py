@@ -21,7 +21,17 @@ from edgewater import limits
 from edgewater.errors import quote_value
 from lake.tables.sql_quoting import quote_identifier, quote_literal
 
-__all__ = ["NAMES_MAX", "WIDE", "WideColumn", "apply_pins", "count_column", "is_named", "wide_columns", "wide_sql"]
+__all__ = [
+    "NAMES_MAX",
+    "WIDE",
+    "WideColumn",
+    "apply_pins",
+    "count_column",
+    "is_named",
+    "select_readings",
+    "wide_columns",
+    "wide_sql",
+]
 
 WIDE = "wide"
 """The name of the view. A table of that name hides it."""
@@ -122,11 +132,18 @@ def count_column(columns: Sequence[WideColumn]) -> WideColumn:
     return WideColumn(name, "", False)
 
 
+def select_readings(columns: Sequence[WideColumn], condition: str = "") -> str:
+    """Return a SELECT of the readings that the view pivots. Of two with the same name, the higher `place` counts."""
+    where = f" WHERE {condition}" if condition else ""
+    rows = f"SELECT device, ts, {_PLACE} AS place, name, value, NULL::VARCHAR AS text FROM readings{where}"  # noqa: S608
+    if any(column.is_text or not column.reading for column in columns):
+        rows += f" UNION ALL SELECT device, ts, {_PLACE}, name, NULL, value FROM readings_text{where}"  # noqa: S608
+    return rows
+
+
 def wide_sql(columns: Sequence[WideColumn]) -> str:
     """Return the view's SELECT, which reads `readings` and, where there are texts, `readings_text`."""
-    rows = f"SELECT device, ts, {_PLACE} AS place, name, value, NULL::VARCHAR AS text FROM readings"  # noqa: S608
-    if any(column.is_text or not column.reading for column in columns):
-        rows += f" UNION ALL SELECT device, ts, {_PLACE}, name, NULL, value FROM readings_text"  # noqa: S608
+    rows = select_readings(columns)
     if len(columns) > _SINGLE_STAGE_COLUMNS_MAX:
         return _pivot_in_blocks(columns, rows)
 

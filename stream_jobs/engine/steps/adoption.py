@@ -28,8 +28,9 @@ from stream_jobs.jobs.state_store import StateEntries
 from .history import HASH_MODULUS, Checkpoint
 from .local_runner import describe_job
 from .results import list_result_keys
+from .row_labels import HASH, KEY, TIME
 from .state_entries import StateTable, encode_history
-from .step_input import HASH, KEY, TIME, StepInput, create_history
+from .step_input import StepInput, create_history
 
 __all__ = ["adopt_steps"]
 

@@ -26,8 +26,9 @@ from .protocol import (
     decode_rows,
     encode_rows,
 )
+from .row_labels import HASH, KEY, TIME
 from .state_entries import StateTable
-from .step_input import HASH, KEY, TIME, StepInput
+from .step_input import StepInput
 
 __all__ = ["PART_ROWS", "Feeder", "Part", "Timing"]
 

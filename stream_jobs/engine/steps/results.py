@@ -19,7 +19,8 @@ from stream_jobs.jobs.keyed_state import ROW_TS_COLUMN
 
 from .failures import CONVERSION_ERRORS, describe_rejected_result
 from .protocol import Failure
-from .step_input import KEY, StepInput, make_relation
+from .row_labels import KEY
+from .step_input import StepInput, make_relation
 
 __all__ = ["Range", "conform_results", "list_result_keys", "plan_results", "read_results"]
 

@@ -20,7 +20,7 @@ class RowsAhead:
 
     def __init__(self, span: Span, rows: pa.Table, keys: list[str], times: list[int]) -> None:
         self._span = span
-        self._rows = rows
+        self.rows = rows
         self._positions = [*zip(keys, times, strict=True)]
 
     def find_first_times(self) -> dict[str, int]:
@@ -32,7 +32,7 @@ class RowsAhead:
 
         Between its first and last time, `region` must contain all those rows.
         """
-        if not region or not all(map(self._covers, region)):
+        if not region or not all(map(self.covers, region)):
             return None
         start = min(span.start for span in region)
         end = max(span.end for span in region)
@@ -41,9 +41,11 @@ class RowsAhead:
             for index, (key, time) in enumerate(self._positions)
             if max(start, starts.get(key, AFTER_ALL)) <= time < end
         ]
-        return self._rows.take(pa.array(indexes, pa.int64()))
+        if len(indexes) == self.rows.num_rows:
+            return self.rows
+        return self.rows.take(pa.array(indexes, pa.int64()))
 
-    def _covers(self, span: Span) -> bool:
+    def covers(self, span: Span) -> bool:
         if span.start < self._span.start:
             return False
         return self._span.devices is None or (span.devices is not None and {*span.devices} <= {*self._span.devices})

@@ -32,6 +32,7 @@ from stream_jobs.jobs.failing_steps import FailingSteps
 from .pauses import is_paused
 from .protocol import StepDescription, StepRunner
 from .retention import group_slots
+from .shared_reads import get_shared_reads
 from .step_input import StepInput, check_step_input
 from .step_share import PassReport, StepShare
 
@@ -41,6 +42,7 @@ _log = logging.getLogger("edgewater.worker")
 
 _LOG_INTERVAL_S = 10.0
 _RETRY_INTERVAL_S = 10.0
+_SNAPSHOT_AGE_MAX_S = 1.0
 
 
 def find_step_owner(snapshot: InternalSnapshot, job: str, step: StepDescription) -> str | None:
@@ -81,6 +83,7 @@ class StepEngine:
         self._slots: frozenset[int] = frozenset()
         self._shares: dict[StepDescription, list[StepShare]] = {}
         self._schemas: dict[str, dict[Plan, pa.Schema]] = {}
+        self._reads = get_shared_reads(lake)
         self._watermark_us: int | None = None
         self._retry_s: dict[StepDescription, float] = {}
         self._results = 0
@@ -104,17 +107,28 @@ class StepEngine:
         job = self._runner.describe()
         self._shares = {step: shares for step, shares in self._shares.items() if step in job.steps}
         self._lake.publish()  # The process that committed last may have died.
+        self._reads.drop_old()
+
         has_more = False
+        snapshot = None
+        expires_s = 0.0
         now_us = self._clock.time_us()
         for step in job.steps if slots else ():
             if self._clock.monotonic_s() < self._retry_s.get(step, float("-inf")):
                 continue
-            snapshot = self._lake.snapshot(merged=False)
+            # Steps can share their reads only if they see the same rows, although new ones keep arriving.
+            if snapshot is None or self._clock.monotonic_s() >= expires_s:
+                snapshot = self._lake.snapshot(merged=False)
+                expires_s = self._clock.monotonic_s() + _SNAPSHOT_AGE_MAX_S
+
             if (job_id := find_step_owner(snapshot, job.name, step)) is None:
                 self._shares.pop(step, None)
                 self._report(step, f"step {step.name} waits: the lake has another definition of {step.id}, or none")
             elif self._is_published(snapshot, step) and not is_paused(snapshot.progress, step.id, now_us):
-                has_more |= self._take_turn(snapshot, job_id, step)
+                is_busy = self._take_turn(snapshot, job_id, step)
+                has_more |= is_busy
+                if is_busy:
+                    snapshot = None  # The next step may read or rewrite what this one has committed.
         return has_more
 
     def close(self) -> None:
@@ -158,7 +172,7 @@ class StepEngine:
     def _run(self, snapshot: InternalSnapshot, job: str, step: StepDescription) -> bool:
         # The shares are put back only if nothing fails, because a failure leaves them ahead of the lake.
         shares = self._shares.pop(step, [])
-        source = StepInput(snapshot, step, self._limits, self._schemas.setdefault(step.id, {}))
+        source = StepInput(snapshot, step, self._limits, self._schemas.setdefault(step.id, {}), self._reads)
         retentions = read_retentions(snapshot.progress, source.plan.tables, self._retention_s)
         check_step_input(step, source.plan, retentions)
         if source.plan.missing:

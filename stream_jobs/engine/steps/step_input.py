@@ -5,10 +5,10 @@ A key is named by the JSON array of its values. The same SQL names the key of an
 
 from __future__ import annotations
 
+import hashlib
 import json
-import zlib
 from collections.abc import Mapping, Sequence
-from functools import cached_property, reduce
+from functools import cached_property
 
 import pyarrow as pa
 
@@ -22,21 +22,22 @@ from lake.derived.slicing import Slicer
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits, Relation
 from lake.query.relations import SQL_TYPES
+from lake.query.wide_view import WIDE, WideColumn
 from lake.tables.row_regions import region_condition
 from lake.tables.schema import columns_from_schema
 from lake.tables.sql_quoting import quote_identifier
-from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, Region, Span
+from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, Region, Span, merge_spans
 from stream_jobs.jobs.keyed_state import ROW_KEY_COLUMN
 
 from .history import HASH_MODULUS, History
-from .protocol import StepDescription
+from .protocol import StepDescription, encode_rows
+from .row_labels import HASH, KEY, TIME, finish_hash, hash_columns, name_key
 from .rows_ahead import RowsAhead
+from .shared_reads import SharedReads
+from .wide_rows import read_wide_rows
 
-__all__ = ["HASH", "KEY", "TIME", "StepInput", "check_step_input", "create_history", "make_relation", "plan_step_input"]
+__all__ = ["StepInput", "check_step_input", "create_history", "make_relation", "plan_step_input"]
 
-KEY = "edgewater key"
-TIME = "edgewater time"
-HASH = "edgewater hash"
 _TIE_COLUMNS = ("device", "epoch", "seq", "row")
 _ROWS_AHEAD_MAX = 5000
 _parse_json = json.JSONDecoder().raw_decode
@@ -80,7 +81,7 @@ class StepInput:
     """The input of `step` in one snapshot. Methods raise RejectError if a query fails.
 
     `schemas` is a cache that saves a query if the step's next input gets it too. Set `has_few_new_rows` if the rows
-    that follow a change are likely to be few, which saves another.
+    that follow a change are likely to be few, which saves another. With `reads`, steps share equal queries.
     """
 
     def __init__(
@@ -89,7 +90,9 @@ class StepInput:
         step: StepDescription,
         limits: QueryLimits,
         schemas: dict[Plan, pa.Schema] | None = None,
+        reads: SharedReads | None = None,
     ) -> None:
+        self._reads = reads
         self._schemas = {} if schemas is None else schemas
         self.snapshot = snapshot
         self.step = step
@@ -98,6 +101,8 @@ class StepInput:
         self.slicer = Slicer(snapshot, step.id, self.plan, Progress(), limits)
         self.has_few_new_rows = False
         self._ahead: RowsAhead | None = None
+        self._wide_columns = self._list_wide_columns()
+        """The columns for `wide_rows.py`. There are none for another input, or once the rows were too many."""
 
     @property
     def definition(self) -> str:
@@ -123,17 +128,10 @@ class StepInput:
 
     def select(self, region: Region) -> str:
         """Return a SELECT of the rows in `region`, with the additional columns KEY, TIME and HASH."""
-        # Null values do not count, so that a new column leaves the hashes of earlier rows unchanged.
-        hashes = [
-            f"if({column} IS NULL, 0::UBIGINT, hash(xor(hash({column}), {zlib.crc32(column.encode())}::UBIGINT)))"
-            for column in map(quote_identifier, self.schema.names)
-        ]
-        while len(hashes) > 1:
-            hashes = [reduce("xor({}, {})".format, hashes[at : at + 2]) for at in range(0, len(hashes), 2)]
-        return self._select_with(region, f'''(hash({hashes[0]}) >> 2)::BIGINT AS "{HASH}"''')
+        return self._select_with(region, f'{finish_hash(hash_columns(self.schema.names))} AS "{HASH}"')
 
     def _select_with(self, region: Region, *columns: str) -> str:
-        key = f"json_array({', '.join(map(quote_identifier, self.step.key))})::VARCHAR"
+        key = name_key(map(quote_identifier, self.step.key))
         time = f"epoch_us({quote_identifier(self.plan.time or '')}::TIMESTAMPTZ)"
         added = ", ".join([f'{key} AS "{KEY}"', f'{time} AS "{TIME}"', *columns])
         return f"""SELECT *, {added}
@@ -144,25 +142,75 @@ class StepInput:
         relations = [make_relation(f"edgewater {name}", rows) for name, rows in tables.items()]
         return self.snapshot.query_with(relations, sql, self.plan.reads, self.limits).arrow()
 
+    def _query_shared(self, sql: str, **tables: pa.Table) -> pa.Table:
+        """Like `query()`, but take the result of another step that has asked the same of the same rows."""
+        if self._reads is None:
+            return self.query(sql, **tables)
+
+        # The version of `devices` is in the definition. The snapshot's number would change with each step's results.
+        versions = [*map(self.snapshot.versions.get, self.plan.tables)]
+        question = sql, self.definition, versions, self.snapshot.uncommitted_file_names, self.limits
+        digest = hashlib.sha256(repr(question).encode())
+        for rows in tables.values():
+            digest.update(encode_rows(rows))
+        return self._reads.read(digest.digest(), lambda: self.query(sql, **tables))
+
     def find_first_times(self, region: Region) -> dict[str, int]:
         """Return the time of the first row in `region`, by key."""
         _ = self.schema  # This rejects a key that is not a column.
-        self._ahead = self._read_ahead(region[0]) if self.has_few_new_rows and len(region) == 1 else None
-        if self._ahead is not None:
-            return self._ahead.find_first_times()
-        rows = self.query(f'SELECT "{KEY}", min("{TIME}") FROM ({self._select_with(region)}) GROUP BY 1')  # noqa: S608
+        # The rows of a key without a device can come from any device, so `read()` would need others.
+        is_one_range = len(region) == 1 and (region[0].devices is None or self.is_by_device)
+        if is_one_range and (self.has_few_new_rows or self._wide_columns) and (ahead := self._read_ahead(region[0])):
+            return ahead.find_first_times()
+
+        select, tables = self._select_wide_labels(region) or (self._select_with(region), {})
+        rows = self._query_shared(f'SELECT "{KEY}", min("{TIME}") FROM ({select}) GROUP BY 1', **tables)  # noqa: S608
         return dict(zip(rows[0].to_pylist(), rows[1].to_pylist(), strict=True))
 
     def _read_ahead(self, span: Span) -> RowsAhead | None:
-        """Read the rows from the start of `span` on. Return None if they are too many, or `read()` will need others."""
-        if span.devices is not None and not self.is_by_device:
-            return None
+        """Read and keep the rows from the start of `span` on. Return None if they are too many."""
         rows_max = self.slicer.limit_part_rows(_ROWS_AHEAD_MAX)
-        select = self.select((Span(span.start, AFTER_ALL, span.devices),))
-        rows = self.query(f'FROM ({select} LIMIT {rows_max + 1}) ORDER BY "{KEY}", "{TIME}", {self._order_ties()}')
-        if rows.num_rows > rows_max:
+        onward = Span(span.start, AFTER_ALL, span.devices)
+        if self._wide_columns:
+            rows = read_wide_rows(self._query_shared, self._wide_columns, self.step.key, onward, rows_max)
+        else:
+            select = f"{self.select((onward,))} LIMIT {rows_max + 1}"
+            rows = self._query_shared(f'FROM ({select}) ORDER BY "{KEY}", "{TIME}", {self._order_ties()}')
+
+        if rows is None or rows.num_rows > rows_max:
+            self._wide_columns = ()
             return None
-        return RowsAhead(span, rows, rows[KEY].to_pylist(), rows[TIME].to_pylist())
+        self._ahead = RowsAhead(span, rows, rows[KEY].to_pylist(), rows[TIME].to_pylist())
+        return self._ahead
+
+    @property
+    def _is_wide(self) -> bool:
+        """Whether the input is the built-in view, which a table or view of the same name hides."""
+        return self.step.input == WIDE and WIDE not in (*self.snapshot.tables, *self.snapshot.saved_queries)
+
+    def _list_wide_columns(self) -> Sequence[WideColumn]:
+        columns = self.plan.sources[WIDE].readings if self._is_wide else ()
+        return columns if all(column.reading for column in columns) else ()
+
+    def _read_wide_ahead(self, region: Region) -> RowsAhead | None:
+        """Return rows that include `region`, if the input is `wide` and they are few."""
+        if not self._wide_columns or not region:
+            return None
+        if self._ahead is not None and all(map(self._ahead.covers, region)):
+            return self._ahead
+
+        _ = self.schema  # This rejects a key that is not a column.
+        (span,) = merge_spans(region, 1)
+        return self._read_ahead(span if self.is_by_device else Span(span.start, span.end))
+
+    def _select_wide_labels(self, region: Region) -> tuple[str, dict[str, pa.Table]] | None:
+        """Return what `select()` has besides the readings, and its table in memory. See `_read_wide_ahead()`."""
+        if (ahead := self._read_wide_ahead(region)) is None:
+            return None
+
+        labels = ahead.rows.select(["device", "ts", KEY, TIME, HASH])
+        select = f"""FROM "edgewater labels" WHERE {region_condition(region, "ts", "device")}"""
+        return select, {"labels": labels}
 
     def summarize(self, changed: Region, scanned: Region, ranges: Sequence[tuple[str, int, int, bool]]) -> pa.Table:
         """Summarize the rows in `scanned` for each of the `ranges`: (key, low, last, whether ties are wanted).
@@ -171,26 +219,37 @@ class StepInput:
         are outside the ranges are summarized by key, with a null `last`.
         """
         types = {"key": pa.string(), "low": pa.int64(), "last": pa.int64(), "has_ties": pa.bool_()}
-        columns = [*zip(*ranges, strict=True)] or [()] * len(types)
+        columns = [*zip(*sorted(ranges), strict=True)] or [()] * len(types)
         bounds = pa.table(columns, pa.schema({f"edgewater_{name}_": kind for name, kind in types.items()}))
+
+        select, tables = self._select_wide_labels(scanned) or (self.select(scanned), {})
         sql = f"""SELECT "{KEY}", edgewater_last_, count(*), (sum("{HASH}") % {HASH_MODULUS})::BIGINT, min("{TIME}"),
                 list("{HASH}" ORDER BY {self._order_ties()}) FILTER (edgewater_has_ties_ AND "{TIME}" = edgewater_last_)
-            FROM ({self.select(scanned)}) LEFT JOIN "edgewater ranges"
+            FROM ({select}) LEFT JOIN "edgewater ranges"
                 ON "{KEY}" = edgewater_key_ AND "{TIME}" BETWEEN edgewater_low_ AND edgewater_last_
             WHERE edgewater_last_ IS NOT NULL OR {region_condition(changed, self.plan.time, self.plan.device)}
             GROUP BY 1, 2"""  # noqa: S608 - names are quoted
-        return self.query(sql, ranges=bounds)
+        return self._query_shared(sql, ranges=bounds, **tables)
 
     def read(self, region: Region, starts: Mapping[str, int], rows_max: int | None) -> pa.Table:
         """Return the earliest rows in `region` of the keys in `starts`, from those times on, sorted by key and time."""
+        if not region:  # Only idle calls are due.
+            labels = [(KEY, pa.string()), (TIME, pa.int64()), (HASH, pa.int64())]
+            return pa.schema([*self.schema, *labels]).empty_table()
+        if any(span.end == AFTER_ALL for span in region):  # Otherwise this is a part of a backfill.
+            self._read_wide_ahead(region)
+
         selected = None if self._ahead is None else self._ahead.select(region, starts)
         if selected is not None and (rows_max is None or selected.num_rows <= rows_max):
             return selected
+
         bounds = pa.table({"key": pa.array([*starts], pa.string()), "start": pa.array([*starts.values()], pa.int64())})
         rows = f"""FROM ({self.select(region)}) input SEMI JOIN "edgewater starts" starts
             ON input."{KEY}" = starts.key AND input."{TIME}" >= starts.start"""
         rows += "" if rows_max is None else f' ORDER BY "{TIME}" LIMIT {rows_max}'
-        return self.query(f'FROM ({rows}) ORDER BY "{KEY}", "{TIME}", {self._order_ties()}', starts=bounds)
+        return self._query_shared(
+            f'FROM ({rows}) ORDER BY "{KEY}", "{TIME}", {self._order_ties()}', starts=bounds.sort_by("key")
+        )
 
     def list_key_types(self) -> list[tuple[str, str]]:
         """Return the name of each key column, and the SQL type in which results store it."""
@@ -203,9 +262,11 @@ class StepInput:
             f"TRY_CAST({quote_identifier(name)} AS {sql_type})" if name in columns else "NULL"
             for name, sql_type in self.list_key_types()
         ]
-        key = f"json_array({', '.join(values)})::VARCHAR"
+        key = name_key(values)
         return f"coalesce({ROW_KEY_COLUMN}::VARCHAR, {key})" if ROW_KEY_COLUMN in columns else key
 
     def _order_ties(self) -> str:
+        if self._is_wide:
+            return "device"  # It has one row for each device and time.
         names = self.schema.names
         return ", ".join(map(quote_identifier, dict.fromkeys([*(n for n in _TIE_COLUMNS if n in names), *names])))

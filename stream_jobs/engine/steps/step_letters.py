@@ -31,7 +31,8 @@ from stream_jobs.jobs.keyed_state import ROW_KEY_COLUMN, ROW_TS_COLUMN
 from .failures import encode_payload, find_origin
 from .protocol import Failure
 from .results import Range
-from .step_input import KEY, TIME, StepInput, make_relation
+from .row_labels import KEY, TIME
+from .step_input import StepInput, make_relation
 
 __all__ = ["LetterEdit", "StepLetters", "combine_letter_edits"]
 
