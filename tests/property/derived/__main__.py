@@ -16,7 +16,7 @@ from tests.simulation.lake_transaction.sabotages import edited
 
 from . import operations as op
 from .model import run_scenario
-from .retention_scenarios import generate_retention_scenario
+from .retention_scenarios import generate_forgetting_scenario, generate_retention_scenario
 from .sabotages import RETENTION_SABOTAGES, SABOTAGES
 from .scenarios import generate_scenario
 
@@ -29,10 +29,13 @@ def main() -> int:
     parser.add_argument("--shrink-s", type=float, default=60.0, help="the time for shrinking each failure")
     parser.add_argument("--sabotage", choices=sabotages, help="break the product, and stop at the first failure")
     parser.add_argument("--retention", action="store_true", help="use the scenarios about retention and edits")
+    parser.add_argument("--forget", action="store_true", help="use the scenarios about steps with forget=")
     arguments = parser.parse_args()
     generate = generate_scenario
     if arguments.retention or arguments.sabotage in RETENTION_SABOTAGES:
         generate = generate_retention_scenario
+    if arguments.forget:
+        generate = generate_forgetting_scenario
     logging.disable(logging.WARNING)
     outcomes: Counter[str] = Counter()
     failed = []

@@ -356,6 +356,7 @@ class Model:
                 table.freeze_key(key, (), cutoff)  # A new step starts with the rows that retention has not touched.
             self._retention.restart_wait(table)
             table.freeze_key(key, inputs[source], progress.horizon)
+            self.outcomes["freed"] += progress.freed_before > earlier.freed_before
             self.outcomes["frozen"] += 1
 
     def _check_horizon(self, table: Table, horizon: int) -> None:
@@ -481,7 +482,7 @@ def _define(job: Job, table: op.Definition) -> None:
     def function(row: Row, state: object) -> object:
         return step.function(row, state)
 
-    function.__name__ = f"step_of_{job.name}"  # Renaming a job also renames its function.
+    function.__name__ = f"{table.name}_of_{job.name}"  # Renaming a job also renames its function.
     job.step(
         stream=table.source,
         table=table.name,
@@ -489,6 +490,7 @@ def _define(job: Job, table: op.Definition) -> None:
         state=INITIAL_STATE,
         idle=step.on_idle and timedelta(seconds=table.window_s),
         on_idle=step.on_idle,
+        forget=step.forget and timedelta(seconds=table.window_s * step.forget),
         codec=(pickle.dumps, pickle.loads) if step.has_codec else None,
     )(function)
 

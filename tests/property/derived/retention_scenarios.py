@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from . import operations as op
 from .scenarios import DEVICES, Generator
+from .steps import FORGETTING_STEPS
 from .templates import TEMPLATES
 
 _LAYOUTS = {
@@ -18,6 +19,11 @@ _STEP_LAYOUTS = ("fold", "fold by device and name")
 def generate_retention_scenario(seed: int) -> list[op.Operation]:
     templates = [template for template in TEMPLATES.values() if "doors" not in template.sql]
     return _RetentionGenerator(seed, templates[seed % len(templates)]).generate()
+
+
+def generate_forgetting_scenario(seed: int) -> list[op.Operation]:
+    """Return a scenario in which two steps with `forget=` read the same input, and their keys end and return."""
+    return _ForgettingGenerator(seed, next(iter(TEMPLATES.values()))).generate()
 
 
 class _RetentionGenerator(Generator):
@@ -70,3 +76,39 @@ class _RetentionGenerator(Generator):
     def _deploy_step(self) -> op.Deploy:
         layout = self._random.choice(_STEP_LAYOUTS)
         return op.Deploy("step", (op.Definition("t5", layout, "keyed", source="readings", layout=layout),))
+
+
+class _ForgettingGenerator(_RetentionGenerator):
+    def generate(self) -> list[op.Operation]:
+        self._jobs["first"] = [("t1", self._first, "")]  # It may be deployed while an engine commits.
+        has_idle = self._seed % 2 == 0
+        names = [name for name, step in FORGETTING_STEPS.items() if bool(step.on_idle) == has_idle]
+        steps = [
+            op.Definition(table, step, "keyed", source="readings", window_s=4 * self._unit_s)
+            for table, step in zip(("t5", "t6"), names, strict=True)
+        ]
+        operations = [*self._load_history(), op.Deploy("steps", tuple(steps)), op.Settle(), self._set_retention()]
+
+        disturbances = [
+            lambda: [self._set_retention()],
+            lambda: [op.Restart()],
+            lambda: [self._delete()],
+            lambda: [self._assign(), self._step()],
+            lambda: [op.Maintain()],
+        ]
+        for _ in range(6):
+            operations += [op.Settle(), self._wait(4, 8, 16), self._step(), op.Settle()]
+            operations += self._random.choice(disturbances)()
+            operations.append(self._send("readings", self._random.choice(DEVICES[:2]), 3, self._pick_near_horizon))
+
+        # The model's watermark is the plain clock, so its oracle would take idle calls back when that steps back.
+        if not has_idle:
+            operations += [op.Settle(), *self._run_with_wrong_clock()]
+        return [*operations, op.Settle()]
+
+    def _set_retention(self) -> op.SetRetention:
+        self._age_units = self._random.choice((16, 16, 32))
+        return op.SetRetention(self._unit_s * self._age_units)
+
+    def _pick_near_horizon(self) -> int:
+        return self._to_us(self._now_units - self._age_units + self._random.randint(0, 6))

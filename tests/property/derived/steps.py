@@ -39,11 +39,17 @@ def close(_row: Row, state: Any) -> Row:
     return {"rows": rows}
 
 
+def report(_row: Row, state: Any) -> Row:
+    return {"last": state["hash"]}
+
+
 class Step(NamedTuple):
     function: Function
     key: tuple[str, ...] = ("device",)
     on_idle: Function | None = None
     has_codec: bool = False
+    forget: float | None = None
+    """The time to live, as a multiple of the idle time."""
 
 
 INITIAL_STATE = {"hash": 0}
@@ -55,7 +61,13 @@ FIRST_STEPS = {
     "sessions": Step(count, on_idle=close),
 }
 """The steps that scenarios start with. The seeds of the sabotages depend on their number."""
-STEPS = FIRST_STEPS | {"fold by device and name": Step(fold, ("device", "name"))}
+FORGETTING_STEPS = {
+    "fold and forget": Step(fold_some, ("device", "name"), forget=2),
+    "fold and forget with a codec": Step(fold, ("device", "name"), has_codec=True, forget=1),
+    "forget after the idle call": Step(fold, ("device", "name"), on_idle=report, forget=2),
+    "forget before the idle call": Step(fold, on_idle=report, forget=0.5),
+}
+STEPS = FIRST_STEPS | FORGETTING_STEPS | {"fold by device and name": Step(fold, ("device", "name"))}
 
 
 def run_step(step: Step, idle: timedelta, rows: Iterable[Row], now: datetime) -> list[Row]:
@@ -75,4 +87,6 @@ def run_step(step: Step, idle: timedelta, rows: Iterable[Row], now: datetime) ->
                     returned = function(argument, changed := copy.deepcopy(state)) or []
                     state, times = changed, dict.fromkeys(("ts", "row_ts"), argument["ts"])
                     results += [key | times | item for item in (returned if isinstance(returned, list) else [returned])]
+            if step.forget is not None and next_time - row["ts"] > idle * step.forget:
+                state = INITIAL_STATE
     return results

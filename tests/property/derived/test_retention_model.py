@@ -7,9 +7,9 @@ from collections import Counter
 import pytest
 
 from tests.property.derived.model import run_scenario
-from tests.property.derived.retention_scenarios import generate_retention_scenario
+from tests.property.derived.retention_scenarios import generate_forgetting_scenario, generate_retention_scenario
 from tests.property.derived.sabotages import RETENTION_SABOTAGES
-from tests.simulation.lake_transaction.sabotages import edited
+from tests.simulation.lake_transaction.sabotages import Edit, edited
 
 
 @pytest.mark.parametrize("number", sorted({sabotage.seed for sabotage in RETENTION_SABOTAGES.values()}))
@@ -42,3 +42,16 @@ def test_a_sabotage_is_noticed(name: str) -> None:
 def test_a_sabotage_matches_the_source(name: str) -> None:
     with edited(RETENTION_SABOTAGES[name].edits):  # It raises AssertionError unless the text occurs exactly once.
         pass
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("number", range(4))
+def test_steps_equal_a_recomputation_while_their_keys_are_freed(seed: int, number: int) -> None:
+    assert run_scenario(generate_forgetting_scenario(seed + number))["freed"]
+
+
+@pytest.mark.extended
+def test_keys_that_are_freed_too_early_are_noticed() -> None:
+    edit = Edit("stream_jobs.engine.steps.step_share:find_ended_keys", " + step.forget_us", "")
+    with edited([edit]), pytest.raises(AssertionError, match="differs from a recomputation"):
+        run_scenario(generate_forgetting_scenario(1))
