@@ -15,7 +15,7 @@ SERVICES ?= embedded
 SEEDS ?= 2000
 PARTS ?=
 VERSIONS ?= newest
-BENCHMARKS := small_devices end_to_end many_bridges queries derived_tables stateful_steps postgres_port table_files device
+BENCHMARKS := small_devices end_to_end many_bridges queries derived_tables stateful_steps many_steps postgres_port table_files device
 
 # Do not depend on a terminal, a home directory or the user's pip settings.
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
