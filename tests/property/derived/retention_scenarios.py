@@ -96,10 +96,11 @@ class _ForgettingGenerator(_RetentionGenerator):
             lambda: [self._assign(), self._step()],
             lambda: [op.Maintain()],
         ]
-        for _ in range(6):
-            operations += [op.Settle(), self._wait(4, 8, 16), self._step(), op.Settle()]
+        # After the first wait, the history is frozen. The others let the horizon pass the late rows only just.
+        for units in (16, *self._random.choices((2, 4, 4, 8), k=5)):
+            operations += [op.Settle(), self._wait(units), self._step(), op.Settle()]
             operations += self._random.choice(disturbances)()
-            operations.append(self._send("readings", self._random.choice(DEVICES[:2]), 3, self._pick_near_horizon))
+            operations.append(self._send("readings", self._random.choice("aab"), 4, self._pick_near_horizon))
 
         # The model's watermark is the plain clock, so its oracle would take idle calls back when that steps back.
         if not has_idle:
@@ -107,8 +108,8 @@ class _ForgettingGenerator(_RetentionGenerator):
         return [*operations, op.Settle()]
 
     def _set_retention(self) -> op.SetRetention:
-        self._age_units = self._random.choice((16, 16, 32))
+        self._age_units = self._random.choice((16, 16, 20))
         return op.SetRetention(self._unit_s * self._age_units)
 
     def _pick_near_horizon(self) -> int:
-        return self._to_us(self._now_units - self._age_units + self._random.randint(0, 6))
+        return self._to_us(self._now_units - self._age_units + self._random.randint(1, 4))
