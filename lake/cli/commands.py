@@ -17,6 +17,7 @@ from edgewater.cli.confirmation import add_yes_option, confirm
 from edgewater.protocol.streams import PARTIALS_SUFFIX
 from edgewater.text.plurals import count_of
 from lake.cli.doctor import add_doctor_command
+from lake.cli.keep_files import add_keep_files_command
 from lake.cli.load import add_load_command
 from lake.cli.maintain import add_maintain_command
 from lake.cli.minutes import add_minutes_command
@@ -77,6 +78,7 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
     add_yes_option(drop)
     add_status_command(commands)
     add_maintain_command(commands)
+    add_keep_files_command(commands)
     add_minutes_command(commands)
     log = add_command(
         commands,

@@ -30,7 +30,7 @@ Workers do this automatically. If a running worker holds the leader lease, this 
 Compaction merges small files into larger ones, sorted by device and time, and merges partial rows with the same key.
 The hours of readings_1h are stored.
 Rows older than --retention are deleted. So are files that no snapshot of the last hour needs, and files of
-transactions that never committed.
+transactions that never committed. `edgewater lake keep-files` keeps replaced files for longer.
 After the clock has jumped, or nothing has run, for more than four days, retention leaves out that time for a week, or
 until --confirm-clock."""
 

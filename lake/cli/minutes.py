@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 
 from edgewater.text.units import format_size
+from lake.cli.keep_files import format_delay
 from lake.cli.shared_options import add_command, open_selected_commits
 
 __all__ = ["add_minutes_command"]
@@ -31,15 +32,17 @@ def add_minutes_command(commands: argparse._SubParsersAction[argparse.ArgumentPa
 def _run_minutes(arguments: argparse.Namespace) -> None:
     from lake.doctor.minute_advice import count_bytes
     from lake.tables.minute_view import MINUTES
+    from lake.transaction_log.deletion_delay import get_deletion_delay_s
     from lake.user_transactions.minute_switch import MinuteSwitch
 
     with open_selected_commits(arguments) as commits:
         before = count_bytes(commits.snapshot(), MINUTES)
         number = None if arguments.kind is None else MinuteSwitch(commits).switch(to_view=arguments.kind == "view")
         snapshot = commits.snapshot()
+        delay = format_delay(commits.coordinator.read_state(get_deletion_delay_s))
     if not snapshot.minutes_are_view:
         print(f"{MINUTES} is a table of {format_size(count_bytes(snapshot, MINUTES))}")
     elif number is not None and before:
-        print(f"{MINUTES} is a view over readings; maintenance frees {format_size(before)} in an hour")
+        print(f"{MINUTES} is a view over readings; maintenance frees {format_size(before)} in {delay}")
     else:
         print(f"{MINUTES} is a view over readings")

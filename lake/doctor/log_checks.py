@@ -38,6 +38,7 @@ from lake.stores.storage import LEFTOVER_S, Storage
 from lake.tables.staging import read_blob
 from lake.time_travel import format_record_time
 from lake.transaction_log.coordinator import Coordinator
+from lake.transaction_log.deletion_delay import is_deletion_delayed
 from lake.transaction_log.file_liveness import FileClassifier, FileState, list_blobs
 from lake.transaction_log.lease import process_is_gone
 from lake.transaction_log.log_state import LogState
@@ -305,6 +306,9 @@ def _describe_lease_holder(log_state: LogState, now_us: int) -> str:
 def _find_orphans(log_state: LogState, paths: Sequence[str]) -> list[str]:
     """Return the paths of aborted or expired transactions. Obsolete committed files are left to maintenance."""
     file_states = FileClassifier(log_state)
+    if is_deletion_delayed(log_state):
+        # A file whose id has expired may be a replaced one that is kept on purpose.
+        return [path for path in paths if file_states.classify(path) is FileState.GIVEN_UP]
     return [path for path in paths if file_states.is_orphan(path)]
 
 

@@ -9,18 +9,22 @@ crash. A staging id is aborted in the log before the first of its files is delet
 Limits: one step deletes at most `DELETES_MAX` files. A scan lists every table's folder. It runs every `INTERVAL_S`
 while transactions are published or aborted in a directory, and otherwise every `IDLE_INTERVAL_S`. In an idle lake,
 orphans and removed files are deleted at most a quarter of an hour after their retention time, at the cost of one empty
-transaction.
+transaction. With a deletion delay (see `kept_history.py`), the folders are large, so the longer interval applies.
 """
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from edgewater.system.crash_points import crash_point
 from edgewater.text.plurals import count_of
 from lake.maintenance.file_replacement import MaintenanceContext
+from lake.maintenance.kept_history import KeptHistory
 from lake.maintenance.vacuum_plan import VacuumPlan, plan_vacuum
 from lake.query.file_summaries import SUMMARIZED_TABLES
 from lake.query.spill import delete_leftovers
 from lake.stores import paths
+from lake.transaction_log.deletion_delay import is_deletion_delayed
 from lake.transaction_log.log_state import LogState
 from lake.transaction_log.records import Decision
 
@@ -36,8 +40,9 @@ _HEARTBEAT_US = 6 * 3_600_000_000
 class Vacuum:
     """Deletes unneeded files in small steps. It is not thread-safe."""
 
-    def __init__(self, context: MaintenanceContext) -> None:
+    def __init__(self, context: MaintenanceContext, lake_id: str) -> None:
         self._context = context
+        self._kept_history = KeptHistory(context, lake_id)
         self._last_change_marker: tuple[int, ...] = ()
         self._due_s = 0.0
         self._idle_due_s = 0.0
@@ -59,10 +64,16 @@ class Vacuum:
             context.coordinator.give_up(staging)
         if plan.to_abort:
             plan = self._scan_files()
+
+        is_delayed = context.coordinator.poll_state(is_deletion_delayed)
+        if is_delayed:
+            plan = replace(plan, files=tuple(self._kept_history.find_expired_files(plan.files)))
+
         file_paths = [*plan.orphans, *plan.files][:DELETES_MAX]
         if len(file_paths) == len(plan.orphans) + len(plan.files):
             self._last_change_marker = context.coordinator.poll_state(_get_change_marker)
-            self._due_s = now_s + (INTERVAL_S if context.storage.options() is None else IDLE_INTERVAL_S)
+            is_scan_cheap = context.storage.options() is None and not is_delayed
+            self._due_s = now_s + (INTERVAL_S if is_scan_cheap else IDLE_INTERVAL_S)
             self._has_undated_files = plan.undated
             next_abort_in_s = (
                 IDLE_INTERVAL_S
@@ -71,6 +82,10 @@ class Vacuum:
             )
             self._idle_due_s = now_s + min(max(INTERVAL_S, next_abort_in_s), IDLE_INTERVAL_S)
         return self._delete_files(file_paths, min(len(plan.orphans), len(file_paths)))
+
+    def request_scan(self) -> None:
+        """Let the next step look for deletable files, even if that is not due."""
+        self._due_s = self._idle_due_s = 0.0
 
     def _delete_files(self, file_paths: list[str], orphans: int) -> str | None:
         context = self._context

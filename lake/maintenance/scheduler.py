@@ -74,7 +74,7 @@ class Maintenance:
         self._hours = HourlyRollup(self._context, lake)
         self._is_turn_of_hours = False
         self._retention = RetentionEnforcer(self._context, lake, self._hours)
-        self._vacuum = Vacuum(self._context)
+        self._vacuum = Vacuum(self._context, lake.lake_id)
         self._erased_history = ErasedHistoryCleaner(self._context)
         self._summaries = SummaryWriter(self._context)
         self._damage_check = BackgroundCheck(self._context, is_enabled=verifies)
@@ -98,7 +98,13 @@ class Maintenance:
         self.report.tables = self._context.tables.sizes()
         description = self._vacuum.step() or self._retention.step(rest) or self._take_turns(rest)
         description = description or self._summaries.step() or self._upgrade_table()
-        return description or self._vacuum.advance_idle_clock() or self._erased_history.step()
+        return description or self._vacuum.advance_idle_clock() or self._delete_erased_history()
+
+    def _delete_erased_history(self) -> str | None:
+        description = self._erased_history.step()
+        if description:
+            self._vacuum.request_scan()  # With a deletion delay, the deleted versions have held back their files.
+        return description
 
     def _take_turns(self, rest: Callable[[], None]) -> str | None:
         """Compact files or store hours. Either can have work for a long time, and must not starve the other."""

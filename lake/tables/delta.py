@@ -16,10 +16,10 @@ Tables are not partitioned (docs/adr/0005-lake-tables.md). A wider type and its 
 as with Spark's `overwriteSchema`.
 
 Guarantees: `commit()` can be repeated and interrupted anywhere. Each transaction enters a Delta log exactly once,
-because that log stores the lake's last transaction number. The returned version is durable. Delta checkpoints are
+because each version stores its last transaction's number. The returned version is durable. Delta checkpoints are
 synced before old log files are deleted.
 
-Limits: each call makes one Delta commit for all its changes, and retries conflicts `RETRIES_MAX` times. A Delta
+Limits: a call writes the versions that `delta_versions.py` plans, and retries conflicts `RETRIES_MAX` times. A Delta
 checkpoint is written every `COMMITS_BETWEEN_CHECKPOINTS` commits (`COMMITS_BETWEEN_CHECKPOINTS_REMOTE` in an object
 store). Each checkpoint deletes at most `_DELETIONS_PER_COMMIT_MAX` old log files per commit.
 """
@@ -62,9 +62,10 @@ from lake.tables.delta_log_cleanup import (
     parse_checkpoint_versions,
     read_modification_times,
 )
+from lake.tables.delta_versions import PlannedVersion, merge_changes, plan_versions
 from lake.tables.schema import arrow_schema
 from lake.transaction_log.log_state import merge_schemas
-from lake.transaction_log.records import Column, File, RemovedFile, TableChange
+from lake.transaction_log.records import Column, File, TableChange
 
 __all__ = [
     "COMMITS_BETWEEN_CHECKPOINTS",
@@ -74,8 +75,8 @@ __all__ = [
     "delete_versions_before",
     "find_log_problem",
     "has_skipping_columns",
-    "net_changes",
     "read_file_list",
+    "read_version",
 ]
 
 COMMITS_BETWEEN_CHECKPOINTS = 50
@@ -87,18 +88,6 @@ _DELETIONS_PER_COMMIT_MAX = 4
 _NO_HOOKS = PostCommitHookProperties(create_checkpoint=False, cleanup_expired_logs=False)
 
 
-def net_changes(changes: Sequence[TableChange]) -> tuple[list[File], list[RemovedFile]]:
-    """Return the net additions and removals of `changes`. A file that is added and later removed is in neither."""
-    adds: dict[str, File] = {}
-    removes: dict[str, RemovedFile] = {}
-    for change in changes:
-        for removed in change.removes:
-            if adds.pop(removed.path, None) is None:
-                removes[removed.path] = removed
-        adds.update((file.path, file) for file in change.adds)
-    return list(adds.values()), list(removes.values())
-
-
 @dataclass(frozen=True, slots=True)
 class _CachedVersion:
     """A Delta version with the lake's transaction number in it, its columns, and its columns for data skipping."""
@@ -107,13 +96,6 @@ class _CachedVersion:
     transaction: int
     schema: tuple[Column, ...]
     skipping: tuple[str, ...]
-
-
-def _find_moved_paths(changes: Sequence[TableChange]) -> set[str]:
-    """Return the paths whose rows only move between files. Readers that stream the table must not see them as new."""
-    moving = [change for change in changes if not change.data_change]
-    added = {file.path for change in moving for file in change.adds}
-    return added | {file.path for change in moving for file in change.removes}
 
 
 class DeltaLog:
@@ -149,20 +131,23 @@ class DeltaLog:
             self._cached_version = self._describe_published_version(schema)
         cached = self._cached_version if self.can_commit_directly(schema) else None
         self._cached_version = None
-        if cached is not None and self._commit_directly(cached, changes, through, at_ms):
-            return cached.version + 1
+        if cached is not None and (written := self._commit_directly(cached, changes, through, at_ms)):
+            self._cached_version = written
+            return written.version
+
         for _ in range(RETRIES_MAX):
             try:
                 table = self._open_or_create(schema, changes)
                 skipping = self._update_skipping(table, schema, self._missing(table, changes))
-                widened = self._evolve_columns(table, schema, self._missing(table, changes))
-                # Check again, because adding columns may have revealed another process's commit.
-                missing = self._missing(table, changes)
-                if widened or any(change.adds or change.removes for change in missing):
-                    crash_point("lake.apply.before_commit")
-                    self._commit(table, missing, through, at_ms, schema if widened else None)
-                    crash_point("lake.apply.after_commit")
-                    table.update_incremental()
+                if self._evolve_columns(table, schema, self._missing(table, changes)):
+                    self._commit(table, merge_changes(self._missing(table, changes).values(), through), at_ms, schema)
+                # Plan again after each commit, because it may have revealed those of another process.
+                for _ in changes:
+                    versions = plan_versions(schema, self._missing(table, changes), through)
+                    if not versions:
+                        break
+                    self._commit(table, versions[0], at_ms, None)
+
                 version = int(table.version())
                 self._sync(version)
                 if self._has_no_extra_features(table):
@@ -200,10 +185,10 @@ class DeltaLog:
             raise RetryError(f"Delta log of {self._folder}: {summarize_store_error(error)}") from error
         return _CachedVersion(self._published, transaction, schema, skipping)
 
-    def _missing(self, table: DeltaTable, changes: dict[int, TableChange]) -> list[TableChange]:
+    def _missing(self, table: DeltaTable, changes: dict[int, TableChange]) -> dict[int, TableChange]:
         """Return the `changes` that the table lacks, according to the handle `table`."""
         present = table.transaction_version(self._application) or 0
-        return [change for number, change in sorted(changes.items()) if number > present]
+        return {number: change for number, change in sorted(changes.items()) if number > present}
 
     def can_commit_directly(self, schema: tuple[Column, ...]) -> bool:
         """Return True if `commit()` can bypass deltalake, which takes a few milliseconds unless another process
@@ -217,29 +202,35 @@ class DeltaLog:
 
     def _commit_directly(
         self, cached: _CachedVersion, changes: dict[int, TableChange], through: int, at_ms: int
-    ) -> bool:
-        """Durably write the version after `cached` without deltalake.
+    ) -> _CachedVersion | None:
+        """Durably write the versions after `cached` without deltalake, and return the last.
 
-        Return False if deltalake has to be used instead.
+        Return None if deltalake has to be used for some or all of them.
         """
-        missing = [change for number, change in sorted(changes.items()) if number > cached.transaction]
-        if not any(change.adds or change.removes for change in missing):
-            return False
-        adds, removes = net_changes(missing)
-        if data_skipping.bounded_in_files(cached.skipping, adds) != cached.skipping:
-            return False
-        crash_point("lake.apply.before_commit")
-        content = encode_delta_commit(
-            adds, removes, _find_moved_paths(missing), application=self._application, through=through, at_ms=at_ms
-        )
-        created = self._storage.create(self._log_path(cached.version + 1), content, "lake.version")
-        crash_point("lake.apply.after_commit")
+        missing = {number: change for number, change in sorted(changes.items()) if number > cached.transaction}
+        versions = plan_versions(cached.schema, missing, through)
+        adds = [file for planned in versions for file in planned.adds]
+        if not versions or data_skipping.bounded_in_files(cached.skipping, adds) != cached.skipping:
+            return None
+
         self._table = None  # The handle would have to catch up with every version written directly.
-        if created:
-            self._cached_version = _CachedVersion(cached.version + 1, through, cached.schema, cached.skipping)
-            self._synced = cached.version + 1
-            remember_file(self._storage, self._folder, self._synced, content)
-        return created
+        for version, planned in enumerate(versions, cached.version + 1):
+            crash_point("lake.apply.before_commit")
+            content = encode_delta_commit(
+                planned.adds,
+                planned.removes,
+                planned.moved,
+                application=self._application,
+                through=planned.through,
+                at_ms=at_ms,
+            )
+            created = self._storage.create(self._log_path(version), content, "lake.version")
+            crash_point("lake.apply.after_commit")
+            if not created:
+                return None
+            self._synced = version
+            remember_file(self._storage, self._folder, version, content)
+        return _CachedVersion(self._synced, through, cached.schema, cached.skipping)
 
     def _has_no_extra_features(self, table: DeltaTable) -> bool:
         """Return True if no Delta feature is enabled, so that a version needs only its file actions."""
@@ -314,7 +305,7 @@ class DeltaLog:
 
     @staticmethod
     def _update_skipping(
-        table: DeltaTable, schema: tuple[Column, ...], missing: Sequence[TableChange]
+        table: DeltaTable, schema: tuple[Column, ...], missing: dict[int, TableChange]
     ) -> tuple[str, ...]:
         """Limit the columns by which readers skip files to those that are safe after `missing` too, and return them.
 
@@ -323,9 +314,10 @@ class DeltaLog:
         if columns is None:  # a table from a release that wrote no list
             files = pa.table(table.get_add_actions(flatten=True))
             columns = data_skipping.bounded_in_file_list(data_skipping.eligible_columns(schema), files)
-        if any(change.replaces_schema for change in missing):
+        if any(change.replaces_schema for change in missing.values()):
             columns = data_skipping.eligible_columns(schema)
-        columns = data_skipping.bounded_in_files(columns, net_changes(missing)[0])
+        adds = [file for planned in plan_versions(schema, missing, through=0) for file in planned.adds]
+        columns = data_skipping.bounded_in_files(columns, adds)
         if columns != listed:
             table.alter.set_table_properties(
                 {data_skipping.PROPERTY: ",".join(columns)}, post_commithook_properties=_NO_HOOKS
@@ -333,19 +325,19 @@ class DeltaLog:
             table.update_incremental()
         return columns
 
-    def _evolve_columns(self, table: DeltaTable, schema: tuple[Column, ...], missing: Sequence[TableChange]) -> bool:
+    def _evolve_columns(self, table: DeltaTable, schema: tuple[Column, ...], missing: dict[int, TableChange]) -> bool:
         """Add the columns of `schema` that the table lacks. Return True if the schema must be overwritten instead.
 
         Widening or replacing is left to the commit of `missing`, which must remove every file. Adding columns is a
         separate Delta commit, which is harmless if nothing follows it: the next leader finds the columns already there.
         """
-        if any(change.replaces_schema for change in missing):
+        if any(change.replaces_schema for change in missing.values()):
             return True
         desired = {field.name: field for field in DeltaSchema.from_arrow(arrow_schema(schema)).fields}
         present = {field.name: field for field in table.schema().fields}
         changed = [name for name in desired if name in present and desired[name].type != present[name].type]
         if changed:
-            _, removes = net_changes(missing)
+            removes = merge_changes(missing.values(), through=0).removes
             live = pa.table(table.get_add_actions())["path"].to_pylist()
             widening = all(_widens(present[name].type, desired[name].type) for name in changed)
             if not widening or {file.path for file in removes} != set(live):
@@ -362,33 +354,31 @@ class DeltaLog:
         return False
 
     def _commit(
-        self,
-        table: DeltaTable,
-        changes: list[TableChange],
-        through: int,
-        at_ms: int,
-        widened: tuple[Column, ...] | None,
+        self, table: DeltaTable, planned: PlannedVersion, at_ms: int, widened: tuple[Column, ...] | None
     ) -> None:
         """Commit through deltalake. If `widened` is given, the same version sets these columns and removes every old
         file.
         """
-        adds, removes = net_changes(changes)
-        moved = _find_moved_paths(changes)
+        moved = planned.moved
         actions: list[AddAction | RemoveAction] = [
-            *(
-                AddAction(file.path, file.size, {}, at_ms, file.path not in moved, json.dumps(file.stats))
-                for file in adds
-            ),
+            AddAction(file.path, file.size, {}, at_ms, file.path not in moved, json.dumps(file.stats))
+            for file in planned.adds
         ]
         if widened is None:
-            actions += [RemoveAction(file.path, file.path not in moved, at_ms, file.size, {}) for file in removes]
+            actions += [
+                RemoveAction(file.path, file.path not in moved, at_ms, file.size, {}) for file in planned.removes
+            ]
+
+        crash_point("lake.apply.before_commit")
         table.create_write_transaction(
             actions,
             mode="append" if widened is None else "overwrite",
             schema=table.schema() if widened is None else DeltaSchema.from_arrow(arrow_schema(widened)),
-            commit_properties=CommitProperties(app_transactions=[Transaction(self._application, through)]),
+            commit_properties=CommitProperties(app_transactions=[Transaction(self._application, planned.through)]),
             post_commithook_properties=_NO_HOOKS,
         )
+        crash_point("lake.apply.after_commit")
+        table.update_incremental()
 
     def _sync(self, version: int) -> None:
         """Make the Delta log's files up to `version` durable."""
@@ -400,9 +390,10 @@ class DeltaLog:
                 self._storage.sync(TABLES)
             self._synced = version
 
-    def checkpoint_if_due(self) -> bool:
+    def checkpoint_if_due(self, *, keeps_versions: bool = False) -> bool:
         """Write a Delta checkpoint and delete old log files, if enough commits were made since the last.
 
+        With `keeps_versions`, deleting is left to maintenance.
         Return True if it did. Raise RetryError if the storage fails.
         """
         interval = self._commits_between_checkpoints()
@@ -418,6 +409,9 @@ class DeltaLog:
             self._storage.sync_files([f"{log}/{self._synced:020d}.checkpoint.parquet", f"{log}/_last_checkpoint"])
             self._checkpointed = self._synced
             crash_point("lake.delta_checkpoint.before_clean")
+            if keeps_versions:
+                return True
+
             old = find_expired_log_files(read_modification_times(self._storage, log), self._synced, self._log_kept_s)
             for name in old[: _DELETIONS_PER_COMMIT_MAX * interval]:
                 self._storage.delete(f"{log}/{name}")
@@ -534,18 +528,30 @@ def read_file_list(storage: Storage, folder: str, version: int) -> pa.Table:
         RejectError: The version no longer exists.
         RetryError, StopError: The storage failed.
     """
+    with _open_version(storage, folder, version) as table:
+        actions: Any = table.get_add_actions(flatten=True)
+    return pa.table(actions).replace_schema_metadata(table.metadata().configuration)
+
+
+def read_version(storage: Storage, folder: str, lake_id: str, version: int) -> tuple[list[str], int]:
+    """Return the names of a version's files, and its last transaction. The errors are those of `read_file_list()`."""
+    with _open_version(storage, folder, version) as table:
+        files = pa.table(table.get_add_actions(flatten=True))
+        return files["path"].to_pylist(), table.transaction_version(f"edgewater/{lake_id}") or 0
+
+
+@contextmanager
+def _open_version(storage: Storage, folder: str, version: int) -> Iterator[DeltaTable]:
     try:
         with copy_delta_log(storage, folder, version) as copy, _translate_panics():
             options = None if copy else storage.options()
-            table = DeltaTable(copy or storage.location(folder), version=version, storage_options=options)
-            actions: Any = table.get_add_actions(flatten=True)
+            yield DeltaTable(copy or storage.location(folder), version=version, storage_options=options)
     except (DeltaError, OSError) as error:
         storage.size(IDENTITY)  # If the store is unreachable, this raises the right error.
         raise RejectError(
             f"version {version} of {folder} cannot be read any more ({summarize_store_error(error)}); "
             "take a newer snapshot, or see `edgewater lake doctor`"
         ) from error
-    return pa.table(actions).replace_schema_metadata(table.metadata().configuration)
 
 
 @dataclass(frozen=True, slots=True)

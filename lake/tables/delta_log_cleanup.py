@@ -12,13 +12,21 @@ Limits: the Delta log is listed once, and all its names are held in memory.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 
 from lake.stores.paths import parse_record_numbers
 from lake.stores.storage import Storage
 from lake.transaction_log.clock_jumps import GAP_US_MAX
 
-__all__ = ["find_expired_log_files", "find_log_files_before", "parse_checkpoint_versions", "read_modification_times"]
+__all__ = [
+    "find_expired_log_files",
+    "find_log_files_before",
+    "find_log_files_not_needed_from",
+    "find_oldest_readable_version",
+    "find_version_at",
+    "parse_checkpoint_versions",
+    "read_modification_times",
+]
 
 _CHECKPOINT = re.compile(r"(\d{20})\.checkpoint\.parquet")
 _VERSIONED_FILE = re.compile(r"(\d{20})\..+")
@@ -44,21 +52,30 @@ def find_expired_log_files(written: Mapping[str, int], checkpoint: int, kept_s: 
     now = written.get(f"{checkpoint:020d}.checkpoint.parquet")
     if now is None:
         return []  # Another process has advanced and deleted it.
-    # The version before the first recent one was current until that one was written.
     kept_ns = kept_s * 1_000_000_000
-    first = _find_first_recent(written, now - kept_ns)
-    previous = written.get(f"{first - 1:020d}.json", now)
-    if now - previous > GAP_US_MAX * 1000:  # The clock may have jumped, and then the snapshots before it are kept.
-        first = _find_first_recent(written, previous - kept_ns)
-
-    oldest_needed = max((number for number in parse_checkpoint_versions(written) if number < first), default=0)
-    return find_log_files_before(written, oldest_needed)
+    oldest_kept = find_version_at(written, now - kept_ns)
+    written_ns = written.get(f"{oldest_kept:020d}.json", now)
+    if now - written_ns > GAP_US_MAX * 1000:  # The clock may have jumped, and then the snapshots before it are kept.
+        oldest_kept = find_version_at(written, written_ns - kept_ns)
+    return find_log_files_not_needed_from(written, oldest_kept)
 
 
-def _find_first_recent(written: Mapping[str, int], since_ns: int) -> int:
-    """Return the version after the last old one. An earlier version is old too, even if its clock was ahead."""
-    old = [name for name, written_at in written.items() if written_at <= since_ns]
-    return max(parse_record_numbers(old), default=-1) + 1
+def find_version_at(written: Mapping[str, int], at_ns: int) -> int:
+    """Return the last version written by `at_ns`, or -1. An earlier one is older, even if its clock was ahead."""
+    old = [name for name, written_at in written.items() if written_at <= at_ns]
+    return max(parse_record_numbers(old), default=-1)
+
+
+def find_oldest_readable_version(names: Collection[str]) -> int:
+    if f"{0:020d}.json" in names:
+        return 0
+    return min(parse_checkpoint_versions(names), default=0)
+
+
+def find_log_files_not_needed_from(names: Collection[str], version: int) -> list[str]:
+    """Return the files among `names` without which `version` and all later ones can be read, oldest first."""
+    oldest_needed = max((number for number in parse_checkpoint_versions(names) if number <= version), default=0)
+    return find_log_files_before(names, oldest_needed)
 
 
 def find_log_files_before(names: Iterable[str], version: int) -> list[str]:

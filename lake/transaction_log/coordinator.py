@@ -2,7 +2,7 @@
 
 1. Commit: create one record in the transaction log, if its number is free. This is the commit point. A rejected record
 has no effect.
-2. Apply: the holder of the leader lease writes all unpublished commits to the tables, in one Delta commit per table.
+2. Apply: the holder of the leader lease writes all unpublished commits to the tables' Delta logs.
 3. Publish: create one record with each table's version. Readers now see the new snapshot of all tables together.
 
 Guarantees: `kill -9` before step 1 leaves only orphaned files. After step 1, the next leader rolls the commit forward.
@@ -25,6 +25,7 @@ from edgewater.errors import FencedError
 from edgewater.system.clock import Clock
 from lake.transaction_log.background_publisher import BackgroundPublisher, PollIntervals
 from lake.transaction_log.clock_jumps import ClockHistory
+from lake.transaction_log.deletion_delay import is_deletion_delayed
 from lake.transaction_log.file_liveness import may_be_decided
 from lake.transaction_log.lease import (
     LEASE_DURATION_MS,
@@ -76,7 +77,7 @@ class AppliedTable(Protocol):
 
     def commit(self, schema: tuple[Column, ...], changes: dict[int, TableChange], through: int, at_ms: int) -> int: ...
 
-    def checkpoint_if_due(self) -> bool: ...
+    def checkpoint_if_due(self, *, keeps_versions: bool) -> bool: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -363,8 +364,11 @@ class Coordinator:
 
     def _upkeep(self, group: _ApplyRound) -> None:
         """Write a checkpoint if one is due, and delete what it replaces. Call this only after publishing."""
+        with self._log_lock:
+            keeps_versions = is_deletion_delayed(self._log.state)
+
         # Write at most one per round: tables that change together become due together, and writers wait for this.
-        if any(self._tables[name].checkpoint_if_due() for name in group.changes):
+        if any(self._tables[name].checkpoint_if_due(keeps_versions=keeps_versions) for name in group.changes):
             return
         with self._log_lock:
             self._log.checkpoint_if_due()

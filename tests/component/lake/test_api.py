@@ -18,7 +18,8 @@ from edgewater.system.clock import ManualClock
 from lake.commits import ConsumerPosition
 from lake.stores.storage import DirectoryStorage
 from lake.tables.aggregate import partials_from
-from lake.tables.delta import DeltaLog, net_changes, read_file_list
+from lake.tables.delta import DeltaLog, read_file_list
+from lake.tables.delta_versions import merge_changes
 from lake.tables.schema import READINGS, columns_from_schema
 from lake.tables.staging import PositionUpdate
 from lake.transaction_log.records import File, RemovedFile, TableChange
@@ -398,12 +399,13 @@ def test_delta_commit_truncated_by_power_loss_is_applied_again(here: lake.Lake) 
     assert _seqs(again) == [1, 2]
 
 
-def test_net_changes_omits_a_file_that_is_added_and_removed() -> None:
+def test_merge_changes_omits_a_file_that_is_added_and_removed() -> None:
     changes = [
         TableChange(adds=(File("a", 1, {}), File("b", 1, {}))),
         TableChange(adds=(File("c", 1, {}),), removes=(RemovedFile("a", 1), RemovedFile("old", 1))),
     ]
-    adds, removes = net_changes(changes)
+    merged = merge_changes(changes, through=3)
+    adds, removes = merged.adds, merged.removes
     assert [file.path for file in adds] == ["b", "c"]
     assert [file.path for file in removes] == ["old"]
 

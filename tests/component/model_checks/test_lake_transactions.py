@@ -55,7 +55,7 @@ class _Handle:
         """Whether it is quick: it is."""
         return True
 
-    def checkpoint_if_due(self) -> bool:
+    def checkpoint_if_due(self, *, keeps_versions: bool) -> bool:
         """Nothing to keep short."""
         return False
 

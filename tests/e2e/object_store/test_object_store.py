@@ -21,9 +21,11 @@ import pyarrow as pa
 import pytest
 
 import lake
+from edgewater.cli.main import main
 from edgewater.errors import RejectError, RetryError, StopError
 from edgewater.system.clock import ManualClock
 from lake.cli.commands import add_commands
+from lake.commits import open_commits
 from lake.maintenance.compaction_plan import FILES_MIN
 from lake.maintenance.scheduler import Maintenance
 from lake.stores import paths
@@ -31,6 +33,7 @@ from lake.stores.object_store_url import StoreAddress
 from lake.tables.aggregate import partials_from
 from lake.tables.delta import COMMITS_BETWEEN_CHECKPOINTS_REMOTE
 from lake.transaction_log.log_state import LakeParameters
+from tests.support.data.delta_stream import DeltaStream, ReadingsWriter, maintain_later, without_background_publisher
 from tests.support.data.lake_rows import readings
 from tests.support.faults.fault_proxy import FaultProxy, Faults
 from tests.support.faults.lake_keeper import run_maintenance
@@ -465,3 +468,22 @@ def test_multi_table_transactions_and_time_travel_work_in_a_store(place: str) ->
         assert here.query("FROM b").arrow()["n"].to_pylist() == [3]
         assert here.snapshot(begun).query("FROM a").arrow().num_rows == 6
         assert here._commits.examine(deep=True).findings == []
+
+
+@pytest.mark.extended
+@on_both_stores
+def test_stream_reads_kept_files(place: str) -> None:
+    with without_background_publisher(), open_commits(place, create=True) as commits:
+        assert main(["lake", "keep-files", "2d", "--dir", place]) == 0
+        writer = ReadingsWriter(commits)
+        for _ in range(3):
+            writer.commit_mixed_round()
+            commits.publish()
+
+        maintain_later(commits, 47)
+        assert DeltaStream(commits.storage).catch_up() == writer.appended
+
+        maintain_later(commits, 50)
+        names = [name for name in commits.storage.list("tables/readings") if name.endswith(".parquet")]
+        assert len(names) == len(commits.snapshot().files("readings"))
+        assert commits.examine().findings == []

@@ -107,7 +107,10 @@ def test_backup_right_after_an_erasure_has_no_value_and_is_a_working_lake(
         assert count_readings(lake) == {"bob": 1800}
 
 
-def test_quiet_data_folder_has_no_value_an_hour_after_an_erasure(harness: ImportHarness) -> None:
+@pytest.mark.parametrize("kept", [None, "3d"])
+def test_quiet_data_folder_has_no_value_an_hour_after_an_erasure(harness: ImportHarness, kept: str | None) -> None:
+    if kept:
+        assert main(["lake", "keep-files", kept, "--dir", str(harness.directory)]) == 0
     places = " ".join(find_markers(harness.directory))
     for place in ("imports.sqlite", "summaries/", "transactions/", "_delta_log/", ".checkpoint.parquet"):
         assert place in places

@@ -207,3 +207,29 @@ def test_cleaned_up_versions_are_not_mistaken_for_damage(
     assert _versions(storage) == present
     slept.start_from(30)
     assert slept.commit(COLUMNS, {31: CHANGES[1]}, 31, 0) == 31
+
+
+def test_new_table_that_is_widened_at_once_has_no_version_with_the_narrow_files(tmp_path: Path) -> None:
+    storage = DirectoryStorage(tmp_path)
+    storage.make_folders()
+    narrow = columns_from_schema(pa.schema([("a", pa.int32())]), "t")
+    changes = {
+        1: TableChange(narrow, CHANGES[1].adds),
+        2: TableChange(COLUMNS, CHANGES[2].adds, (RemovedFile("f1", 1),)),
+    }
+    assert _log(storage, -1).commit(COLUMNS, changes, 2, 0) == 1
+    assert read_file_list(storage, FOLDER, 1)["path"].to_pylist() == ["f2"]
+
+
+def test_direct_commit_continues_after_the_part_that_another_process_wrote(storage: DirectoryStorage) -> None:
+    log, other = _log(storage, 4), _log(storage, 4)
+    assert log.commit(COLUMNS, CHANGES, 4, 0) == 4
+    changes = {
+        5: TableChange(removes=(RemovedFile("f1", 1),)),
+        6: TableChange(adds=(File("f6", 1, {"numRecords": 1}),)),
+        7: TableChange(removes=(RemovedFile("f6", 1),)),
+    }
+    assert other.commit(COLUMNS, {5: changes[5]}, 5, 0) == 5
+    assert log.commit(COLUMNS, changes, 7, 0) == 7
+    for version in changes:
+        assert DeltaTable(storage.location(FOLDER), version=version).transaction_version("edgewater/id") == version
