@@ -79,15 +79,19 @@ def missing_spark() -> str:
 
 
 def read_with_spark(
-    tables: Mapping[str, tuple[Path, int | None]], directory: Path, queries: Sequence[str] = ()
+    tables: Mapping[str, tuple[Path, int | None]],
+    directory: Path,
+    queries: Sequence[str] = (),
+    scripts: Sequence[str] = (),
 ) -> tuple[dict[str, SparkTable], list[list[dict[str, Any]]]]:
     """Read tables and run queries in one Spark process. Return the tables by name and the query results.
 
     `tables` maps each name to a folder and a Delta version (None for the latest). `queries` refer to these names.
+    The Python files `scripts` run before the queries, in `directory` and in the same Spark session.
     """
     request, answer = directory / "request.json", directory / "answer.pickle"
     plain = {name: (str(folder), version) for name, (folder, version) in tables.items()}
-    request.write_text(json.dumps({"tables": plain, "queries": list(queries)}))
+    request.write_text(json.dumps({"tables": plain, "queries": list(queries), "scripts": list(scripts)}))
     environment = os.environ | {"PYTHONPATH": str(_python()), "SPARK_LOCAL_DIRS": str(directory), "TZ": "UTC"}
     java = Path(java_command() or "java").resolve()
     environment |= {"JAVA_HOME": str(java.parent.parent), "SPARK_LOCAL_IP": "127.0.0.1"}

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import pickle
+import runpy
 import sys
 from pathlib import Path
 from typing import Any
@@ -36,7 +37,7 @@ def _rows(frame: Any) -> list[dict[str, Any]]:
 
 
 def main(jars: str, request_file: str, answer_file: str) -> None:
-    """Read the tables and run the queries that `request_file` lists."""
+    """Read the tables and run the scripts and queries that `request_file` lists."""
     request = json.loads(Path(request_file).read_text())
     builder = SparkSession.builder.master("local[1]").config("spark.jars", ",".join(map(str, Path(jars).iterdir())))
     for name, value in _SETTINGS.items():
@@ -49,6 +50,8 @@ def main(jars: str, request_file: str, answer_file: str) -> None:
             frame = (reader if version is None else reader.option("versionAsOf", version)).load(folder)
             tables[name] = (dict(frame.dtypes), _rows(frame))
             frame.createOrReplaceTempView(name)
+        for script in request["scripts"]:
+            runpy.run_path(script)
         answers = [_rows(spark.sql(query)) for query in request["queries"]]
     finally:
         spark.stop()
