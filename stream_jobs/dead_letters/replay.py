@@ -37,7 +37,9 @@ BYTES_MAX = 32 * MIB
 
 ConverterFactory = Callable[[FindWritten], DeadLetterConverter]
 """Creates the converter for one transaction."""
-_STABLE_KEY_SQL = f"md5(concat_ws('/', {LOG_POSITION_SQL}, coalesce(device, ''), coalesce(job, ''), reason))"
+_STABLE_KEY_SQL = (
+    f"md5(concat_ws('/', {LOG_POSITION_SQL}, coalesce(device, ''), coalesce(job, ''), reason, epoch_us(received_at)))"
+)
 """Distinguishes dead letters with the same location. Their ids cannot, because #2 and #3 shift when one is deleted."""
 
 
@@ -165,7 +167,8 @@ def _convert_chunk(
 
 
 def _get_identity(letter: Mapping[str, Any]) -> tuple[Any, ...]:
-    return tuple(letter[name] for name in ("topic", "partition", "offset", "device", "job", "reason"))
+    # A new log uses the same offsets again, so only the time tells its dead letters from those of the old one.
+    return tuple(letter[name] for name in ("topic", "partition", "offset", "device", "job", "reason", "received_at"))
 
 
 def _fetch_remaining(
@@ -175,7 +178,8 @@ def _fetch_remaining(
     locations = ["/".join(str(part) for part in _get_identity(letter)[:3] if part is not None) for letter in letters]
     rows = reader.query(
         f'SELECT {_STABLE_KEY_SQL} AS key, payload, reason, topic, "partition", "offset", device, job, '  # noqa: S608 - constants
-        f"epoch_us(received_at) AS received_at_us FROM dead_letters WHERE list_contains(?, {LOG_POSITION_SQL})",
+        "received_at, epoch_us(received_at) AS received_at_us "
+        f"FROM dead_letters WHERE list_contains(?, {LOG_POSITION_SQL})",
         [locations],
     )
     remaining = {}
@@ -183,6 +187,6 @@ def _fetch_remaining(
         key = row.pop("key")
         payload = row.pop("payload")
         identity = _get_identity(row)
-        del row["device"]
+        del row["device"], row["received_at"]
         remaining[identity] = key, StoredDeadLetter(payload=payload or b"", **row)
     return remaining

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 import lake
 from edgewater.cli.main import main
@@ -174,3 +175,15 @@ def test_child_can_be_named_and_retired_but_not_replaced(site: Site, capsys: pyt
     rows = site.query("SELECT device, device_name, expected FROM device_readings ORDER BY device")
     assert [row[1:] for row in rows if row[2] == "retired"] == [("Kitchen", "retired")]
     assert len(rows) == 2
+
+
+def test_replay_tells_apart_letters_at_the_same_offset_of_two_logs(site: Site) -> None:
+    for seq, child in enumerate(["old", "new"], 1):
+        message = children_message("gw1", seq, [child])
+        record = replace(records_of(0, [message])[0], append_time_ms=NOW_US // 1000 + seq)
+        letter = reject_record(record, "the same reason", wire.parse_message_header(message))
+        with lake.open(site.folder / "lake") as opened:
+            opened.commit({"dead_letters": build_dead_letter_rows([letter])})
+
+    assert site.run("dead-letters", "replay", "--all") == 0
+    assert site.list_devices("readings") == ["gw1~new", "gw1~old"]
