@@ -12,7 +12,7 @@ import hashlib
 import json
 import os
 import shutil
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 
 from edgewater.errors import EdgewaterError, StopError
@@ -23,14 +23,16 @@ from edgewater.system.restored_sessions import write_restored_epochs
 from edgewater_server.controller.store import mark_restored
 from edgewater_server.stack.data_folder import ignore_data_in_git, list_spool_epochs
 from edgewater_server.status.data_directory import RESTORING, DirectoryLock
+from lake.commits import open_commits
+from lake.devices.unknown_gaps import DRAINED, FOLLOWED_LOG, GapCause, build_unknown_gap
 from lake.identity import open_storage
 from lake.stores.paths import CHECKPOINTS, IDENTITY, TABLES
 from lake.stores.storage import Storage
 
 from .folder import IGNORE_EVERYTHING, is_backup
-from .manifest import Manifest, verify_backup
+from .manifest import FileEntry, Manifest, verify_backup
 
-__all__ = ["CONTROLLER_FOLDER", "restore"]
+__all__ = ["CONTROLLER_FOLDER", "restore", "upload_lake"]
 
 CONTROLLER_FOLDER = "controller"
 _LOCK = "up.lock"
@@ -62,12 +64,21 @@ def restore(backup: Path, directory: Path, lake: str, warn: Callable[[str], None
             if (staging / CONTROLLER_FOLDER).is_dir():
                 mark_restored(staging / CONTROLLER_FOLDER)
             if storage is not None:
-                _upload_lake(backup, manifest, storage)
+                upload_lake(backup, manifest.files, storage)
+            _record_gap(lake or str(staging / "lake"), manifest)
             _move_up(staging, directory)
     except OSError as error:
         raise StopError(f"{directory} was not restored: {error}; fix that and run the restore again") from error
     ignore_data_in_git(directory)
     return manifest
+
+
+def _record_gap(lake: str, manifest: Manifest) -> None:
+    """Record that rows since the backup may be missing, unless a worker can tell from the log whether they are."""
+    with open_commits(lake) as commits:
+        # A log from the same backup matches the lake perfectly, and after a drain any log does.
+        if "log" in manifest.folders or commits.read_position(*FOLLOWED_LOG).state == DRAINED.encode():
+            commits.write(build_unknown_gap(GapCause.RESTORED, commits.clock.time_us()))
 
 
 def _drop_ignore_file(staging: Path, directory: Path) -> None:
@@ -205,9 +216,9 @@ def _check_storage(storage: Storage, lake: str) -> None:
         raise StopError(f"there is already a lake at {lake}; name an empty location with --lake")
 
 
-def _upload_lake(backup: Path, manifest: Manifest, storage: Storage) -> None:
+def upload_lake(backup: Path, files: Mapping[str, FileEntry], storage: Storage) -> None:
     """Upload the lake's files, `lake.json` last. Until then, the object `RESTORING` lists them for the next attempt."""
-    paths = [path.removeprefix("lake/") for path in manifest.files if path.startswith("lake/")]
+    paths = [path.removeprefix("lake/") for path in files if path.startswith("lake/")]
     paths.remove(IDENTITY)
     storage.make_folders()
     _check_storage(storage, storage.location(""))
@@ -220,7 +231,7 @@ def _upload_lake(backup: Path, manifest: Manifest, storage: Storage) -> None:
                 while piece := source.read(PIECE_BYTES):
                     digest.update(piece)
                     output.write(piece)
-            if digest.hexdigest() != manifest.files[f"lake/{path}"].sha256:
+            if digest.hexdigest() != files[f"lake/{path}"].sha256:
                 raise _changed_error(backup / "lake" / path)
         storage.sync_files(paths)
     except Exception:

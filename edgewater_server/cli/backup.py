@@ -27,6 +27,8 @@ examples:
   edgewater restore /mnt/usb/edgewater-20260301T020000Z --dir site-7 --lake s3://bucket/lake
 """
 _TO_REPEAT = """\
+any rows that arrived after {time} are missing, unless your Kafka still has them; their number cannot be
+known, and `edgewater lake status` lists the gaps
 changes since the backup of {time} are undone; repeat those that you made:
 - revocations and retirements (`ca revoke`, `devices remove`): until then, those devices and logins are let in again
 - erasures (`devices erase`): the rows are back

@@ -113,7 +113,8 @@ def _select_dropped_rows(snapshot: lake.Snapshot, rows: Counter[Row]) -> Counter
     if rows and "skipped" in snapshot.tables:
         table = snapshot.scan("skipped", columns=["device", "epoch", "seq_first", "seq_last"])
         for row in table.to_pylist():
-            ranges[row["device"], row["epoch"]].append((row["seq_first"], row["seq_last"]))
+            if row["device"] is not None:  # A gap of unknown extent excuses no row.
+                ranges[row["device"], row["epoch"]].append((row["seq_first"], row["seq_last"]))
     for session_ranges in ranges.values():
         session_ranges.sort()
 

@@ -63,7 +63,7 @@ def _run_status(arguments: argparse.Namespace) -> None:
     gaps = status.gaps
     if arguments.device is not None:
         devices = [_find_device(status, arguments.device)]
-        gaps = [gap for gap in gaps if gap["device"] == (get_gateway(arguments.device) or arguments.device)]
+        gaps = [gap for gap in gaps if gap["device"] in ("", get_gateway(arguments.device) or arguments.device)]
     if arguments.json:
         print_json([_status_to_json(status, devices, gaps)])
         return
@@ -73,7 +73,7 @@ def _run_status(arguments: argparse.Namespace) -> None:
             "complete until": _format_time(device.complete_until),
             "received": _format_received_age(device, time.time()),
             "batches": device.batches,
-            "missing": _format_missing_rows(device),
+            "missing": _format_missing_rows(device) or ("unknown" if status.has_unknown_gaps else "none"),
             "dead letters": device.dead_letters,
         }
         for device in devices
@@ -86,6 +86,8 @@ def _run_status(arguments: argparse.Namespace) -> None:
         )
         if arguments.device is None and status.gaps_total > GAPS_SHOWN_MAX:
             print(f"({GAPS_SHOWN_MAX} of {status.gaps_total:,} gaps; the table skipped has all)")
+    if status.has_unknown_gaps:
+        print("the lake was restored or its log changed, so more rows may be missing than are listed for each device")
     print(_format_transaction_summary(status))
 
 
@@ -110,7 +112,7 @@ def _format_received_age(device: DeviceStatus, now: float) -> str:
 
 
 def _format_missing_rows(device: DeviceStatus) -> str:
-    return ", ".join(f"{rows:,} {reason}" if rows else reason for reason, rows in device.missing_rows.items()) or "none"
+    return ", ".join(f"{rows:,} {reason}" if rows else reason for reason, rows in device.missing_rows.items())
 
 
 def _format_time(timestamp: datetime | None) -> str:
@@ -121,8 +123,10 @@ def _format_time(timestamp: datetime | None) -> str:
 
 def _format_gap_row(gap: dict[str, Any]) -> dict[str, Any]:
     first, last = gap["seq_first"], gap["seq_last"]
+    if first is None:
+        first = last = "unknown"
     return {
-        "device": gap["device"],
+        "device": gap["device"] or "(any)",
         "reason": gap["reason"],
         "rows": "unknown" if gap["rows"] is None else f"{gap['rows']:,}",
         "stream": gap["stream"] or "unknown",
@@ -168,4 +172,5 @@ def _status_to_json(status: LakeStatus, devices: list[DeviceStatus], gaps: list[
         "devices": [_device_to_json(device) for device in devices],
         "gaps": gaps,
         "gaps_total": status.gaps_total,
+        "has_unknown_gaps": status.has_unknown_gaps,
     }

@@ -19,12 +19,14 @@ newest `GAPS_MAX` gaps are listed.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from datetime import datetime
+from operator import attrgetter
 from typing import Any
 
 from edgewater.limits import TIME_US_MAX, TIME_US_MIN
-from edgewater.protocol.dedup import PartitionDedup
+from edgewater.protocol.dedup import EpochState, PartitionDedup
 from edgewater.protocol.names import epoch_created_s, get_gateway
 from lake.commits import Commits
 from lake.devices.last_seen import find_start_of_future, query_seen_times
@@ -88,6 +90,8 @@ class LakeStatus:
     devices: list[DeviceStatus]
     gaps: list[dict[str, Any]]
     gaps_total: int
+    has_unknown_gaps: bool = False
+    """Whether a gap may have held rows of any device (see `unknown_gaps.py`)."""
 
 
 def read_lake_status(commits: Commits) -> LakeStatus:
@@ -95,8 +99,7 @@ def read_lake_status(commits: Commits) -> LakeStatus:
     progress = commits.progress()
     snapshot = commits.snapshot()
     devices = _DeviceStatuses()
-    for partition in sorted(number for job, number in progress.chains if job == DEFAULT_JOB):
-        _add_epochs(commits.read_position(DEFAULT_JOB, partition).state, devices)
+    _add_epochs((commits.read_position(*key).state for key in progress.chains if key[0] == DEFAULT_JOB), devices)
     newest = f"SELECT device, {_build_newest_time_sql('last_ts')} FROM readings_1m_partials GROUP BY device"  # noqa: S608 - constants
     for row in _query_rows(snapshot, newest):
         devices[row["device"]].complete_until = row["newest"]
@@ -116,7 +119,7 @@ def read_lake_status(commits: Commits) -> LakeStatus:
             child.batches = gateway.batches
             child.missing_rows = gateway.missing_rows
     gaps = f"SELECT * FROM skipped ORDER BY received_at DESC, device, epoch, seq_first DESC LIMIT {GAPS_MAX}"  # noqa: S608
-    (total,) = _query_rows(snapshot, "SELECT count(*) AS gaps FROM skipped")
+    (total,) = _query_rows(snapshot, "SELECT count(*) AS gaps, count(device) AS of_devices FROM skipped")
     return LakeStatus(
         commits.location,
         progress.transaction,
@@ -126,6 +129,7 @@ def read_lake_status(commits: Commits) -> LakeStatus:
         [device for name, device in sorted(devices.items()) if name],
         _query_rows(snapshot, gaps),
         total["gaps"],
+        has_unknown_gaps=total["gaps"] > total["of_devices"],
     )
 
 
@@ -150,10 +154,14 @@ def _query_rows(snapshot: InternalSnapshot, sql: str) -> list[dict[str, Any]]:
     ]
 
 
-def _add_epochs(state: bytes, devices: _DeviceStatuses) -> None:
-    if not state:
-        return
-    for (name, epoch), session in sorted(PartitionDedup.from_bytes(state).epochs().items()):
+def _add_epochs(states: Iterable[bytes], devices: _DeviceStatuses) -> None:
+    # After a move to a log with other partitions, a session is also in the state of its former partition.
+    sessions: dict[tuple[str, int], EpochState] = {}
+    for state in filter(None, states):
+        for key, session in PartitionDedup.from_bytes(state).epochs().items():
+            sessions[key] = max(session, sessions.get(key, session), key=attrgetter("acknowledged", "closed_at_ms"))
+
+    for (name, epoch), session in sorted(sessions.items()):
         closed = session.closed_at_ms > 0
         devices[name].epochs.append(EpochStatus(epoch, epoch_created_s(epoch), session.acknowledged, closed))
         devices[name].batches += session.acknowledged

@@ -7,6 +7,7 @@ Limits: at most HELLOS_MAX hellos are queued. Further ones are dropped, and thei
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Collection
 
 from edgewater.protocol.acknowledgements import Hello
@@ -19,6 +20,8 @@ from .log_writer import BridgeLogWriter
 from .partition_state import HelloAction, LostRange
 
 __all__ = ["HELLOS_MAX", "HelloQueue"]
+
+_log = logging.getLogger(__name__)
 
 HELLOS_MAX = 10_000
 
@@ -88,8 +91,13 @@ class HelloQueue:
     def _append_gap_record(self, partition: int, lost: LostRange) -> None:
         header = lost.ticket.header
         self._counters.lost_records += 1
-        self._counters.alert(
-            f"device {header.device} no longer has seqs {header.seq_first} to {header.seq_last} of epoch "
-            f"{header.epoch}, and neither does the log: recorded as lost"
+        # This is not an alert, because the lake may have these batches from an earlier log.
+        _log.info(
+            "device %s no longer has seqs %d to %d of epoch %d, and this log continues after them; "
+            "a worker reports any that the lake lacks",
+            header.device,
+            header.seq_first,
+            header.seq_last,
+            header.epoch,
         )
         self._bridge_log.append_message(partition, lost.message, lost.ticket)

@@ -36,6 +36,7 @@ from stream_jobs.kafka_client import record_crc32
 
 from .expired_rows import ExpiredRowMonitor
 from .freshness import FreshnessTracker
+from .loss_reports import describe_lost_batches
 from .odd_cells import OddCellMonitor
 from .open_transaction import OpenTransaction
 from .partition_restorer import PartitionRestorer
@@ -126,11 +127,12 @@ class LakeWriter:
         self._lake = lake
         self._link = link
         self._clock = clock
+        self._alarm = alarm
         self._check = check
         self._tables = tables
         self._commit_delay_max_s = commit_delay_max_s
 
-        self._restorer = PartitionRestorer(job, lake, link, open_log, alarm)
+        self._restorer = PartitionRestorer(job, lake, link, open_log, clock, alarm)
         self._handovers = HandoverTracker(
             lambda number: lake.read_position(job.name, number), self._restorer.get_log_client
         )
@@ -327,6 +329,8 @@ class LakeWriter:
             batch_id = header.device, header.epoch, header.seq_last
             tracing.record("worker", "land", started_ns, batch_id, job=self._job.name, **transaction)
         self.counts.add(result)
+        if result.lost:
+            self._alarm(describe_lost_batches(result.lost))
         self.odd_cells.add(result.odd_cells)
         self._report_step_failures(result)
 

@@ -73,7 +73,7 @@ class OpenTransaction:
         Dead letters are committed at once, because a user who sees them may want to change them. So is an OUT marker,
         because another partition waits for it.
         """
-        if self.is_due(now_s) or result.dead_letters or result.skipped_rows:
+        if self.is_due(now_s) or result.dead_letters or result.skipped_rows or result.lost:
             return False
 
         values = [record.value for items in records.values() for record in items]

@@ -8,14 +8,16 @@ log client that the micro-batch thread uses.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from functools import partial
+from functools import cache, partial
 from typing import Any, TypeVar
 
 from edgewater.errors import FencedError, RetryError
 from edgewater.protocol.topics import LOG_BATCHES
+from edgewater.system.clock import Clock
 from edgewater.system.crash_points import crash_point
 from stream_jobs.jobs.job import Job
 
+from .loss_reports import UnknownGapRecorder, find_log_break
 from .resume_position import (
     AssignedPartition,
     CommittedPosition,
@@ -44,6 +46,7 @@ class PartitionRestorer:
         lake: LakeView,
         link: Callable[..., Any],
         open_log: Callable[[], LogView],
+        clock: Clock,
         alarm: Callable[[str], None],
     ) -> None:
         self.jobs_ahead: dict[int, dict[str, int]] = {}
@@ -53,6 +56,7 @@ class PartitionRestorer:
         self._link = link
         self._open_log = open_log
         self._alarm = alarm
+        self._gaps = UnknownGapRecorder(lake, link, clock, alarm)
 
         self._log_client: LogView | None = None
         self._client_generation = 0
@@ -120,6 +124,9 @@ class PartitionRestorer:
     def _read_partitions(self, log: LogView, numbers: Sequence[int]) -> dict[int, tuple[AssignedPartition, str]]:
         first_table = self._first_table or self._load_first_shard_table(log)
         restored = {}
+        breaks = {}
+        topic_id = ""
+        read_other = cache(partial(self._lake.read_position, self._job.name))
         for number in numbers:
             head = self._lake.read_position(self._job.name, number)
             if head is not None and head.offset and not head.state:
@@ -128,9 +135,18 @@ class PartitionRestorer:
                 head = self._lake.read_position(self._job.name, number)
 
             facts = fetch_partition_info(log, number, head)
-            others = partial(self._get_other_positions, log, number)
+            others = partial(self._get_other_positions, read_other, number)
             later = partial(read_bridge_checkpoint, log, number)
-            restored[number] = restore_assigned_partition(number, head, facts, first_table, others, later)
+            partition, problem = restore_assigned_partition(number, head, facts, first_table, others, later)
+            topic_id = facts.topic_id
+            if log_break := find_log_break(number, head, facts):
+                breaks[number] = log_break
+            # A new log is reported once for the lake, and not for each job and partition.
+            restored[number] = partition, problem if log_break else ""
+
+        if self._job.is_default and restored:
+            self._gaps.follow_log(topic_id)
+            self._gaps.record_breaks(breaks)
         return restored
 
     def _store_rebuilt_state(
@@ -149,9 +165,10 @@ class PartitionRestorer:
         self._lake.commit(self._lake.prepare({}, [link]))
         self._lake.publish()
 
-    def _get_other_positions(self, log: LogView, number: int) -> list[Any]:
-        count = log.partition_count(LOG_BATCHES)
-        return [self._lake.read_position(self._job.name, other) for other in range(count) if other != number]
+    def _get_other_positions(self, read: Callable[[int], Any], number: int) -> list[Any]:
+        # The lake is asked for the partitions, because an earlier log may have had more than this one.
+        keys = sorted(self._lake.list_positions())
+        return [read(other) for job, other in keys if job == self._job.name and other != number]
 
     def _load_first_shard_table(self, log: LogView) -> Sequence[int]:
         tables = log.tables()

@@ -229,6 +229,18 @@ def choose_resume_offset(partition: int, head: CommittedPosition | None, facts: 
     return head.offset, ""
 
 
+def _inherit_sessions(
+    dedup: PartitionDedup, first_table: Sequence[int], others: Iterable[CommittedPosition | None]
+) -> None:
+    """Give a new partition its shards' acknowledged seqs, which an earlier log may have had in other partitions."""
+    shards = [shard for shard, owner in enumerate(first_table) if owner == dedup.partition]
+    for other in others:
+        if shards and other is not None and other.state:
+            other_dedup = PartitionDedup.from_bytes(other.state)
+            for shard in shards:
+                dedup.merge_acknowledged(shard, other_dedup)
+
+
 def restore_assigned_partition(
     partition: int,
     head: CommittedPosition | None,
@@ -240,7 +252,7 @@ def restore_assigned_partition(
     """Return the partition at the offset to read from, and a description of the problem with the log, or "".
 
     `others` returns the job's positions in its other partitions, which may have owned some of the shards. It is called
-    only when the log must be reread. `later` returns the bridges' state for a given start offset.
+    only when the partition is read from its start. `later` returns the bridges' state for a given start offset.
 
     Raise DecodeError if the stored state is damaged. An operator must then intervene, because guessing is not safe.
     """
@@ -267,6 +279,8 @@ def restore_assigned_partition(
             dedup.rewind(first_table, [PartitionDedup.from_bytes(state) for state in states])
         if bridge_state is not None:
             dedup.skip_deleted_records(bridge_state.dedup, offset, bridge_state.headers, bridge_state.start_ms)
+    elif committed is None:
+        _inherit_sessions(dedup, first_table, others())
 
     dedup.next_offset = offset
     transaction = 0 if head is None else head.transaction

@@ -25,7 +25,7 @@ from msgspec.structs import replace
 from edgewater.errors import DecodeError, FencedError
 from edgewater.protocol.dedup import Outcome, PartitionDedup
 from edgewater.protocol.streams import IMPORTED, REPLAYED
-from edgewater.protocol.wire import Header, Kind, parse_message_header
+from edgewater.protocol.wire import GapReason, Header, Kind, parse_message_header
 from edgewater.system import tracing
 from lake.devices.tombstones import Tombstones
 from stream_jobs.jobs.append_buffer import AppendBuffer, concat_chunks
@@ -40,6 +40,7 @@ from .decoding import (
     DecodeResult,
     DeduplicationResult,
     RejectedRecord,
+    SkippedRows,
     decode_accepted,
     deduplicate,
     reject_record,
@@ -82,6 +83,7 @@ class MicroBatchResult:
 
     Attributes:
         rows: The number of input rows that at least one step accepted. `batches` counts batches in the same way.
+        lost: The ranges of batches that the log had acknowledged, and that neither it nor the lake has.
         samples: The (ts, received_at) columns of some rows, for measuring latency.
         steps: The names of the steps that received rows.
         failures: For each step that failed, the number of batches and the last error on one line.
@@ -94,6 +96,7 @@ class MicroBatchResult:
     batches: int = 0
     dead_letters: int = 0
     skipped_rows: int = 0
+    lost: list[SkippedRows] = field(default_factory=list)
     outcomes: Counter[Outcome] = field(default_factory=Counter)
     samples: list[tuple[Any, Any]] = field(default_factory=list)
     steps: set[str] = field(default_factory=set)
@@ -293,6 +296,7 @@ class _GroupProcessor:
 
         result.dead_letters = len(letters)
         result.skipped_rows = sum(entry.rows or 0 for entry in skipped)
+        result.lost = [entry for entry in skipped if entry.header.reason is GapReason.LOST]
         result.appends = {name: concat_chunks(parts) for name, parts in self._appends.tables.items()}
         return result
 

@@ -70,6 +70,9 @@ def test_backup_of_a_running_stack_restores_each_row_exactly_once(
     run(edgewater("restore", second, "--dir", again), check=True)
     with open_commits(again / "lake") as commits:
         assert not commits.examine(deep=True, patience_s=0).findings
+        gaps = commits.snapshot().query("SELECT device, rows, reason FROM skipped").dicts()
+    assert gaps == [{"device": None, "rows": None, "reason": "restored"}]
+    assert "more rows may be missing" in run(edgewater("lake", "status", "--dir", again), check=True).stdout
     assert list(read_users(again)) == ["anna"]
     assert len(list((again / "agent").glob("*/spool.sqlite"))) == 1
     restored = RunningStack(again, str(tmp_path / "busy.py"), "--mqtt-port", "0", "--http-port", "0")

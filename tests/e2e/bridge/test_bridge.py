@@ -188,7 +188,7 @@ def test_bridge_records_a_misaddressed_batch_as_a_dead_letter_and_missing_seqs_a
             status = until(lambda: (s := _status(bridge))["dead_letters"] == 1 and s, what="the dead letter")
         assert status["lost_records"] == 1
         texts = [alarm["text"] for alarm in status["alarms"]]
-        assert any("no longer has seqs 1 to 4" in text for text in texts), texts
+        assert "no longer has seqs 1 to 4" in bridge.stderr_path.read_text()
         assert any("somebody-else" in text and "rejected" in text for text in texts), texts
     with _log(services) as client:
         partition = partition_for(batch_topic("somebody-else"), PARTITIONS)

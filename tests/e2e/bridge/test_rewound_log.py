@@ -92,7 +92,7 @@ def _check(chain: ShardsChain, lost: Seqs) -> int:
     until(lambda: chain.count_lake_rows() >= len(wanted), what=f"{len(wanted)} rows in the lake", poll_s=0.3)
     found = rows("SELECT device, epoch, seq, row FROM readings ORDER BY ALL")
     assert [tuple(row.values()) for row in found] == wanted
-    skipped = rows("SELECT device, seq_first, seq_last, reason FROM skipped")
+    skipped = rows("SELECT device, seq_first, seq_last, reason FROM skipped WHERE device IS NOT NULL")
     assert {row["reason"] for row in skipped} == ({"lost"} if lost else set())
     covered = [(row["device"], seq) for row in skipped for seq in range(row["seq_first"], row["seq_last"] + 1)]
     assert sorted(covered) == sorted(lost)
@@ -131,11 +131,16 @@ def test_rewound_log_that_regrew_is_detected_and_missing_batches_are_recorded_as
             chain.bridge.start()
             chain.worker.start()
         _alarmed(chain.bridge, "has another record at .*it was rewound|was rewound: it has another record at", told[0])
-        _alarmed(chain.bridge, "recorded as lost", told[0])
+        if lost:
+            _alarmed(chain.worker, "recorded as lost", told[1])
         _alarmed(chain.worker, "has another record at .* than the lake consumed there", told[1])
         until(lambda: chain.count_lake_rows() > had + 100, what="rows accepted after the log was set back")
         chain.quiet()
         rows = _check(chain, lost)
+        assert ("recorded as lost" in chain.worker.stderr_path.read_text()) == bool(lost)
+        with lake.open(chain.lake) as opened:
+            causes = opened.query("SELECT DISTINCT reason FROM skipped WHERE device IS NULL").dicts()
+        assert causes == [{"reason": "log_rewound"}]
     print(f"figure: {had} rows before, {len(lost)} batches lost, {rows} rows in all; partitions had reached {reached}")
 
 

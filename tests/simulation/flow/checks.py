@@ -274,6 +274,10 @@ class Checks:
 
     def _landed_skipped(self, number: int, row: list[Any]) -> None:
         device, epoch, first, last, reason, rows = row
+        if device is None:
+            if reason != "log_expired" and not self._world.rewound:
+                self.violation(f"transaction {number} reports {reason}, and the log has lost nothing")
+            return
         known = self.skipped.setdefault((device, epoch), [])
         for begin, end, *_ in known:
             if first <= end and begin <= last:

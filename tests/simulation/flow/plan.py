@@ -227,6 +227,7 @@ def patched() -> Iterator[None]:
             "stream_jobs.worker.publisher.threading": _THREADING,
             "stream_jobs.worker.lake_writer.threading": _THREADING,
             "stream_jobs.worker.lake_writer.process_micro_batch": workers.run_step,
+            "stream_jobs.worker.loss_reports.build_unknown_gap": workers.build_unknown_gap,
             "stream_jobs.worker.step_thread.ThreadPoolExecutor": fibers.FiberExecutor,
             "stream_jobs.bridge.shard_assignment._create_group_member": lambda *_: object(),
         }.items():

@@ -125,6 +125,11 @@ def run_step(
     return result
 
 
+def build_unknown_gap(cause: str, _noticed_at_us: int) -> dict[str, Any]:
+    """Return the row of `skipped` as a list."""
+    return {"skipped": [[None, None, None, None, cause, None]]}
+
+
 def stage(
     storage: Any,
     staging: str,

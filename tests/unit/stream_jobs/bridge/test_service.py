@@ -196,7 +196,6 @@ def test_batches_of_a_closed_session_lost_by_truncation_are_recorded_as_lost(har
     harness.turn(0)
     _land(harness)
     assert _bridge(harness)._counters.lost_records == 1
-    assert "no longer has seqs 2 to 3" in _bridge(harness)._counters.alerts.latest[-1].text
     part = _bridge(harness)._bridge_log.get_partition_state(0)
     assert part is not None
     assert part.acknowledged_seq(device.name, device.epoch) == 3
@@ -612,7 +611,7 @@ def test_seqs_missing_from_device_and_log_are_recorded_as_lost(harness: BridgeHa
     _deliver(harness)
     assert device.trimmed == 5
     assert _bridge(harness)._counters.lost_records == 1
-    assert "no longer has seqs 1 to 2" in _bridge(harness)._counters.alerts.latest[0].text
+    assert not _bridge(harness)._counters.alerts.latest, "only a worker knows whether the lake lacks them"
 
 
 @pytest.mark.parametrize("text", ["", "x", "0-256", "5-", "-1"])
