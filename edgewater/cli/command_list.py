@@ -37,6 +37,7 @@ COMMANDS = {
         "back up the data folder, even while the services run",
     ),
     "restore": ("edgewater_server.cli.backup:add_restore_command", "restore a backup"),
+    "migrate": ("edgewater_server.cli.migrate:add_migrate_command", "move to Kafka and a bucket"),
     "repair": ("edgewater_server.cli.repair:add_repair_command", "find and repair damaged files in the data folder"),
     "demo": (
         "edgewater_server.cli.demo:add_demo_command",
@@ -111,7 +112,7 @@ GROUPS = {
     "monitor and troubleshoot": ("status", "devices", "alarms", "logs", "doctor", "dead-letters"),
     "connect devices": ("functions", "agent", "enroll", "mapping", "gateway", "trace"),
     "deploy functions": ("deploy", "deployments", "config", "secrets", "login"),
-    "process and store data": ("jobs", "lake", "imports", "dashboards", "backup", "restore", "repair"),
+    "process and store data": ("jobs", "lake", "imports", "dashboards", "backup", "restore", "migrate", "repair"),
     "configure": ("settings", "ca", "completion"),
     "run services separately, or in a cluster": (
         "mqtt",

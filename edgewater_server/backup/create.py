@@ -25,6 +25,7 @@ from edgewater.system.durable_copies import copy_database, copy_file, is_databas
 from edgewater.system.durable_folders import make_folder, sync_folder
 from edgewater.system.git_ignore import IGNORE_FILE
 from edgewater_server.log_server.backup import copy_log
+from edgewater_server.stack.data_folder import BEFORE_MIGRATION
 from lake.backup import CopiedFiles, EarlierCopy, FileGoneError, find_damage
 from lake.commits import open_commits
 from lake.user_transactions.commit import commit_pending_rows
@@ -54,6 +55,7 @@ _EXCLUDED_NAMES = frozenset(
         "up.lock",
         "alarms.lock",
         "lost+found",
+        BEFORE_MIGRATION,
         MANIFEST,
         IGNORE_FILE,
     }

@@ -18,13 +18,16 @@ from edgewater.system.container import get_stable_hostname
 from edgewater.system.git_ignore import ignore_in_git
 from edgewater.system.own_command import edgewater_command
 
-__all__ = ["get_device_name", "ignore_data_in_git", "list_spool_epochs", "remember_device_name"]
+__all__ = ["BEFORE_MIGRATION", "get_device_name", "ignore_data_in_git", "list_spool_epochs", "remember_device_name"]
 
+BEFORE_MIGRATION = "before-migration"
+"""The folder in which `edgewater migrate` leaves the old log and lake."""
 _DEVICE_FILE = "device-name"
 _OWN_ENTRIES = (
     "agent/",
     "alarm-destinations.json",
     "alarms.lock",
+    f"{BEFORE_MIGRATION}/",
     "broker/",
     "ca/",
     "console/",

@@ -51,6 +51,7 @@ from .data_folder import get_device_name, ignore_data_in_git, remember_device_na
 from .live_alerts import LiveAlerts
 from .loaded_items import list_loaded_items
 from .log_forwarding import LogForwarder
+from .migration_check import check_migrated
 from .programs import AgentPlan, Programs
 from .remote_devices import RemoteDeviceAccess
 from .settings_check import check_bucket, load_sections
@@ -243,6 +244,7 @@ class UpCommand:
         if self._remote_access is not None:
             port, local_port = self._remote_access.choose_broker_ports(stack, requested_port, saved_ports)
         check_bucket(stack.lake)
+        check_migrated(stack)
         self._console_port = console_service.start_console(stack, saved_ports, self._host, self._print)
         addresses = stack.start(
             host=self._host,

@@ -12,7 +12,7 @@ E2E = ROOT / "tests" / "e2e"
 COMMANDS_BY_FEATURE = {
     "agent": ["agent"],
     "alarms": ["alarms"],
-    "backup": ["backup", "restore"],
+    "backup": ["backup", "restore", "migrate"],
     "bridge": ["bridge", "shards"],
     "calls": ["gateway", "trace", "logs"],
     "certificates": ["ca", "enroll"],
