@@ -133,7 +133,7 @@ build: $(STAMP)  ## wheel, source distribution, bills of materials and licences 
 light-install: $(STAMP)  ## check the base install: size, memory, no server libraries
 	@$(BIN)/python -m tools.light_install
 
-bench: $(STAMP)  ## run nine of the shorter benchmarks; see benchmarks/README.md
+bench: $(STAMP)  ## run the shorter benchmarks; see benchmarks/README.md
 	@for name in $(BENCHMARKS); do echo "== $$name"; $(BIN)/python "benchmarks/$$name.py" || exit 1; done
 
 reference: $(STAMP)  ## regenerate docs/reference/ after changing settings, commands, keys, columns or the Python API

@@ -66,14 +66,15 @@ _DESCRIPTIONS_BY_TABLE = {
         "row_ts": "the time of that row",
     },
     "skipped": {
-        "device": "the device whose rows will never arrive",
+        "device": "the device whose rows will never arrive; null if any device may lack rows",
         "epoch": "the producer session (one opening of the device's spool)",
         "seq_first": "the first batch that will never arrive",
         "seq_last": "the last batch that will never arrive",
         "stream": "the stream of the rows; null if unknown",
         "rows": "number of rows; null if unknown",
-        "reason": "dropped (a full spool's policy), damaged (on the device's disk) or lost",
-        "received_at": "when the message log received the device's gap record",
+        "reason": "dropped (a full spool's policy), damaged (on the device's disk) or lost; without a device: "
+        "restored, log_replaced, log_rewound or log_expired",
+        "received_at": "when the message log received the device's gap record, or when the gap was noticed",
     },
     "clock_corrections": {
         "ts": "when the device's clock was set",
