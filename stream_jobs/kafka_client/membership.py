@@ -125,6 +125,9 @@ class _AssignorAdapter(AbstractPartitionAssignor):  # type: ignore[misc,unused-i
 class GroupMembership:
     """Stays in the group from `start()` to `close()`. `changed` is called from another thread on each new assignment or
     failure. The group uses the `preferred` assignor instead of `assign` while all its members offer it.
+
+    The member's thread calls `needs_rejoin` about once a second, and joins again with new metadata if it returns True.
+    `stream_jobs/failover.py` has such a function.
     """
 
     def __init__(
@@ -134,7 +137,9 @@ class GroupMembership:
         changed: Callable[[], None],
         *,
         preferred: Assignor | None = None,
+        needs_rejoin: Callable[[], bool] = lambda: False,
     ) -> None:
+        self._needs_rejoin = needs_rejoin
         self._settings = settings
         basic = Assignor("edgewater", lambda: settings.user_data, assign)
         self._assignors = [basic] if preferred is None else [preferred, basic]
@@ -240,7 +245,8 @@ class GroupMembership:
 
     def _rejoin_if_outdated(self, consumer: Any) -> None:
         """Rejoin once per session timeout. That starts a rebalance if this is the leader, or its metadata is new."""
-        if self.outdated is not None and self.outdated == self._latest and time.monotonic() >= self._rejoin_at_s:
+        is_outdated = self._needs_rejoin() or (self.outdated is not None and self.outdated == self._latest)
+        if is_outdated and time.monotonic() >= self._rejoin_at_s:
             self._rejoin_at_s = time.monotonic() + self._settings.session_timeout_s
             request_rejoin(consumer)
 
