@@ -81,6 +81,15 @@ def _iptables() -> str:
     return "" if shutil.which("iptables") else "iptables is missing (apt-get install iptables)"
 
 
+def _nftables() -> str:
+    return "" if nft_binary() else "nft is missing (apt-get install nftables)"
+
+
+def nft_binary() -> str | None:
+    """Return the path of nft, or None."""
+    return shutil.which("nft") or shutil.which("nft", path="/usr/sbin:/sbin")
+
+
 def _tinyproxy() -> str:
     return "" if shutil.which("tinyproxy") else "tinyproxy is missing (apt-get install tinyproxy-bin)"
 
@@ -205,6 +214,7 @@ _CHECKS: dict[str, Callable[[], str]] = {
     "minio": missing_minio,
     "mosquitto": _mosquitto,
     "moto": missing_moto,
+    "nftables": _nftables,
     "nginx": _nginx,
     "nginx-stream": _nginx_stream,
     "node-modules": _node_modules,
