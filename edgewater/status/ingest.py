@@ -74,6 +74,8 @@ class BridgeStatus(SourceStatus):
     kind = "bridge"
 
     partitions: Sequence[dict[str, int]] = ()
+    brokers_quiet_s: Number = 0.0
+    """For how long a connected broker has sent nothing. Its link may have been cut since."""
     shards: Count = 0
     shard_ranges: str = ""
     group: str | None = None
@@ -94,6 +96,13 @@ class BridgeStatus(SourceStatus):
     invitations: Count = 0
     checkpoints: Count = 0
     reloads: Count = 0
+
+    def describe_blocker(self) -> str:
+        blocker = super().describe_blocker()
+        missing = [broker["broker"] for broker in self.brokers if broker["state"] not in ("connected", "paused")]
+        if blocker and missing and self.log == "connected":
+            return f"{blocker}; no link to the broker {', '.join(missing)}"
+        return blocker
 
 
 class MappingEntry(TypedDict, total=False):

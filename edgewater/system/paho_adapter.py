@@ -94,6 +94,11 @@ class BasePahoClient(paho.Client):
             self.tls_error = explain_tls_error(error)
             raise
 
+    def ping(self) -> None:
+        """Send a PINGREQ."""
+        # paho pings only at the keep-alive of CONNECT, and a short one would let the broker cut slow messages.
+        self._send_pingreq()
+
 
 class TruncatingPahoClient(BasePahoClient):
     """A client that truncates packets at about `packet_bytes_max`. paho would read up to 256 MiB into memory."""
@@ -128,11 +133,6 @@ class TruncatingPahoClient(BasePahoClient):
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, _PROBE_RETRY_S)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, _PROBES_MAX)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, bool(probe_s))
-
-    def ping(self) -> None:
-        """Send a PINGREQ."""
-        # paho pings only at the keep-alive of CONNECT, and a short one would let the broker cut slow messages.
-        self._send_pingreq()
 
     def check_transfer(self) -> bool:
         """Return True if a transfer in either direction has advanced since the last call, but is still incomplete.

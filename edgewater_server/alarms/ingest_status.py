@@ -8,6 +8,7 @@ from datetime import datetime, timedelta
 from pathlib import Path
 from typing import NotRequired, TypedDict
 
+from edgewater.limits import SHARDS
 from edgewater.status.ingest import BridgeStatus
 from edgewater.status.jobs import WorkerStatus
 from edgewater.status.kinds import get_service_kind
@@ -80,7 +81,24 @@ def read_ingest_status(directory: Path, needs_devices: bool) -> IngestStatus:
         "problems": list_all_problems(stack, report, with_devices=needs_devices),
     }
     status["workers_age_s"] = _measure_workers_age_s(report, status["partitions"].keys())
-    return _adapt_to_cluster(status, stack)
+    return _adapt_to_bridges(_adapt_to_cluster(status, stack), stack)
+
+
+def _adapt_to_bridges(status: IngestStatus, stack: StackObservation) -> IngestStatus:
+    """Leave out the bridges that no device needs, and count silence only up to when the others heard their brokers."""
+    bridges = stack.select_alive(BridgeStatus)
+    serving = [bridge for bridge in bridges.values() if bridge.shards]
+    if sum(bridge.shards for bridge in serving) < SHARDS:
+        idle = set()
+    else:
+        idle = {name for name, bridge in bridges.items() if not bridge.shards}
+
+    heard_at = [bridge.at - bridge.brokers_quiet_s for bridge in serving if bridge.brokers_quiet_s]
+    return status | {
+        "processes": [process for process in status["processes"] if process["name"] not in idle],
+        "bridges": [bridge for bridge in status["bridges"] if bridge["name"] not in idle],
+        "devices": status["devices"] | {"at": min([status["devices"]["at"], *heard_at])},
+    }
 
 
 def _measure_workers_age_s(report: StatusReport, reported: Collection[int]) -> float:

@@ -184,7 +184,9 @@ class Stack:
             "--bootstrap-servers",
             bootstrap,
             *self.configuration.build_arguments("bridge", {"partitions": self._partitions}),
-            environment=as_environment("bridge", {"mqtt": ",".join([mqtt_url, *self.configuration.extra_brokers])}),
+            environment=as_environment(
+                "bridge", {"mqtt": ",".join([mqtt_url, *self.configuration.extra_brokers]), "embedded_mqtt": mqtt_url}
+            ),
         )
         self._start_worker("worker", ())
         self.wait_for_log_client("bridge", lambda status: status.ready)

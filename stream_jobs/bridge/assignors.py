@@ -19,6 +19,7 @@ from edgewater import limits
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.sharding import shard_table
+from stream_jobs.failover import LinkReport, select_able_members
 from stream_jobs.shard_sets import decode_assignment, encode_assignment
 
 from .shard_balance import Block, balance_blocks
@@ -31,13 +32,14 @@ _WEIGHT_MIN = 0.01
 
 
 class Announcement(msgspec.Struct, frozen=True):
-    """The metadata with which a bridge joins: its weight, its last assignment, and its current shard table."""
+    """The metadata with which a bridge joins: its weight, its last assignment, its shard table and its links."""
 
     weight: float = 1.0
     generation: int = -1
     assignment: bytes = b""
     table_number: int = 0
     partitions: tuple[int, ...] = ()
+    links: LinkReport | None = None
 
 
 class AssignmentDetails(msgspec.Struct, frozen=True):
@@ -46,6 +48,8 @@ class AssignmentDetails(msgspec.Struct, frozen=True):
     table_number: int
     is_shared: bool = False
     recommended_partitions: int = 0
+    has_broken_link: bool = False
+    """Whether any bridge has reported one, and so may be waiting for a partner."""
 
 
 def assign_shards(member_metadata: Mapping[str, bytes]) -> dict[str, bytes]:
@@ -57,7 +61,8 @@ def assign_shards(member_metadata: Mapping[str, bytes]) -> dict[str, bytes]:
 def assign_whole_partitions(member_metadata: Mapping[str, bytes]) -> dict[str, bytes]:
     """Return each member's encoded assignment, given their encoded announcements. The newest shard table counts."""
     members = {name: _parse_announcement(data) for name, data in sorted(member_metadata.items())}
-    weights = _normalize_weights({name: member.weight for name, member in members.items()})
+    able = select_able_members({name: member.links for name, member in members.items()})
+    weights = dict.fromkeys(members, 0.0) | _normalize_weights({name: members[name].weight for name in able})
     newest = max(members.values(), key=lambda member: member.table_number)
     partitions = _list_partition_blocks(newest.partitions)
     previous = _find_previous_owners(members)
@@ -71,7 +76,8 @@ def assign_whole_partitions(member_metadata: Mapping[str, bytes]) -> dict[str, b
         recommended = _recommend_partition_count(weights, max(newest.partitions, default=0) + 1)
         details = AssignmentDetails(newest.table_number, is_shared=True, recommended_partitions=recommended)
 
-    encoded_details = msgspec.json.encode(details)
+    has_broken_link = any(member.links and member.links.broken for member in members.values())
+    encoded_details = msgspec.json.encode(msgspec.structs.replace(details, has_broken_link=has_broken_link))
     return {name: bitmap + encoded_details for name, bitmap in _encode_bitmaps(weights, owners).items()}
 
 

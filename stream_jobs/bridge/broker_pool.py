@@ -16,12 +16,14 @@ from collections.abc import Callable, Collection
 
 from edgewater.status.ingest import BrokerEntry
 from stream_jobs.mqtt_client.broker_log import BrokerLog
-from stream_jobs.mqtt_client.connection import MqttConnection, Receiver
+from stream_jobs.mqtt_client.connection import Receiver
 from stream_jobs.mqtt_client.topic_filters import list_topic_filters, split_shards
+
+from .pinging_connection import PingingConnection
 
 __all__ = ["BrokerPool", "MqttConnectionFactory"]
 
-MqttConnectionFactory = Callable[[str, Receiver, BrokerLog], MqttConnection]
+MqttConnectionFactory = Callable[[str, Receiver, BrokerLog], PingingConnection]
 """Takes (url, receiver, log) and returns a connection, which connects when its `tick()` is called."""
 
 
@@ -33,8 +35,8 @@ class BrokerPool:
     ) -> None:
         self._receiver = receiver
         self._shard_ranges = split_shards(connection_filters_max)
-        self._connections: list[MqttConnection] = []
-        self._brokers: list[list[MqttConnection]] = []
+        self._connections: list[PingingConnection] = []
+        self._brokers: list[list[PingingConnection]] = []
         """Each broker's connections, in the order of `_shard_ranges`."""
         for url in urls:
             log = BrokerLog(len(self._shard_ranges))
@@ -70,6 +72,20 @@ class BrokerPool:
     def connects(self) -> int:
         """The total number of successful connects to brokers."""
         return sum(map(_count_connects, self._brokers))
+
+    @property
+    def quiet_s(self) -> float:
+        """The longest time for which an open connection has received nothing."""
+        return max(connection.quiet_s for connection in self._connections)
+
+    def measure_failures(self) -> dict[str, float]:
+        """Return the failures for a `LinkWatchdog`."""
+        failures: dict[str, float] = {}
+        for connection in self._connections:
+            if connection.failed_for_s is not None:
+                link = f"MQTT broker {connection.name}"
+                failures[link] = max(connection.failed_for_s, failures.get(link, 0.0))
+        return failures
 
     def status_fields(self) -> list[BrokerEntry]:
         """Return each broker's entry for the status file."""
@@ -137,9 +153,9 @@ class BrokerPool:
             connection.close()
 
 
-def _get_state(broker: list[MqttConnection]) -> str:
+def _get_state(broker: list[PingingConnection]) -> str:
     return next((connection.state for connection in broker if not connection.connected), "connected")
 
 
-def _count_connects(broker: list[MqttConnection]) -> int:
+def _count_connects(broker: list[PingingConnection]) -> int:
     return max(connection.connects for connection in broker)

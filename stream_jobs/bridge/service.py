@@ -36,7 +36,7 @@ from edgewater.system.crash_points import crash_point
 from edgewater.system.status_file import StatusFile
 from edgewater.text.plurals import count_of
 from stream_jobs.mqtt_client.broker_log import BrokerLog
-from stream_jobs.mqtt_client.connection import MqttConnection, Receiver
+from stream_jobs.mqtt_client.connection import Receiver
 from stream_jobs.mqtt_client.topic_filters import FILTER_LIMIT_ADVICE
 from stream_jobs.presence.files import PresenceFiles
 from stream_jobs.presence.tracker import PresenceTracker
@@ -49,6 +49,7 @@ from .hello_requests import HelloRequests
 from .in_flight import InFlightWindow
 from .log_writer import BridgeLogWriter
 from .message_handler import BridgeMessageHandler
+from .pinging_connection import PingingConnection
 from .settings import BridgeSettings
 from .shard_assignment import ShardAssignment
 
@@ -172,6 +173,7 @@ class BridgeService:
 
     def _tick(self, now_s: float) -> None:
         self._bridge_log.tick(now_s)
+        self._assignment.link_failures = self._mqtt.measure_failures()
         self._apply_assignment()
         self._bridge_log.write_due_checkpoints(now_s)
         self._tick_mqtt(now_s)
@@ -305,6 +307,7 @@ class BridgeService:
             mqtt=self._mqtt.state,
             mqtt_connects=self._mqtt.connects,
             brokers=self._mqtt.status_fields(),
+            brokers_quiet_s=round(self._mqtt.quiet_s, 3),
             log=self._bridge_log.state,
             log_error=self._bridge_log.error,
             unreported_topic_settings=self._bridge_log.unreported_settings,
@@ -324,17 +327,20 @@ class BridgeService:
 
 
 def _create_broker_pool(settings: BridgeSettings, receiver: Receiver) -> BrokerPool:
-    def connect(url: str, receive: Receiver, log: BrokerLog) -> MqttConnection:
-        return MqttConnection(
+    def connect(url: str, receive: Receiver, log: BrokerLog) -> PingingConnection:
+        is_embedded = url == settings.embedded_mqtt
+        connection = PingingConnection(
             url,
             f"edgewater-{settings.name}",
             [],
             receive,
-            version=settings.mqtt_version,
+            version="3.1.1" if is_embedded else settings.mqtt_version,
             identity=settings.identity,
             subscribe_filters_max=settings.mqtt_subscribe_filters_max,
             limit_advice=FILTER_LIMIT_ADVICE,
             log=log,
         )
+        connection.is_pinging = not is_embedded  # No cable leads to it, and pings would wake an idle machine.
+        return connection
 
     return BrokerPool(parse_broker_urls(settings.mqtt), receiver, connect, settings.mqtt_connection_filters_max)

@@ -30,6 +30,9 @@ class BridgeSettings:
         was=("mqtt_url",),
     )
     mqtt_version: str = setting("3.1.1", help="MQTT protocol version", choices=("3.1.1", "5"))
+    embedded_mqtt: str = setting(
+        "", help="set by `up` to the URL in mqtt of its own broker, to which mqtt_version does not apply"
+    )
     mqtt_subscribe_filters_max: int = setting(
         0, help="maximum topic filters in one SUBSCRIBE or UNSUBSCRIBE (AWS IoT Core: 8); 0: no limit", minimum=0
     )

@@ -1,7 +1,8 @@
 """Track the shards that a bridge serves, as a member of the bridges' consumer group.
 
 Kafka chooses the group's leader, which computes the assignments (see `assignors.py`). They follow the shard table, so a
-bridge asks for a rebalance once it has moved its shards to the partitions of a new table.
+bridge asks for a rebalance once it has moved its shards to the partitions of a new table. It also does when its links
+change, so that the rule of `stream_jobs/failover.py` is applied.
 
 Guarantees: a shard may briefly be served by two bridges or by none. Deduplication makes the first case harmless. In the
 second, devices keep their unacknowledged batches.
@@ -18,6 +19,7 @@ from edgewater.errors import SettingsError, quote_value
 from edgewater.protocol.shard_tables import ShardTable
 from edgewater.protocol.topics import LOG_SHARDS
 from edgewater.system.notices import Notice
+from stream_jobs.failover import LinkWatchdog
 from stream_jobs.kafka_client import BRIDGE_GROUP, Assignor, GroupMembership, MemberSettings
 from stream_jobs.shard_sets import GROUPED, decode_assignment, format_shard_ranges, parse_shards
 
@@ -32,7 +34,10 @@ _WHOLE_PARTITIONS = "edgewater-partitions"
 
 
 def _create_group_member(
-    settings: BridgeSettings, announce: Callable[[], bytes], changed: Callable[[], None]
+    settings: BridgeSettings,
+    announce: Callable[[], bytes],
+    changed: Callable[[], None],
+    needs_rejoin: Callable[[], bool],
 ) -> GroupMembership:
     """Create the bridge's group member without starting it. Raise SettingsError if Kafka would reject its name."""
     name = settings.name
@@ -56,6 +61,7 @@ def _create_group_member(
         assign_shards,
         changed,
         preferred=Assignor(_WHOLE_PARTITIONS, announce, assign_whole_partitions),
+        needs_rejoin=needs_rejoin,
     )
 
 
@@ -66,7 +72,12 @@ class ShardAssignment:
         self.shards: frozenset[int] = frozenset()
         self._weight = settings.weight
         self._table: ShardTable | None = None
-        self._member = _create_group_member(settings, self._announce, changed) if settings.shards == GROUPED else None
+        self.link_failures: dict[str, float] = {}
+        """The input of the `LinkWatchdog`. The bridge's loop replaces it, and the member's thread reads it."""
+        self._watchdog = LinkWatchdog(lambda: self.link_failures)
+        self._member: GroupMembership | None = None
+        if settings.shards == GROUPED:
+            self._member = _create_group_member(settings, self._announce, changed, self._needs_rejoin)
         self._fixed = frozenset() if self._member is not None else parse_shards(settings.shards)
         self._assigned = self._started = False
         self._latest: tuple[int, bytes] | None = None
@@ -97,7 +108,15 @@ class ShardAssignment:
         assert self._member is not None
         assert table is not None
         generation, assignment = self._member.latest or (-1, b"")
-        return msgspec.json.encode(Announcement(self._weight, generation, assignment, table.number, table.partitions))
+        links = self._watchdog.announce()
+        return msgspec.json.encode(
+            Announcement(self._weight, generation, assignment, table.number, table.partitions, links)
+        )
+
+    def _needs_rejoin(self) -> bool:
+        # A bridge joins before it connects to its brokers. That alone must not cost each start a second rebalance.
+        details = self._details
+        return self._watchdog.needs_rejoin(is_awaited=details is not None and details.has_broken_link)
 
     def poll_changes(self) -> tuple[frozenset[int], frozenset[int]]:
         """Return the shards (gained, lost) since the last call. Raise StopError if another bridge has this name."""

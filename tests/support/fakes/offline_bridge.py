@@ -23,9 +23,13 @@ class _FakeBrokerPool:
     state = "connected"
     source = 0
     unread = False
+    quiet_s = 0.0
 
     def __init__(self, send: Callable[[tuple[str, bytes]], None]) -> None:
         self._send = send
+
+    def measure_failures(self) -> dict[str, float]:
+        return {}
 
     def status_fields(self) -> list[object]:
         return []

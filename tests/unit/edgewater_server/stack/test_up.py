@@ -258,6 +258,7 @@ def test_services_start_with_the_locations_and_brokers_of_the_settings_file(
     assert addresses.lake == "s3://bucket/lake"
     assert "--dir" not in started["log"]
     assert stack.supervisor.services["bridge"].environment == {
+        "EDGEWATER_BRIDGE__EMBEDDED_MQTT": "mqtt://127.0.0.1:1",
         **get_allocator_variables(),
         "EDGEWATER_BRIDGE__MQTT": "mqtt://127.0.0.1:1,mqtt://house",
     }
