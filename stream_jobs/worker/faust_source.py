@@ -41,7 +41,9 @@ from edgewater.errors import StopError
 from edgewater.protocol.topics import LOG_BATCHES
 from lake.derived.progress import SLOTS
 from stream_jobs.kafka_connection import KafkaConnection
+from stream_jobs.lake_probe import LakeProbe
 
+from .faust_assignor import FailoverAssignor
 from .log_trimming import get_consumer_group
 from .record_buffer import ConsumedRecord
 from .settings import WorkerSettings
@@ -59,6 +61,7 @@ _SMALL_FETCH_BYTES = 16 * limits.KIB
 _LINGER_FRACTION = 0.2
 """The delay after a small fetch, as a fraction of the commit interval."""
 _HEARTBEATS_PER_SESSION = 5
+_LINK_CHECK_INTERVAL_S = 1.0
 _METADATA_MAX_AGE_MS = 5000
 """How soon a worker learns of added partitions."""
 
@@ -267,13 +270,14 @@ class _GroupMember:
     Slot s belongs to the member that has partition s modulo the number of partitions.
     """
 
-    def __init__(self, app: Any, transport: type[Transport]) -> None:
+    def __init__(self, app: Any, transport: type[Transport], probe: LakeProbe | None) -> None:
         remove_pickle_codecs()
         self._partitions: frozenset[int] | None = None
         self._stopped = asyncio.Event()
         self._failure: BaseException | None = None
         self._app = app
         app.failed = self._fail
+        app.assignor = FailoverAssignor(app.assignor, probe)
         app.transport = transport(app.conf.broker, app)
 
     @property
@@ -310,9 +314,12 @@ class _GroupMember:
 
         stopped = asyncio.create_task(self._app.wait_until_stopped())
         failed = asyncio.create_task(self._stopped.wait())
-        await asyncio.wait({stopped, failed}, return_when=asyncio.FIRST_COMPLETED)
-        for task in (stopped, failed):
+        reporting = asyncio.create_task(self._report_links_forever())
+        done, pending = await asyncio.wait({stopped, failed, reporting}, return_when=asyncio.FIRST_COMPLETED)
+        for task in pending:
             task.cancel()
+        if reporting in done:
+            reporting.result()
 
         failure = self._failure or self._app.crash_reason
         if isinstance(failure, StopError):
@@ -321,6 +328,14 @@ class _GroupMember:
             raise StopError(
                 f"the log's consumer failed ({type(failure).__name__}: {failure}); it must be started again"
             )
+
+    async def _report_links_forever(self) -> None:
+        while True:
+            await asyncio.sleep(_LINK_CHECK_INTERVAL_S)
+            if self._app.assignor.watchdog.needs_rejoin():
+                # Subscribing again is the only public way to make aiokafka rejoin.
+                await self._app.consumer.subscribe([LOG_BATCHES])
+                await asyncio.sleep(self._app.conf.broker_session_timeout / 2)
 
     def _fail(self, error: BaseException) -> None:
         self._failure = error
@@ -336,16 +351,16 @@ class _GroupMember:
 class FaustMember(_GroupMember):
     """A member of `group` that reads no records. Create it in the thread whose event loop runs it."""
 
-    def __init__(self, settings: WorkerSettings, group: str) -> None:
-        super().__init__(_create_app(settings, group, _NEVER_S), _MemberTransport)
+    def __init__(self, settings: WorkerSettings, group: str, probe: LakeProbe | None = None) -> None:
+        super().__init__(_create_app(settings, group, _NEVER_S), _MemberTransport, probe)
         self._subscribe()
 
 
 class FaustSource(_GroupMember):
     """Delivers the records of this worker's assigned partitions to a sink."""
 
-    def __init__(self, settings: WorkerSettings, job: str) -> None:
-        super().__init__(_create_app(settings, get_consumer_group(job), _POLL_INTERVAL_MAX_S), _LakeTransport)
+    def __init__(self, settings: WorkerSettings, job: str, probe: LakeProbe | None = None) -> None:
+        super().__init__(_create_app(settings, get_consumer_group(job), _POLL_INTERVAL_MAX_S), _LakeTransport, probe)
         self._app.gather_s = settings.micro_batch_intervals_s[0] * _LINGER_FRACTION
 
     def attach(self, sink: RecordSink) -> None:

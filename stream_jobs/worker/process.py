@@ -28,6 +28,7 @@ from edgewater.system.status_file import StatusFile
 from edgewater.system.stop_signals import handle_stop_signals, handle_stop_signals_in_loop
 from lake.maintenance.retention_policy import parse_retention
 from stream_jobs.jobs.step_watchdog import describe_blocked_call, start_step_watchdog
+from stream_jobs.lake_probe import LakeProbe
 
 from .event_loop import run_event_loop
 from .hosting.deletion_watch import DeletionWatch
@@ -332,9 +333,6 @@ class _WorkerProcess:
         commits.check_retention(self._retention_s)
         if not job.is_default:
             self._job_id = _register(commits, settings, job)
-        # After `jobs rename`, consumer positions and dead letters keep the job's first name.
-        job_by_id = copy.copy(job)
-        job_by_id.name = self._job_id
 
         def open_log() -> LogClient:
             return connect_to_log(settings)
@@ -345,7 +343,7 @@ class _WorkerProcess:
 
         def make_writer(clock: Clock, alarm: Callable[[str], None]) -> LakeWriter:
             return LakeWriter(
-                job=job_by_id,
+                job=self._copy_job_with_id(),
                 lake=commits,
                 link=PositionUpdate,
                 open_log=open_log,
@@ -373,9 +371,12 @@ class _WorkerProcess:
         views = ViewWatch(commits)
         maintenance = engine = None
         check_group(settings, self._job_id)
-        source = FaustSource(settings, self._job_id)
+        probe = LakeProbe(commits.storage)
+        source = FaustSource(settings, self._job_id, probe)
         thresholds = ThresholdWatch(Path(settings.run_dir)) if settings.run_dir and job.is_default else None
-        service = WorkerService(settings, make_writer, source, report, thresholds=thresholds)
+        service = WorkerService(
+            settings, make_writer, source, report, thresholds=thresholds, describe_outage=probe.describe_outage
+        )
 
         names = JobNameWatch(commits, job, self._retention_s, lambda: service.writer.counts.streams)
         names.start()
@@ -412,6 +413,12 @@ class _WorkerProcess:
             engine = _start_job_engine(commits, settings, job, self._job_id)
             self._last_closers.append(engine.close)
         return service, source, sink
+
+    def _copy_job_with_id(self) -> Job:
+        """Return the job under its first name, which consumer positions and dead letters keep after `jobs rename`."""
+        job = copy.copy(self._job)
+        job.name = self._job_id
+        return job
 
     def _create_maintenance(self, commits: Commits) -> Maintenance:
         from lake.maintenance.scheduler import Maintenance  # Loading it must not delay the worker's start.

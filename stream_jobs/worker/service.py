@@ -59,8 +59,14 @@ class WorkerService:
         report: Callable[[Mapping[str, Any]], None],
         clock: Clock | None = None,
         thresholds: ThresholdWatch | None = None,
+        *,
+        describe_outage: Callable[[], str] = lambda: "",
     ) -> None:
-        """`make_writer` is called with the clock and an alert callback. `report` is called with the status fields."""
+        """`make_writer` is called with the clock and an alert callback. `report` is called with the status fields.
+
+        `describe_outage` is that of the process's `LakeProbe`.
+        """
+        self._describe_outage = describe_outage
         self._settings = settings
         self._clock = clock or SystemClock()
         self._alerts = ServiceAlertLog()
@@ -86,6 +92,8 @@ class WorkerService:
         self._pending_handovers: dict[int, PendingHandover] = {}
         self._is_abandoned = False
         """Whether a micro-batch has advanced the partitions without being written. Only a restore undoes that."""
+        self._late_restore: tuple[int, asyncio.Task[dict[int, int]]] | None = None
+        """The restore that waits for the end of an outage, with its generation."""
         self._fenced_count = 0
         self._assigned_once = False
         self._stopping = False
@@ -112,15 +120,44 @@ class WorkerService:
     async def on_assigned(self, numbers: Sequence[int]) -> dict[int, int]:
         """Restore the assigned partitions, and return the offsets to read from.
 
-        Raise StopError if the lake or the log does not respond within `lake_timeout_s`.
+        Raise StopError if the lake or the log does not respond within `lake_timeout_s`. While the lake is known to be
+        unreachable, return no offsets and restore later, so that the worker stays in its group.
         """
         self.on_revoked()
         generation = self._generation
+        restore = asyncio.create_task(self._restore_assignment(numbers, generation))
+        try:
+            while not self._describe_outage():
+                done, _ = await asyncio.wait([restore], timeout=_TICK_S)
+                if done:
+                    positions = restore.result()
+                    return positions if generation == self._generation else {}
+        except asyncio.CancelledError:
+            restore.cancel()
+            raise
+
+        if generation == self._generation:
+            self._late_restore = generation, restore
+            self._written_offsets = self.get_consumed_offsets(numbers)
+        return {}
+
+    async def _finish_late_restore(self) -> None:
+        if self._late_restore is None:
+            return
+        generation, restore = self._late_restore
+        if restore.done():
+            self._late_restore = None
+            positions = restore.result()
+            if generation == self._generation:
+                await self._source.seek(positions)
+
+    async def _restore_assignment(self, numbers: Sequence[int], generation: int) -> dict[int, int]:
         async with self._lock:
             deadline_s = self._clock.monotonic_s() + self._settings.lake_timeout_s
 
             def should_abort() -> bool:
-                return generation != self._generation or self._clock.monotonic_s() > deadline_s
+                is_overdue = self._late_restore is None and self._clock.monotonic_s() > deadline_s
+                return generation != self._generation or is_overdue
 
             try:
                 partitions = await self._thread.run(lambda: self.writer.restore_partitions(numbers, should_abort))
@@ -368,6 +405,8 @@ class WorkerService:
         """
         if runs_user_code or self.writer.waiting_for or not self._thread.is_busy:
             self._thread.beat()
+        if self._describe_outage():
+            self.write_status()  # The periodic checks, which write it otherwise, may be waiting for the lake.
 
     async def _tick_forever(self) -> None:
         previous_batches = None
@@ -377,6 +416,7 @@ class WorkerService:
             previous_batches = self.writer.counts.batches
             await asyncio.sleep(_IDLE_TICK_S if is_idle else _TICK_S)
 
+            await self._finish_late_restore()
             await self._check_rewound()
             await self._resume_after_handovers()
             if self.writer.is_commit_due():
@@ -425,9 +465,10 @@ class WorkerService:
         self._report(self._build_status(state))
 
     def _build_status(self, state: str) -> dict[str, Any]:
+        now_s = self._clock.monotonic_s()
         ends = {number: self._source.end_offset(number) for number in self._written_offsets}
         return {
-            **build_status_fields(self.writer, self._written_offsets, ends, self._clock.monotonic_s()),
+            **build_status_fields(self.writer, self._written_offsets, ends, now_s, self._describe_outage()),
             **({"state": state} if state else {}),
             "stalled": self.idle_problem,
             **self._alerts.get_status_fields(),

@@ -17,12 +17,12 @@ _PAGE_BYTES = 4096
 
 
 def build_status_fields(
-    writer: LakeWriter, written: Mapping[int, int], ends: Mapping[int, int | None], now_s: float
+    writer: LakeWriter, written: Mapping[int, int], ends: Mapping[int, int | None], now_s: float, outage: str = ""
 ) -> dict[str, Any]:
     """Return JSON-serializable fields. `written` has the lake's offset of each partition, and `ends` the log's."""
     counts = writer.counts
     problem = writer.waiting_for or writer.publish_problem
-    waiting_for = f"the lake: {problem}" if problem else describe_waiting_steps()
+    waiting_for = f"the lake: {problem}" if problem else outage or describe_waiting_steps()
     return {
         "state": "waiting" if waiting_for else "running",
         "waiting_for": waiting_for,

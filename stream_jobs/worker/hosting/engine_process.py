@@ -31,6 +31,7 @@ from edgewater.system.stop_signals import handle_stop_signals
 from edgewater.text.escaping import log_to_stderr
 from lake.query.connection_cache import start_closing_idle_databases
 from stream_jobs.kafka_connection import KafkaConnection
+from stream_jobs.lake_probe import LakeProbe
 from stream_jobs.shared_status.settings import StatusSettings
 from stream_jobs.shared_status.sharing import share_status
 from stream_jobs.worker.library_logs import quiet_library_loggers
@@ -50,7 +51,7 @@ _PR_SET_PDEATHSIG = 1
 class _HostedJob:
     """The steps of one runner process, from its `offer`."""
 
-    def __init__(self, lake: Commits, settings: WorkerSettings, job: str, offer: RunnerEntry) -> None:
+    def __init__(self, lake: Commits, probe: LakeProbe, settings: WorkerSettings, job: str, offer: RunnerEntry) -> None:
         from lake.names.references import Kind, Reference
 
         from .host import start_steps
@@ -59,7 +60,7 @@ class _HostedJob:
 
         self.references = [Reference(step, Kind.STREAM_TABLE, name, job) for step, name in offer["inputs"]]
         self._runner = RemoteRunner(offer)
-        self._group = StepGroup(settings, offer["job_id"])
+        self._group = StepGroup(settings, offer["job_id"], probe)
         self.steps = start_steps(lake, settings, self._runner, self._group)
         self.closer = threading.Thread(target=self._close, name="closing a job", daemon=True)
 
@@ -91,6 +92,7 @@ class _EngineProcess:
         threading.Thread(target=self._read_slots, name="slots", daemon=True).start()
         settings = self._settings
         lake = open_commits(settings.lake, polls=True)
+        probe = LakeProbe(lake.storage)
         status = StatusFile(settings.run_dir or None, get_engine_name(settings.name))
         sql = SqlThreads(lake, settings, lambda: self._slots)
         tables = TableWatch(lake, SystemClock(), None)
@@ -99,11 +101,12 @@ class _EngineProcess:
         names.start()
         tune_garbage_collector()
         while not self._stopping.is_set():
-            self._follow_runners(lake)
+            self._follow_runners(lake, probe)
+            waiting_for = probe.describe_outage() or sql.waiting_for
             status.write(
                 EngineStatus(
-                    state="waiting" if sql.waiting_for else "running",
-                    waiting_for=sql.waiting_for,
+                    state="waiting" if waiting_for else "running",
+                    waiting_for=waiting_for,
                     slots=self._slots,
                     jobs={address: get_step_fields(job.steps) for address, job in self._jobs.items()},
                     tables=tables.tables,
@@ -124,11 +127,11 @@ class _EngineProcess:
             self._slots = json.loads(line)
         self._stopping.set()
 
-    def _follow_runners(self, lake: Commits) -> None:
+    def _follow_runners(self, lake: Commits, probe: LakeProbe) -> None:
         offers = {offer["address"]: (job, offer) for job, offer in read_runner_offers(self._settings.run_dir)}
         self._close_jobs(self._jobs.keys() - offers.keys())
         for address in offers.keys() - self._jobs.keys():
-            self._jobs[address] = _HostedJob(lake, self._settings, *offers[address])
+            self._jobs[address] = _HostedJob(lake, probe, self._settings, *offers[address])
 
     def _close_jobs(self, addresses: Collection[str]) -> None:
         self._closing = [closer for closer in self._closing if closer.is_alive()]

@@ -21,6 +21,7 @@ from stream_jobs.engine.watermark import WatermarkTracker
 from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.outages import describe_waiting_steps
 from stream_jobs.jobs.step_watchdog import describe_blocked_call
+from stream_jobs.lake_probe import LakeProbe
 from stream_jobs.worker.log_connection import connect_to_log
 from stream_jobs.worker.settings import WorkerSettings
 
@@ -122,7 +123,8 @@ class OwnEngine:
     def __init__(self, lake: Commits, settings: WorkerSettings, job: Job, job_id: str) -> None:
         self._run_dir = settings.run_dir
         self._job_id = job_id
-        self._group = StepGroup(settings, job_id)
+        self._probe = LakeProbe(lake.storage)
+        self._group = StepGroup(settings, job_id, self._probe)
         self._stopping = threading.Event()
         runner = LocalRunner(job, self._stopping.is_set)
         self._steps = start_steps(lake, settings, runner, self._group) if job.stateful_steps else None
@@ -135,7 +137,7 @@ class OwnEngine:
         """Return the fields for the job's status file."""
         tables = self._watch.tables
         return merge_fields(
-            {"waiting_for": describe_waiting_steps()},
+            {"waiting_for": self._probe.describe_outage() or describe_waiting_steps()},
             get_step_fields(self._steps) if self._steps else {},
             {"waiting_for": self._sql.waiting_for if self._sql else ""},
             {"slots": sorted(self._group.get_slots()), "stalled": describe_blocked_call()},

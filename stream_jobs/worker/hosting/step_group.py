@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 
 from edgewater.errors import EdgewaterError
 from lake.derived.progress import SLOTS
+from stream_jobs.lake_probe import LakeProbe
 from stream_jobs.worker.event_loop import run_event_loop
 from stream_jobs.worker.log_connection import check_topics
 from stream_jobs.worker.settings import WorkerSettings
@@ -35,7 +36,8 @@ _CLOSE_TIMEOUT_S = 2.0
 class StepGroup:
     """A thread that keeps this process in the group of the job with the id `job`."""
 
-    def __init__(self, settings: WorkerSettings, job: str) -> None:
+    def __init__(self, settings: WorkerSettings, job: str, probe: LakeProbe | None = None) -> None:
+        self._probe = probe
         self._settings = settings
         self._job = job
         self._member: FaustMember | None = None
@@ -77,7 +79,7 @@ class StepGroup:
     async def _stay_in_group(self) -> None:
         from stream_jobs.worker.faust_source import FaustMember, get_step_group
 
-        member = self._member = FaustMember(self._settings, get_step_group(self._job))
+        member = self._member = FaustMember(self._settings, get_step_group(self._job), self._probe)
         running = asyncio.create_task(member.run())
         logged: Collection[int] | None = None
         try:

@@ -43,6 +43,7 @@ class World:
         self.settings = WorkerSettings(**{"commit_interval_s": 0.01, "stop_timeout_s": 2.0 * PATIENCE, **settings})
         self.positions: dict[int, int] = {}
         self.ends: dict[int, int] = {}
+        self.outage = ""
         self.service = self.worker()
 
     def worker(self) -> WorkerService:
@@ -53,7 +54,7 @@ class World:
                 job=self.job, lake=self.lake, link=Link, open_log=lambda: self.log, clock=clock, alarm=alarm
             )
 
-        return WorkerService(self.settings, make_writer, self, self.reports.append)
+        return WorkerService(self.settings, make_writer, self, self.reports.append, describe_outage=lambda: self.outage)
 
     async def seek(self, positions: Mapping[int, int]) -> None:
         """Record the worker's seek and move to those offsets."""
@@ -327,6 +328,24 @@ def test_assignment_retries_an_unavailable_log_until_the_timeout() -> None:
             await hasty.service.on_assigned([0])
 
     run(hasty, giving_up)
+
+
+def test_assignment_during_a_known_outage_outlasts_the_timeout_and_seeks_afterwards() -> None:
+    world = World(lake_timeout_s=1.0)
+    world.outage = "the lake"
+    world.log.failures = 1000
+
+    async def scenario() -> None:
+        assert await world.service.on_assigned([0]) == {}
+        await asyncio.sleep(2 * world.settings.lake_timeout_s)
+        failures = world.log.failures
+        await until_async(lambda: world.log.failures < failures, "an attempt after the timeout")
+
+        world.outage = ""
+        world.log.failures = 0
+        await until_async(lambda: world.sought == [{0: 0}], "the seek")
+
+    run(world, scenario)
 
 
 def test_tick_after_the_writer_was_closed_starts_nothing() -> None:

@@ -1,0 +1,62 @@
+"""Apply the rule of `stream_jobs/failover.py` to the groups of workers and engines, which Faust divides.
+
+Faust's metadata is a JSON object, and its assignment a compressed one. Each gets a further key, which Faust ignores. So
+members of earlier releases can be in the same group, but nobody yields while one of them is its leader.
+"""
+
+from __future__ import annotations
+
+import json
+import zlib
+from typing import Any
+
+from stream_jobs.failover import LinkWatchdog, decode_report, select_able_members
+from stream_jobs.lake_probe import LakeProbe
+
+__all__ = ["FailoverAssignor"]
+
+_LINKS = "edgewater_links"
+_HAS_PARTNER = "edgewater_has_partner"
+
+
+class FailoverAssignor:
+    """Wraps Faust's `assignor`, and gives no partitions to members that yield. One without a `probe` never yields."""
+
+    def __init__(self, assignor: Any, probe: LakeProbe | None) -> None:
+        self._assignor = assignor
+        self._probe = probe
+        self.watchdog = LinkWatchdog(self._measure_failures)
+        self._has_partner = False
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._assignor, name)
+
+    def _measure_failures(self) -> dict[str, float]:
+        return {} if self._probe is None else self._probe.measure_failures(has_partner=self._has_partner)
+
+    def metadata(self, topics: set[str]) -> Any:
+        metadata = self._assignor.metadata(topics)
+        metadata.user_data = _add_key(metadata.user_data, _LINKS, self.watchdog.announce().encode().decode())
+        return metadata
+
+    def assign(self, cluster: Any, member_metadata: Any) -> Any:
+        reports = {
+            member: decode_report(json.loads(metadata.user_data).get(_LINKS, "").encode())
+            for member, metadata in member_metadata.items()
+        }
+        for member in reports.keys() - select_able_members(reports):
+            member_metadata[member].subscription = []
+
+        assignments = self._assignor.assign(cluster, member_metadata)
+        for assignment in assignments.values():
+            document = _add_key(zlib.decompress(assignment.user_data), _HAS_PARTNER, len(reports) > 1)
+            assignment.user_data = zlib.compress(document)
+        return assignments
+
+    def on_assignment(self, assignment: Any) -> None:
+        self._assignor.on_assignment(assignment)
+        self._has_partner = json.loads(zlib.decompress(assignment.user_data)).get(_HAS_PARTNER, False)
+
+
+def _add_key(document: bytes, key: str, value: object) -> bytes:
+    return json.dumps(json.loads(document) | {key: value}).encode()
