@@ -63,11 +63,12 @@ class ProcessHealth:
         for loop in self._beats_s.copy():
             self.beat(loop)
 
-    def report(self, status: Status) -> None:
-        """Record the service's status, and a heartbeat of its main loop."""
+    def report(self, status: Status, *, is_heartbeat: bool = True) -> None:
+        """Record the service's status, and by default a heartbeat of its main loop."""
         self._status = status
         self._status_at_s = self._monotonic_s()
-        self.beat()
+        if is_heartbeat:
+            self.beat()
 
     def add_readiness_check(self, check: Callable[[], str]) -> None:
         """Add a function that returns why the process is not ready, or "". It is called only for a probe."""

@@ -114,12 +114,12 @@ class StatusFile:
         stamped.problem_starts = {key: self._problem_starts.get(key, stamped.at) for key in keys}
         return stamped
 
-    def write(self, status: Status) -> None:
-        """Stamp `status` and write it as JSON, if there is a destination."""
+    def write(self, status: Status, *, is_heartbeat: bool = True) -> None:
+        """Stamp `status` and write it as JSON, if there is a destination. A watchdog's status is no heartbeat."""
         status = self.stamp(status)
         self._problem_starts = status.problem_starts
         if self._is_service:
-            process_health.report(status)
+            process_health.report(status, is_heartbeat=is_heartbeat)
 
         sink = _sink if self._is_service else None
         if self.path is None and sink is None:

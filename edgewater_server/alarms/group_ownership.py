@@ -1,7 +1,8 @@
 """Choose the owner among the alarm services of a cluster, with a consumer group.
 
 A member's name begins with the time at which it applied, and the first name is the owner. So a service that starts or
-returns takes nothing away from one that works, and services need no distinct names to be told apart.
+returns takes nothing away from one that works, and services need no distinct names to be told apart. A service
+that cannot work is passed over by the rule of `stream_jobs/failover.py`.
 
 Guarantees: the last assignment stays in force while the log is unreachable. A service that gets none within
 JOIN_TIMEOUT_S, or is refused, is an owner until it gets one.
@@ -14,9 +15,11 @@ import time
 from collections.abc import Mapping
 
 from edgewater.protocol.topics import LOG_SHARDS
-from stream_jobs.kafka_client import ALARMS_GROUP, GroupMembership, MemberSettings
+from stream_jobs.failover import LinkWatchdog, decode_report, select_able_members
+from stream_jobs.kafka_client import ALARMS_GROUP, Assignor, GroupMembership, MemberSettings
 from stream_jobs.kafka_connection import KafkaConnection
 
+from .links import AlarmLinks
 from .ownership import Role
 
 __all__ = ["GroupOwnership"]
@@ -33,13 +36,16 @@ _STANDBY = b"standby"
 
 
 def _assign_roles(members: Mapping[str, bytes]) -> dict[str, bytes]:
-    return dict.fromkeys(members, _STANDBY) | {min(members): _OWNER if len(members) > 1 else _ALONE}
+    able = select_able_members({name: decode_report(data) for name, data in members.items()})
+    return dict.fromkeys(members, _STANDBY) | {min(able): _OWNER if len(members) > 1 else _ALONE}
 
 
 class GroupOwnership:
-    """An `Ownership` through the log at `connection`."""
+    """An `Ownership` through the log at `connection`. Without `links`, the service never yields."""
 
-    def __init__(self, connection: KafkaConnection) -> None:
+    def __init__(self, connection: KafkaConnection, links: AlarmLinks | None = None) -> None:
+        self._links = links
+        self._watchdog = LinkWatchdog(self._measure_failures)
         self._connection = connection
         self._member: GroupMembership | None = None
         self._joined_s = 0.0
@@ -47,8 +53,18 @@ class GroupOwnership:
         self.problem = ""
 
     @property
-    def has_standby(self) -> bool:
-        return self._assignment == _OWNER
+    def is_standby(self) -> bool:
+        return self._get_latest_assignment() not in (_OWNER, _ALONE) and not self.problem
+
+    def _get_latest_assignment(self) -> bytes:
+        member = self._member
+        latest = None if member is None else member.latest
+        return b"" if latest is None else latest[1]
+
+    def _measure_failures(self) -> dict[str, float]:
+        if self._links is None:
+            return {}
+        return self._links.measure_failures(has_partner=self._get_latest_assignment() in (_OWNER, _STANDBY))
 
     def claim(self) -> Role:
         member = self._member
@@ -76,7 +92,13 @@ class GroupOwnership:
             user_data=b"",
             session_timeout_s=SESSION_TIMEOUT_S,
         )
-        member = GroupMembership(settings, _assign_roles, changed=lambda: None)
+        member = GroupMembership(
+            settings,
+            _assign_roles,
+            changed=lambda: None,
+            preferred=Assignor("edgewater-links", lambda: self._watchdog.announce().encode(), _assign_roles),
+            needs_rejoin=self._watchdog.needs_rejoin,
+        )
         member.start()
         self._joined_s = time.monotonic()
         return member

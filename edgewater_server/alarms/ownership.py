@@ -32,8 +32,8 @@ class Ownership(Protocol):
     problem: str
 
     @property
-    def has_standby(self) -> bool:
-        """Whether a service on another machine would take over."""
+    def is_standby(self) -> bool:
+        """Whether another service has been chosen. Any thread may read this."""
         ...
 
     def claim(self) -> Role:
@@ -48,13 +48,15 @@ class Ownership(Protocol):
 class FileOwnership:
     """The owner holds a lock on a file in `directory`. The kernel releases it when the process is killed."""
 
-    has_standby = False
-
     def __init__(self, directory: Path) -> None:
         self._file = directory / _LOCK_FILE
         self._descriptor: int | None = None
         self._is_locked = False
         self.problem = ""
+
+    @property
+    def is_standby(self) -> bool:
+        return not (self._is_locked or self.problem)
 
     def claim(self) -> Role:
         if not self._is_locked and not self.problem:
@@ -65,7 +67,7 @@ class FileOwnership:
                 self._is_locked = try_lock(self._descriptor)
             except OSError as error:
                 self.problem = f"{self._file} cannot be locked: {error.strerror}"
-        return Role.OWNER if self._is_locked or self.problem else Role.STANDBY
+        return Role.STANDBY if self.is_standby else Role.OWNER
 
     def release(self) -> None:
         if self._descriptor is not None:

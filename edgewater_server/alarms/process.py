@@ -1,12 +1,14 @@
 """The main loop of `edgewater alarms run`: stand by, run the rules while this is the owner, and write the status.
 
-Guarantees: an owner that stops stores its state before a standby takes over. One that is fenced, or that has lost the
-lake while there is a standby, pauses and then applies again behind the others.
+Guarantees: an owner that stops stores its state before a standby takes over. One that is fenced, or has yielded to a
+standby, pauses and then applies again behind the others. While the loop is blocked, a second thread writes the status
+and announces an outage of the lake.
 """
 
 from __future__ import annotations
 
 import logging
+import math
 import threading
 import time
 from pathlib import Path
@@ -14,7 +16,9 @@ from typing import Any
 
 from edgewater.errors import RetryError
 from edgewater.status.services import AlarmsStatus
+from edgewater.system.background_threads import start_thread_without_signals
 from edgewater.system.clock import SystemClock
+from edgewater.system.health import process_health
 from edgewater.system.notices import Notice
 from edgewater.system.status_file import StatusFile
 from edgewater.system.stop_signals import handle_stop_signals
@@ -22,8 +26,10 @@ from edgewater_server.status.reader import open_stack_lake
 from lake.commits import Commits
 from stream_jobs.jobs.state_store import StateTakenError
 from stream_jobs.kafka_connection import KafkaConnection
+from stream_jobs.lake_probe import LAKE_LINK, LakeProbe
 
 from .lake_outage import LakeOutageNotifier
+from .links import AlarmLinks
 from .ownership import FileOwnership, Ownership, Role
 from .rule_watch import RuleWatch
 from .rules_file import RulesFile
@@ -38,6 +44,9 @@ _BRIEF_FAILURE_S = 10.0
 _POLLS_PER_INTERVAL = 10
 """How often the service checks for new readings in each INTERVAL_S."""
 _STANDBY_POLL_S = 0.5
+_WATCH_INTERVAL_S = 2.0
+_HANDOVER_S = 10.0
+"""An owner that is not replaced within this time after it has lost the lake has no standby that can work."""
 _STEP_BACK_S = 5.0
 """The pause after giving up the ownership, which keeps two owners from fencing each other all the time."""
 
@@ -53,14 +62,15 @@ def run_alarms(file: Path, directory: Path, run_dir: Path | None, name: str, log
     handle_stop_signals(stopping.set)
     rules_file = RulesFile(file, SystemClock())
     status = StatusFile(run_dir, name)
-    ownership: Ownership = FileOwnership(directory)
-    if log is not None:
-        from .group_ownership import GroupOwnership
-
-        ownership = GroupOwnership(log)
     with open_stack_lake(directory, create=run_dir is not None, polls=True) as lake:
+        links = AlarmLinks(LakeProbe(lake.storage))
+        ownership: Ownership = FileOwnership(directory)
+        if log is not None:
+            from .group_ownership import GroupOwnership
+
+            ownership = GroupOwnership(log, links)
         try:
-            _AlarmProcess(rules_file, directory, lake, ownership, status, stopping).run()
+            _AlarmProcess(rules_file, directory, lake, ownership, status, stopping, links=links).run()
         finally:
             ownership.release()
     status.write(AlarmsStatus(state="stopped"))
@@ -76,7 +86,10 @@ class _AlarmProcess:
         ownership: Ownership,
         status: StatusFile,
         stopping: threading.Event,
+        *,
+        links: AlarmLinks,
     ) -> None:
+        self._links = links
         self._rules_file = rules_file
         self._directory = directory
         self._lake = lake
@@ -88,16 +101,46 @@ class _AlarmProcess:
         self._failed_s: float | None = None
         self._ownership_problem = ""
         self._outage = LakeOutageNotifier(SystemClock())
+        self._lock = threading.Lock()
+        """Guards `_outage` and `_status`, which both threads use."""
 
     def run(self) -> None:
         self._rule_watch.start()
+        watchdog = start_thread_without_signals(self._watch_links, "alarm watchdog")
         while self._wait_for_ownership():
             if reason := self._run_as_owner():
                 _log.warning("this service stands back: %s", reason)
                 self._write_standby_status("standby")
                 self._ownership.release()
                 self._stopping.wait(_STEP_BACK_S)
+        watchdog.join()
         self._rule_watch.close()
+
+    def _watch_links(self) -> None:
+        """Report what the loop cannot while it is blocked."""
+        announce_at_s = math.inf
+        while not self._stopping.wait(_WATCH_INTERVAL_S):
+            is_standby = self._ownership.is_standby
+            if problem := self._links.describe_problem():
+                fields = ({} if is_standby else self._fields) | {"waiting_for": problem}
+                with self._lock:
+                    self._status.write(AlarmsStatus(**fields, ready=False, state="waiting"), is_heartbeat=False)
+
+            outage = self._links.probe.describe_outage()
+            if is_standby or not outage:
+                announce_at_s = math.inf
+                continue
+            announce_at_s = min(announce_at_s, time.monotonic() + _HANDOVER_S)
+            if time.monotonic() >= announce_at_s:
+                with self._lock:
+                    self._outage.note_failure(outage.removeprefix(f"{LAKE_LINK}: "), self._rules_file.rules)
+
+    def _write_status(self, status: AlarmsStatus) -> None:
+        if self._links.describe_problem():
+            process_health.beat()  # The watchdog writes the status now.
+            return
+        with self._lock:
+            self._status.write(status)
 
     def _wait_for_ownership(self) -> bool:
         """Return True as the owner, or False if the process is stopping."""
@@ -111,37 +154,43 @@ class _AlarmProcess:
             if role is Role.STANDBY and not has_stood_by:
                 _log.info("another service runs the alarms; this one stands by")
                 has_stood_by = True
-            self._rules_file.reload()
-            self._outage.note_standby(self._rules_file.rules)
+            with self._links.watch():
+                self._rules_file.reload()
+            with self._lock:
+                self._outage.note_standby(self._rules_file.rules)
             self._write_standby_status("standby" if has_stood_by else "starting")
             self._stopping.wait(_STANDBY_POLL_S)
         return False
 
     def _run_as_owner(self) -> str:
-        """Run the rules while this is the owner. Return the reason if it must give up the ownership itself."""
+        """Run the rules while this is the owner. Return why that has ended, unless the process is stopping."""
         # Nothing of an earlier term is used again, because another owner may have changed everything since.
         service = AlarmService(self._rules_file, self._directory, self._lake)
         self._fields = {}
         self._failed_s = None
         while not self._stopping.is_set() and self._ownership.claim() is Role.OWNER:
             try:
-                self._run_pass(service)
+                with self._links.watch():
+                    self._run_pass(service)
             except StateTakenError:
                 return "another alarm service has written to the lake"
             except RetryError as error:
-                if self._report_lake_failure(error) and self._ownership.has_standby:
-                    return f"a standby may still reach the lake: {error}"
+                self._report_lake_failure(error)
         try:
-            service.close()
+            with self._links.watch():
+                service.close()
         except RetryError as error:
             if self._stopping.is_set() and not isinstance(error, StateTakenError):
                 raise
             _log.info("the next owner continues from the last stored state: %s", error)
-        return ""
+        return "" if self._stopping.is_set() else "another alarm service has been chosen"
 
     def _run_pass(self, service: AlarmService) -> None:
         service.run_once()
-        self._outage.note_success(service.rules)
+        self._links.note_success()
+        if not self._links.probe.describe_outage():  # A pass without work succeeds without the lake.
+            with self._lock:
+                self._outage.note_success(service.rules)
         self._failed_s = None
         self._fields = self._rule_watch.add_fields(service.get_status_fields())
         if self._ownership.problem != self._ownership_problem and self._ownership.problem:
@@ -156,8 +205,8 @@ class _AlarmProcess:
             if self._stopping.wait(INTERVAL_S / _POLLS_PER_INTERVAL) or service.has_work():
                 break
 
-    def _report_lake_failure(self, error: RetryError) -> bool:
-        """Write the status and wait before the next attempt. Return True if the failure is persistent."""
+    def _report_lake_failure(self, error: RetryError) -> None:
+        """Write the status and wait before the next attempt."""
         # A brief failure is normal while another process publishes this one's commit.
         self._failed_s = self._failed_s or time.monotonic()
         is_persistent = time.monotonic() > self._failed_s + _BRIEF_FAILURE_S
@@ -166,16 +215,17 @@ class _AlarmProcess:
             _log.warning("alarm evaluation is delayed: %s", error)
             self._fields["waiting_for"] = waiting_for
         if is_persistent:
-            self._outage.note_failure(str(error), self._rules_file.rules)
-            self._status.write(AlarmsStatus(**self._fields, ready=False, state="waiting"))
+            if not self._ownership.is_standby:
+                with self._lock:
+                    self._outage.note_failure(str(error), self._rules_file.rules)
+            self._write_status(AlarmsStatus(**self._fields, ready=False, state="waiting"))
         elif self._fields:
             self._write_ready_status()
         self._stopping.wait(INTERVAL_S if is_persistent else INTERVAL_S / _POLLS_PER_INTERVAL)
-        return is_persistent
 
     def _write_ready_status(self) -> None:
         # A failing receiver or rule does not keep the service from evaluating the others.
-        self._status.write(
+        self._write_status(
             AlarmsStatus(**self._fields, ready=True, state="waiting" if self._fields["waiting_for"] else "running")
         )
 
@@ -186,4 +236,4 @@ class _AlarmProcess:
             alarms_watched=len(self._rules_file.rules.alarms),
             waiting_for=self._rules_file.error[:2000],
         )
-        self._status.write(status)
+        self._write_status(status)
