@@ -84,8 +84,11 @@ def _run(arguments: argparse.Namespace) -> int:
     if arguments.what:
         return _manage_user(arguments)
     prepare_volume(arguments.dir)
+    if not arguments.dir.exists():  # On a cluster, no other service runs in the console's directory.
+        make_folder(arguments.dir)
+        print(f"created the directory {arguments.dir}; to show an existing stack, name it with --dir", flush=True)
     if not arguments.dir.is_dir():
-        raise StopError(f"the directory {arguments.dir} does not exist; choose another with --dir")
+        raise StopError(f"{arguments.dir} is not a directory; choose another with --dir")
     ignore_data_in_git(arguments.dir)
     missing = [name for name in ("starlette", "uvicorn") if importlib.util.find_spec(name) is None]
     if missing:

@@ -1,0 +1,27 @@
+"""Test the console's first start on a machine that has no data folder."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from tests.support.forked import run
+from tests.support.processes import Product, edgewater
+from tests.support.services.http import call
+
+
+def test_console_creates_a_missing_data_folder_and_says_so(tmp_path: Path) -> None:
+    folder = tmp_path / "new" / "data"
+    command = edgewater("console", "--dir", folder, "--port", "0", "--run-dir", tmp_path / "run")
+
+    with Product(tmp_path / "run", "console", command) as console:
+        assert call(console.ready()["port"], "GET", "/api/overview").status == 200
+        assert f"created the directory {folder}" in console.tail()
+
+
+def test_console_refuses_a_file_as_its_data_folder(tmp_path: Path) -> None:
+    (tmp_path / "data").write_text("notes")
+
+    result = run(edgewater("console", "--dir", tmp_path / "data", "--port", "0"))
+
+    assert result.returncode == 1
+    assert "is not a directory; choose another with --dir" in result.stderr
