@@ -266,7 +266,8 @@ class Stack:
         `configuration` has that section if the settings have been saved since the stack started.
         """
         addresses = self._require_addresses()
-        broker = [] if (configuration or self.configuration).has_mapping_broker else ["--mqtt", addresses.mqtt_url]
+        own_broker = ["--mqtt", addresses.mqtt_url, "--mqtt-keeps-sessions", "false"]
+        broker = [] if (configuration or self.configuration).has_mapping_broker else own_broker
         self._start(
             name,
             "mapping",

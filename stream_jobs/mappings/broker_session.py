@@ -39,6 +39,7 @@ class BrokerSession:
         self.acknowledgements = PubackQueue()
         self.flush_schedule = FlushSchedule(settings.flush_interval_s)
         self.refused = False
+        self._settings = settings
         self._alert = alert
         self._on_message = on_message
         self._earlier_handler: MappingMessageHandler | None = None
@@ -138,7 +139,8 @@ class BrokerSession:
         self.handler.on_connect()
 
         record = self._file.record
-        is_session_expected = record.was_resumed or bool(record.filters and self.mapping.mqtt)
+        keeps_sessions = bool(self.mapping.mqtt) or self._settings.mqtt_keeps_sessions
+        is_session_expected = record.was_resumed or (keeps_sessions and bool(record.filters))
         if is_session_expected and not session_present:
             self._alert(
                 f"mapping {self.mapping.name}: the broker {self.connection.name} has lost the session of "

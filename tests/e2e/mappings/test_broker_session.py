@@ -86,3 +86,16 @@ def test_widened_topic_delivers_each_message_once_and_a_lost_session_is_reported
     with run_session(broker, settings, "plant/+", alerts):
         (alert,) = alerts
     assert "has lost the session of edgewater-mapping-m" in alert
+
+
+@pytest.mark.parametrize(("options", "alert_count"), [({}, 1), ({"mqtt_keeps_sessions": False}, 0)])
+def test_session_that_is_lost_before_it_was_ever_resumed_is_reported(broker, tmp_path, options, alert_count):
+    settings = MappingSettings(run_dir=str(tmp_path / "run"), **options)
+    alerts = []
+    with run_session(broker, settings, "plant/+", alerts):
+        assert alerts == []
+
+    broker.kill()
+    broker.start()
+    with run_session(broker, settings, "plant/+", alerts):
+        assert len(alerts) == alert_count
