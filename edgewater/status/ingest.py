@@ -109,6 +109,8 @@ class MappingEntry(TypedDict, total=False):
     """A mapping, with the fields of its `MappingCounters`. It has one of `mqtt`, `kafka` and `http`."""
 
     mapping: Required[str]
+    role: str
+    """`owner`, `standby` or `undecided`. It is left out for a running mapping that no other service has."""
     topic: str
     mqtt: str
     kafka: str
@@ -152,9 +154,17 @@ class MappingStatus(SourceStatus):
     """The version that was saved since, if the service cannot run it."""
     config_error: str = ""
     """The reason for that."""
+    broken_links: Sequence[str] = ()
+    """What a service that has a partner cannot reach."""
+
+    def list_owned_mappings(self) -> list[str]:
+        return [entry["mapping"] for entry in self.mappings if entry.get("role", "owner") == "owner"]
 
     def find_problems(self, part: str) -> Iterator[Problem]:
         yield from super().find_problems(part)
+        if self.broken_links:
+            text = f"gets no answer from {', '.join(self.broken_links)}; it leaves its mappings to a partner that does"
+            yield Problem(part, part, text, cause="links")
         if self.config_error:
             text = f"cannot load the saved mappings: {self.config_error}; their last good version is in use"
             yield Problem(part, part, text, cause="config")

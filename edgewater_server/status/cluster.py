@@ -10,6 +10,7 @@ from edgewater.protocol.shard_tables import ShardTable
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.text.plurals import count_of
 from stream_jobs.kafka_client import BRIDGE_GROUP
+from stream_jobs.kafka_client.acls import MAPPINGS_GROUP
 from stream_jobs.kafka_client.cluster_health import BrokerNode, ConsumerGroupState, PartitionState, Quorum
 from stream_jobs.shard_sets import decode_assignment, format_shard_ranges
 
@@ -67,7 +68,9 @@ def build_cluster_report(
 
 
 def _is_mapping_group(group: ConsumerGroupState) -> bool:
-    """Return True for the group of a mapping of a Kafka topic, which holds offsets and never has members."""
+    """Return True for the mapping services' election, and for a Kafka mapping's offsets, which have no members."""
+    if group.name == MAPPINGS_GROUP:
+        return True
     return group.name.startswith(f"{WORKER_GROUP_PREFIX}mapping-") and not group.members
 
 

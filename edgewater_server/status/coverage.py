@@ -56,7 +56,7 @@ def is_replaced(ended: Status, live: Collection[Status]) -> bool:
         case BridgeStatus():
             return not _count_unserved_shards(status for status in live if isinstance(status, BridgeStatus))
         case MappingStatus():
-            return _collect_mapping_names([ended]) <= _collect_mapping_names(live)
+            return {entry["mapping"] for entry in ended.mappings} <= _collect_owned_mappings(live)
         case AlarmsStatus():
             return any(isinstance(status, AlarmsStatus) and status.alarms_open is not None for status in live)
         case WorkerStatus():
@@ -66,6 +66,6 @@ def is_replaced(ended: Status, live: Collection[Status]) -> bool:
     return any(status.name == ended.name for status in live)
 
 
-def _collect_mapping_names(statuses: Iterable[Status]) -> set[str]:
+def _collect_owned_mappings(statuses: Iterable[Status]) -> set[str]:
     services = [status for status in statuses if isinstance(status, MappingStatus)]
-    return {entry["mapping"] for service in services for entry in service.mappings}
+    return {name for service in services for name in service.list_owned_mappings()}

@@ -65,6 +65,7 @@ class StatusRenderer:
             self._add_functions()
             self._add_jobs()
             self._add_alarm_counts()
+            self._add_mapping_roles()
             self._add_http()
             self._add_processes()
             self._add_throughput()
@@ -147,6 +148,16 @@ class StatusRenderer:
             )
         if rows:
             self._add_table(["PROCESS", "STATE", "PID", "SINCE", "RESTARTS", "MEMORY", ""], rows, "llrrrrl")
+
+    def _add_mapping_roles(self) -> None:
+        running = {process["name"] for process in self.document["processes"] if process["state"] == "running"}
+        rows = []
+        for service in self.document["bridges"]:
+            if service["name"] in running:
+                for mapping, role in service["mapping_roles"].items():
+                    rows.append([escape_text(mapping), escape_text(role), escape_text(service["name"])])
+        if rows:
+            self._add_table(["MAPPING", "ROLE", "SERVICE"], sorted(rows), "lll")
 
     def _add_http(self) -> None:
         rows = []

@@ -106,6 +106,8 @@ class BridgeStats(TypedDict):
     refused: int
     dead_letters: int
     http: list[HttpStats]
+    mapping_roles: dict[str, str]
+    """The role of a mapping service for each mapping that it does not run alone: owner, standby or undecided."""
 
 
 class StepFailure(TypedDict):

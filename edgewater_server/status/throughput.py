@@ -52,7 +52,13 @@ def get_bridge_stats(
         "refused": status.refused,
         "dead_letters": status.dead_letters,
         "http": _list_http_stats(status),
+        "mapping_roles": _get_mapping_roles(status),
     }
+
+
+def _get_mapping_roles(status: SourceStatus) -> dict[str, str]:
+    entries = status.mappings if isinstance(status, MappingStatus) else ()
+    return {entry["mapping"]: entry["role"] for entry in entries if "role" in entry}
 
 
 def _list_http_stats(status: SourceStatus) -> list[HttpStats]:
@@ -60,7 +66,7 @@ def _list_http_stats(status: SourceStatus) -> list[HttpStats]:
         return []
 
     port = status.http
-    entries = [entry for entry in status.mappings if entry.get("http")]
+    entries = [entry for entry in status.mappings if entry.get("http") and entry.get("role") != "standby"]
     if port["refused"]:
         entries.append({"mapping": "", "refused": port["refused"], "last_refusal": port["last_refusal"]})
 

@@ -178,7 +178,8 @@ def _run_mappings(arguments: argparse.Namespace) -> int:
         MappingSettings, "mapping", file=arguments.config, flags=flags_from(arguments, MappingSettings)
     )
     with share_status(find_status_log(arguments.config, settings.log_connection)):
-        service = MappingService(settings, reloader.mappings, reloader=reloader)
+        # The broker of `up` is its own, so no other service could stand by for it.
+        service = MappingService(settings, reloader.mappings, reloader=reloader, joins_group=not reloader.is_under_up)
         handle_stop_signals(service.stop)
         tune_garbage_collector()
         service.run()

@@ -37,6 +37,7 @@ __all__ = [
     "ADMIN_OPERATIONS",
     "ALARMS_GROUP",
     "BRIDGE_GROUP",
+    "MAPPINGS_GROUP",
     "SUPER_USERS",
     "KafkaAclRule",
     "create_acls",
@@ -51,6 +52,8 @@ BRIDGE_GROUP = "edgewater-bridges"
 """The consumer group in which bridges divide the shards among themselves."""
 ALARMS_GROUP = "edgewater.alarms"
 """The group in which alarm services choose their owner. `edgewater-alarms` would be that of a job called `alarms`."""
+MAPPINGS_GROUP = "edgewater-mapping-services.owners"
+"""The group in which mapping services elect an owner for each mapping. No mapping's name has a dot."""
 
 
 class KafkaAclRule(NamedTuple):
@@ -93,6 +96,7 @@ def list_acl_rules() -> list[KafkaAclRule]:
         KafkaAclRule("service:worker", "Describe", "GROUP", "*"),
         KafkaAclRule("service:worker", "Read", "GROUP", "edgewater-", prefix=True),
         KafkaAclRule("service:worker", "Read", "GROUP", BRIDGE_GROUP, allowed=False),
+        KafkaAclRule("service:worker", "Read", "GROUP", MAPPINGS_GROUP, allowed=False),
     ]
     for service, operations in STATUS_OPERATIONS.items():
         rules += _topic_rules(f"service:{service}", {LOG_STATUS: operations})

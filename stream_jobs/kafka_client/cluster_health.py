@@ -16,7 +16,16 @@ from stream_jobs.kafka_connection import KafkaConnection
 from .connecting import create_client
 from .kafka_python import ConfigResource, ConfigResourceType, KafkaAdminClient, kafka_errors, translating_errors
 
-__all__ = ["BrokerNode", "ClusterClient", "ConsumerGroupState", "GroupMember", "PartitionState", "Quorum", "Voter"]
+__all__ = [
+    "BrokerNode",
+    "ClusterClient",
+    "ConsumerGroupState",
+    "GroupMember",
+    "PartitionState",
+    "Quorum",
+    "Voter",
+    "parse_group",
+]
 
 
 @dataclass(frozen=True, slots=True)
@@ -182,12 +191,12 @@ class ClusterClient:
         with translating_errors(f"asking about groups {', '.join(existing)}"):
             described = self._admin.describe_groups(existing) if existing else {}
         return [
-            _parse_group(name, described[name]) if name in described else ConsumerGroupState(name, "Dead", ())
+            parse_group(name, described[name]) if name in described else ConsumerGroupState(name, "Dead", ())
             for name in names
         ]
 
 
-def _parse_group(name: str, described: dict[str, Any]) -> ConsumerGroupState:
+def parse_group(name: str, described: dict[str, Any]) -> ConsumerGroupState:
     members = [_parse_member(member) for member in described["members"]]
     return ConsumerGroupState(
         name, str(described["group_state"]), tuple(sorted(members, key=lambda member: member.name))

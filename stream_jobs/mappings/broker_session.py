@@ -7,11 +7,13 @@ from collections.abc import Callable, Collection
 
 from edgewater.protocol.mqtt_url import parse_mqtt_url
 from edgewater.system.crash_points import crash_point
+from stream_jobs.mqtt_client.connection import MqttConnection
 from stream_jobs.mqtt_client.persistent_session import PersistentConnection, SessionMessage
 
 from .flush_schedule import FlushSchedule
 from .message_handler import MappingMessageHandler
 from .pubacks import PubackQueue
+from .roles import Role
 from .settings import MappingSettings
 from .subscription_record import SubscriptionFile, SubscriptionRecord
 from .topic_patterns import topic_matches
@@ -39,6 +41,10 @@ class BrokerSession:
         self.acknowledgements = PubackQueue()
         self.flush_schedule = FlushSchedule(settings.flush_interval_s)
         self.refused = False
+        self.role = Role.UNDECIDED
+        """Only the owner may connect, because the broker gives the session to whoever has connected last."""
+        self.probe: MqttConnection | None = None
+        """A second connection that tests the link, if the service has a partner."""
         self._settings = settings
         self._alert = alert
         self._on_message = on_message
@@ -53,8 +59,13 @@ class BrokerSession:
         self.client_id: str = self._choose_client_id(
             {other.client_id for other in others if other.connection.name == broker}
         )
-        self.connection: PersistentConnection = PersistentConnection(
-            url,
+        self.connection: PersistentConnection = self._make_connection()
+
+    def _make_connection(self) -> PersistentConnection:
+        mapping = self.mapping
+        settings = self._settings
+        return PersistentConnection(
+            self.url,
             self.client_id,
             [mapping.topic],
             self._receive,
@@ -72,6 +83,47 @@ class BrokerSession:
         if client_id in used_ids | self._file.list_kept_client_ids():  # A renamed mapping has had this name.
             return f"{client_id}-{secrets.token_hex(2)}"
         return client_id
+
+    def set_role(self, role: Role) -> None:
+        """Disconnect if this service is no longer the owner. The subscription stays with the broker."""
+        if role is self.role:
+            return
+        self.role = role
+        if role is not Role.OWNER:
+            self.connection.close()
+        if role is Role.STANDBY:
+            self._forget_connection()
+
+    @property
+    def shared_record(self) -> SubscriptionRecord:
+        """The record with which a standby can continue the session, whatever it calls the mapping."""
+        record = self._file.record
+        return SubscriptionRecord(record.filters, record.was_resumed, self.client_id)
+
+    def follow_owner(self, record: SubscriptionRecord) -> None:
+        """Prepare a standby to continue the session that the owner's `shared_record` describes."""
+        if record != self.shared_record:
+            self.client_id = record.client_id
+            self._file.save(SubscriptionRecord(record.filters, record.was_resumed, self._kept_client_id))
+            self._forget_connection()
+
+    def _forget_connection(self) -> None:
+        """Start afresh at the next takeover, because the owner reuses the packet ids and may change the filters."""
+        connects = self.connection.connects
+        self.acknowledgements = PubackQueue()
+        self._earlier_filters = self._file.record.filters
+        self.connection = self._make_connection()
+        self.connection.connects = connects
+
+    @property
+    def state(self) -> str:
+        """The state of the connection. The probe notices a silent cut much sooner."""
+        return "unreachable" if self.connection.connected and not self.reaches_broker else self.connection.state
+
+    @property
+    def reaches_broker(self) -> bool:
+        # A probe that has never connected proves nothing, because the broker may refuse its client id.
+        return self.probe.connected if self.probe is not None and self.probe.connects else self.connection.connected
 
     def _receive(self, message: SessionMessage) -> bool:
         # A message that is not taken is not acknowledged either, so the broker keeps it for the next connection.

@@ -55,7 +55,7 @@ class MappingReloader:
         self._path = path
         self._stamp = self._get_stamp()
         # `up` may restart this process after the last mapping was removed.
-        self._first = self._good = self._load(self._read_digest(), allow_empty=self._is_under_up)
+        self._first = self._good = self._load(self._read_digest(), allow_empty=self.is_under_up)
         self._trial: _Version | None = None
         self._readers_on_trial: list[KafkaMapping] = []
         self._must_restore = False
@@ -69,7 +69,7 @@ class MappingReloader:
         return self._good.mappings
 
     @property
-    def _is_under_up(self) -> bool:
+    def is_under_up(self) -> bool:
         return locate(self._path) != self._path
 
     def tick(self, sources: MappingSources, now_s: float) -> None:
@@ -162,6 +162,6 @@ class MappingReloader:
 
         first, latest = self._first.document.tables, self._good.document.tables
         changed = [f"[{name}]" for name in _RESTART_SECTIONS if first.get(name, {}) != latest.get(name, {})]
-        if changed and not self._is_under_up:  # `up` reports all changes that need a restart.
+        if changed and not self.is_under_up:  # `up` reports all changes that need a restart.
             text = f"{self._path} changed: restart the mapping service to apply the changes to {', '.join(changed)}"
             status.notices = [*status.notices, Notice(level="warning", kind="file", name=str(self._path), text=text)]

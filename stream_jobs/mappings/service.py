@@ -7,7 +7,8 @@ A single thread runs an event loop with one MQTT session per mapping and broker.
 Its rows are collected for `flush_interval_s` and appended as a batch, or earlier if the broker waits for
 acknowledgements (see `flush_schedule.py`). Mappings of Kafka topics run in their own threads; see `kafka_source.py`.
 HTTP requests arrive in another thread, and are decoded in this loop; see `http_source/`. Saved mappings replace
-the running ones without a restart; see `reloader.py` and `sources.py`.
+the running ones without a restart; see `reloader.py` and `sources.py`. If several services have a mapping, only its
+owner runs it; see `standby/`.
 
 Guarantees: at least once. A message is acknowledged to its broker once the log has its rows (acks=all). `kill -9` loses
 nothing that the broker's session holds: unacknowledged messages are redelivered and may be written twice. Messages
@@ -48,10 +49,12 @@ from .log_writer import EncodedRecord, LogEntry, MappingLogWriter
 from .message_handler import DeviceActivity
 from .pubacks import PendingMessage
 from .reloader import MappingReloader
+from .roles import Role
 from .rules import Mapping
 from .settings import MappingSettings
 from .source_status import describe_sources
 from .sources import MappingSources
+from .standby.ownership import MappingOwnership
 
 __all__ = ["MappingService"]
 
@@ -82,11 +85,13 @@ class MappingService:
         clock: Clock | None = None,
         *,
         reloader: MappingReloader | None = None,
+        joins_group: bool = False,
         log_writer: Callable[..., MappingLogWriter] = MappingLogWriter,
     ) -> None:
         """Set up the service without connecting. Raise SettingsError if the settings are invalid.
 
-        `reloader` watches the file from which it has loaded `mappings`.
+        `reloader` watches the file from which it has loaded `mappings`. Unless the service `joins_group`, it owns all
+        of them without an election.
         """
         self._reloader = reloader
         self._settings = settings
@@ -105,8 +110,10 @@ class MappingService:
             alert=self._alert,
             on_message=self._on_message,
             on_devices_seen=self._record_devices,
+            first_role=Role.UNDECIDED if joins_group else Role.OWNER,
         )
         self._sources.set_mappings(mappings)
+        self._ownership = MappingOwnership(settings, self._sources) if joins_group else None
         self._turn_bytes = 0
         self._status = StatusFile(settings.run_dir or None, settings.name)
         self._dead_letter_watch = DeadLetterWatch()
@@ -132,6 +139,8 @@ class MappingService:
                 self._device_files.write_last(self._clock.time_us())
         finally:
             self._sources.close()
+            if self._ownership is not None:
+                self._ownership.close()
             self._write_status("stopped")
             self._log_writer.close()
 
@@ -152,7 +161,9 @@ class MappingService:
             self._sources.tick(now_s)
             if self._sources.uses_log_writer:
                 self._log_writer.tick(now_s)
-                self._tick_mqtt(now_s)
+            if self._ownership is not None:  # This comes after the log's turn, which may take longer than a lease.
+                self._ownership.tick(is_log_ready=self._log_writer.ready)
+            self._tick_mqtt(now_s)
         self._serve_turns(self._poll_sockets(now_s))
         self._flush_if_due(self._clock.monotonic_s())
         self._append_and_acknowledge()
@@ -187,9 +198,11 @@ class MappingService:
         if self._has_capacity:
             self._had_capacity_at_s = now_s
         for session in self._sources.sessions:
+            if session.role is not Role.OWNER:
+                continue
             if now_s - self._had_capacity_at_s > PAUSE_AFTER_S:
                 session.connection.pause()
-            elif not self._sources.is_waiting(session):
+            elif self._may_use(session):
                 session.connection.tick(now_s)
             if session.connection.subscription_refused and not session.refused:
                 self._record_alert(  # The connection has logged it.
@@ -198,6 +211,11 @@ class MappingService:
                 )
             session.refused = session.connection.subscription_refused
             session.forget_removed_filters()
+
+    def _may_use(self, session: BrokerSession) -> bool:
+        # Without the log, a lone service cannot tell whether a new partner has ended its connection by taking over.
+        is_cut_off = self._ownership is not None and not self._log_writer.ready
+        return session.connection.connected if is_cut_off else not self._sources.is_waiting(session)
 
     def _poll_sockets(self, now_s: float) -> dict[int, int]:
         """Wait for I/O or for the next timer, and return the events by file descriptor."""
@@ -360,6 +378,8 @@ class MappingService:
         status.notices = self._dead_letter_watch.update(dead_letters, time.monotonic())
         if self._reloader is not None:
             self._reloader.add_to_status(status)
+        if self._ownership is not None:
+            self._ownership.add_to_status(status)
 
         http = self._sources.http
         alert_fields = self._alerts.get_status_fields(http.list_problems() if http else ())

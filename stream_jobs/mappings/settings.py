@@ -42,7 +42,7 @@ class MappingSettings:
         "says how to secure it; empty: no TLS",
     )
     run_dir: str = setting("", help="directory for the status file; empty: none")
-    name: str = setting("mapping", help="name of this process in the status file")
+    name: str = setting("mapping", help="name of this process in the status; give each standby its own")
     partitions: int = setting(
         4,
         help="number of partitions when the log's topics are created; change it later with `edgewater shards`",
@@ -90,6 +90,11 @@ class MappingSettings:
         "only them and this machine",
     )
     http_allow_plain: bool = setting(False, help="let other machines send their tokens and data without TLS")
+    http_relay_host: str = setting(
+        "",
+        help="IP address at which other mapping services reach that port; a standby then passes connections on to the "
+        "owner; empty: a standby answers 503",
+    )
     http_body_bytes_max: int = setting(
         16 * MIB, help="maximum size of a request's body, also when it is unpacked", minimum=KIB, maximum=256 * MIB
     )

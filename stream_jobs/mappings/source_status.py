@@ -5,6 +5,7 @@ from __future__ import annotations
 from edgewater.status.ingest import BrokerEntry, MappingEntry, MappingStatus
 
 from .broker_session import BrokerSession
+from .roles import Role
 from .sources import MappingSources
 
 __all__ = ["describe_sources"]
@@ -16,9 +17,10 @@ def describe_sources(sources: MappingSources) -> MappingStatus:
     counts = sources.all_counters
     writers = sources.log_writers
     closed = sources.closed_totals
+    used_sessions = [session for session in sources.sessions if session.role is not Role.STANDBY]
     return MappingStatus(
         ready=sources.is_ready,
-        mqtt=_describe_mqtt(sources.sessions),
+        mqtt=_describe_mqtt(used_sessions),
         waiting_for=", ".join(source.waiting_for for source in kafka_mappings if source.waiting_for),
         mqtt_connects=closed.connects + sum(session.connection.connects for session in sources.sessions),
         log=_combine_states([writer.state for writer in writers]),
@@ -32,7 +34,7 @@ def describe_sources(sources: MappingSources) -> MappingStatus:
         dead_letters=sum(counters.dead_letters for counters in counts),
         dead_letters_dropped=sum(counters.dead_letters_dropped for counters in counts),
         moves=closed.moves + sum(writer.moves for writer in writers),
-        brokers=_describe_brokers(sources.sessions),
+        brokers=_describe_brokers(used_sessions),
         failed_appends=closed.failed_appends + sum(writer.failed_appends for writer in writers),
         mappings=_describe_mappings(sources),
         upgrade_notes=[
@@ -43,7 +45,7 @@ def describe_sources(sources: MappingSources) -> MappingStatus:
 
 
 def _describe_mqtt(sessions: list[BrokerSession]) -> str:
-    states = {session.connection.state for session in sessions}
+    states = {session.state for session in sessions}
     if not states:
         return "not used"
     return states.pop() if len(states) == 1 else "partly connected"
@@ -54,7 +56,7 @@ def _describe_mappings(sources: MappingSources) -> list[MappingEntry]:
         sessions[0].counts.to_entry(name)
         | {
             "topic": sessions[0].mapping.topic,
-            "mqtt": _combine_states([session.connection.state for session in sessions]),
+            "mqtt": _combine_states([session.state for session in sessions]),
             "unacknowledged": sum(len(session.acknowledgements) for session in sessions),
         }
         for name, sessions in sources.sessions_by_mapping.items()
@@ -73,7 +75,7 @@ def _describe_brokers(sessions: list[BrokerSession]) -> list[BrokerEntry]:
     return [
         {
             "broker": name,
-            "state": _combine_states([session.connection.state for session in at_broker]),
+            "state": _combine_states([session.state for session in at_broker]),
             "connects": sum(session.connection.connects for session in at_broker),
         }
         for name, at_broker in brokers.items()

@@ -27,6 +27,7 @@ from .collector import BatchCollector
 from .kafka_source import KafkaMapping
 from .log_writer import MappingLogWriter
 from .message_handler import DeadLetterEncoder, DeviceActivity, MappingCounters, MappingMessageHandler
+from .roles import Role
 from .rules import Mapping
 from .settings import MappingSettings
 
@@ -66,7 +67,11 @@ class MappingSources:
         alert: Callable[[str], None],
         on_message: Callable[[BrokerSession, SessionMessage], bool],
         on_devices_seen: Callable[[DeviceActivity], None],
+        first_role: Role = Role.OWNER,
     ) -> None:
+        """A mapping has `first_role` until `set_roles()` gives it another."""
+        self._first_role = first_role
+        self._roles: dict[str, Role] = {}
         self._settings = settings
         self._clock = clock
         self._collector = collector
@@ -84,7 +89,9 @@ class MappingSources:
         """All open sessions, including those that are being closed."""
         self.turns: list[BrokerSession | str] = []
         """The MQTT sessions and the names of the HTTP mappings, in the order in which they are served next."""
-        self.uses_log_writer = False
+        self.former_names: dict[str, tuple[str, ...]] = {}
+        """The names that each mapping has had before, except for those that are in use again."""
+        self.uses_log_writer = first_role is not Role.OWNER  # The election needs the log's topics.
         self.all_counters: list[MappingCounters] = []
         self.closed_totals = ClosedTotals()
 
@@ -106,19 +113,22 @@ class MappingSources:
 
     @property
     def log_writers(self) -> list[MappingLogWriter]:
-        """One writer for all MQTT and HTTP mappings together, and one for each Kafka mapping."""
+        """One writer for all MQTT and HTTP mappings together, and one for each Kafka mapping that runs."""
         shared = [self._log_writer] if self.uses_log_writer else []
-        return [*shared, *(source.log_writer for source in self.kafka_mappings)]
+        return [*shared, *(source.log_writer for source in self.kafka_mappings if source not in self._unstarted_kafka)]
 
     @property
     def is_ready(self) -> bool:
-        """Whether the log is connected, and every mapping is connected to a broker or to its Kafka."""
-        session_groups = self.sessions_by_mapping.values()
-        return (
-            (self._log_writer.ready or not self.uses_log_writer)
-            and all(any(session.connection.connected for session in sessions) for sessions in session_groups)
-            and all(source.ready and source.log_writer.ready for source in self.kafka_by_mapping.values())
-        )
+        """Whether the log is connected, and every mapping stands by or is connected to a broker or to its Kafka."""
+        return (self._log_writer.ready or not self.uses_log_writer) and all(map(self._is_mapping_ready, self._handlers))
+
+    def _is_mapping_ready(self, name: str) -> bool:
+        if (role := self._roles[name]) is not Role.OWNER:
+            return role is Role.STANDBY
+        if (source := self.kafka_by_mapping.get(name)) is not None:
+            return source.ready and source.log_writer.ready
+        sessions = self.sessions_by_mapping.get(name)
+        return sessions is None or any(session.state == "connected" for session in sessions)
 
     @property
     def is_draining(self) -> bool:
@@ -131,6 +141,37 @@ class MappingSources:
         if not self._leaving_sessions or session in self._leaving_sessions or session.connection.connects:
             return False
         return any(other.client_id == session.client_id for other in self._leaving_sessions)
+
+    # Roles
+
+    def get_role(self, name: str) -> Role:
+        return self._roles.get(name, self._first_role)
+
+    def set_roles(self, roles: dict[str, Role]) -> None:
+        """Give every mapping its role, and stop those that this service no longer owns."""
+        self._roles = roles
+        for name, sessions in self.sessions_by_mapping.items():
+            for session in sessions:
+                session.set_role(roles[name])
+        if self.http is not None:
+            self.http.set_roles(roles)
+
+        for name, source in self.kafka_by_mapping.items():
+            if source in self._unstarted_kafka:
+                source.state = "standby" if roles[name] is Role.STANDBY else "connecting"
+            elif roles[name] is not Role.OWNER:
+                source.stop()
+                self._leaving_kafka.append(source)
+                self.kafka_by_mapping[name] = self._prepare_kafka_mapping(self._handlers[name])
+
+    def _continue_roles(self, earlier_names: dict[str, str]) -> None:
+        former_names = {}
+        for name in self._handlers:
+            earlier = earlier_names.get(name, name)
+            names = (*self.former_names.get(earlier, ()), earlier)
+            former_names[name] = tuple(former for former in names if former not in self._handlers)
+        self.former_names = former_names
+        self.set_roles({name: self.get_role(earlier_names.get(name, name)) for name in self._handlers})
 
     # Replacing the mappings
 
@@ -151,6 +192,7 @@ class MappingSources:
         self._replace_kafka_mappings(earlier_names)
         if self.http is not None:
             self.http.set_handlers([handler for handler in self._handlers.values() if handler.mapping.http_token])
+        self._continue_roles(earlier_names)
 
         self.uses_log_writer |= bool(self.sessions or self.http or not mappings)
         self._drain_deadline_s = self._clock.monotonic_s() + DRAIN_TIMEOUT_S
@@ -245,17 +287,26 @@ class MappingSources:
             if not handler.mapping.kafka:
                 continue
             source = running.get(earlier_names.get(name, ""))
-            if source is not None and source.failure is None and _has_same_kafka(source.mapping, handler.mapping):
+            if source is not None and self._can_continue(source, handler.mapping):
                 del running[earlier_names[name]]
                 source.set_handler(handler)
             else:
-                source = KafkaMapping(handler, self._settings, self._clock, self._alert)
-                self._unstarted_kafka.append(source)
+                source = self._prepare_kafka_mapping(handler)
             self.kafka_by_mapping[name] = source
 
         for source in running.values():
             source.stop()
             self._leaving_kafka.append(source)
+
+    def _can_continue(self, source: KafkaMapping, mapping: Mapping) -> bool:
+        # A standby's reader has no position, and must start in the consumer group of the latest name.
+        is_started = source not in self._unstarted_kafka
+        return is_started and source.failure is None and _has_same_kafka(source.mapping, mapping)
+
+    def _prepare_kafka_mapping(self, handler: MappingMessageHandler) -> KafkaMapping:
+        source = KafkaMapping(handler, self._settings, self._clock, self._alert)
+        self._unstarted_kafka.append(source)
+        return source
 
     def _list_turns(self) -> None:
         self.turns = [*self.sessions, *(self.http.queue.admitted if self.http else ())]
@@ -271,7 +322,7 @@ class MappingSources:
         # A new reader may have the consumer group of one that is still committing its offsets.
         leaving_names = {source.mapping.name for source in self._leaving_kafka}
         for source in [*self._unstarted_kafka]:
-            if source.mapping.name not in leaving_names:
+            if source.mapping.name not in leaving_names and self.get_role(source.mapping.name) is Role.OWNER:
                 self._unstarted_kafka.remove(source)
                 source.start()
 

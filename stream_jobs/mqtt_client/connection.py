@@ -34,7 +34,7 @@ from edgewater.tls.service_context import get_service_context
 
 from .broker_log import BrokerLog
 from .packets import Publish
-from .paho_client import ConnectAttempt, PahoClient
+from .paho_client import KEEPALIVE_S, ConnectAttempt, PahoClient
 
 __all__ = ["MqttConnection", "Receiver"]
 
@@ -69,6 +69,7 @@ class MqttConnection:
         subscribe_filters_max: int = 0,
         limit_advice: str = "",
         log: BrokerLog | None = None,
+        keepalive_s: int = KEEPALIVE_S,
     ) -> None:
         """`identity` is the folder with the client certificate for an mqtts broker.
 
@@ -81,6 +82,7 @@ class MqttConnection:
         self._port = address.port
         self.name = address.host_and_port
         self._version = version
+        self._keepalive_s = keepalive_s
         self._filters = list(filters)
         self._has_identity = bool(identity)
         self._subscribe_filters_max = subscribe_filters_max
@@ -318,7 +320,7 @@ class MqttConnection:
                 self._drop("disconnected")
         elif now_s >= self._retry_at_s:
             self.state = "connecting"
-            self._attempt = self._client.start_connect(self._host, self._port)
+            self._attempt = self._client.start_connect(self._host, self._port, self._keepalive_s)
 
     def _is_subscription_overdue(self, now_s: float) -> bool:
         if not self._pending_subscribes:

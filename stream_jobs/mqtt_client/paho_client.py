@@ -16,11 +16,11 @@ from edgewater.system.paho_adapter import PacketFedPahoClient
 
 from .packets import PacketBuffer
 
-__all__ = ["ConnectAttempt", "PahoClient"]
+__all__ = ["KEEPALIVE_S", "ConnectAttempt", "PahoClient"]
 
 PUBLISHES_MAX = 200
 RECEIVE_MAX = 1000
-_KEEPALIVE_S = 60
+KEEPALIVE_S = 60
 _CONNECT_TIMEOUT_S = 3.0
 _MESSAGE_EXPIRY_S = 60
 """The MQTT 5 expiry of an acknowledgement to a device. The device will have asked again long before that."""
@@ -47,7 +47,7 @@ class PahoClient(PacketFedPahoClient):
         self.max_queued_messages_set(PUBLISHES_MAX)
         self._persistent = persistent
 
-    def start_connect(self, host: str, port: int) -> ConnectAttempt:
+    def start_connect(self, host: str, port: int, keepalive_s: int = KEEPALIVE_S) -> ConnectAttempt:
         """Start opening the socket in a thread. Call `reconnect()` when the attempt is done."""
         options: dict[str, Any] = {}
         if self._version_5:
@@ -56,7 +56,7 @@ class PahoClient(PacketFedPahoClient):
             if not self._persistent:
                 properties.ReceiveMaximum = RECEIVE_MAX
             options = {"properties": properties, "clean_start": not self._persistent}
-        self.connect_async(host, port, keepalive=_KEEPALIVE_S, **options)
+        self.connect_async(host, port, keepalive=keepalive_s, **options)
         attempt = ConnectAttempt(self)
         attempt.start()
         return attempt

@@ -15,7 +15,7 @@ from collections.abc import Mapping as Map
 from pathlib import Path
 from typing import NamedTuple
 
-from edgewater.errors import SettingsError, StopError
+from edgewater.errors import SettingsError, StopError, quote_value
 from edgewater.settings.secret_references import resolve_secret
 from edgewater.system.listen_addresses import is_loopback
 from edgewater.system.trusted_proxies import parse_peer_address, parse_trusted_proxies
@@ -51,6 +51,10 @@ class HttpAccess:
                 f"[mapping] http_host is {settings.http_host}, so tokens would cross the network in plain text; set "
                 "http_certificate_dir for TLS, http_trusted_proxies for a proxy with TLS, or http_allow_plain = true"
             )
+
+        _check_relay_host(settings)
+        self.partner_hosts: frozenset[str] = frozenset()
+        """The services that pass connections on to this one, after checking their peers."""
 
         self._tokens: dict[bytes, _Token] = {}
         """The tokens by their digests. The table is replaced as a whole, because the HTTP thread reads it."""
@@ -89,12 +93,15 @@ class HttpAccess:
     def get_tokens(self, mapping: Mapping) -> list[str]:
         return [token.text for token in self._tokens.values() if token.mapping.http_token == mapping.http_token]
 
+    def admits_peer(self, host: str) -> bool:
+        if not self._proxies or host in self.partner_hosts:
+            return True
+        peer = parse_peer_address(host)
+        return peer is not None and (peer.is_loopback or any(peer in network for network in self._proxies))
+
     def check_peer(self, host: str) -> None:
         """Raise RefusedRequestError if the client at `host` has bypassed the trusted proxies."""
-        if not self._proxies:
-            return
-        peer = parse_peer_address(host)
-        if peer is None or not (peer.is_loopback or any(peer in network for network in self._proxies)):
+        if not self.admits_peer(host):
             raise RefusedRequestError(403, f"send through the proxy; {host} is not in [mapping] http_trusted_proxies")
 
     def find_mapping(self, authorization: str, parameters: Map[str, str]) -> Mapping:
@@ -114,6 +121,16 @@ class HttpAccess:
             # Senders keep their data after 503, whereas Telegraf drops it after 401.
             raise RefusedRequestError(503, "the server's token file is not valid; send the request again")
         return matches[0]
+
+
+def _check_relay_host(settings: MappingSettings) -> None:
+    if not (host := settings.http_relay_host):
+        return
+    address = parse_peer_address(host)
+    if address is None or address.is_unspecified or str(address) != host:
+        raise SettingsError(
+            f"[mapping] http_relay_host is {quote_value(host)}; use this machine's IP address, such as 10.0.0.5"
+        )
 
 
 def _index_tokens(mapping: Mapping, texts: list[str], known: Map[bytes, _Token]) -> dict[bytes, _Token]:

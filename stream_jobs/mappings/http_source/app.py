@@ -1,6 +1,6 @@
 """The ASGI app that answers webhooks and InfluxDB's clients.
 
-    GET  /ping, /health, /ready   succeed while the log can be reached; they need no token
+    GET  /ping, /health, /ready   succeed while the log can be reached, except on a standby; they need no token
     GET or POST /query            answers what clients of InfluxDB 1 ask before they write
     POST /PATH, GET /PATH?VALUES  a message with the topic PATH, for the mapping that the token selects
 
@@ -23,6 +23,7 @@ from urllib.parse import parse_qsl
 
 from edgewater.errors import quote_value
 from stream_jobs.mappings.formats.line_protocol import PRECISIONS_NS
+from stream_jobs.mappings.roles import Role
 from stream_jobs.mappings.rules import Mapping
 from stream_jobs.mappings.settings import MappingSettings
 
@@ -61,6 +62,7 @@ Receive = Callable[[], Awaitable[Map[str, Any]]]
 class Response(NamedTuple):
     status: int
     body: bytes = b""
+    closes_connection: bool = False
 
     @classmethod
     def for_document(cls, document: Map[str, Any] | None) -> Response:
@@ -93,6 +95,8 @@ class HttpApp:
         self._writes = writes
         self._counters = counters
         self._databases = DatabaseCatalog()
+        self.roles: Map[str, Role] = {}
+        """The role of each HTTP mapping. The main loop replaces the table as a whole."""
 
     async def respond(self, scope: Map[str, Any], receive: Receive, *, is_overloaded: bool) -> Response | None:
         """Return the response, or None if the client has disconnected."""
@@ -107,6 +111,8 @@ class HttpApp:
             self._access.check_peer(client)
             if topic in PROBE_ROUTES and scope["method"] in ("GET", "HEAD"):
                 self._writes.check_log()
+                if Role.OWNER not in self.roles.values():
+                    return _refer_to_owner()
                 return Response.for_document(answer_probe(topic, parameters))
 
             mapping = self._access.find_mapping(headers.get(b"authorization", ""), parameters)
@@ -121,6 +127,8 @@ class HttpApp:
             body = await self._read_body(mapping, headers, receive, self._settings.http_body_bytes_max)
             if mapping.preset not in _PRESETS_WITHOUT_RETRIES:
                 self._writes.check_log()
+            if not self._may_write(mapping):
+                return _refer_to_owner()
             write = self._writes.admit(mapping.name, topic, precision, body, query, mapping)
             await self._wait_until_durable(write, receive)
         except RefusedRequestError as error:
@@ -132,6 +140,12 @@ class HttpApp:
         response = _report_result(write, mapping, headers.get(b"user-agent", ""))
         self._writes.mark_answered(write, response.status)
         return response
+
+    def _may_write(self, mapping: Mapping) -> bool:
+        # A request that began before its mapping was renamed or removed follows the port's other mappings.
+        roles = self.roles
+        role = roles.get(mapping.name) or next(iter(roles.values()), Role.OWNER)
+        return role is Role.OWNER or (role is Role.UNDECIDED and mapping.preset in _PRESETS_WITHOUT_RETRIES)
 
     def _encode_query(self, mapping: Mapping, topic: str, query_string: bytes) -> bytes:
         if not query_string or topic in _WRITE_ROUTES:
@@ -180,6 +194,12 @@ class HttpApp:
                     raise RefusedRequestError(503, "the rows are not durable yet; send the request again")
         finally:
             disconnect.cancel()
+
+
+def _refer_to_owner() -> Response:
+    """Return a standby's answer, which is not counted as a refusal. The next connection may reach the owner."""
+    response = Response.for_error(503, "this service is a standby; send the request again, to the mapping's owner")
+    return response._replace(closes_connection=True)
 
 
 def _check_route(mapping: Mapping, method: str, topic: str, *, has_query_values: bool) -> None:

@@ -21,6 +21,7 @@ from edgewater.errors import StopError
 from edgewater.system.listen_addresses import format_host_port
 
 from .app import HttpApp, Receive, Response
+from .relay import ConnectionRelay
 
 __all__ = ["HttpServer"]
 
@@ -37,8 +38,9 @@ _CLOSE_S = 0.01
 class _BoundedListener(socket.socket):
     """A listening socket that limits its connections. uvicorn sees a connection only after its TLS handshake."""
 
-    def __init__(self, listener: socket.socket) -> None:
+    def __init__(self, listener: socket.socket, relay: ConnectionRelay) -> None:
         super().__init__(fileno=listener.detach())
+        self._relay = relay
         self._connections: list[socket.socket] = []
 
     def accept(self) -> tuple[socket.socket, Any]:
@@ -51,6 +53,8 @@ class _BoundedListener(socket.socket):
         # Without this option, the body of a response is sent 40 ms after its headers.
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._connections.append(connection)
+        if self._relay.take(connection, address[0]):
+            raise ConnectionAbortedError
         return connection, address
 
 
@@ -76,7 +80,7 @@ class _TimedProtocol(H11Protocol):
 class HttpServer:
     """Serves `app` from `start()` until `stop()`. `failure` is set if the thread has ended with an error."""
 
-    def __init__(self, app: HttpApp, host: str, port: int, tls: ssl.SSLContext | None) -> None:
+    def __init__(self, app: HttpApp, host: str, port: int, tls: ssl.SSLContext | None, relay: ConnectionRelay) -> None:
         """Open the port. Raise StopError if that fails."""
         self._app = app
         try:
@@ -86,7 +90,9 @@ class HttpServer:
                 f"cannot listen on {format_host_port(host, port)}: {error.strerror}; stop the program that uses it, "
                 "which may be InfluxDB, or set http_host and http_port in [mapping]"
             ) from None
-        self._listener = _BoundedListener(listener)
+        self._listener = _BoundedListener(listener, relay)
+        self.relay = relay
+        self.relay_address = (relay.own_host, self._listener.getsockname()[1]) if relay.own_host else None
         self.url = f"{'https' if tls else 'http'}://{format_host_port(host, self._listener.getsockname()[1])}"
         config = uvicorn.Config(
             self._serve_request,
@@ -132,6 +138,7 @@ class HttpServer:
 
     async def _serve(self) -> None:
         await self._server.serve([self._listener])
+        await self.relay.close(_STOP_TIMEOUT_S)
         # uvicorn waits neither for the requests that it has cancelled, nor for their connections.
         state = self._server.server_state
         if state.tasks:
@@ -153,7 +160,7 @@ class HttpServer:
         # The timer also ends a client that reads no response, or that keeps sending a body which was refused.
         connection.start_idle_timer()
         headers = response.list_headers()
-        if len(connections) > KEPT_CONNECTIONS_MAX:
+        if len(connections) > KEPT_CONNECTIONS_MAX or response.closes_connection:
             headers.append((b"connection", b"close"))
         await send({"type": "http.response.start", "status": response.status, "headers": headers})
         await send({"type": "http.response.body", "body": response.body})

@@ -25,6 +25,7 @@ from stream_jobs.mappings.decode import DecodedItem
 from stream_jobs.mappings.formats.line_protocol import split_lines
 from stream_jobs.mappings.log_writer import EncodedRecord, MappingLogWriter
 from stream_jobs.mappings.message_handler import MappingMessageHandler
+from stream_jobs.mappings.roles import Role
 from stream_jobs.mappings.rules import Mapping
 from stream_jobs.mappings.settings import MappingSettings
 
@@ -32,6 +33,7 @@ from .access import HttpAccess
 from .app import BODY_TIMEOUT_S, HttpApp
 from .counters import RequestCounters
 from .query_values import is_query_ignored, merge_query_values, reads_query_values
+from .relay import ConnectionRelay
 from .retries import NumberedLine, RetryMemory
 from .writes import Write, WriteQueue
 
@@ -88,8 +90,9 @@ class HttpSource:
             log_writer.wake,
         )
         self._access = HttpAccess(settings, mappings)
-        app = HttpApp(settings, self._access, self.queue, self._counters)
-        self.server = HttpServer(app, settings.http_host, settings.http_port, self._access.tls)
+        self._app = HttpApp(settings, self._access, self.queue, self._counters)
+        relay = ConnectionRelay(settings.http_relay_host, self._access)
+        self.server = HttpServer(self._app, settings.http_host, settings.http_port, self._access.tls, relay)
         self._retries = defaultdict[str, RetryMemory](lambda: RetryMemory(clock))
         self._remaining_lines: dict[Write, Iterator[NumberedLine]] = {}
         self._reload_at_s = 0.0
@@ -117,6 +120,10 @@ class HttpSource:
         self.handlers = {handler.mapping.name: handler for handler in handlers}
         for name, handler in self.handlers.items():  # A renamed mapping has the same counters, and the same senders.
             self._retries[name] = retries_by_counters.get(id(handler.counts)) or RetryMemory(self._clock)
+
+    def set_roles(self, roles: dict[str, Role]) -> None:
+        """Accept writes only for the mappings that this service owns."""
+        self._app.roles = {name: roles[name] for name in self.handlers}
 
     @property
     def is_drained(self) -> bool:
@@ -148,7 +155,7 @@ class HttpSource:
 
     def list_problems(self) -> list[str]:
         """Return the reasons why mappings refuse all requests."""
-        return [*self._access.problems.values()]
+        return [*self._access.problems.values(), *filter(None, [self.server.relay.problem])]
 
     def decode_turn(self, name: str) -> None:
         """Decode the next part of a mapping's admitted writes, and queue their rows and dead letters."""

@@ -48,7 +48,10 @@ def test_only_bridges_may_join_their_group() -> None:
     assert [right.service for right in list_acl_rules() if right.name == "edgewater-bridges" and right.allowed] == [
         "service:bridge"
     ]
-    assert [right.service for right in list_acl_rules() if not right.allowed] == ["service:worker"]
+    assert [(right.service, right.name) for right in list_acl_rules() if not right.allowed] == [
+        ("service:worker", "edgewater-bridges"),
+        ("service:worker", "edgewater-mapping-services.owners"),
+    ]
 
 
 @pytest.mark.parametrize(

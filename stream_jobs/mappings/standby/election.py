@@ -1,0 +1,92 @@
+"""Choose an owner for each mapping from the offers of the mapping services. No I/O.
+
+An owner keeps its mapping until it leaves the group, or yields by the rule in `stream_jobs/failover.py`. HTTP mappings
+share a port, so they gather at one service.
+
+Services load a saved file at different times. Claims therefore compete if they have any name in common, including the
+names from before a rename.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import msgspec
+
+from stream_jobs.failover import LinkReport, select_able_members
+from stream_jobs.mappings.subscription_record import SubscriptionRecord
+
+__all__ = ["Claim", "Election", "Offer", "elect_owners"]
+
+
+class Claim(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A mapping that a service can run. `sessions` has what the service knows of its session at each broker."""
+
+    name: str
+    former_names: tuple[str, ...] = ()
+    is_http: bool = False
+    links: tuple[str, ...] = ()
+    sessions: dict[str, SubscriptionRecord] = {}
+
+    def competes_with(self, other: Claim) -> bool:
+        return not {self.name, *self.former_names}.isdisjoint((other.name, *other.former_names))
+
+
+class Offer(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A member's metadata. `owned` are the mappings that it had in the group's generation `generation`."""
+
+    service: str
+    claims: tuple[Claim, ...] = ()
+    owned: tuple[str, ...] = ()
+    generation: int = 0
+    report: LinkReport = LinkReport()
+    relay_address: tuple[str, int] | None = None
+    nonce: str = ""
+    """It differs at each join, because Kafka rebalances only if a follower's metadata has changed."""
+
+    def find_rival(self, claim: Claim) -> Claim | None:
+        """Return this member's claim to the same mapping, preferring one of the same name."""
+        rivals = [other for other in self.claims if other.competes_with(claim)]
+        return min(rivals, key=lambda other: other.name != claim.name, default=None)
+
+
+class Election(msgspec.Struct, frozen=True):
+    """The assignment that all members get. For each member, `owners` names the member that runs each of its claims."""
+
+    offers: dict[str, Offer] = {}
+    owners: dict[str, dict[str, str]] = {}
+
+
+def elect_owners(offers: Mapping[str, Offer]) -> Election:
+    candidates = [(member, claim) for member, offer in offers.items() for claim in offer.claims]
+    candidates.sort(key=lambda candidate: _rank_candidate(offers, *candidate))
+
+    owners: dict[str, dict[str, str]] = {member: {} for member in offers}
+    winners: list[tuple[str, Claim]] = []
+    for member, claim in candidates:
+        owner = next((winner for winner, won in winners if winner != member and won.competes_with(claim)), member)
+        owners[member][claim.name] = owner
+        if owner == member:
+            winners.append((member, claim))
+    return Election(dict(offers), owners)
+
+
+def _rank_candidate(offers: Mapping[str, Offer], member: str, claim: Claim) -> tuple[bool, int, int, str]:
+    """Return a key that sorts the best candidate first."""
+    reports = {}
+    for name, other in offers.items():
+        if (rival := other.find_rival(claim)) is not None:
+            reports[name] = _restrict_report(other.report, rival.links)
+    must_yield = member not in select_able_members(reports)
+
+    offer = offers[member]
+    related = {other.name for other in offer.claims if other.is_http} if claim.is_http else {claim.name}
+    owned_count = len(related.intersection(offer.owned))
+    # A member that was cut off still takes itself for the owner, but in an older generation.
+    owned_in = offer.generation if owned_count else -1
+    return must_yield, -owned_in, -owned_count, member
+
+
+def _restrict_report(report: LinkReport, links: tuple[str, ...]) -> LinkReport:
+    broken = tuple(link for link in report.broken if link in links)
+    return LinkReport(broken, tuple(link for link in report.doubtful if link in links))

@@ -1,0 +1,159 @@
+"""Offer a service's mappings to the group, and give each the role that was elected.
+
+Guarantees: a mapping that another service has too runs only while the group confirms this one as its owner. Any other
+mapping keeps running when the log is lost. A standby follows the owner's record of each session, so it continues with
+the same client id, removes earlier filters, and notices if the broker has lost the session.
+"""
+
+from __future__ import annotations
+
+import logging
+
+from edgewater.status.ingest import MappingStatus
+from edgewater.system.notices import Notice
+from stream_jobs.failover import LinkWatchdog
+from stream_jobs.mappings.roles import Role
+from stream_jobs.mappings.rules import Mapping
+from stream_jobs.mappings.settings import MappingSettings
+from stream_jobs.mappings.sources import MappingSources
+
+from .election import Claim, Offer
+from .group import MappingGroup
+from .links import SERVICE_LINKS, MappingLinks, name_broker_link
+
+__all__ = ["MappingOwnership"]
+
+_log = logging.getLogger(__name__)
+
+
+class MappingOwnership:
+    """The roles of one service. Only its main loop calls these methods."""
+
+    def __init__(self, settings: MappingSettings, sources: MappingSources) -> None:
+        self._settings = settings
+        self._sources = sources
+        self._links = MappingLinks(settings)
+        self._watchdog = LinkWatchdog(self._links.measure_failures)
+        self._group = MappingGroup(settings, self._watchdog)
+        self._partners: dict[str, Offer] = {}
+        self._owners: dict[str, str | None] = {}
+        """The member that was last elected for each mapping."""
+
+    def tick(self, *, is_log_ready: bool) -> None:
+        """Follow the group, and start or stop the sources whose role has changed."""
+        sources = self._sources
+        self._links.tick(sources.sessions, has_partner=bool(self._partners), is_log_ready=is_log_ready)
+        claims = tuple(map(self._make_claim, sources.mappings))
+        self._update_offer(claims)
+        self._group.tick(is_log_ready=is_log_ready)
+        self._partners = self._group.list_partners()
+        self._owners = {claim.name: self._find_owner(claim) for claim in claims}
+        self._update_offer(claims)
+
+        roles = {claim.name: self._decide_role(claim) for claim in claims}
+        for name, role in roles.items():
+            if role is not sources.get_role(name) and (self._partners or sources.get_role(name) is Role.STANDBY):
+                _log.info("mapping %s: the role of this service is now %s", name, role.value)
+        sources.set_roles(roles)
+        for claim in claims:
+            self._follow_sessions(claim)
+        self._route_http(claims)
+
+    def close(self) -> None:
+        """Hand over. Call this after the sources are closed."""
+        self._links.close()
+        self._group.close()
+
+    def _make_claim(self, mapping: Mapping) -> Claim:
+        sessions = self._sources.sessions_by_mapping.get(mapping.name, [])
+        return Claim(
+            mapping.name,
+            self._sources.former_names[mapping.name],
+            is_http=bool(mapping.http_token),
+            links=(*SERVICE_LINKS, *map(name_broker_link, sessions)),
+            sessions={session.connection.name: session.shared_record for session in sessions},
+        )
+
+    def _update_offer(self, claims: tuple[Claim, ...]) -> None:
+        group = self._group
+        owned = tuple(claim.name for claim in claims if self._find_owner(claim) == group.member)
+        http = self._sources.http
+        relay_address = http.server.relay_address if http else None
+        group.offer = Offer(self._settings.name, claims, owned, group.generation, relay_address=relay_address)
+
+    def _find_owner(self, claim: Claim) -> str | None:
+        member = self._group.member
+        election = self._group.election
+        if election is None:
+            return member if self._group.problem else None
+
+        offered = election.offers.get(member, Offer("")).find_rival(claim)
+        if offered is not None:
+            return election.owners[member][offered.name]
+        # The mapping was saved since the election. A partner is probably loading it too.
+        return None if self._group.list_partners() else member
+
+    def _is_shared(self, claim: Claim) -> bool:
+        return any(offer.find_rival(claim) for offer in self._partners.values())
+
+    def _decide_role(self, claim: Claim) -> Role:
+        owner = self._owners[claim.name]
+        if owner is None or (self._is_shared(claim) and not self._group.is_confirmed):
+            return Role.UNDECIDED
+        return Role.OWNER if owner == self._group.member else Role.STANDBY
+
+    def _get_owning_partner(self, claim: Claim) -> Offer | None:
+        return self._partners.get(self._owners[claim.name] or "")
+
+    def _get_owners_claim(self, claim: Claim) -> Claim | None:
+        owner = self._get_owning_partner(claim)
+        return None if owner is None else owner.find_rival(claim)
+
+    def _follow_sessions(self, claim: Claim) -> None:
+        if (owners_claim := self._get_owners_claim(claim)) is None:
+            return
+        for session in self._sources.sessions_by_mapping.get(claim.name, []):
+            if (record := owners_claim.sessions.get(session.connection.name)) is not None:
+                session.follow_owner(record)
+
+    def _route_http(self, claims: tuple[Claim, ...]) -> None:
+        if self._sources.http is None:
+            return
+        owners = [self._get_owning_partner(claim) for claim in claims if claim.is_http]
+        addresses = {owner.relay_address if owner else None for owner in owners}
+        partner_hosts = frozenset(offer.relay_address[0] for offer in self._partners.values() if offer.relay_address)
+        self._sources.http.server.relay.set_route(addresses.pop() if len(addresses) == 1 else None, partner_hosts)
+
+    def add_to_status(self, status: MappingStatus) -> None:
+        """Add the roles of the mappings that other services have too, and what stands in the way of a takeover."""
+        claims = {claim.name: claim for claim in self._group.offer.claims}
+        for entry in status.mappings:
+            name = entry["mapping"]
+            role = self._sources.get_role(name)
+            if role is not Role.OWNER or (name in claims and self._is_shared(claims[name])):
+                entry["role"] = role.value
+            if role is Role.UNDECIDED and status.log == "connected" and not status.waiting_for:
+                status.waiting_for = f"the election of an owner for mapping {name}"
+        if self._partners:
+            status.broken_links = self._watchdog.check().broken
+
+        notices = [
+            Notice(level="warning", kind="standby", name=name, text=text) for name, text in self._list_warnings()
+        ]
+        status.notices = [*status.notices, *notices]
+
+    def _list_warnings(self) -> list[tuple[str, str]]:
+        service = self._settings.name
+        warnings = []
+        if self._group.problem:
+            warnings.append((service, f"{service} can neither have nor be a standby: {self._group.problem}"))
+
+        for claim in self._group.offer.claims:
+            owners_claim = self._get_owners_claim(claim)
+            if owners_claim is not None and owners_claim.sessions.keys() != claim.sessions.keys():
+                text = (
+                    f"{service} stands by for mapping {claim.name}, whose owner names other brokers; use the same "
+                    "addresses, or give mappings of different brokers different names"
+                )
+                warnings.append((claim.name, text))
+        return warnings

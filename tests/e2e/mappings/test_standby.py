@@ -1,0 +1,202 @@
+"""Test two mapping services that have the same mappings, each in a directory of its own."""
+
+from __future__ import annotations
+
+import signal
+import time
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from tests.e2e.mappings import test_mapping_kafka as kafka_source
+from tests.e2e.mappings.test_mapping import ready, status
+from tests.support.forked import run
+from tests.support.processes import Product, edgewater
+from tests.support.required import requires
+from tests.support.services.http import HttpCaller
+from tests.support.services.http_mappings import read_log
+from tests.support.services.mosquitto import Mosquitto
+from tests.support.services.mqtt_client import MqttClient
+from tests.support.services.servers import EmbeddedLog
+from tests.support.wait import until
+
+TOKEN = "secret-of-the-mapping-hook"  # noqa: S105 - for tests
+NUMBERS = '[[mappings]]\nname = "numbers"\npreset = "number"\n'
+HOOK = '[[mappings]]\nname = "hook"\nhttp_token = "env:TOKEN"\ndevice = "{0}"\n'
+
+
+def wait_for_roles(service: Product, **roles: str) -> None:
+    """Wait until the service is ready with these roles. An owner without a standby is `alone`."""
+
+    def has_roles() -> bool:
+        assert service.alive, service.tail()
+        document = status(service)
+        current = {entry["mapping"]: entry.get("role", "alone") for entry in document.get("mappings", ())}
+        return current == roles and document["ready"]
+
+    until(has_roles, what=f"the roles {roles} of {service.name}")
+
+
+def request(service: Product, method: str, path: str, body: bytes | None = None) -> int:
+    with HttpCaller(int(status(service)["http"]["url"].rpartition(":")[2])) as caller:
+        return caller.request(method, path, body=body, Authorization=f"Bearer {TOKEN}").status
+
+
+def count_values(bootstrap_servers: str) -> Counter[float]:
+    return Counter(row[3] for row in read_log(bootstrap_servers)[0].elements())
+
+
+class Site:
+    """Mosquitto, a log, and a sensor whose values count up."""
+
+    def __init__(self, directory: Path, exits: ExitStack) -> None:
+        self._directory = directory
+        self._exits = exits
+        self.broker = exits.enter_context(Mosquitto(directory, lines="allow_duplicate_messages true"))
+        self.log = exits.enter_context(EmbeddedLog(directory / "log", directory / "run"))
+        self.sent = 0
+
+    def save(self, name: str, config: str) -> None:
+        (self._directory / f"{name}.toml").write_text(config)
+
+    def start(self, name: str, config: str) -> Product:
+        self.save(name, config)
+        command = edgewater(
+            "mapping", "run", "--name", name, "--config", self._directory / f"{name}.toml", "--mqtt", self.broker.url,
+            "--bootstrap-servers", self.log.bootstrap_servers, "--run-dir", self._directory / name,
+            "--partitions", "2", "--http-port", "0", "--flush-interval-s", "0.1",
+        )  # fmt: skip
+        service = self._exits.enter_context(
+            Product(self._directory / name, name, command, environment={"TOKEN": TOKEN})
+        )
+        service.ready()
+        ready(service)
+        return service
+
+    def publish(self, count: int) -> None:
+        with MqttClient(self.broker.host, self.broker.port, "sensor") as sensor:
+            for value in range(self.sent, self.sent + count):
+                sensor.publish("sensors/attic/level", b"%d" % value)
+        self.sent += count
+
+    def post(self, service: Product) -> int:
+        answer = request(service, "POST", "/pump/flow", b"%d" % self.sent)
+        self.sent += answer == 204
+        return answer
+
+    def expect_each_value_once(self, owner: Product) -> None:
+        until(lambda: len(count_values(self.log.bootstrap_servers)) == self.sent, what="all values")
+        stored_at_s = time.time()
+        until(lambda: status(owner)["at"] > stored_at_s, what="a new status")
+        until(lambda: not any(entry["unacknowledged"] for entry in status(owner)["mappings"]), what="acknowledgements")
+        assert count_values(self.log.bootstrap_servers) == Counter(range(self.sent))
+
+    def show_status(self) -> str:
+        command = edgewater("status", "--bootstrap-servers", self.log.bootstrap_servers)
+        return " ".join(run(command, cwd=self._directory).stdout.split())
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Iterator[Site]:
+    requires("mosquitto")
+    with ExitStack() as exits:
+        yield Site(tmp_path, exits)
+
+
+def test_standby_takes_over_the_session_and_the_http_writes_of_a_killed_owner(site: Site) -> None:
+    first = site.start("first", NUMBERS + HOOK)
+    second = site.start("second", NUMBERS + HOOK)
+    wait_for_roles(second, numbers="standby", hook="standby")
+    wait_for_roles(first, numbers="owner", hook="owner")
+
+    site.publish(30)
+    assert (site.post(first), site.post(second)) == (204, 503)
+    assert (request(first, "GET", "/ping"), request(second, "GET", "/ping")) == (204, 503)
+    site.expect_each_value_once(first)
+    until(lambda: "numbers owner first numbers standby second" in site.show_status(), what="the roles in the status")
+    assert status(second)["mqtt_connects"] == 0
+
+    first.kill()
+    site.publish(30)
+    wait_for_roles(second, numbers="alone", hook="alone")
+    assert site.post(second) == 204
+    site.expect_each_value_once(second)
+
+    wait_for_roles(first.start(), numbers="standby", hook="standby")
+    assert status(second)["alarms"] == []
+
+
+@pytest.mark.extended
+def test_standby_continues_the_session_of_a_mapping_that_was_renamed_and_edited(site: Site) -> None:
+    first = site.start("first", NUMBERS)
+    second = site.start("second", NUMBERS)
+    renamed = NUMBERS.replace("numbers", "levels")
+    site.save("first", renamed + HOOK)
+    wait_for_roles(first, levels="owner", hook="alone")
+    wait_for_roles(second, numbers="standby")
+
+    # A removal on a standby must leave the owner's subscription alone.
+    site.save("second", HOOK)
+    wait_for_roles(second, hook="standby")
+    site.publish(10)
+    site.expect_each_value_once(first)
+    assert status(second)["mqtt_connects"] == 0
+
+    # This service has never seen the earlier name or topic, like a new pod.
+    third = site.start("third", renamed + 'topic = "sensors/+/level"\n')
+    assert first.terminate() == 0
+    site.publish(10)
+    wait_for_roles(third, levels="alone")
+    site.expect_each_value_once(third)
+    site.publish(10)
+    site.expect_each_value_once(third)
+
+
+@pytest.mark.extended
+def test_new_owner_reports_a_lost_session_and_the_frozen_owner_returns_as_a_standby(site: Site) -> None:
+    first = site.start("first", NUMBERS)
+    second = site.start("second", NUMBERS)
+    first.signal(signal.SIGSTOP)
+    site.broker.kill()
+    site.broker.start()
+    wait_for_roles(second, numbers="alone")
+    first.signal(signal.SIGCONT)
+
+    wait_for_roles(first, numbers="standby")
+    assert "has lost the session of edgewater-mapping-numbers" in status(second)["alarms"][0]["text"]
+    assert (status(first)["mqtt_connects"], status(second)["mqtt_connects"]) == (1, 1)
+
+
+@pytest.mark.extended
+def test_only_a_shared_mapping_disconnects_while_the_log_is_down(site: Site) -> None:
+    first = site.start("first", NUMBERS + '[[mappings]]\nname = "zigbee"\npreset = "zigbee2mqtt"\n')
+    second = site.start("second", NUMBERS)
+    wait_for_roles(first, numbers="owner", zigbee="alone")
+
+    site.log.kill()
+    site.publish(10)
+    until(lambda: [entry["mqtt"] for entry in status(first)["mappings"]] == ["closed", "connected"])
+    assert second.terminate() == 0
+    site.log.start()
+    wait_for_roles(first, numbers="alone", zigbee="alone")
+    site.expect_each_value_once(first)
+
+
+@pytest.mark.extended
+def test_only_the_owner_reads_a_kafka_topic(site: Site) -> None:
+    first = site.start("first", kafka_source.CONFIG)
+    second = site.start("second", kafka_source.CONFIG)
+    with kafka_source.plant(site.log.bootstrap_servers) as plant:
+        plant.write(50)
+        site.sent = plant.written
+        site.expect_each_value_once(first)
+        assert status(second)["received"] == 0
+
+        plant.write(50)
+        first.kill()
+        plant.write(50)
+        site.sent = plant.written
+        site.expect_each_value_once(second)
