@@ -76,6 +76,7 @@ jobDefaults:
 
 mapping:
   enabled: false  # It needs [[mappings]] in the settings.
+  replicas: 1  # Further ones are standbys. Upgrade the image before you add one.
   identitySecret: ""
   mqttSecret: ""
   http:  # Port 8086 of the Service, for mappings with an http_token. It needs one of the last three values.

@@ -275,9 +275,11 @@ def list_components(pods: dict[str, Any], release: str) -> set[str]:
     return {one["app.kubernetes.io/component"] for one in labels if one["app.kubernetes.io/instance"] == release}
 
 
-def start_pod(manifests: list[Any], component: str, secrets: dict[str, dict[str, str]], root: Path) -> ProbedService:
+def start_pod(
+    manifests: list[Any], component: str, secrets: dict[str, dict[str, str]], root: Path, ordinal: int = 0
+) -> ProbedService:
     """Start a container's command with the image's own variables. Only its paths and ports differ."""
-    container = prepare_container(manifests, component, secrets, root)
+    container = prepare_container(manifests, component, secrets, root, ordinal)
     arguments = container.arguments
     if "--port" in arguments:
         arguments[arguments.index("--port") + 1] = str(free_port())
@@ -320,6 +322,47 @@ def test_the_mappings_pod_takes_https_requests_with_a_token_from_its_secret(
             url = f"https://127.0.0.1:{port}/pump/flow?token={TOKEN}"
             with urllib.request.urlopen(url, b"3.5", context=trust, timeout=DEADLINE_S) as response:
                 assert response.status == 204
+
+
+@pytest.mark.extended
+def test_two_mapping_pods_are_ready_and_lead_to_the_owner_through_a_rolling_update(
+    tmp_path: Path, secrets: dict[str, dict[str, str]]
+) -> None:
+    settings = '[[mappings]]\nname = "hook"\nhttp_token = "env:TOKEN"\ndevice = "{0}"\n'
+    mapping = {"enabled": True, "replicas": 2, "http": {"enabled": True, "certificateSecret": "gateway"}}
+    trust = ssl.create_default_context(cadata=secrets["gateway"]["authorities.pem"])
+    trust.check_hostname = False
+    port = str(free_port())
+    pods: dict[int, ProbedService] = {}
+
+    def is_accepted(pod: ProbedService) -> bool:
+        url = f"https://{pod.environment['POD_IP']}:{port}/pump/flow?token={TOKEN}"
+        with contextlib.suppress(OSError), urllib.request.urlopen(url, b"1", context=trust, timeout=DEADLINE_S):
+            return True
+        return False
+
+    def list_accepted() -> list[int]:
+        paths = [path for pod in pods.values() for path in pod.run_dir.glob("*/run/edgewater-mapping-?.json")]
+        return sorted(json.loads(path.read_text())["received"] for path in paths)
+
+    with embedded_services(tmp_path) as services, contextlib.ExitStack() as exits:
+        kafka = {"bootstrapServers": services.bootstrap_servers, "securityProtocol": "PLAINTEXT"}
+        values = {"kafka": kafka | {"credentialsSecret": ""}, "settings": settings, "mapping": mapping}
+        manifests = render(tmp_path, merge(MINIMAL, values))
+        assert list_workloads(manifests)["mapping"]["spec"]["replicas"] == 2
+
+        # A StatefulSet replaces its pods from the last to the first, and waits until each is ready.
+        for step, (ordinal, accepted) in enumerate([(0, [1]), (1, [0, 3]), (1, [0, 5]), (0, [0, 2])]):
+            if ordinal in pods:
+                assert pods[ordinal].terminate() == 0
+                until(lambda ordinal=ordinal: "is now owner" in pods[1].tail() or ordinal == 1, what="the takeover")
+            pod = pods[ordinal] = start_pod(manifests, "mapping", secrets, tmp_path / f"pod-{step}", ordinal)
+            pod.environment["EDGEWATER_MAPPING__HTTP_HOST"] = pod.environment["POD_IP"]
+            pod.environment |= {"EDGEWATER_MAPPING__HTTP_PORT": port, "TOKEN": TOKEN}
+            exits.enter_context(pod).expect("/readyz", 200)
+            for endpoint in pods.values():
+                until(lambda endpoint=endpoint: is_accepted(endpoint), what="an accepted write")
+            until(lambda accepted=accepted: list_accepted() == accepted, what="all writes at the owner")
 
 
 def test_the_consoles_pod_serves_pages_and_postgresql_under_its_services_names(

@@ -41,9 +41,9 @@ class Container:
 
 
 def prepare_container(
-    manifests: list[Manifest], component: str, secrets: Mapping[str, Mapping[str, str]], root: Path
+    manifests: list[Manifest], component: str, secrets: Mapping[str, Mapping[str, str]], root: Path, ordinal: int = 0
 ) -> Container:
-    """Create the volumes of the component's first pod below `root`. Fail if a Secret or one of its keys is missing."""
+    """Create the volumes of a pod of the component below `root`. Fail if a Secret or one of its keys is missing."""
     workload = list_workloads(manifests)[component]
     pod = workload["spec"]["template"]["spec"]
     (container,) = pod["containers"]
@@ -71,11 +71,18 @@ def prepare_container(
         source = variable.get("valueFrom", {})
         if reference := source.get("secretKeyRef"):
             environment[variable["name"]] = secrets[reference["name"]][reference["key"]]
+        elif source == {"fieldRef": {"fieldPath": "status.podIP"}}:
+            environment[variable["name"]] = f"127.0.0.{2 + ordinal}"
         elif source:
             assert source == {"fieldRef": {"fieldPath": "metadata.name"}}
-            suffix = "0" if workload["kind"] == "StatefulSet" else "7d9f8b6c5d-x2k4q"
+            suffix = str(ordinal) if workload["kind"] == "StatefulSet" else "7d9f8b6c5d-x2k4q"
             environment[variable["name"]] = f"{workload['metadata']['name']}-{suffix}"
         else:
-            environment[variable["name"]] = move(variable["value"])
-    arguments = [re.sub(r"\$\((\w+)\)", lambda match: environment[match[1]], move(word)) for word in container["args"]]
+            environment[variable["name"]] = _expand(move(variable["value"]), environment)
+    arguments = [_expand(move(word), environment) for word in container["args"]]
     return Container(arguments, environment)
+
+
+def _expand(text: str, environment: dict[str, str]) -> str:
+    """Replace references to earlier variables, as Kubernetes does."""
+    return re.sub(r"\$\((\w+)\)", lambda match: environment[match[1]], text)

@@ -36,6 +36,7 @@ labels:
 {{/* The variables with which every service finds Kafka and the other services. */}}
 {{- define "edgewater.commonVariables" -}}
 - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+- {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
 - {name: EDGEWATER_HEALTH_ADDRESS, value: "0.0.0.0:9090"}
 - {name: EDGEWATER_LOG_FORMAT, value: {{ .Values.logFormat }}}
 - {name: EDGEWATER_KAFKA_CLIENT__BOOTSTRAP_SERVERS, value: {{ .Values.kafka.bootstrapServers | quote }}}

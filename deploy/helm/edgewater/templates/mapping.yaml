@@ -1,4 +1,4 @@
-{{- /* Exactly one, because two would take each other's MQTT sessions, and would not recognize each other's retries. */}}
+{{- /* A standby is ready, or a rolling update would wait for it. It passes the Service's connections on to the owner. */}}
 {{- $mapping := .Values.mapping }}
 {{- $http := $mapping.http }}
 {{- if and $http.enabled (not $mapping.enabled) }}
@@ -13,13 +13,15 @@
 {{- $env = merge $env (dict
   "EDGEWATER_MAPPING__HTTP_HOST" "0.0.0.0"
   "EDGEWATER_MAPPING__HTTP_PORT" "8086"
+  "EDGEWATER_MAPPING__HTTP_RELAY_HOST" "$(POD_IP)"
   "EDGEWATER_MAPPING__HTTP_CERTIFICATE_DIR" (and $http.certificateSecret "/secrets/https")
   "EDGEWATER_MAPPING__HTTP_TRUSTED_PROXIES" $http.trustedProxies
   "EDGEWATER_MAPPING__HTTP_ALLOW_PLAIN" $http.allowPlain) }}
 {{- end }}
+{{- $name := ternary "$(POD_NAME)" "mapping" (gt (int $mapping.replicas) 1) }}
 {{- include "edgewater.workload" (dict
   "root" . "component" "mapping" "values" $mapping "kind" "StatefulSet" "port" (and $http.enabled 8086)
-  "args" (list "mapping" "run")
+  "args" (list "mapping" "run" "--name" $name)
   "mqttVariable" "EDGEWATER_MAPPING__MQTT"
   "env" $env
   "secrets" (dict
