@@ -65,7 +65,7 @@ def cut_until_takeover(
 def test_owner_that_is_cut_off_hands_over_without_a_loss_or_a_false_alarm(tmp_path: Path) -> None:
     config = tmp_path / "edgewater.toml"
     config.write_text(NUMBERS + HOOK + RULE)
-    alarm_file = tmp_path / "alarms.jsonl"
+    alarm_file = tmp_path / "hub" / "run" / "alarms.jsonl"
     with cluster_network(tmp_path) as network:
         left, right = network.add_machine("left"), network.add_machine("right")
         first = start_mapping(network, left, config)
@@ -114,4 +114,5 @@ def test_owner_that_is_cut_off_hands_over_without_a_loss_or_a_false_alarm(tmp_pa
         print(f"{repeated} of {len(sent)} messages were repeated")
         assert repeated <= in_flight + 4, "each cut of the broker may catch one round of two messages"
         assert "healthy" not in alarm_file.read_text()
-        assert "services.owners" not in network.run("cluster", "status", "--dir", tmp_path / "kafka").stdout
+        groups = network.run("cluster", "status", "--dir", tmp_path / "kafka").stdout
+        assert ("readings" in groups, "services.owners" in groups) == (True, False), "only workers are listed as such"
