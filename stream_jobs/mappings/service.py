@@ -213,8 +213,8 @@ class MappingService:
             session.forget_removed_filters()
 
     def _may_use(self, session: BrokerSession) -> bool:
-        # Without the log, a lone service cannot tell whether a new partner has ended its connection by taking over.
-        is_cut_off = self._ownership is not None and not self._log_writer.ready
+        # Without the log, the service cannot tell whether its partner has returned and has taken the session.
+        is_cut_off = self._ownership is not None and self._ownership.has_had_partner and not self._log_writer.ready
         return session.connection.connected if is_cut_off else not self._sources.is_waiting(session)
 
     def _poll_sockets(self, now_s: float) -> dict[int, int]:

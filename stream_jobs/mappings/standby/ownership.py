@@ -36,6 +36,7 @@ class MappingOwnership:
         self._watchdog = LinkWatchdog(self._links.measure_failures)
         self._group = MappingGroup(settings, self._watchdog)
         self._partners: dict[str, Offer] = {}
+        self.has_had_partner = False
         self._owners: dict[str, str | None] = {}
         """The member that was last elected for each mapping."""
 
@@ -47,6 +48,7 @@ class MappingOwnership:
         self._update_offer(claims)
         self._group.tick(is_log_ready=is_log_ready)
         self._partners = self._group.list_partners()
+        self.has_had_partner |= bool(self._partners)
         self._owners = {claim.name: self._find_owner(claim) for claim in claims}
         self._update_offer(claims)
 
