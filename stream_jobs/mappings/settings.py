@@ -17,7 +17,9 @@ from stream_jobs.kafka_connection import KafkaConnection
 
 from .payloads import PAYLOAD_BYTES_MAX
 
-__all__ = ["MappingSettings"]
+__all__ = ["NAME_DEFAULT", "MappingSettings"]
+
+NAME_DEFAULT = "mapping"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -42,7 +44,7 @@ class MappingSettings:
         "says how to secure it; empty: no TLS",
     )
     run_dir: str = setting("", help="directory for the status file; empty: none")
-    name: str = setting("mapping", help="name of this process in the status; give each standby its own")
+    name: str = setting(NAME_DEFAULT, help="name of this process in the status; give each standby its own")
     partitions: int = setting(
         4,
         help="number of partitions when the log's topics are created; change it later with `edgewater shards`",

@@ -8,13 +8,15 @@ the same client id, removes earlier filters, and notices if the broker has lost 
 from __future__ import annotations
 
 import logging
+import os
+from pathlib import Path
 
 from edgewater.status.ingest import MappingStatus
 from edgewater.system.notices import Notice
 from stream_jobs.failover import LinkWatchdog
 from stream_jobs.mappings.roles import Role
 from stream_jobs.mappings.rules import Mapping
-from stream_jobs.mappings.settings import MappingSettings
+from stream_jobs.mappings.settings import NAME_DEFAULT, MappingSettings
 from stream_jobs.mappings.sources import MappingSources
 
 from .election import Claim, Offer
@@ -36,7 +38,9 @@ class MappingOwnership:
         self._watchdog = LinkWatchdog(self._links.measure_failures)
         self._group = MappingGroup(settings, self._watchdog)
         self._partners: dict[str, Offer] = {}
-        self.has_had_partner = False
+        self._partner_file = Path(settings.run_dir, f"{settings.name}.had-partner") if settings.run_dir else None
+        self.has_had_partner = self._partner_file is not None and os.path.exists(self._partner_file)
+        self._assumes_no_partner = False
         self._owners: dict[str, str | None] = {}
         """The member that was last elected for each mapping."""
 
@@ -44,11 +48,16 @@ class MappingOwnership:
         """Follow the group, and start or stop the sources whose role has changed."""
         sources = self._sources
         self._links.tick(sources.sessions, has_partner=bool(self._partners), is_log_ready=is_log_ready)
+        if not is_log_ready and not self.has_had_partner:
+            # Nobody can be asked. A service with a name of its own may be a new standby, so it has to wait.
+            self._assumes_no_partner = self._settings.name == NAME_DEFAULT
+
         claims = tuple(map(self._make_claim, sources.mappings))
         self._update_offer(claims)
         self._group.tick(is_log_ready=is_log_ready)
         self._partners = self._group.list_partners()
-        self.has_had_partner |= bool(self._partners)
+        if self._partners and not self.has_had_partner:
+            self._remember_partner()
         self._owners = {claim.name: self._find_owner(claim) for claim in claims}
         self._update_offer(claims)
 
@@ -65,6 +74,15 @@ class MappingOwnership:
         """Hand over. Call this after the sources are closed."""
         self._links.close()
         self._group.close()
+
+    def _remember_partner(self) -> None:
+        self.has_had_partner = True
+        self._assumes_no_partner = False
+        if self._partner_file is not None:
+            try:
+                self._partner_file.touch()
+            except OSError as error:
+                _log.warning("%s; if this service restarts without the log, it may take its partner's sessions", error)
 
     def _make_claim(self, mapping: Mapping) -> Claim:
         sessions = self._sources.sessions_by_mapping.get(mapping.name, [])
@@ -87,7 +105,7 @@ class MappingOwnership:
         member = self._group.member
         election = self._group.election
         if election is None:
-            return member if self._group.problem else None
+            return member if self._group.problem or self._assumes_no_partner else None
 
         offered = election.offers.get(member, Offer("")).find_rival(claim)
         if offered is not None:

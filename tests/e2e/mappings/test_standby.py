@@ -186,6 +186,23 @@ def test_only_a_shared_mapping_disconnects_while_the_log_is_down(site: Site) -> 
 
 
 @pytest.mark.extended
+def test_service_that_restarts_without_the_log_connects_only_if_it_never_had_a_partner(site: Site) -> None:
+    first = site.start("mapping", NUMBERS)
+    site.log.kill()
+    first.kill()
+    first.start()
+    until(lambda: status(first).get("mqtt") == "connected", what="the lone service to connect")
+
+    site.log.start()
+    ready(first)
+    site.start("second", NUMBERS)
+    until(lambda: "role" in status(first)["mappings"][0], what="the partner")
+    site.log.kill()
+    first.kill()
+    assert first.start().ready()["mappings"][0]["role"] == "undecided"
+
+
+@pytest.mark.extended
 def test_only_the_owner_reads_a_kafka_topic(site: Site) -> None:
     first = site.start("first", kafka_source.CONFIG)
     second = site.start("second", kafka_source.CONFIG)
