@@ -174,8 +174,17 @@ class MappingService:
             self._write_status("running")
         if now_s >= self._devices_at_s:
             self._devices_at_s = now_s + _DEVICES_INTERVAL_S
-            with self._devices_lock:
-                self._device_files.write(self._clock.time_us())
+            self._write_devices()
+
+    def _write_devices(self) -> None:
+        """List the devices, except for those that another service hears now and that would look silent here."""
+        roles = {mapping.name: self._sources.get_role(mapping.name) for mapping in self._sources.mappings}
+        owned = frozenset(name for name, role in roles.items() if role is Role.OWNER)
+        handed_over = {name for name, role in roles.items() if role is Role.STANDBY}
+        with self._devices_lock:
+            if handed_over:
+                self._devices.forget_mappings(handed_over if owned else handed_over | {""})
+            self._device_files.write(self._clock.time_us(), owned)
 
     def _append_and_acknowledge(self) -> None:
         # Each append costs a sync, so during a backlog the full batches of several turns wait for the next flush.

@@ -77,7 +77,7 @@ class PresenceFiles:
             self._complete_file.keep_next()
         self.write(now_us)
 
-    def write(self, now_us: int) -> None:
+    def write(self, now_us: int, owned_mappings: frozenset[str] = frozenset()) -> None:
         """Write the summary and, if it is needed and due, the complete list."""
         if self._run_dir and (version := file_version(self._run_dir / EXPECTATIONS_FILE)) != self._expectations_version:
             self._expectations_version = version
@@ -91,7 +91,7 @@ class PresenceFiles:
             self._all_at_s = time.monotonic() + min(50 * (time.thread_time() - started_s), _LIST_AGE_MAX_S)
         self._summary_file.write(summary)
         if self._shared is not None:
-            self._shared.exchange(now_us)
+            self._shared.exchange(now_us, owned_mappings)
 
 
 def _combine_lists(summary: dict[str, Any], complete: dict[str, Any]) -> dict[str, Any]:

@@ -2,7 +2,7 @@
 
 A bridge publishes only the devices of its current shards. When it gains shards, it first reads what was last published
 about their devices, so that a silent device stays silent and one that never returns becomes so. A mapping does the same
-at its start, for the previous process of its name.
+at its start, for the previous process of its name, and when it becomes a mapping's owner, for the earlier owners.
 
 Limits: a list of N devices is followed by a pause of N / DEVICES_PER_S seconds, but of at most _PAUSE_MAX_S. The topic
 is read in a thread, and its history reaches back ROSTER_WINDOW_S.
@@ -22,6 +22,8 @@ from typing import TYPE_CHECKING
 
 from edgewater.errors import DecodeError, EdgewaterError, SettingsError
 from edgewater.protocol.sharding import shard_of
+from edgewater.status.decoding import parse_status
+from edgewater.status.ingest import MappingStatus
 from edgewater.system.status_file import StatusSink
 from stream_jobs.shard_sets import parse_shards
 from stream_jobs.shared_status import records
@@ -47,26 +49,35 @@ class _Ownership(Enum):
     """A bridge has the devices of its shards, whichever bridge had them before."""
     BY_NAME = auto()
     """A mapping has the devices that the previous process of its name had."""
+    BY_MAPPING = auto()
+    """A mapping's new owner has the devices of its earlier owners. The lists do not say which mapping a device has."""
 
 
 @dataclass(frozen=True)
 class _Takeover:
-    """The devices whose past is to be read: those of `shards` for a bridge, and those of `name` for a mapping."""
+    """The devices whose past is to be read: those of `shards`, of `name` or of the owners of `mappings`."""
 
     ownership: _Ownership
     name: str
     shards: frozenset[int]
+    mappings: frozenset[str] = frozenset()
+    own_instance: str = ""
 
     def includes(self, device: str) -> bool:
-        return self.ownership is _Ownership.BY_NAME or shard_of(device) in self.shards
+        return self.ownership is not _Ownership.BY_SHARD or shard_of(device) in self.shards
 
     def find_owned(self, status: records.StatusRecord) -> frozenset[int | str]:
-        """Return the shards, or the name, of this takeover that the sender of `status` had.
+        """Return the shards, the name or the mappings of this takeover that the sender of `status` had.
 
         Raise SettingsError if shards are sought and the sender has none.
         """
         if self.ownership is _Ownership.BY_NAME:
             return frozenset({self.name} & {status.name})
+        if self.ownership is _Ownership.BY_MAPPING:
+            sender = parse_status(status.name, records.decode_status(status.body))
+            if not isinstance(sender, MappingStatus) or status.instance == self.own_instance:
+                return frozenset()
+            return self.mappings.intersection(sender.list_owned_mappings())
         shard_ranges = records.decode_status(status.body).get("shard_ranges", "")
         return self.shards & parse_shards(str(shard_ranges))
 
@@ -88,6 +99,7 @@ class SharedPresence:
         self._get_shards: Callable[[], frozenset[int]] = get_shards or frozenset
         self._shards: frozenset[int] = frozenset()
         """The shards whose devices have been taken over, or are being read."""
+        self._mappings: frozenset[str] = frozenset()
         self._has_started = False
         self._is_reading = False
         self._results: queue.SimpleQueue[list[PresenceRecord]] = queue.SimpleQueue()
@@ -95,8 +107,9 @@ class SharedPresence:
         self._complete_due_s = 0.0
         tracker.track_changes()
 
-    def exchange(self, now_us: int) -> None:
+    def exchange(self, now_us: int, owned_mappings: frozenset[str] = frozenset()) -> None:
         """Take over devices and queue a list, as far as either is due. Call this in the tracker's thread."""
+        self._mappings &= owned_mappings
         if not self._results.empty():
             self._finish_takeover(now_us)
         if self._is_reading or not self._publisher.accepts_devices:
@@ -107,6 +120,12 @@ class SharedPresence:
         is_new_mapping = self._ownership is _Ownership.BY_NAME and not self._has_started
         if gained_shards or is_new_mapping:
             self._start_takeover(_Takeover(self._ownership, self._name, gained_shards), now_us)
+        elif gained_mappings := owned_mappings - self._mappings:
+            self._mappings = owned_mappings
+            instance = self._publisher.instance
+            self._start_takeover(
+                _Takeover(_Ownership.BY_MAPPING, self._name, shards, gained_mappings, instance), now_us
+            )
         elif time.monotonic() >= self._due_s:
             self._queue_list(now_us)
 
@@ -198,19 +217,19 @@ def _merge_device_lists(entries: Iterable[LogRecord], takeover: _Takeover) -> tu
 
 def _select_predecessor_lists(entries: Iterable[LogRecord], takeover: _Takeover) -> Iterator[records.StatusRecord]:
     """Yield the device lists of the services that had any device of the takeover."""
-    bridge_instances: set[str] = set()
+    owner_instances: set[str] = set()
     for entry in entries:
         try:
             record = records.decode_record(entry.value)
             if takeover.ownership is _Ownership.BY_NAME:
                 is_predecessor = record.name == takeover.name
-            elif record.instance in bridge_instances:
+            elif record.instance in owner_instances:
                 is_predecessor = True
             else:
-                # A list does not name its shards. Only an earlier status of the same process does.
+                # A list does not name its shards or mappings. Only an earlier status of the same process does.
                 is_predecessor = False
                 if record.kind == records.STATUS and takeover.find_owned(record):
-                    bridge_instances.add(record.instance)
+                    owner_instances.add(record.instance)
         except (DecodeError, SettingsError):
             continue  # Readers of the status report damaged records, and a service without shards is no predecessor.
         if is_predecessor and record.kind == records.DEVICES:

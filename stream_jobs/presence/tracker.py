@@ -253,6 +253,11 @@ class PresenceTracker:
                 del self._children[gateway]
                 self._awaited_gateways.discard(gateway)
 
+    def forget_mappings(self, mappings: set[str]) -> None:
+        """Remove the devices of these mappings. One that was taken over has the mapping "" until it sends again."""
+        for name in [name for name, device in self._devices.items() if device.mapping in mappings]:
+            self.forget(name)
+
     def _forget_deleted_devices(self) -> None:
         deletions = self.expectations.deleted_us
         for pattern, deleted_us in deletions.items() - self._applied_deletions.items():

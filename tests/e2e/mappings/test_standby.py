@@ -119,13 +119,16 @@ def test_standby_takes_over_the_session_and_the_http_writes_of_a_killed_owner(si
     until(lambda: "numbers owner first numbers standby second" in site.show_status(), what="the roles in the status")
     assert status(second)["mqtt_connects"] == 0
 
+    until(lambda: " pump " in site.show_status(), what="the owner's list of devices")
     first.kill()
     site.publish(30)
     wait_for_roles(second, numbers="alone", hook="alone")
+    until(lambda: status(second)["devices"] == 2, what="the pump, which only the earlier owner has heard")
     assert site.post(second) == 204
     site.expect_each_value_once(second)
 
     wait_for_roles(first.start(), numbers="standby", hook="standby")
+    until(lambda: status(first)["devices"] == 0, what="the standby to forget its devices")
     assert status(second)["alarms"] == []
 
 

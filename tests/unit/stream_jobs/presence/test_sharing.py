@@ -32,6 +32,7 @@ class Service:
         self.accepts_devices = self.needs_complete_list = True
         self.lists: list[DeviceList] = []
         self.shards = shards
+        self.mappings: frozenset[str] = frozenset()
         self.tracker = PresenceTracker(100)
         self.now_us = round(cluster.now_s * 1e6)
         publisher: Any = self
@@ -46,7 +47,7 @@ class Service:
     def publish(self) -> dict[str, bool]:
         """Return whether each device of the next list is silent."""
         self.lists.clear()
-        until(lambda: self.shared.exchange(self.now_us) or self.lists)
+        until(lambda: self.shared.exchange(self.now_us, self.mappings) or self.lists)
         return {device.device: device.silent for device in self.lists[0].devices}
 
 
@@ -112,6 +113,21 @@ def test_mapping_takes_over_only_from_the_previous_process_of_its_name(cluster: 
     for name in ("mapping", "mapping-2"):
         cluster.start(name).list_devices([PresenceRecord(f"plug-of-{name}", round(cluster.now_s * 1e6), silent=True)])
     assert Service(cluster, "mapping", None).publish() == {"plug-of-mapping": True}
+
+
+def test_new_owner_of_a_mapping_takes_over_its_devices_with_new_timeouts(cluster: FakeCluster) -> None:
+    seen_us = round(cluster.now_s * 1e6) - 100 * SECOND_US
+    owner = cluster.start("first", kind="mapping", mappings=[{"mapping": "plant", "role": "owner"}])
+    owner.list_devices([PresenceRecord(name, seen_us, 5, 1000, silent=name == "fan") for name in ("pump", "fan")])
+    other = cluster.start("other", kind="mapping", mappings=[{"mapping": "plant", "role": "standby"}])
+    other.list_devices([PresenceRecord("plug", seen_us)])
+    standby = Service(cluster, "second", None)
+    assert standby.publish() == {}
+
+    standby.mappings = frozenset({"plant"})
+    assert standby.publish() == {"pump": False, "fan": True}
+    standby.now_us += 30 * SECOND_US
+    assert standby.publish() == {"pump": True}
 
 
 @pytest.mark.parametrize("shards", [{shard_of("pump"), shard_of("fan")}, None], ids=["bridge", "mapping"])
