@@ -4,7 +4,7 @@ An owner keeps its mapping until it leaves the group, or yields by the rule in `
 share a port, so they gather at one service.
 
 Services load a saved file at different times. Claims therefore compete if they have any name in common, including the
-names from before a rename.
+names from before a rename. Mappings that read different brokers are independent, whatever their names.
 """
 
 from __future__ import annotations
@@ -27,8 +27,12 @@ class Claim(msgspec.Struct, frozen=True, omit_defaults=True):
     is_http: bool = False
     links: tuple[str, ...] = ()
     sessions: dict[str, SubscriptionRecord] = {}
+    brokers: tuple[str, ...] = ()
+    """The addresses of its MQTT brokers, or of its Kafka if that is not the log."""
 
     def competes_with(self, other: Claim) -> bool:
+        if self.brokers and other.brokers and set(self.brokers).isdisjoint(other.brokers):
+            return False
         return not {self.name, *self.former_names}.isdisjoint((other.name, *other.former_names))
 
 

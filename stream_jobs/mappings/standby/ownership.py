@@ -19,7 +19,7 @@ from stream_jobs.mappings.rules import Mapping
 from stream_jobs.mappings.settings import NAME_DEFAULT, MappingSettings
 from stream_jobs.mappings.sources import MappingSources
 
-from .election import Claim, Offer
+from .election import Claim, Election, Offer
 from .group import MappingGroup
 from .links import SERVICE_LINKS, MappingLinks, name_broker_link
 
@@ -86,12 +86,17 @@ class MappingOwnership:
 
     def _make_claim(self, mapping: Mapping) -> Claim:
         sessions = self._sources.sessions_by_mapping.get(mapping.name, [])
+        brokers = [session.connection.name for session in sessions]
+        if mapping.source is not None:
+            brokers = [address.strip() for address in mapping.source.bootstrap_servers.split(",")]
+
         return Claim(
             mapping.name,
             self._sources.former_names[mapping.name],
             is_http=bool(mapping.http_token),
             links=(*SERVICE_LINKS, *map(name_broker_link, sessions)),
             sessions={session.connection.name: session.shared_record for session in sessions},
+            brokers=tuple(sorted(brokers)),
         )
 
     def _update_offer(self, claims: tuple[Claim, ...]) -> None:
@@ -168,12 +173,14 @@ class MappingOwnership:
         if self._group.problem:
             warnings.append((service, f"{service} can neither have nor be a standby: {self._group.problem}"))
 
+        election = self._group.election or Election()
+        offers = [offer for member, offer in election.offers.items() if member != self._group.member]
+        other_claims = [claim for offer in offers for claim in offer.claims]
         for claim in self._group.offer.claims:
-            owners_claim = self._get_owners_claim(claim)
-            if owners_claim is not None and owners_claim.sessions.keys() != claim.sessions.keys():
+            if any(other.name == claim.name and other.brokers != claim.brokers for other in other_claims):
                 text = (
-                    f"{service} stands by for mapping {claim.name}, whose owner names other brokers; use the same "
-                    "addresses, or give mappings of different brokers different names"
+                    f"another service than {service} has a mapping {claim.name} at other brokers; give a standby the "
+                    "same addresses, or give independent mappings different names"
                 )
                 warnings.append((claim.name, text))
         return warnings

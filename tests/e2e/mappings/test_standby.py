@@ -220,3 +220,17 @@ def test_only_the_owner_reads_a_kafka_topic(site: Site) -> None:
         plant.write(50)
         site.sent = plant.written
         site.expect_each_value_once(second)
+
+
+def test_mappings_of_one_name_at_different_brokers_both_run(site: Site, tmp_path: Path) -> None:
+    """Earlier releases ran both, as with one service for each site."""
+    (tmp_path / "south").mkdir()
+    with Mosquitto(tmp_path / "south") as other_broker:
+        south = site.start("south", f'{NUMBERS}mqtt = "{other_broker.url}"\n')
+        north = site.start("north", NUMBERS)
+        wait_for_roles(north, numbers="alone")
+        wait_for_roles(south, numbers="alone")
+
+        site.publish(3)
+        site.expect_each_value_once(north)
+        until(lambda: "numbers at other brokers" in site.show_status(), what="the warning that neither is a standby")

@@ -45,3 +45,10 @@ def test_http_mappings_gather_at_the_service_that_owns_most() -> None:
     hooks = tuple(Claim(name, is_http=True) for name in "xyz")
     owners = elect(Offer("a", hooks, ("x",), 2), Offer("b", hooks, ("y", "z"), 2))
     assert owners["a"] == owners["b"] == dict.fromkeys("xyz", "b")
+
+
+@pytest.mark.parametrize(("brokers", "owner"), [(("south",), "a"), (("south", "north"), "b")])
+def test_mappings_of_one_name_compete_only_if_they_share_a_broker(brokers: tuple[str, ...], owner: str) -> None:
+    running = Offer("b", (Claim("plant", brokers=("north",)),), ("plant",), 1)
+    owners = elect(Offer("a", (Claim("plant", brokers=brokers),)), running)
+    assert owners == {"a": {"plant": owner}, "b": {"plant": "b"}}
