@@ -247,6 +247,7 @@ class _Page:
             return _STARTED in text or "edgewater up" not in command
 
         until(has_started, what=f"the start of {self._name}:{block.line}: {command}")
+        assert "edgewater.toml is not used" not in log.read_text("utf-8", "replace"), self._logs()
 
     def _logs(self) -> str:
         logs = sorted(self._directory.glob(".background-*.log"))
