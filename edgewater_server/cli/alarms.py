@@ -123,7 +123,7 @@ def _check_rules(arguments: argparse.Namespace) -> int:
     rules = AlarmConfig(arguments.config)
     if rules.address_errors:
         raise SettingsError("; ".join(rules.address_errors))
-    print(f"{count_of(len(rules.alarms), 'rule')}, {count_of(len(rules.receivers | rules.calls), 'receiver')}")
+    print(f"{count_of(len(rules.alarms), 'alarm')}, {count_of(len(rules.receivers | rules.calls), 'receiver')}")
 
     coverages = _measure_coverage(rules, arguments.dir)
     for alarm in rules.alarms.values():
