@@ -30,7 +30,7 @@ def served(app: Any, path: str = __file__, connections_max: int = 100) -> Iterat
     listening = open_listening_socket("127.0.0.1", 0)
     service = WsgiService(
         app, listening, path=path, body_bytes_max=BODY_BYTES_MAX, connections_max=connections_max,
-        tell=lambda _text, _place: None,
+        tell=lambda *_failure: None,
     )  # fmt: skip
     service.start()
     try:
@@ -304,6 +304,4 @@ class TestWhatIsAnApp:
     def test_missing_waitress_error_names_the_extra_to_install(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setitem(sys.modules, "waitress.server", None)
         with open_listening_socket("127.0.0.1", 0) as listening, pytest.raises(RejectError, match=r"\.\[http\]"):
-            WsgiService(
-                echo, listening, path="x.py", body_bytes_max=1, connections_max=1, tell=lambda _text, _place: None
-            )
+            WsgiService(echo, listening, path="x.py", body_bytes_max=1, connections_max=1, tell=lambda *_failure: None)
