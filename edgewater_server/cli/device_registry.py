@@ -167,7 +167,7 @@ def check_devices_exist(
         if device in existing:
             continue
         closest = find_closest_name(device, {*existing, *read_registry(snapshot)})
-        suggestion = f"; did you mean {closest}?" if closest else ";"
+        suggestion = f"; did you mean {closest}?" if closest else "."
         if where and _DATE.fullmatch(device):
             suggestion = "; did a spreadsheet convert its name to a date? Import that column as text."
         raise RejectError(f"{where}{quote_value(device)} has never sent anything{suggestion} {advice}")
