@@ -119,7 +119,10 @@ class ComposeProject:
         """Wait for the health check of a service, which may exit and be restarted until the others are there."""
 
         def is_healthy() -> bool:
-            return self.podman.attempt("healthcheck", "run", self[service].id).returncode == 0
+            try:
+                return self.podman.attempt("healthcheck", "run", self[service].id, timeout_s=DEADLINE_S).returncode == 0
+            except subprocess.TimeoutExpired:
+                return False  # Podman can hang far beyond the check's timeout, which means one failed attempt.
 
         until(is_healthy, 3 * DEADLINE_S, f"the health check of {service}; see {self.folder}/logs", poll_s=1)
 
