@@ -88,6 +88,15 @@ class _Track:
         """The delays that are smaller than those of all later arrivals."""
         self._delay_arrivals = array("d")
 
+    def has_row(self, time_s: float, value: float, received_s: float) -> bool:
+        """Return True if this row was added before. An equal value that has arrived later is another row."""
+        if not self._times or time_s > self._times[-1]:
+            return False
+        same_time = range(bisect_left(self._times, time_s), bisect_right(self._times, time_s))
+        return any(
+            self._values[index] == value and self._arrivals[index] >= received_s for index in reversed(same_time)
+        )
+
     def add(self, time_s: float, value: float, received_s: float, span_s: float) -> None:
         """Add a value. `span_s` is the longest time for which a pair holds."""
         delay_s = received_s - time_s
@@ -113,8 +122,6 @@ class _Track:
     def _insert(self, time_s: float, value: float, received_s: float) -> None:
         """Add a value that is out of order, and judge those after it again."""
         index = bisect_right(self._times, time_s)
-        if value in self._values[bisect_left(self._times, time_s) : index]:
-            return  # The rows of a table without positions come again when its files are merged.
         self._times.insert(index, time_s)
         self._values.insert(index, value)
         self._arrivals.insert(index, received_s)
@@ -236,6 +243,10 @@ class ChangeSeries:
                 self._trim()
 
         value *= self._sign
+        for track in (self._track, *self._ahead_tracks):
+            if track.has_row(time_s, value, received_s):
+                return  # The rows of a table without positions come again when its files are merged.
+
         is_ahead = time_s > received_s + _AHEAD_S
         if not is_ahead:
             self._track.add(time_s, value, self._received_s, self._span_s)

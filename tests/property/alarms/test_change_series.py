@@ -32,3 +32,13 @@ def test_change_series_agrees_with_a_search_of_all_pairs(lateness_s: int, rises:
             assert (series.find(change, now_s) is not None) == holds, (seed, now_s)
             answers.add(holds)
     assert answers == {True, False}
+
+
+@pytest.mark.parametrize(("received_s", "is_rise"), [(100, False), (102, True)])
+def test_equal_value_of_the_same_time_counts_again_only_if_it_has_arrived_later(received_s: int, is_rise: bool) -> None:
+    change = Change(True, RISE, PERIOD_S, 0)
+    series = ChangeSeries([change], 0)
+    series.add(100, 90, 100)
+    series.add(100, 20, 101)
+    series.add(100, 90, received_s)
+    assert (series.find(change, 103) is not None) == is_rise
