@@ -64,7 +64,6 @@ __all__ = [
 _LENGTH = struct.Struct("<I")
 _RECEIVE_BYTES = 256 * 1024
 _DESCRIPTOR = struct.Struct("i")
-_ANCILLARY_BYTES = socket.CMSG_LEN(_DESCRIPTOR.size)
 """A frame brings at most one descriptor, and a read ends with that frame."""
 TEXT_CHARACTERS_MAX = 2000
 
@@ -334,7 +333,7 @@ class FrameReader:
 def receive_with_descriptor(connection: socket.socket, bytes_max: int, descriptors: list[int]) -> bytes:
     """Return the bytes that have arrived, and add the descriptor that came with them, if any, to `descriptors`."""
     # With `socket.recv_fds`, each forked process copies more pages.
-    data, ancillary, _, _ = connection.recvmsg(bytes_max, _ANCILLARY_BYTES)
+    data, ancillary, _, _ = connection.recvmsg(bytes_max, socket.CMSG_LEN(_DESCRIPTOR.size))
     for _, _, descriptor in ancillary:
         descriptors += _DESCRIPTOR.unpack(descriptor)
     return data
