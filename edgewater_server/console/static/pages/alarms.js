@@ -165,7 +165,8 @@ function Rules({ answer }) {
       <${StackCommand} text="edgewater up --config edgewater.toml" />
     `;
   }
-  const cut = `Showing ${answer.rules.length} of ${formatFixed(answer.rule_count)}. "edgewater alarms check" lists all.`;
+  const total = formatFixed(answer.rule_count);
+  const cut = `Showing ${answer.rules.length} of ${total}. "edgewater alarms check" lists all.`;
   return html`
     <${Table} label="Rules" columns=${RULE_COLUMNS} rows=${answer.rules} />
     ${answer.rule_count > answer.rules.length && html`<p class="soft">${cut}</p>`}

@@ -108,12 +108,13 @@ function Reading({ column, grid, alarms }) {
     return { lines, from: grid.from, to: grid.to, limits, includesLimits: true, alarms: own };
   }, [grid, alarms, String(limits)]);
   const isOutside = isBeyond(last.value, column);
+  const lastValue = valueWithUnit(last.value, unit, limits);
   const limitTexts = limits.map((limit) => formatValue(limit)).join(" and ");
   return html`
     <div class="reading">
       <div>
         <h3>${safeText(title)}</h3>
-        <p class="now ${isOutside ? "bad" : ""}">${isOutside && mark("bad")}${valueWithUnit(last.value, unit, limits)}</p>
+        <p class="now ${isOutside ? "bad" : ""}">${isOutside && mark("bad")}${lastValue}</p>
         <${Age} at=${last.at} />
         ${limits.length > 0 && html`<p class="soft small">${limits.length > 1 ? "Limits" : "Limit"}: ${limitTexts}</p>`}
       </div>
