@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -36,7 +38,11 @@ class TestFunctionFile:
     ) -> None:
         (tmp_path / "boiler.py").write_text(text)
         url = f"mqtt://127.0.0.1:{free_port()}"
-        mistake(tmp_path, "agent", "run", "boiler.py", "--dir", "s", "--mqtt", url).says(1, words)
+        failed = mistake(tmp_path, "agent", "run", "boiler.py", "--dir", "s", "--mqtt", url)
+
+        # The log may have one traceback, which is indented and has only the user's own frames.
+        assert {Path(file).name for file in re.findall(r'File "(.+)", line', failed.err)} <= {"boiler.py"}
+        replace(failed, err=failed.err.replace("\n    Traceback", "\n", 1)).says(1, words)
 
     def test_functions_check_reports_the_line_of_a_syntax_error(self, tmp_path: Path) -> None:
         (tmp_path / "boiler.py").write_text("from edge_agent import every\n\n@every(1.0)\ndef boiler(:\n    return 3\n")

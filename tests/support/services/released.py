@@ -17,6 +17,7 @@ from edge_agent.install.program_files import running_program, write_wheel
 from tests.support.processes import ROOT, Product, python_module
 from tests.support.required import requires
 from tests.support.services.released_wheels import unpacked_release
+from tests.support.wait import until
 
 __all__ = ["released_environment", "released_program", "run_by", "runs_release", "wheel_of"]
 
@@ -58,7 +59,8 @@ def run_by(product: Product, program: Path | None) -> Product:
 
 def runs_release(product: Product, program: Path) -> bool:
     """Return True if the running process of `product` is an interpreter that was started on the code in `program`."""
-    variables = Path(f"/proc/{product.pid}/environ").read_bytes().split(b"\0")
+    # The file is empty until the kernel has finished the exec.
+    variables = until(Path(f"/proc/{product.pid}/environ").read_bytes, what="its environment").split(b"\0")
     return os.fsencode(f"PYTHONPATH={released_environment(program)['PYTHONPATH']}") in variables
 
 

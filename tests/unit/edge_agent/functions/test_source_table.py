@@ -375,7 +375,7 @@ class TestConfigAndOutput:
 
     @pytest.mark.extended
     def test_flask_file_keeps_its_port_across_a_switch_and_its_tracebacks_are_masked(
-        self, device: DeployedDevice
+        self, device: DeployedDevice, caplog: pytest.LogCaptureFixture
     ) -> None:
         device.accept()
         device.deploy(FLASK_APP, files={"templates/index.html": "old"})
@@ -392,7 +392,8 @@ class TestConfigAndOutput:
         device.wait(lambda: device.counters("boiler").failed)
         assert (device.counters("boiler").calls, device.counters("boiler").http) == (2, True)
         assert "ValueError: ***" in device.counters("boiler").last_error
-        assert "boiler: ValueError: ***" in device.output
+        assert "ValueError: ***" in caplog.text.partition("Traceback")[2]
+        assert "hunter2" not in caplog.text + "".join(device.output)
         device.supervisor.undeploy("boiler")
         device.wait(lambda: device.status() is None)
         with pytest.raises(ConnectionRefusedError):
