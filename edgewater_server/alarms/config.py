@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 import re
+from datetime import UTC, tzinfo
 from enum import Enum
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -110,7 +111,7 @@ class AlarmConfig:
         if len(alarms) > ALARMS_MAX or len(receiver_tables.values) > RECEIVERS_MAX:
             raise SettingsError(f"{file}: at most {ALARMS_MAX} alarms and {RECEIVERS_MAX} receivers are allowed")
         self._receiver_names = tuple(receiver_tables.values)
-        self.zone: ZoneInfo | None = ZoneInfo("UTC")  # If the zone is invalid, schedules do not report it as missing.
+        self.zone: tzinfo | None = UTC  # If the zone is invalid, schedules do not report it as missing.
         with skip_on_error():
             self.zone = _parse_time_zone(top.table("alarm", ("timezone",)))
         display_zone = None
@@ -121,7 +122,7 @@ class AlarmConfig:
         if self.zone is None and display_zone:
             self.message_zone = ZoneInfo(display_zone)
         mail_context = {
-            "timezone": self.message_zone.key if self.message_zone else "",
+            "timezone": str(self.message_zone) if self.message_zone else "",
             "console_url": load_settings(ConsoleSettings, "console", file=file).url,
         }
         receivers = ReceiverParser(top, file.parent, self._parse_schedule, mail_context)
