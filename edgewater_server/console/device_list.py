@@ -4,7 +4,7 @@ The console's pages poll for it, so the list is cached. Searches run here, and o
 A device's `register` key holds its values from the device registry.
 
 Limits: the list expires after CACHE_TTL_S plus ten times the time that it took to build, but after CACHE_TTL_MAX_S at
-the latest. An expired list is still served while it is rebuilt in the background, unless it expired more than
+the latest. An expired list is still served if its rebuild takes over REBUILD_WAIT_S, unless it expired more than
 STALE_MAX_S ago. A search returns at most READINGS_MAX names of each device, first those that match it.
 """
 
@@ -25,6 +25,7 @@ __all__ = ["DeviceListCache", "DeviceSearchResult"]
 
 CACHE_TTL_S = 5.0
 CACHE_TTL_MAX_S = 30.0
+REBUILD_WAIT_S = 0.5
 STALE_MAX_S = 60.0
 ROWS_MAX = 1000
 READINGS_MAX = 1000
@@ -78,8 +79,10 @@ class DeviceListCache:
         if cached is None or now_s >= cached.until_s + STALE_MAX_S:
             return self._refresh()
         if now_s >= cached.until_s and not self._lock.locked():
-            threading.Thread(target=self._refresh_in_background, name="console-devices", daemon=True).start()
-        return cached
+            rebuild = threading.Thread(target=self._refresh_in_background, name="console-devices", daemon=True)
+            rebuild.start()
+            rebuild.join(REBUILD_WAIT_S)
+        return self._cached or cached
 
     def _refresh_in_background(self) -> None:
         try:

@@ -191,6 +191,20 @@ def test_expired_device_list_is_served_while_it_is_rebuilt(directory: Path, monk
         devices.list_devices()
 
 
+def test_expired_device_list_is_not_served_if_it_is_quick_to_rebuild(
+    directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    device = {"device": "fridge", "readings": [], "silent": False, "trouble": "open alarm: warm"}
+    monkeypatch.setattr(device_list, "device_list", lambda *_, **_options: ([device.copy()], None))
+    monkeypatch.setattr(device_list, "CACHE_TTL_MAX_S", 0.0)
+    monkeypatch.setattr(device_list, "REBUILD_WAIT_S", DEADLINE_S)
+    devices = device_list.DeviceListCache(directory)
+    assert devices.search("", "trouble", 9)["count"] == 1
+
+    device["trouble"] = ""
+    assert devices.search("", "trouble", 9)["count"] == 0
+
+
 def test_device_returns_its_latest_values_or_404(page: TestClient) -> None:
     found = page.get("/api/device", params={"id": "cellar"}).json()
     assert [(one["name"], one["value"]) for one in found["values"]] == [("a", 498.0), ("b", 499.0)]
