@@ -57,8 +57,9 @@ RawReading = tuple[object, object, Any]
 
 def _not_a_reading_error(what: str, function: str) -> RejectError:
     return RejectError(
-        f"{what} is not a reading; return a value, a mapping name -> value or pairs (name, value), or give function "
-        f"{function} a stream of its own for rows with columns, as stream={quote_value(function + '_rows')}"
+        f"{what} is not a reading; return a value or one mapping name -> value, return or yield pairs (name, value), "
+        f"or give function {function} a stream of its own for rows with columns, "
+        f"as stream={quote_value(function + '_rows')}"
     )
 
 
