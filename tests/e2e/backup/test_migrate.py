@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from edgewater.system.status_file import read_status
+from lake.identity import open_storage
 from tests.support.pages import blocks_of
 from tests.support.processes import ROOT
 from tests.support.required import requires
@@ -152,6 +153,13 @@ def test_log_and_lake_move_separately_after_mistakes(tls_kafka: SecuredKafka, pl
     data_file.write_bytes(content[:-9])
     assert "because it is damaged" in fleet.run(*MIGRATE, status=1)
     data_file.write_bytes(content)
+
+    # The bucket has the tables' files at this point, but not yet the one that makes them a lake.
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("EDGEWATER_CRASH_POINT", "lake.create.before_link:2")
+        fleet.run(*MIGRATE, status=-signal.SIGKILL)
+    assert "copied" in open_storage(BUCKET).list("tables")
+    assert "the tables are still in" in fleet.run("up", "--mqtt-port", "0", status=1)
     fleet.run(*MIGRATE)
 
     # This is what an interruption after the upload leaves.
