@@ -1,6 +1,7 @@
 """Find out whether the lake answers, beside the threads that may be blocked in it. See `failover.py`.
 
-Limits: a probe is one HEAD request every INTERVAL_S. Requests are billed, so a member without a partner makes none.
+Limits: a probe is one HEAD request every INTERVAL_S, and a write after a request has failed. Requests are billed, so a
+member without a partner makes none.
 """
 
 from __future__ import annotations
@@ -14,7 +15,6 @@ from typing import TYPE_CHECKING
 
 from edgewater.errors import EdgewaterError
 from edgewater.system.background_threads import start_thread_without_signals
-from lake.stores import paths
 
 from .failover import BROKEN_AFTER_S
 
@@ -58,12 +58,12 @@ class LakeProbe:
         since_s = self._unanswered_since_s
         if since_s is None or self._monotonic_s() - since_s < BROKEN_AFTER_S:
             return ""
-        return f"{LAKE_LINK}: {self._storage.location(paths.IDENTITY)} cannot be reached from this machine"
+        return f"{LAKE_LINK}: {self._storage.location('')} cannot be reached from this machine, or takes no writes"
 
     def _probe(self) -> None:
         has_answered = False
         try:
-            has_answered = self._storage.size(paths.IDENTITY) is not None
+            has_answered = self._storage.probe()
         except (EdgewaterError, OSError) as error:
             _log.info("the lake cannot be reached: %s", error)
         finally:

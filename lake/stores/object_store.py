@@ -80,6 +80,8 @@ class ObjectStorage:
         """`retry_s` replaces `RETRY_S`."""
         self._address = address
         self._retry_s = retry_s
+        self._has_failed = False
+        """Whether a request has failed since a probe last wrote."""
         self._store = self._open_store(_CONFIG)
 
     def _open_store(self, config: dict[str, str]) -> S3Store:
@@ -249,6 +251,13 @@ class ObjectStorage:
 
         return self._retry(head, f"looking for {path}")
 
+    def probe(self) -> bool:
+        # A store can answer reads and lose writes. A write costs twelve reads, so it is tried only after a failure.
+        if self._has_failed:
+            self.clock_ahead_s()
+            self._has_failed = False
+        return self.size(paths.IDENTITY) is not None
+
     def list_leftovers(self) -> tuple[str, ...]:
         """Return nothing: objects appear atomically, and the bucket removes incomplete uploads itself."""
         return ()
@@ -317,6 +326,7 @@ class ObjectStorage:
                     return result
             except _ERRORS as error:
                 self._raise_if_permanent(error)
+                self._has_failed = True
                 last_error = summarize_store_error(error)
                 unreachable = explain_unreachable(self._address, error)
             tries = count_of(attempt, "try", "tries")

@@ -107,6 +107,10 @@ class Storage(Protocol):
         """Return the size of `path` in bytes, or None if it does not exist."""
         ...
 
+    def probe(self) -> bool:
+        """Return True if this machine can use the lake. If it cannot, this may also block or raise an error."""
+        ...
+
     def list_leftovers(self) -> tuple[str, ...]:
         """Return the temporary files, ours or deltalake's, that killed processes left at least `LEFTOVER_S` ago.
 
@@ -327,6 +331,9 @@ class DirectoryStorage:
             return Path(self._resolve(path)).stat().st_size
         except (FileNotFoundError, NotADirectoryError):
             return None
+
+    def probe(self) -> bool:
+        return self.size(paths.IDENTITY) is not None
 
     def list_leftovers(self) -> tuple[str, ...]:
         file_paths = [f"{paths.STAGING}/{name}" for name in self.list(paths.STAGING)]

@@ -83,6 +83,24 @@ def test_all_services_yield_when_packets_are_lost_in_one_direction(plant: Redund
 
 
 @pytest.mark.extended
+def test_worker_and_engine_that_can_read_but_not_write_yield(plant: RedundantPlant) -> None:
+    network, machine = plant.network, plant.machines["a"]
+    plant.start_job()
+
+    network.cut_writes(machine)
+    plant.wait_for_each(
+        worker_takeover=lambda: len(plant.get_offsets("worker-b")) == 2,
+        engine_takeover=lambda: len(plant.get("job-b", "slots") or ()) == SLOTS,
+    )
+    plant.wait_for_problems("worker-a does not work: waits for the lake")
+    plant.check_each_row_once("readings", "counted")
+
+    network.heal(machine)
+    plant.wait_for_each(shares_returned=plant.is_shared)
+    plant.check_each_row_once("readings", "counted")
+
+
+@pytest.mark.extended
 def test_members_that_are_all_cut_off_stay_and_announce_the_outage(plant: RedundantPlant) -> None:
     network = plant.network
     plant.start_alarms("a", "running")

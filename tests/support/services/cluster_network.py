@@ -114,6 +114,11 @@ class ClusterNetwork:
         if Direction.FROM_SERVER in direction:
             _add_rule(machine, table, "filter", "input", f"tcp sport {port} drop")
 
+    def cut_writes(self, machine: Machine) -> None:
+        """Drop the packets from `machine` to the store that begin a PUT request."""
+        is_put = f"tcp dport {self.store.port} @ih,0,32 0x{b'PUT '.hex()}"
+        _add_rule(self.hub, f"cut{machine.holder}", "filter", "input", f"ip saddr {machine.address} {is_put} drop")
+
     def heal(self, machine: Machine) -> None:
         """End all cuts of `machine`."""
         for end in (self.hub, machine):

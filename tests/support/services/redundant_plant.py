@@ -1,4 +1,4 @@
-"""Run each service on two machines of a `ClusterNetwork`, with devices that number their rows."""
+"""Run each service on two machines of a `ClusterNetwork`, with devices and children that number their rows."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ DEVICES = ("pump-2", "pump-1")
 _FUNCTION = """\
 import os
 from pathlib import Path
-from edgewater import every
+from edgewater import child, every
 
 count = 0
 
@@ -31,8 +31,9 @@ def meter():
     total = Path(os.environ["TOTAL_FILE"])
     if not total.exists():
         count += 1
-        return {"n": count}
-    if not total.read_text():
+        yield "n", count
+        yield child("meter", {"n": count})
+    elif not total.read_text():
         total.write_text(str(count))
 """
 _JOB = """\
@@ -171,7 +172,8 @@ class RedundantPlant:
         for file in files.values():
             file.touch()
         totals = {device: int(until(file.read_text)) for device, file in files.items()}
-        expected = [(device, number + 1) for device in sorted(DEVICES) for number in range(totals[device])]
+        totals |= {f"{device}~meter": total for device, total in totals.items()}
+        expected = [(device, number + 1) for device in sorted(totals) for number in range(totals[device])]
 
         def read_rows(table: str) -> list[tuple[str, float]]:
             sql = f"SELECT device, value FROM {table} WHERE name = 'n' ORDER BY ALL"

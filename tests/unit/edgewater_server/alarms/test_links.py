@@ -21,9 +21,9 @@ class Bench:
         self.answers = threading.Event()
         self.links = AlarmLinks(LakeProbe(self, lambda: self.now_s), lambda: self.now_s)
 
-    def size(self, _path: str) -> int:
+    def probe(self) -> bool:
         self.answers.wait(DEADLINE_S)
-        return 1
+        return True
 
     def measure_after(self, seconds: float, *, has_partner: bool = False) -> dict[str, float]:
         self.now_s += seconds
