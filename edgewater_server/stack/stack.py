@@ -266,8 +266,7 @@ class Stack:
         `configuration` has that section if the settings have been saved since the stack started.
         """
         addresses = self._require_addresses()
-        own_broker = ["--mqtt", addresses.mqtt_url, "--mqtt-keeps-sessions", "false"]
-        broker = [] if (configuration or self.configuration).has_mapping_broker else own_broker
+        broker = [] if (configuration or self.configuration).has_mapping_broker else ["--mqtt", addresses.mqtt_url]
         self._start(
             name,
             "mapping",
@@ -277,6 +276,8 @@ class Stack:
             "--bootstrap-servers",
             addresses.bootstrap_servers,
             *broker,
+            "--embedded-mqtt",
+            addresses.mqtt_url,
             *self.configuration.build_arguments("mapping"),
             first_tries=1,
         )
@@ -299,12 +300,11 @@ class Stack:
         addresses = self._require_addresses()
         name = f"agent-{device}"
         preferred: dict[str, str | float | Path] = {
-            "mqtt": addresses.mqtt_url,
             "dir": self.agent_directory(device),
             "drain_timeout_s": drain_timeout_s,
         }
-        if self.configuration.has_external_agent_broker:
-            del preferred["mqtt"]
+        own_broker = ["--mqtt", addresses.mqtt_url, "--mqtt-version", "3.1.1"]
+        broker = [] if self.configuration.has_external_agent_broker else own_broker
         drain_timeout_s = float(self.configuration.get_value("agent", "drain_timeout_s") or drain_timeout_s)
         command = edgewater_command(
             "agent",
@@ -314,6 +314,7 @@ class Stack:
             device,
             "--run-dir",
             self.supervisor.run_dir,
+            *broker,
             *self.configuration.build_arguments("agent", preferred),
         )
         service = Service(name, command, end_timeout_s=drain_timeout_s + 10, first_tries=first_tries)

@@ -45,6 +45,8 @@ class BrokerSession:
         """Only the owner may connect, because the broker gives the session to whoever has connected last."""
         self.probe: MqttConnection | None = None
         """A second connection that tests the link, if the service has a partner."""
+        self._is_embedded = url == settings.embedded_mqtt
+        self.mqtt_version = "3.1.1" if self._is_embedded else settings.mqtt_version
         self._settings = settings
         self._alert = alert
         self._on_message = on_message
@@ -63,15 +65,14 @@ class BrokerSession:
 
     def _make_connection(self) -> PersistentConnection:
         mapping = self.mapping
-        settings = self._settings
         return PersistentConnection(
             self.url,
             self.client_id,
             [mapping.topic],
             self._receive,
             self._on_connect,
-            version=settings.mqtt_version,
-            identity=settings.identity,
+            version=self.mqtt_version,
+            identity=self._settings.identity,
             stale_filters=[name for name in self._earlier_filters if name != mapping.topic],
             is_new_topic=self._is_new_topic,
         )
@@ -191,8 +192,7 @@ class BrokerSession:
         self.handler.on_connect()
 
         record = self._file.record
-        keeps_sessions = bool(self.mapping.mqtt) or self._settings.mqtt_keeps_sessions
-        is_session_expected = record.was_resumed or (keeps_sessions and bool(record.filters))
+        is_session_expected = record.was_resumed or (not self._is_embedded and bool(record.filters))
         if is_session_expected and not session_present:
             self._alert(
                 f"mapping {self.mapping.name}: the broker {self.connection.name} has lost the session of "

@@ -32,8 +32,8 @@ class MappingSettings:
         was=("mqtt_url",),
     )
     mqtt_version: str = setting("3.1.1", help="MQTT protocol version", choices=("3.1.1", "5"))
-    mqtt_keeps_sessions: bool = setting(
-        True, help="whether those brokers keep sessions, so that a lost one is reported; the embedded one does not"
+    embedded_mqtt: str = setting(
+        "", help="URL of Edgewater's own broker, which speaks only 3.1.1 and keeps no sessions; `up` sets it"
     )
     bootstrap_servers: str = setting(
         "127.0.0.1:9092", help="address of the message log (Kafka): host:port[,host:port...]"

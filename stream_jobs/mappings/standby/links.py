@@ -40,7 +40,7 @@ class MappingLinks:
     def tick(self, sessions: Collection[BrokerSession], *, has_partner: bool, is_log_ready: bool) -> None:
         """Update the state of all links. A service without a partner opens no probes."""
         now_s = time.monotonic()
-        self._keep_probes({session.url for session in sessions if has_partner})
+        self._keep_probes({session.url: session.mqtt_version for session in sessions if has_partner})
         for probe in self._probes.values():
             poll = select.poll()
             probe.register(poll, reading=True)
@@ -64,9 +64,10 @@ class MappingLinks:
         return failures
 
     def close(self) -> None:
-        self._keep_probes(set())
+        self._keep_probes({})
 
-    def _keep_probes(self, urls: set[str]) -> None:
+    def _keep_probes(self, versions_by_url: dict[str, str]) -> None:
+        urls = versions_by_url.keys()
         for url in self._probes.keys() - urls:
             self._probes.pop(url).close()
         for url in urls - self._probes.keys():
@@ -75,7 +76,7 @@ class MappingLinks:
                 "edgewater-mapping-probe",
                 [],
                 lambda _topic, _payload: True,
-                version=self._settings.mqtt_version,
+                version=versions_by_url[url],
                 identity=self._settings.identity,
                 keepalive_s=_KEEPALIVE_S,
             )

@@ -88,9 +88,9 @@ def test_widened_topic_delivers_each_message_once_and_a_lost_session_is_reported
     assert "has lost the session of edgewater-mapping-m" in alert
 
 
-@pytest.mark.parametrize(("options", "alert_count"), [({}, 1), ({"mqtt_keeps_sessions": False}, 0)])
-def test_session_that_is_lost_before_it_was_ever_resumed_is_reported(broker, tmp_path, options, alert_count):
-    settings = MappingSettings(run_dir=str(tmp_path / "run"), **options)
+@pytest.mark.parametrize(("is_embedded", "alert_count"), [(False, 1), (True, 0)])
+def test_session_that_is_lost_before_it_was_ever_resumed_is_reported(broker, tmp_path, is_embedded, alert_count):
+    settings = MappingSettings(run_dir=str(tmp_path / "run"), embedded_mqtt=broker.url if is_embedded else "")
     alerts = []
     with run_session(broker, settings, "plant/+", alerts):
         assert alerts == []
