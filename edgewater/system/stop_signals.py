@@ -60,11 +60,23 @@ def handle_stop_signals_in_loop(loop: AbstractEventLoop, stop: Callable[[], obje
         loop.add_signal_handler(number, stop)
 
 
-def interrupt_on_stop_signals() -> None:
-    """Raise KeyboardInterrupt in the main thread for each signal. For SIGTERM it is a `SigtermInterrupt`."""
+def interrupt_on_stop_signals() -> Callable[[], None]:
+    """Raise KeyboardInterrupt in the main thread for each signal. For SIGTERM it is a `SigtermInterrupt`.
+
+    The exception can get lost inside an import or a finalizer, and a service manager sends SIGTERM only once. The
+    returned function raises it again if that signal has arrived.
+    """
+    is_terminated = False
 
     def terminate(_number: int, _frame: object) -> None:
+        nonlocal is_terminated
+        is_terminated = True
         raise SigtermInterrupt
+
+    def raise_lost_interrupt() -> None:
+        if is_terminated:
+            raise SigtermInterrupt
 
     signal.signal(signal.SIGTERM, terminate)
     signal.signal(signal.SIGINT, signal.default_int_handler)
+    return raise_lost_interrupt

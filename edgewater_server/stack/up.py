@@ -132,7 +132,7 @@ class UpCommand:
 
         `set_up` is called with the running stack and the console's address. It returns a text to replace the banner.
         """
-        interrupt_on_stop_signals()
+        raise_lost_interrupt = interrupt_on_stop_signals()
         process_health.add_readiness_check(self._find_ingestion_problem)
         started_at_s = time.monotonic()
         try:
@@ -140,6 +140,7 @@ class UpCommand:
                 self._status = StatusFile(self._stack.supervisor.run_dir, "up")
                 self._on_check()
                 addresses = self._start()
+                raise_lost_interrupt()
                 self._stack.supervisor.require_only(_INGESTION)
                 self._state = "running"
                 self._write_status()
@@ -148,7 +149,7 @@ class UpCommand:
                 else:
                     self._print(set_up(self._stack, self._get_console_url()))
                 try:
-                    self._watch()
+                    self._watch(raise_lost_interrupt)
                 except KeyboardInterrupt:
                     self._state = "stopping"
                     self._write_status()
@@ -336,8 +337,9 @@ class UpCommand:
 
     # Running
 
-    def _watch(self) -> None:
+    def _watch(self, raise_lost_interrupt: Callable[[], None]) -> None:
         while True:
+            raise_lost_interrupt()
             self._stack.supervisor.check()
             self._reloader.poll()
             self._poll_address()

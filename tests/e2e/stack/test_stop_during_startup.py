@@ -21,6 +21,21 @@ module, _, name = sys.argv[1].partition(":")
 setattr(importlib.import_module(module), name, lambda *_: signal.raise_signal(signal.SIGTERM))
 sys.exit(dispatch.run(sys.argv[2:]))
 """
+_SWALLOWED_IN = """\
+import contextlib, signal, sys
+from edgewater.cli import dispatch
+from edgewater_server.stack.up import UpCommand
+
+method = getattr(UpCommand, sys.argv[1])
+
+def swallow_signal(self):
+    with contextlib.suppress(KeyboardInterrupt):
+        signal.raise_signal(signal.SIGTERM)
+    return method(self)
+
+setattr(UpCommand, sys.argv[1], swallow_signal)
+sys.exit(dispatch.run(["up", "--mqtt-port", "0", "--dir", sys.argv[2]]))
+"""
 _IMPORTS = "edgewater.cli.dispatch:command_parser"
 
 
@@ -59,3 +74,11 @@ def test_up_exits_with_0_on_sigterm_while_its_services_start(tmp_path: Path) -> 
         assert up.product.terminate() == 0, up.output
     assert "during startup" in up.output
     until(lambda: not up.processes(), what="the end of the services")
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(("method", "message"), [("_start", "during startup"), ("_poll_address", "stopping")])
+def test_up_stops_although_the_exception_of_a_signal_was_lost(method: str, message: str, tmp_path: Path) -> None:
+    up = Product(tmp_path, "up", [sys.executable, "-c", _SWALLOWED_IN, method, str(tmp_path / "data")])
+    assert up.start().wait() == 0
+    assert message in up.tail()
