@@ -195,11 +195,11 @@ class _Track:
 
     def drop_before(self, start_s: float) -> None:
         """Forget the values and episodes that arrived before `start_s`, and the delays that only they needed."""
-        kept = [index for index, received_s in enumerate(self._arrivals) if received_s >= start_s]
+        kept_indexes = [index for index, received_s in enumerate(self._arrivals) if received_s >= start_s]
         for column in (self._times, self._values, self._arrivals):
-            column[:] = array("d", map(column.__getitem__, kept))
+            column[:] = array("d", map(column.__getitem__, kept_indexes))
         del self._lows[:]
-        self._restore_lows(len(kept))
+        self._restore_lows(len(kept_indexes))
 
         count = bisect_left(self._delay_arrivals, start_s - _CLOCK_PERIOD_S)
         del self._delays[:count], self._delay_arrivals[:count]

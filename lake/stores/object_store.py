@@ -254,7 +254,7 @@ class ObjectStorage:
     def probe(self) -> bool:
         # A store can answer reads and lose writes. A write costs twelve reads, so it is tried only after a failure.
         if self._has_failed:
-            self.clock_ahead_s()
+            self.clock_ahead_s()  # This writes a small object, always the same one.
             self._has_failed = False
         return self.size(paths.IDENTITY) is not None
 

@@ -172,7 +172,7 @@ class BrokerSession:
 
     @property
     def is_drained(self) -> bool:
-        """Whether closing the connection now would lose no message, and make the broker repeat none."""
+        """Return True if closing the connection now would lose no message, and make the broker repeat none."""
         connection = self.connection
         if not connection.connected:
             return True
