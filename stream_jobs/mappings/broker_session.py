@@ -86,11 +86,11 @@ class BrokerSession:
         return client_id
 
     def set_role(self, role: Role) -> None:
-        """Disconnect if this service is no longer the owner. The subscription stays with the broker."""
+        """Disconnect if another service is the owner. While that is undecided, an open connection stays open."""
         if role is self.role:
             return
         self.role = role
-        if role is not Role.OWNER:
+        if role is Role.STANDBY or (role is Role.UNDECIDED and not self.connection.connected):
             self.connection.close()
         if role is Role.STANDBY:
             self._forget_connection()
@@ -103,6 +103,8 @@ class BrokerSession:
 
     def follow_owner(self, record: SubscriptionRecord) -> None:
         """Prepare a standby to continue the session that the owner's `shared_record` describes."""
+        if self.connection.connected:
+            self.connection.close()
         if record != self.shared_record:
             self.client_id = record.client_id
             self._file.save(SubscriptionRecord(record.filters, record.was_resumed, self._kept_client_id))

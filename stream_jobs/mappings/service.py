@@ -207,7 +207,7 @@ class MappingService:
         if self._has_capacity:
             self._had_capacity_at_s = now_s
         for session in self._sources.sessions:
-            if session.role is not Role.OWNER:
+            if session.role is not Role.OWNER and not session.connection.connected:
                 continue
             if now_s - self._had_capacity_at_s > PAUSE_AFTER_S:
                 session.connection.pause()

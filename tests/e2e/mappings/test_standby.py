@@ -40,6 +40,10 @@ def wait_for_roles(service: Product, **roles: str) -> None:
     until(has_roles, what=f"the roles {roles} of {service.name}")
 
 
+def wait_until_undecided(service: Product) -> None:
+    until(lambda: status(service)["mappings"][0].get("role") == "undecided", what=f"{service.name} to be undecided")
+
+
 def request(service: Product, method: str, path: str, body: bytes | None = None) -> int:
     with HttpCaller(int(status(service)["http"]["url"].rpartition(":")[2])) as caller:
         return caller.request(method, path, body=body, Authorization=f"Bearer {TOKEN}").status
@@ -76,10 +80,10 @@ class Site:
         ready(service)
         return service
 
-    def publish(self, count: int) -> None:
+    def publish(self, count: int, qos: int = 1) -> None:
         with MqttClient(self.broker.host, self.broker.port, "sensor") as sensor:
             for value in range(self.sent, self.sent + count):
-                sensor.publish("sensors/attic/level", b"%d" % value)
+                sensor.publish("sensors/attic/level", b"%d" % value, qos=qos)
         self.sent += count
 
     def post(self, service: Product) -> int:
@@ -173,19 +177,34 @@ def test_new_owner_reports_a_lost_session_and_the_frozen_owner_returns_as_a_stan
     assert (status(first)["mqtt_connects"], status(second)["mqtt_connects"]) == (1, 1)
 
 
-@pytest.mark.extended
-def test_only_a_shared_mapping_disconnects_while_the_log_is_down(site: Site) -> None:
-    first = site.start("first", NUMBERS + '[[mappings]]\nname = "zigbee"\npreset = "zigbee2mqtt"\n')
-    second = site.start("second", NUMBERS)
-    wait_for_roles(first, numbers="owner", zigbee="alone")
+def test_owner_without_the_log_keeps_its_mqtt_connection_and_refuses_http(site: Site) -> None:
+    first = site.start("first", NUMBERS + HOOK)
+    site.start("second", NUMBERS + HOOK)
+    wait_for_roles(first, numbers="owner", hook="owner")
 
     site.log.kill()
-    site.publish(10)
-    until(lambda: [entry["mqtt"] for entry in status(first)["mappings"]] == ["closed", "connected"])
-    assert second.terminate() == 0
+    wait_until_undecided(first)
+    site.publish(10, qos=0)
+    assert site.post(first) == 503
+    until(lambda: status(first)["received"] == 10, what="the messages, which the broker does not keep")
+
     site.log.start()
-    wait_for_roles(first, numbers="alone", zigbee="alone")
     site.expect_each_value_once(first)
+
+
+@pytest.mark.extended
+def test_owner_without_the_log_does_not_take_its_session_back(site: Site) -> None:
+    first = site.start("first", NUMBERS)
+    site.start("second", NUMBERS)
+    wait_for_roles(first, numbers="owner")
+
+    site.log.kill()
+    wait_until_undecided(first)
+    with MqttClient(site.broker.host, site.broker.port, "edgewater-mapping-numbers"):
+        until(lambda: status(first)["mqtt"] == "disconnected", what="the broker to close the connection")
+        closed_at_s = status(first)["at"]
+        until(lambda: status(first)["at"] > closed_at_s + 6, what="a status from after the longest backoff")
+        assert status(first)["mqtt_connects"] == 1
 
 
 @pytest.mark.extended

@@ -102,7 +102,7 @@ def test_owner_that_is_cut_off_hands_over_without_a_loss_or_a_false_alarm(tmp_pa
             cut_until_takeover(
                 network, left, network.kafka.port, Direction.TO_SERVER, second, numbers="alone", hook="alone"
             )
-            until(lambda: status(first)["mqtt"] == "closed", what="the earlier owner to disconnect")
+            until(lambda: status(first)["mqtt"] == "disconnected", what="the earlier owner to disconnect")
             with enter_network(left):
                 assert request(first, "POST", "/pump/flow", b"-1") == 503
             in_flight = status(first)["mappings"][0]["unacknowledged"]
