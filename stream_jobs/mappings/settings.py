@@ -45,6 +45,11 @@ class MappingSettings:
     )
     run_dir: str = setting("", help="directory for the status file; empty: none")
     name: str = setting(NAME_DEFAULT, help="name of this process in the status; give each standby its own")
+    site: str = setting(
+        "",
+        help="any name; services with the same one stand by for each other, and others are independent; empty: decide "
+        "by brokers and tokens",
+    )
     partitions: int = setting(
         4,
         help="number of partitions when the log's topics are created; change it later with `edgewater shards`",

@@ -125,6 +125,9 @@ class HttpSource:
         """Accept writes only for the mappings that this service owns."""
         self._app.roles = {name: roles[name] for name in self.handlers}
 
+    def get_tokens(self, mapping: Mapping) -> list[str]:
+        return self._access.get_tokens(mapping)
+
     @property
     def is_drained(self) -> bool:
         """Whether every admitted write is durable."""

@@ -4,11 +4,12 @@ An owner keeps its mapping until it leaves the group, or yields by the rule in `
 share a port, so they gather at one service.
 
 Services load a saved file at different times. Claims therefore compete if they have any name in common, including the
-names from before a rename. Mappings that read different brokers are independent, whatever their names.
+names from before a rename. Mappings that read different sources are independent, whatever their names.
 """
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Mapping
 
 import msgspec
@@ -29,11 +30,17 @@ class Claim(msgspec.Struct, frozen=True, omit_defaults=True):
     sessions: dict[str, SubscriptionRecord] = {}
     brokers: tuple[str, ...] = ()
     """The addresses of its MQTT brokers, or of its Kafka if that is not the log."""
+    source_ids: tuple[str, ...] = ()
+    """See `source_ids.py`. Version 0.4 sends none, and drops those of all members while it leads the group."""
 
     def competes_with(self, other: Claim) -> bool:
-        if self.brokers and other.brokers and set(self.brokers).isdisjoint(other.brokers):
+        if {self.name, *self.former_names}.isdisjoint((other.name, *other.former_names)):
             return False
-        return not {self.name, *self.former_names}.isdisjoint((other.name, *other.former_names))
+        if self.source_ids and other.source_ids:
+            return not set(self.source_ids).isdisjoint(other.source_ids)
+        if self.brokers and other.brokers:
+            return not set(self.brokers).isdisjoint(other.brokers)
+        return True
 
 
 class Offer(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -46,7 +53,13 @@ class Offer(msgspec.Struct, frozen=True, omit_defaults=True):
     report: LinkReport = LinkReport()
     relay_address: tuple[str, int] | None = None
     nonce: str = ""
-    """It differs at each join, because Kafka rebalances only if a follower's metadata has changed."""
+    """It differs at each join, because Kafka rebalances only if a follower's metadata has changed.
+
+    It begins with `hash_claims()`, by which a member recognizes its claims after an older leader has dropped fields.
+    """
+
+    def hash_claims(self) -> str:
+        return hashlib.sha256(msgspec.json.encode(self.claims, order="deterministic")).hexdigest()[:16]
 
     def find_rival(self, claim: Claim) -> Claim | None:
         """Return this member's claim to the same mapping, preferring one of the same name."""

@@ -34,6 +34,8 @@ _log = logging.getLogger(__name__)
 SESSION_TIMEOUT_S = 6.0
 """The shortest that Kafka allows by default."""
 JOIN_TIMEOUT_S = 30.0
+RETURN_TIMEOUT_S = 15.0
+"""How much later than another a member may return after an outage of the log. Their retries are not in step."""
 _REFUSED_RETRY_S = 60.0
 
 
@@ -47,6 +49,7 @@ class MappingGroup:
         self._lease: GroupLease | None = None
         self._latest: tuple[int, Election | None] = (0, None)
         self._waiting_since_s = 0.0
+        self._all_back_by_s = 0.0
         self.member = _choose_member_name(settings)
         self.offer = Offer(settings.name)
         self.election: Election | None = None
@@ -58,6 +61,11 @@ class MappingGroup:
         """Whether `election` is known to be in force. This is kept current only for a service that has partners."""
         return self._lease is not None and self._lease.is_held
 
+    def may_return(self, member: str) -> bool:
+        """Return True if `member` is missing from the election, perhaps only because the log has just been down."""
+        is_missing = self.election is not None and member not in self.election.offers
+        return is_missing and time.monotonic() < self._all_back_by_s
+
     def list_partners(self) -> dict[str, Offer]:
         """Return the other members that have any mapping of this one."""
         election = self.election or Election()
@@ -66,6 +74,7 @@ class MappingGroup:
 
     def tick(self, *, is_log_ready: bool) -> None:
         """Join once the log has its topics, and take the latest result. It does not block."""
+        self._note_outage()
         self.generation, self.election = self._latest
         if self._lease is not None and self.election is not None and len(self.election.offers) > 1:
             self._lease.start()
@@ -118,9 +127,15 @@ class MappingGroup:
 
     # The group's threads call the following methods, also while the main loop hangs.
 
+    def _note_outage(self) -> None:
+        _, election = self._latest
+        if election is not None and len(election.offers) > 1 and not self.is_confirmed:
+            self._all_back_by_s = time.monotonic() + RETURN_TIMEOUT_S
+
     def _encode_offer(self) -> bytes:
-        offer = msgspec.structs.replace(self.offer, report=self._watchdog.announce(), nonce=secrets.token_hex(4))
-        return msgspec.json.encode(offer)
+        offer = self.offer
+        nonce = offer.hash_claims() + secrets.token_hex(4)
+        return msgspec.json.encode(msgspec.structs.replace(offer, report=self._watchdog.announce(), nonce=nonce))
 
     def _take_assignment(self) -> None:
         assert self._membership is not None
@@ -128,6 +143,7 @@ class MappingGroup:
         if self._membership.failure is not None or self._membership.latest is None:
             return
 
+        self._note_outage()
         generation, assignment = self._membership.latest
         try:
             self._latest = generation, msgspec.json.decode(assignment, type=prepare_type(Election))
@@ -146,7 +162,8 @@ class MappingGroup:
         # After a quick restart, the group still has the offer of the previous process.
         sent = election.offers.get(self.member, Offer(""))
         offer = self.offer
-        if (sent.claims, sent.relay_address, sent.report.broken) != (offer.claims, offer.relay_address, report.broken):
+        has_new_claims = not sent.nonce.startswith(offer.hash_claims())
+        if has_new_claims or (sent.relay_address, sent.report.broken) != (offer.relay_address, report.broken):
             return True
         is_awaited = any(other.report.broken for other in election.offers.values())
         return self._watchdog.needs_rejoin(is_awaited=is_awaited)

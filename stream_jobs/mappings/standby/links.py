@@ -55,6 +55,10 @@ class MappingLinks:
         self._failing_since_s = {link: self._failing_since_s.get(link, now_s) for link in failing}
         self._ticked_at_s = now_s
 
+    def restart_timers(self) -> None:
+        """Count the current failures from now on."""
+        self._failing_since_s = dict.fromkeys(self._failing_since_s, time.monotonic())
+
     def measure_failures(self) -> dict[str, float]:
         """Return the links that do not work, with the seconds for which they have failed."""
         now_s = time.monotonic()

@@ -1,14 +1,18 @@
 """Offer a service's mappings to the group, and give each the role that was elected.
 
-Guarantees: a mapping that another service has too runs only while the group confirms this one as its owner. Any other
-mapping keeps running when the log is lost. A standby follows the owner's record of each session, so it continues with
-the same client id, removes earlier filters, and notices if the broker has lost the session.
+Guarantees: a mapping that another service has too starts only while the group confirms this one as its owner. Without
+that confirmation, HTTP and Kafka mappings stop. An open MQTT connection stays, because the broker closes it when
+another owner connects. Any other mapping keeps running when the log is lost.
+
+A standby follows the owner's record of each session, so it continues with the same client id, removes earlier filters,
+and notices if the broker has lost the session.
 """
 
 from __future__ import annotations
 
 import logging
 import os
+import time
 from pathlib import Path
 
 from edgewater.status.ingest import MappingStatus
@@ -19,9 +23,11 @@ from stream_jobs.mappings.rules import Mapping
 from stream_jobs.mappings.settings import NAME_DEFAULT, MappingSettings
 from stream_jobs.mappings.sources import MappingSources
 
+from .conflicts import ReconnectWatch, describe_namesakes
 from .election import Claim, Election, Offer
 from .group import MappingGroup
 from .links import SERVICE_LINKS, MappingLinks, name_broker_link
+from .source_ids import compute_source_ids, read_network_id
 
 __all__ = ["MappingOwnership"]
 
@@ -37,6 +43,8 @@ class MappingOwnership:
         self._links = MappingLinks(settings)
         self._watchdog = LinkWatchdog(self._links.measure_failures)
         self._group = MappingGroup(settings, self._watchdog)
+        self._network_id = read_network_id()
+        self._reconnects = ReconnectWatch(settings.name)
         self._partners: dict[str, Offer] = {}
         self._partner_file = Path(settings.run_dir, f"{settings.name}.had-partner") if settings.run_dir else None
         self.has_had_partner = self._partner_file is not None and os.path.exists(self._partner_file)
@@ -47,7 +55,12 @@ class MappingOwnership:
     def tick(self, *, is_log_ready: bool) -> None:
         """Follow the group, and start or stop the sources whose role has changed."""
         sources = self._sources
-        self._links.tick(sources.sessions, has_partner=bool(self._partners), is_log_ready=is_log_ready)
+        has_partner = bool(self._partners) or any(session.role is Role.STANDBY for session in sources.sessions)
+        self._links.tick(sources.sessions, has_partner=has_partner, is_log_ready=is_log_ready)
+        if self._partners and not self._group.is_confirmed:
+            # Otherwise an outage for all would make the owner yield to whichever service recovers first.
+            self._links.restart_timers()
+        self._reconnects.tick(sources.sessions, time.monotonic())
         if not is_log_ready and not self.has_had_partner:
             # Nobody can be asked. A service with a name of its own may be a new standby, so it has to wait.
             self._assumes_no_partner = self._settings.name == NAME_DEFAULT
@@ -90,6 +103,11 @@ class MappingOwnership:
         if mapping.source is not None:
             brokers = [address.strip() for address in mapping.source.bootstrap_servers.split(",")]
 
+        http = self._sources.http
+        tokens = http.get_tokens(mapping) if http else []
+        source_ids = compute_source_ids(
+            mapping, brokers=brokers, tokens=tokens, site=self._settings.site, network_id=self._network_id
+        )
         return Claim(
             mapping.name,
             self._sources.former_names[mapping.name],
@@ -97,6 +115,7 @@ class MappingOwnership:
             links=(*SERVICE_LINKS, *map(name_broker_link, sessions)),
             sessions={session.connection.name: session.shared_record for session in sessions},
             brokers=tuple(sorted(brokers)),
+            source_ids=source_ids,
         )
 
     def _update_offer(self, claims: tuple[Claim, ...]) -> None:
@@ -113,10 +132,15 @@ class MappingOwnership:
             return member if self._group.problem or self._assumes_no_partner else None
 
         offered = election.offers.get(member, Offer("")).find_rival(claim)
-        if offered is not None:
-            return election.owners[member][offered.name]
-        # The mapping was saved since the election. A partner is probably loading it too.
-        return None if self._group.list_partners() else member
+        if offered is None:
+            # The mapping was saved since the election. A partner is probably loading it too.
+            return None if self._group.list_partners() else member
+
+        # The earlier owner may still have its MQTT connection, and a takeover would lose or repeat messages.
+        earlier_owner = self._owners.get(claim.name)
+        if claim.sessions and earlier_owner and self._group.may_return(earlier_owner):
+            return earlier_owner
+        return election.owners[member][offered.name]
 
     def _is_shared(self, claim: Claim) -> bool:
         return any(offer.find_rival(claim) for offer in self._partners.values())
@@ -137,8 +161,12 @@ class MappingOwnership:
     def _follow_sessions(self, claim: Claim) -> None:
         if (owners_claim := self._get_owners_claim(claim)) is None:
             return
+        records = owners_claim.sessions
+        if len(records) == len(claim.sessions) == 1:  # The owner may have another address for the same broker.
+            records = dict(zip(claim.sessions, records.values(), strict=True))
+
         for session in self._sources.sessions_by_mapping.get(claim.name, []):
-            if (record := owners_claim.sessions.get(session.connection.name)) is not None:
+            if (record := records.get(session.connection.name)) is not None:
                 session.follow_owner(record)
 
     def _route_http(self, claims: tuple[Claim, ...]) -> None:
@@ -162,25 +190,18 @@ class MappingOwnership:
         if self._partners:
             status.broken_links = self._watchdog.check().broken
 
-        notices = [
-            Notice(level="warning", kind="standby", name=name, text=text) for name, text in self._list_warnings()
-        ]
-        status.notices = [*status.notices, *notices]
+        status.notices = [*status.notices, *self._list_notices()]
 
-    def _list_warnings(self) -> list[tuple[str, str]]:
+    def _list_notices(self) -> list[Notice]:
         service = self._settings.name
-        warnings = []
+        notices = list(self._reconnects.list_warnings(time.monotonic()))
         if self._group.problem:
-            warnings.append((service, f"{service} can neither have nor be a standby: {self._group.problem}"))
+            text = f"{service} can neither have nor be a standby: {self._group.problem}"
+            notices.append(Notice(level="warning", kind="standby", name=service, text=text))
 
-        election = self._group.election or Election()
-        offers = [offer for member, offer in election.offers.items() if member != self._group.member]
-        other_claims = [claim for offer in offers for claim in offer.claims]
-        for claim in self._group.offer.claims:
-            if any(other.name == claim.name and other.brokers != claim.brokers for other in other_claims):
-                text = (
-                    f"another service than {service} has a mapping {claim.name} at other brokers; give a standby the "
-                    "same addresses, or give independent mappings different names"
-                )
-                warnings.append((claim.name, text))
-        return warnings
+        if not self._settings.site:  # With the setting, nothing was guessed.
+            election = self._group.election or Election()
+            others = [offer for member, offer in election.offers.items() if member != self._group.member]
+            for claim in self._group.offer.claims:
+                notices += describe_namesakes(service, claim, others)
+        return notices

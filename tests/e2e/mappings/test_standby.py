@@ -20,6 +20,7 @@ from tests.support.services.http import HttpCaller
 from tests.support.services.http_mappings import read_log
 from tests.support.services.mosquitto import Mosquitto
 from tests.support.services.mqtt_client import MqttClient
+from tests.support.services.released import released_program, run_by
 from tests.support.services.servers import EmbeddedLog
 from tests.support.wait import until
 
@@ -46,7 +47,7 @@ def wait_until_undecided(service: Product) -> None:
 
 def request(service: Product, method: str, path: str, body: bytes | None = None) -> int:
     with HttpCaller(int(status(service)["http"]["url"].rpartition(":")[2])) as caller:
-        return caller.request(method, path, body=body, Authorization=f"Bearer {TOKEN}").status
+        return caller.request(method, path, body=body, Authorization=f"Bearer {service.environment['TOKEN']}").status
 
 
 def count_values(bootstrap_servers: str) -> Counter[float]:
@@ -66,15 +67,15 @@ class Site:
     def save(self, name: str, config: str) -> None:
         (self._directory / f"{name}.toml").write_text(config)
 
-    def start(self, name: str, config: str) -> Product:
+    def start(self, name: str, config: str, *options: str, token: str = TOKEN) -> Product:
         self.save(name, config)
         command = edgewater(
             "mapping", "run", "--name", name, "--config", self._directory / f"{name}.toml", "--mqtt", self.broker.url,
             "--bootstrap-servers", self.log.bootstrap_servers, "--run-dir", self._directory / name,
-            "--partitions", "2", "--http-port", "0", "--flush-interval-s", "0.1",
+            "--partitions", "2", "--http-port", "0", "--flush-interval-s", "0.1", *options,
         )  # fmt: skip
         service = self._exits.enter_context(
-            Product(self._directory / name, name, command, environment={"TOKEN": TOKEN})
+            Product(self._directory / name, name, command, environment={"TOKEN": token})
         )
         service.ready()
         ready(service)
@@ -208,6 +209,30 @@ def test_owner_without_the_log_does_not_take_its_session_back(site: Site) -> Non
 
 
 @pytest.mark.extended
+def test_standby_that_returns_first_after_an_outage_waits_for_the_owner(site: Site) -> None:
+    first = site.start("first", NUMBERS + HOOK)
+    second = site.start("second", NUMBERS + HOOK)
+    site.log.kill()
+    wait_until_undecided(second)
+
+    first.signal(signal.SIGSTOP)
+    site.log.start()
+    wait_for_roles(second, numbers="standby", hook="alone")
+    first.signal(signal.SIGCONT)
+    until(lambda: "role" in status(second)["mappings"][1], what="an election with both services")
+    elected_at_s = time.time()
+    until(lambda: status(first)["at"] > elected_at_s and status(first)["ready"], what="the owner to follow it")
+    assert status(first)["mappings"][0]["role"] == "owner"
+    assert (status(first)["mqtt_connects"], status(second)["mqtt_connects"]) == (1, 0)
+
+    site.log.kill()
+    first.kill()
+    wait_until_undecided(second)
+    site.log.start()
+    wait_for_roles(second, numbers="alone", hook="alone")
+
+
+@pytest.mark.extended
 def test_service_that_restarts_without_the_log_connects_only_if_it_never_had_a_partner(site: Site) -> None:
     first = site.start("mapping", NUMBERS)
     site.log.kill()
@@ -252,4 +277,34 @@ def test_mappings_of_one_name_at_different_brokers_both_run(site: Site, tmp_path
 
         site.publish(3)
         site.expect_each_value_once(north)
-        until(lambda: "numbers at other brokers" in site.show_status(), what="the warning that neither is a standby")
+        until(lambda: "numbers for different sources" in site.show_status(), what="the note that neither is a standby")
+
+
+def test_http_mappings_of_one_name_with_other_tokens_and_definitions_both_accept(site: Site) -> None:
+    north = site.start("north", HOOK)
+    south = site.start("south", HOOK.replace("{0}", "south-{0}"), token=f"another-{TOKEN}")
+
+    assert (site.post(north), site.post(south)) == (204, 204)
+    site.expect_each_value_once(south)
+
+
+def test_two_owners_of_one_mqtt_session_are_reported(site: Site) -> None:
+    site.start("north", NUMBERS, "--site", "north")
+    site.start("south", NUMBERS, "--site", "south")
+    until(lambda: "keeps losing the session of mapping numbers" in site.show_status(), what="the warning")
+
+
+@pytest.mark.extended
+def test_service_of_0_4_hands_over_to_a_current_standby_and_stands_by_for_it(site: Site) -> None:
+    old = site.start("old", NUMBERS + HOOK)
+    assert old.terminate() == 0
+    run_by(old, released_program("a9dbad88")).start().ready()
+    wait_for_roles(old, numbers="alone", hook="alone")
+    new = site.start("new", NUMBERS + HOOK)
+    wait_for_roles(new, numbers="standby", hook="standby")
+
+    assert old.terminate() == 0
+    site.publish(10)
+    wait_for_roles(new, numbers="alone", hook="alone")
+    wait_for_roles(old.start(), numbers="standby", hook="standby")
+    site.expect_each_value_once(new)

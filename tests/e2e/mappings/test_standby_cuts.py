@@ -47,7 +47,8 @@ def run_sensors(network: ClusterNetwork, devices: list[str]) -> Iterator[list[in
 
 
 def start_mapping(network: ClusterNetwork, machine: Machine, config: Path) -> Product:
-    options = ("--config", config, "--mqtt", network.mqtt.url, "--partitions", "2")
+    # Both machines reach the broker at their own loopback address, so they would count as independent.
+    options = ("--config", config, "--mqtt", network.mqtt.url, "--partitions", "2", "--site", "plant")
     return network.start(machine, f"mapping-{machine.name}", "mapping", "run", *options, TOKEN=TOKEN)
 
 
