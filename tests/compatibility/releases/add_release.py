@@ -25,6 +25,7 @@ from tests.support.services.released_wheels import RELEASES_FOLDER, missing_hist
 
 FIRST_DAY = datetime(2025, 1, 15, 12, tzinfo=UTC)
 SECOND_DAY = datetime(2025, 1, 16, 12, tzinfo=UTC)
+DAY_AFTER_JUMP = datetime(2025, 3, 1, 12, tzinfo=UTC)
 
 
 def run_script(commit: str, script: str, *arguments: str, cwd: Path, environment: dict[str, str]) -> None:
@@ -60,6 +61,8 @@ def write_samples(commit: str, work: Path) -> Path:
         (FIRST_DAY, samples / "rollouts", "write_rollout_sample.py"),
         (FIRST_DAY, samples / "gateway", "write_gateway_sample.py"),
         (FIRST_DAY, samples / "status", "write_status_sample.py"),
+        (FIRST_DAY, samples / "project", "write_project_sample.py", "1"),
+        (DAY_AFTER_JUMP, samples / "project", "write_project_sample.py", "2"),
     ):
         environment = build_shifted_clock(day, work) | {"LOGNAME": "anna"}
         run_script(commit, *script, cwd=cwd, environment=environment)

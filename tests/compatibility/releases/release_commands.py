@@ -73,9 +73,15 @@ def until(condition: Callable[[], object], what: str) -> None:
         time.sleep(0.5)
 
 
+def find_data_folder() -> Path:
+    """Return the data folder of the sample in the current folder. A project's must have the default name."""
+    default = Path("edgewater-data")
+    return default if default.is_dir() else Path("data")
+
+
 def query(sql: str) -> list[list[object]]:
-    """Return the rows of a query on the lake in `data`, or the error as the only row."""
-    with lake.open("data") as here:
+    """Return the rows of a query on the sample's lake, or the error as the only row."""
+    with lake.open(find_data_folder()) as here:
         try:
             return [list(row.values()) for row in here.query(sql).arrow().to_pylist()]
         except Exception as error:  # noqa: BLE001 - errors have another name in each release
@@ -91,9 +97,10 @@ def wait_for_rows(sql: str, rows: list[list[object]]) -> None:
 
 
 def keep_only(*names: str) -> None:
-    """Delete everything else in the current folder and in `data`. It describes the machine, not the data."""
-    for path in (*Path().iterdir(), *Path("data").iterdir()):
-        if path.name in ("data", *names):
+    """Delete everything else in the current folder and in the data folder. It describes only the machine."""
+    data = find_data_folder()
+    for path in (*Path().iterdir(), *data.iterdir()):
+        if path.name in (data.name, *names):
             continue
         if path.is_dir():
             shutil.rmtree(path)

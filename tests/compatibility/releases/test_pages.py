@@ -39,6 +39,7 @@ CHECKS = {
     "7dff7b80:docs/gateways.md": [edgewater("functions", "check", "meters.py")],
     "7dff7b80:docs/steps.md": [edgewater("jobs", "check", "hot.py"), python_module("pytest", "test_spikes.py")],
     "7dff7b80:docs/vibration.md": [edgewater("functions", "check", "vibration.py")],
+    "a9dbad88:docs/vibration.md": [edgewater("check")],
 }
 
 

@@ -35,6 +35,7 @@ from tests.support.services.servers import EmbeddedLog
 from tests.support.wait import DEADLINE_S, until
 
 RELEASES = releases_with("expected.json")
+RELEASES_WITHOUT_READMISSION = ("7cdfd8e", "b4a9e3b", "ce631682", "7dff7b80")
 DAY_S = 24 * 3600
 
 
@@ -161,14 +162,14 @@ def test_released_stack_delivers_its_backlog_once_and_can_move_shards(release: P
         # The two of the attic are 1.5 and 2.5.
         lands(READINGS, [rows + 4, total + 107.5, different + 4])
         lands(ALARMS, [wanted["queries"][ALARMS][0] + 1, wanted["queries"][ALARMS][1] + 100.5])
-        assert answer(here, LETTERS) == wanted["queries"][LETTERS]
+        (letters,) = (sql for sql in wanted["queries"] if sql.endswith("FROM dead_letters"))
+        assert answer(here, letters) == wanted["queries"][letters]
         assert up.terminate() == 0
 
 
 DOORS = "SELECT count(*), sum(number)::BIGINT, count(*) FILTER (open) FROM doors"
 READINGS = "SELECT count(*), sum(value), count(DISTINCT (device, epoch, seq, row)) FROM readings"
 ALARMS = "SELECT count(*), sum(value) FROM alarms"
-LETTERS = "SELECT count(*), min(reason) FROM dead_letters"
 
 
 def test_released_ca_recognizes_and_renews_its_certificates(release: Path, tmp_path: Path) -> None:
@@ -198,7 +199,7 @@ def test_released_ca_recognizes_and_renews_its_certificates(release: Path, tmp_p
 
 
 @pytest.mark.parametrize("upgrade_after_days", [1, 100])
-def test_released_ca_readmits_only_a_device_that_expires_after_the_upgrade(
+def test_released_ca_readmits_a_device_unless_it_expired_under_a_release_without_readmission(
     release: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, upgrade_after_days: int
 ) -> None:
     place, at_s = unpacked(release, "certificates", tmp_path), expected(release)["at_s"]
@@ -209,7 +210,7 @@ def test_released_ca_readmits_only_a_device_that_expires_after_the_upgrade(
     signature = sign(place / "pump" / "key.pem", build_readmission_statement(certificate))
     request, back_s = ReadmitRequest("pump", certificate, signature), at_s + 365 * DAY_S
 
-    if upgrade_after_days == 1:
+    if upgrade_after_days == 1 or release.name not in RELEASES_WITHOUT_READMISSION:
         readmit(authority, request, back_s)
         assert [one.name for one in authority.active_certificates(back_s)] == ["pump"]
     else:

@@ -20,11 +20,13 @@ from tests.support.fakes.acknowledger import Acknowledger
 from tests.support.fakes.fake_systemd import FakeSystemd
 from tests.support.processes import ROOT, python_module
 from tests.support.services.released import released_environment, released_program, wheel_of
-from tests.support.services.released_wheels import RELEASES, released_wheel
+from tests.support.services.released_wheels import LATEST_RELEASE, RELEASES, released_wheel
 from tests.support.services.servers import EmbeddedMqtt
 from tests.support.wait import until
 
 PYTHON = str(Path(sys._base_executable).resolve())  # type: ignore[attr-defined]  # of the environment's origin
+RELEASES_IN_CI = ("7cdfd8e", LATEST_RELEASE)
+"""The oldest launcher and the newest."""
 FUNCTION = """
 import itertools
 from edge_agent import every
@@ -38,7 +40,10 @@ def boiler():
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("commit", RELEASES)
+@pytest.mark.parametrize(
+    "commit",
+    [pytest.param(commit, marks=() if commit in RELEASES_IN_CI else pytest.mark.extended) for commit in RELEASES],
+)
 def test_installed_device_upgrades_and_downgrades_without_losing_rows(commit: str, tmp_path: Path) -> None:
     """The release's launcher starts the current agent and passes its trial. The current `upgrade` then reinstalls the
     release. Each version delivers the backlog that the previous one left.

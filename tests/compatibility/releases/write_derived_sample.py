@@ -18,7 +18,7 @@ import httpx2
 import pyarrow as pa
 
 import lake
-from tests.compatibility.releases.release_commands import keep_only, query, running, until, wait_for_rows
+from tests.compatibility.releases.release_commands import TIMEOUT_S, keep_only, query, running, until, wait_for_rows
 
 JOB = '''\
 from edgewater import Job
@@ -94,7 +94,7 @@ def main() -> None:
         until(lambda: all(any(Path("data/lake/tables", sql.split()[-1]).glob("*.parquet")) for sql in RESULTS), "files")
         url = f"http://127.0.0.1:{json.loads(Path('data/ports.json').read_bytes())['console']}"
         body = {"dashboard": DASHBOARD}
-        httpx2.post(f"{url}/api/do/save-dashboard", json=body, timeout=60, trust_env=False).raise_for_status()
+        httpx2.post(f"{url}/api/do/save-dashboard", json=body, timeout=TIMEOUT_S, trust_env=False).raise_for_status()
     Path("edgewater.toml").write_text('[worker]\nretention = "readings=30d"\n')
     with running(*UP, ready="Ctrl-C ends"):
         until(lambda: query("SELECT count(*) < 80 FROM readings") == [[True]], "retention deletes readings")

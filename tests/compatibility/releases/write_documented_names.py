@@ -73,6 +73,8 @@ def imports_in(text: str) -> Iterator[str]:
 def commands_in(text: str) -> Iterator[str]:
     """Yield the arguments of each complete `edgewater` command line in `text`."""
     for match in _COMMAND.finditer(text):
+        if match.end() == len(text) and text.endswith(" "):
+            continue  # The line continues with a field of an f-string.
         # Text after two or more spaces is an explanation.
         line = re.sub(r" {2,}.*$", "", match[1].replace("\\\n", " ").strip()).rstrip(".,;:")
         if _SYNOPSIS.search(line):
