@@ -26,7 +26,7 @@ RUN groupadd --gid 10001 edgewater \
     && useradd --uid 10001 --gid 10001 --no-log-init --home-dir /data --shell /usr/sbin/nologin edgewater \
     && install -d -o 10001 -g 10001 /data
 ENV PATH=/opt/edgewater/bin:$PATH HOME=/data PYTHONUNBUFFERED=1 EDGEWATER_CONTAINER=1 EDGEWATER_HEALTH_ADDRESS=127.0.0.1:9090
-HEALTHCHECK --interval=30s --timeout=10s --start-period=60s CMD ["python", "-m", "edgewater.probe", "ready"]
+HEALTHCHECK --interval=30s --timeout=10s --start-period=60s CMD ["python", "-P", "-m", "edgewater.probe", "ready"]
 # Every default folder of the commands is relative to the working directory, and so is in the volume.
 WORKDIR /data
 ENTRYPOINT ["edgewater"]

@@ -1,7 +1,7 @@
 """Give an installed function file a working directory like that of a deployed one.
 
 It is writable, which libraries such as lgpio need, and the file's included files can be opened there by their relative
-paths. Only the function's process enters it: the agent starts with `python -m`, which imports from its own directory.
+paths. Only the function's process enters it: under a launcher before 0.5, the agent imports from its own directory.
 """
 
 from __future__ import annotations

@@ -41,7 +41,7 @@ x-image: &image
   image: ${EDGEWATER_IMAGE:-localhost/edgewater}
   healthcheck:
     <<: *checks
-    test: [CMD, python, -m, edgewater.probe, ready]
+    test: [CMD, python, -P, -m, edgewater.probe, ready]
 
 x-service: &service
   <<: [*confined, *image]

@@ -46,6 +46,7 @@ For Raspberry Pi OS, you can try PIP_EXTRA_INDEX_URL=https://www.piwheels.org/si
 def _download_wheels(wheel: Path, tags: tuple[str, ...], python: str, folder: Path, platform: str) -> None:
     command = [
         sys.executable,
+        "-P",
         "-m",
         "pip",
         "download",

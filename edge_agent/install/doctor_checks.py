@@ -87,6 +87,8 @@ class DeviceEvidence:
     rights: tuple[str, ...] = ()
     """Permission problems, each in the form `path: problem`."""
     owner: str = ""
+    unsafe_command: str = ""
+    """The path of the `edgewater` command if it imports from the current folder, as those before 0.5 do."""
     brokers: tuple[BrokerEvidence, ...] = ()
     running: bool = False
     running_answered: bool = False
@@ -119,6 +121,8 @@ def evaluate_device(evidence: DeviceEvidence) -> Iterator[Finding]:
     yield _check_clock(evidence)
     yield _check_disk(evidence)
     yield _check_permissions(evidence)
+    if evidence.unsafe_command:
+        yield _describe_unsafe_command(evidence)
     for broker in evidence.brokers:
         yield from _check_broker(evidence, broker)
     if evidence.identity:
@@ -172,6 +176,13 @@ def _check_permissions(evidence: DeviceEvidence) -> Finding:
     return Finding(
         "rights", "fail", "; ".join(evidence.rights), "edgewater agent install   # again, with the same options"
     )
+
+
+def _describe_unsafe_command(evidence: DeviceEvidence) -> Finding:
+    text = f"{evidence.unsafe_command} imports modules from the current folder, and runs them with your rights"
+    if "--user" in evidence.systemctl:
+        return Finding("command", "warn", text, "cd / && edgewater agent install --user")
+    return Finding("command", "warn", text, "cd / && sudo edgewater agent install")
 
 
 def _check_broker(evidence: DeviceEvidence, broker: BrokerEvidence) -> Iterator[Finding]:

@@ -94,6 +94,7 @@ def collect_device_evidence(layout: InstallLayout) -> DeviceEvidence:
         **_probe_disk(spool),
         rights=tuple(_find_permission_problems(layout, spool, folder)),
         owner=USER if layout.system else pwd.getpwuid(os.getuid()).pw_name,
+        unsafe_command=_find_unsafe_command(layout),
         brokers=tuple(brokers),
         running=running,
         running_answered=running and status.bridge_answered is True,
@@ -222,6 +223,13 @@ def _probe_disk(spool: Path) -> dict[str, Any]:
         return {"disk_problem": f"{spool}: {error.strerror}"}
     problem = f"{spool} is on a read-only file system" if file_system.f_flag & os.ST_RDONLY else ""
     return {"disk_free_bytes": file_system.f_bavail * file_system.f_frsize, "disk_problem": problem}
+
+
+def _find_unsafe_command(layout: InstallLayout) -> str:
+    command = layout.resolve(layout.command)
+    if command.is_file() and b"python3' -m " in command.read_bytes():
+        return str(command)
+    return ""
 
 
 def _find_permission_problems(layout: InstallLayout, spool: Path, identity: Path | None) -> Iterator[str]:

@@ -516,6 +516,7 @@ def agent_command(program: Path, run_dir: Path, settings: Path, functions: Path)
     accepts = can_deploy and settings.with_name(ACCEPT_DEPLOYMENTS).is_file()
     return [
         str(program / CURRENT / "bin" / "python3"),
+        "-P",
         "-m",
         # The current version may predate `edgewater.cli`, so the old module name is used.
         "edge_agent.cli",

@@ -52,7 +52,8 @@ _RUNS_WITHOUT_SERVER = "edgewater/server_packages.py"
 """A version without this file expects all of its packages, and is installed whole."""
 _EXTRA_FIELD = re.compile(rb"^(?:Provides-Extra:|Requires-Dist:.*\bextra ==).*\n", re.MULTILINE)
 # The current version may predate `edgewater.cli`, so the old module name is used.
-_WRAPPER_SCRIPT = "#!/bin/sh\nexec '{python}' -m edge_agent.cli \"$@\"\n"
+# Without -P, `sudo edgewater` would run modules of the current folder as root.
+_WRAPPER_SCRIPT = "#!/bin/sh\nexec '{python}' -P -m edge_agent.cli \"$@\"\n"
 
 
 class ProgramFiles:

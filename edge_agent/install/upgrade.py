@@ -83,7 +83,7 @@ def open_upgrade_source(source: str, current: Path) -> Iterator[ProgramFiles]:
 def query_spool_format(version: Path) -> int:
     """Return the newest spool format that an installed version can open. Raise StopError if it fails to import."""
     result = subprocess.run(
-        [version / "bin" / "python3", "-c", _PRINT_SPOOL_FORMAT],
+        [version / "bin" / "python3", "-P", "-c", _PRINT_SPOOL_FORMAT],
         cwd="/",
         capture_output=True,
         text=True,

@@ -48,7 +48,7 @@ def test_image_runs_a_valid_command_as_a_numeric_user_with_one_volume_and_a_heal
     assert json.loads(last["ENTRYPOINT"]) == ["edgewater"]
     command, *arguments = json.loads(last["CMD"])
     command_parser(command).parse_args(arguments)
-    _, _, module, _ = json.loads(last["HEALTHCHECK"].partition("CMD")[2])
+    *_, module, _ = json.loads(last["HEALTHCHECK"].partition("CMD")[2])
     assert find_spec(module)
 
 
