@@ -163,7 +163,7 @@ lock:  ## update requirements/*.txt from pyproject.toml, keeping other pins (UPG
 	echo hatchling | subset build "deploy/Dockerfile installs for the build" -; \
 	echo uv | subset uv "installs the rest" -; \
 	subset demo "the demo needs, with the commands that it suggests" pyproject.toml \
-	    --extra stream --extra embedded --extra console --group editable; \
+	    --extra stream --extra console --group editable; \
 	subset test "the quick tests need" pyproject.toml --extra all --extra chat --extra telemetry --group test
 
 clean:  ## remove build and test output

@@ -52,7 +52,6 @@ print(sum(one.lstat().st_size for one in folder.rglob("*") if one.is_file()) / 1
 _LOADED = "import edge_agent.agent, edgewater.cli.main, json, sys; print(json.dumps(sorted(sys.modules)))"
 _CLOUD = {
     "aiokafka",
-    "amqtt",
     "deltalake",
     "duckdb",
     "faust",

@@ -85,7 +85,7 @@ def open_importer(target: ImportTarget, arguments: argparse.Namespace) -> Import
 
     flags = {"mqtt": target.mqtt} if target.mqtt else {}
     if target.stack is not None:
-        flags["mqtt_version"] = "3.1.1"  # The stack's own broker speaks no other.
+        flags["mqtt_version"] = "3.1.1"  # The stack may still run a release whose broker speaks no other.
     settings = load_settings(AgentSettings, "agent", file=arguments.config, flags=flags)
     validate_agent_settings(settings, is_device=False)
     # The progress bar already reports connection problems.

@@ -32,9 +32,6 @@ _LINE_CHARACTERS_MAX = 2000
 
 _OWN_PACKAGES = ("edgewater", "edge_agent", "stream_jobs", "lake", "edgewater_server")
 _EXTRAS = {
-    "amqtt": "embedded",
-    "transitions": "embedded",
-    "passlib": "embedded",
     "pyarrow": "lake",
     "deltalake": "lake",
     "duckdb": "lake",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Any, Self, TypedDict
+from typing import Any, NotRequired, Self, TypedDict
 
 import msgspec
 
@@ -12,7 +12,16 @@ from edgewater.text.plurals import count_of
 from .base import Count, Status, Time
 from .problems import Problem
 
-__all__ = ["DropEntry", "KafkaStatus", "LogStatus", "MqttStatus", "RefusedClientEntry", "describe_refusal"]
+__all__ = [
+    "DropEntry",
+    "JournalProblemEntry",
+    "KafkaStatus",
+    "LogStatus",
+    "MqttStatus",
+    "RefusedClientEntry",
+    "describe_refusal",
+    "is_warning",
+]
 
 _RECENT_DROP_S = 60.0
 """A broker is reported as dropping messages for this long after its last drop."""
@@ -32,12 +41,26 @@ class RefusedClientEntry(TypedDict):
     reason: str
     count: Count
     revoked: bool
+    cut_off: NotRequired[bool]
+    only_warning: NotRequired[bool]
+
+
+class JournalProblemEntry(TypedDict):
+    mapping: str
+    cause: str
+    text: str
+
+
+def is_warning(client: RefusedClientEntry) -> bool:
+    """Return True if the refusal may be what the operator wants, as with a revoked certificate or a stranger."""
+    return client["revoked"] or client.get("only_warning", False)
 
 
 def describe_refusal(client: RefusedClientEntry) -> str:
     """Return a text such as "refuses 10.0.0.7 (last used by pump), which failed the TLS handshake: ..."."""
     device = f" (last used by {client['device']})" if client["device"] else ""
-    return f"refuses {client['address']}{device}, which {client['reason']}"
+    verb = "disconnects" if client.get("cut_off") else "refuses"
+    return f"{verb} {client['address']}{device}, which {client['reason']}"
 
 
 class MqttStatus(Status):
@@ -59,6 +82,7 @@ class MqttStatus(Status):
     last_drop: DropEntry | None = None
     handshakes_refused: Count = 0
     refused_clients: Sequence[RefusedClientEntry] = ()
+    journal_problems: Sequence[JournalProblemEntry] = ()
 
     def find_problems(self, part: str) -> Iterator[Problem]:
         yield from super().find_problems(part)
@@ -67,14 +91,16 @@ class MqttStatus(Status):
             text = f"drops messages: {self.last_drop['text']}"
             yield Problem(part, part, text, cause="drops", count=count_of(self.dropped, "time"))
 
-        # Refusing a revoked certificate is what the operator has asked for.
-        clients = [client for client in self.refused_clients if not client["revoked"]]
+        for entry in self.journal_problems:
+            yield Problem(part, part, entry["text"], cause=entry["cause"], name=entry["mapping"], at_once=True)
+
+        clients = [client for client in self.refused_clients if not is_warning(client)]
         for client in clients[:_REFUSED_NAMED_MAX]:
             yield Problem(
                 part,
                 part,
                 describe_refusal(client),
-                cause="refuses",
+                cause=f"disconnects-{client['device']}" if client.get("cut_off") else "refuses",
                 name=client["address"],
                 count=count_of(client["count"], "time"),
                 device=client["device"],

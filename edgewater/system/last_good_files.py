@@ -32,10 +32,11 @@ def copy_path(folder: Path, path: Path) -> Path:
     return folder / f"{digest}-{path.name[-50:]}"
 
 
-def locate(path: Path) -> Path:
-    """Return the file to read for `path`: its last good copy if there is one, otherwise `path` itself."""
+def locate(path: Path, service: str = "") -> Path:
+    """Return the file that this service, or else `service`, reads for `path`: its last good copy, or `path` itself."""
     if own := os.environ.get(VARIABLE):
-        for folder in (Path(own), Path(own).parent):
+        shared = Path(own).parent
+        for folder in (shared / service if service else Path(own), shared):
             if os.path.exists(copy := copy_path(folder, path)):
                 return copy
     return path

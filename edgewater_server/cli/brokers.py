@@ -143,12 +143,20 @@ def _add_config_and_run_dir(parser: argparse.ArgumentParser, section: str) -> No
 
 
 def _run_mqtt(arguments: argparse.Namespace) -> int:
+    from edgewater_server.mqtt_broker.mapping_sessions import SessionSource
     from edgewater_server.mqtt_broker.service import run
+    from edgewater_server.stack.mapped_topics import MappedTopics
+    from stream_jobs.mappings.stack_journal import JournalAccess
     from stream_jobs.shared_status.sharing import find_status_log, share_status
 
     settings = load_settings(MqttSettings, "mqtt", file=arguments.config, flags=flags_from(arguments, MqttSettings))
+    mapped = _list_mapping_topics(arguments.config) if settings.identity else ()
+    session_source = None
+    if arguments.config is not None and (access := JournalAccess.from_environment()) is not None:
+        session_source = SessionSource(access, MappedTopics(arguments.config).poll)
+
     with share_status(find_status_log(arguments.config)):
-        return run(arguments.run_dir, settings, _list_mapping_topics(arguments.config) if settings.identity else ())
+        return run(arguments.run_dir, settings, mapped, session_source)
 
 
 def _list_mapping_topics(file: Path | None) -> list[str]:

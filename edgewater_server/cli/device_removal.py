@@ -30,6 +30,7 @@ from edgewater_server.cli.device_registry import add_subcommand
 from edgewater_server.cli.device_selection import select_devices
 from edgewater_server.status.reader import open_stack_lake
 from lake.devices.selector import parse_selector
+from stream_jobs.mappings.stack_journal import JOURNAL_FOLDER
 
 if TYPE_CHECKING:
     from lake.devices.period_deletion import DevicePeriod
@@ -193,6 +194,7 @@ def _erase(arguments: argparse.Namespace) -> int:
     from edgewater.system.clock import SystemClock
     from lake.damage.file_moves import list_set_aside_files
     from stream_jobs.engine.erasure import count_device_rows, erase_device
+    from stream_jobs.mappings.erasure_notes import noting_erasure
 
     device = check_device_or_child(arguments.device)
     with open_stack_lake(arguments.dir) as lake:
@@ -205,7 +207,10 @@ def _erase(arguments: argparse.Namespace) -> int:
         if children := _list_children(snapshot, device):
             print(f"{device} is the gateway of {count_of(len(children), 'child', 'children')}, whose rows stay.")
         confirm(f"Erase {device}? This cannot be undone.", arguments.yes)
-        with noting_deletion(arguments.dir, DeletionNote(device)):
+        with (
+            noting_deletion(arguments.dir, DeletionNote(device)),
+            noting_erasure(arguments.dir / JOURNAL_FOLDER, device),
+        ):
             number = erase_device(lake, device, SystemClock())
         for folder in find_import_folders(arguments.dir):
             _erase_from_imports(folder, device)
@@ -245,6 +250,8 @@ def _list_remains(snapshot: InternalSnapshot, device: str, directory: Path) -> l
         "earlier backups, and the copy of the message log in new ones until the log is trimmed",
         "exported results, its own spool, and the files from which it was imported",
     ]
+    if (directory / JOURNAL_FOLDER).is_dir():
+        remains.append(f"its name in {directory / JOURNAL_FOLDER}, and its messages there until mappings skip them")
     if (directory / "uploads").is_dir():
         remains.append(f"the files of unfinished imports in {directory / 'uploads'}")
     if (directory / "damaged").is_dir():

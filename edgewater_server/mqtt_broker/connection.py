@@ -1,320 +1,243 @@
-"""Handle one client's connection to the embedded MQTT broker.
+"""Speak MQTT 3.1.1 or 5 with one client of the embedded broker.
 
-amqtt reads CONNECT through `ConnectionReader`, and responds to SUBSCRIBE, PINGREQ and QoS 2. This module reads all
-later packets in order, handles QoS 0 and 1 messages and the keep-alive, and closes connections without waiting for the
-peer.
+Guarantees: PUBACK and PUBREC leave only after every subscriber's queue or journal has the message. A QoS 2 message is
+delivered once, however often it is repeated before its PUBREL. An invalid packet closes only its own connection.
 
-Guarantees: a PUBACK is sent only after the broker has passed the message to every connected subscriber.
-
-Limits: the packet size, pending requests and QoS 2 messages in flight are limited. A packet may take any time,
-as long as it keeps arriving at `_PACKET_BYTES_PER_S_MIN`.
+Limits: a client must send a CONNECT of at most _CONNECT_BYTES_MAX within _CONNECT_TIMEOUT_S.
 """
 
 from __future__ import annotations
 
 import asyncio
-import logging
-import math
-from typing import Any, Protocol
+from dataclasses import dataclass
+from typing import Protocol
 
-from amqtt.adapters import BufferReader, StreamReaderAdapter, StreamWriterAdapter
-from amqtt.errors import AMQTTError, MQTTError, NoDataError
-from amqtt.mqtt import packet_class
-from amqtt.mqtt.packet import PUBACK, PUBLISH, SUBSCRIBE, UNSUBSCRIBE, MQTTFixedHeader
-
-from edgewater.errors import DecodeError, EdgewaterError, LimitError, RejectError
 from edgewater.system.listen_addresses import enable_tcp_keepalive
+from edgewater_server.tls_transport import TLS_HANDSHAKE
 
-from .acl import Action
-from .amqtt_adapter import AmqttHandler
+from .packet_stream import PacketStream
+from .refused_clients import RefusalKind
+from .router import Router
 from .settings import MqttSettings
-from .subscriber_queues import SubscriberQueue
-from .tls_listener import common_name
+from .stored_session import StoredSession
+from .subscriber_queues import Subscriber
+from .wire import incoming, outgoing
+from .wire.fields import PacketError, Reason
+from .wire.incoming import Connect, Disconnect, Message, Ping, Puback, Pubrel, Subscribe, Unsubscribe
 
-__all__ = [
-    "ClientConnection",
-    "ConnectionReader",
-    "ConnectionWriter",
-    "MessageRouter",
-    "UnexpectedTlsError",
-    "Version5Error",
-]
+__all__ = ["ClientConnection", "Credentials"]
 
-_log = logging.getLogger(__name__)
-_CLOSE_FLUSH_S = 2.0
+_CONNECT_TIMEOUT_S = 10.0
+_CONNECT_BYTES_MAX = 256 * 1024
 _KEEP_ALIVE_FACTOR = 1.5
-_PACKET_TIMEOUT_S = 60.0
-"""How far a packet may fall behind the minimum rate. It also applies to clients without a keep-alive."""
-_PACKET_BYTES_PER_S_MIN = 100
-_PENDING_REQUESTS_MAX = 16
-_TLS_HANDSHAKE = b"\x16"
-"""The first byte of a TLS handshake. An MQTT CONNECT starts with 0x10."""
-_HANDLERS = {
-    5: "handle_pubrec",
-    6: "handle_pubrel",
-    7: "handle_pubcomp",
-    8: "handle_subscribe",
-    10: "handle_unsubscribe",
-    12: "handle_pingreq",
-    14: "handle_disconnect",
-}
-"""The amqtt method for each packet type that a connected client may send, other than PUBLISH and PUBACK."""
 
 
-class MessageRouter(Protocol):
+@dataclass(frozen=True, slots=True)
+class Credentials:
+    """What the port and the TLS handshake have established about a client.
+
+    Attributes:
+        is_open_port: Whether the port needs neither a certificate nor a password.
+        certificate_name: The common name of the client's certificate, or None if it has presented none.
+        trust: The value of `TlsListener.trust` when the handshake started.
+    """
+
+    is_open_port: bool = False
+    uses_tls: bool = False
+    certificate_name: str | None = None
+    trust: int = 0
+
+
+class Broker(Protocol):
     """The part of the broker's interface that a connection uses."""
 
     settings: MqttSettings
-    plugins_manager: Any
-
-    def allows(self, name: str, action: Action, topic: str) -> bool:
-        """Return True if the user `name` may perform `action` on `topic`."""
-
-    async def deliver(self, topic: str, payload: bytes | memoryview, qos: int) -> None:
-        """Pass a message to its subscribers."""
-
-    async def retain_message(self, source: Any, topic_name: Any, data: Any, qos: int | None = None) -> None:
-        """Store a message for future subscribers."""
-
-
-class Version5Error(MQTTError):
-    """The client sent an MQTT 5 CONNECT, which this broker does not support."""
-
-
-class UnexpectedTlsError(MQTTError):
-    """The client started a TLS handshake on a plain-text port."""
-
-
-class ConnectionReader(StreamReaderAdapter):
-    """The reading side of a connection. amqtt reads CONNECT through it, and later packets are read from `stream`."""
-
-    def __init__(self, stream: asyncio.StreamReader) -> None:
-        super().__init__(stream)
-        self.stream = stream
-        self._previous_read = b""
-
-    async def read(self, n: int = -1) -> bytes:
-        data = await super().read(n)
-        if not self._previous_read and data[:1] == _TLS_HANDSHAKE:
-            raise UnexpectedTlsError("a client speaks TLS to a port without it")
-        if (self._previous_read, data) == (b"MQTT", b"\x05"):
-            # The rest of the packet has a different format than in MQTT 3.1.1, so stop reading here.
-            raise Version5Error("a client asks for MQTT 5, this broker speaks 3.1.1")
-        self._previous_read = data
-        return bytes(data)
-
-
-class ConnectionWriter(StreamWriterAdapter):
-    """The writing side of a connection. Its `close` never waits for the peer."""
-
-    is_closed: bool
-
-    def __init__(self, writer: asyncio.StreamWriter, trust: int, *, open_to_all: bool = True) -> None:
-        """`open_to_all` is true if clients on this port need neither a certificate nor a password."""
-        super().__init__(writer)
-        self._stream = writer
-        self._uses_tls = writer.get_extra_info("ssl_object") is not None
-        self.name = common_name(writer)
-        self.certified = self.name is not None
-        self.trust = trust
-        self.open_to_all = open_to_all
-
-    def delay_tcp_probes(self, keep_alive_s: int) -> None:
-        """Send no TCP probes before the client's own keep-alive is over, because it may pay for each packet."""
-        if not self._stream.transport.is_closing():
-            enable_tcp_keepalive(self._stream.get_extra_info("socket"), keep_alive_s * _KEEP_ALIVE_FACTOR)
-
-    def waiting(self) -> int:
-        return int(self._stream.transport.get_write_buffer_size())
-
-    async def close(self) -> None:
-        if self.is_closed:
-            return
-        self.is_closed = True
-        transport = self._stream.transport
-        if self._uses_tls and transport.is_closing():
-            return  # Closing asyncio's TLS transport a second time makes its other methods raise AttributeError.
-        transport.close()
-        if transport.get_write_buffer_size():
-            asyncio.get_running_loop().call_later(_CLOSE_FLUSH_S, transport.abort)
-
-    def abort(self) -> None:
-        """Close immediately, discarding unsent data."""
-        self.is_closed = True
-        self._stream.transport.abort()
-
-
-class ClientConnection(AmqttHandler):
-    """One connected client. It reads the client's packets in order and owns its queue of outgoing messages."""
-
-    def __init__(
-        self, broker: MessageRouter, stream: asyncio.StreamReader, writer: ConnectionWriter, qos2_max: int
-    ) -> None:
-        super().__init__(broker.plugins_manager, _PENDING_REQUESTS_MAX)
-        self._broker = broker
-        self._stream = stream
-        self._loop_time = asyncio.get_running_loop().time
-        self._ended: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-        self._tasks: set[asyncio.Task[None]] = set()
-        self._qos2_max = qos2_max
-        self.outbox = SubscriberQueue(writer, broker.settings, self._loop_time)
-        self.name = writer.name
-        """The certificate's common name or the authenticated user name. It is None on a port without an ACL."""
-        self.certified = writer.certified
-        self.trust = writer.trust
-        self.read_at = self._loop_time()
-        self._packet_deadline = math.inf
-
-    def attach(self, session: Any, reader: Any, writer: Any) -> None:
-        super().attach(session, reader, writer)
-        # amqtt's timers only log a message, so the broker's monitor enforces the keep-alive instead.
-        self.keepalive_timeout = None
-        session.delivered_message_queue = asyncio.Queue(self._qos2_max)
+    router: Router
+    read_buffer: memoryview
 
     @property
-    def idle_too_long(self) -> bool:
-        """Whether the client has been silent or stuck within a packet for too long.
+    def port(self) -> int: ...
 
-        The limits are 1.5 times the keep-alive (MQTT 3.1.1 section 3.1.2.10) and `_PACKET_TIMEOUT_S`, respectively.
-        """
-        if self._loop_time() > self._packet_deadline:
+    def on_opened(self, connection: ClientConnection) -> None: ...
+
+    def admit(self, connection: ClientConnection) -> None: ...
+
+    def on_closed(self, connection: ClientConnection) -> None: ...
+
+    def reject(self, connection: ClientConnection, reason: str, code: Reason, kind: RefusalKind) -> None: ...
+
+    def write_journals(self) -> None: ...
+
+
+class ClientConnection(PacketStream):
+    """One client. It has a `session` once the broker has accepted its CONNECT, which is `client`."""
+
+    def __init__(self, broker: Broker, credentials: Credentials) -> None:
+        super().__init__(broker.read_buffer, _CONNECT_BYTES_MAX)
+        self._broker = broker
+        self._router = broker.router
+        self.credentials = credentials
+        self.address = "an unknown address"
+        self.client = Connect()
+        self.client_id = ""
+        self.user = credentials.certificate_name
+        """The name by which the ACL decides. It is None on a port without an ACL."""
+        self.session: Subscriber | None = None
+        self.will: Message | None = None
+        self._opened_at_s = self.now()
+        self._has_received = False
+        self._unreleased_ids: set[int] = set()
+
+    # Opening and closing
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        super().connection_made(transport)
+        if peer := transport.get_extra_info("peername"):
+            self.address = str(peer[0])
+        self._broker.on_opened(self)
+
+    def buffer_updated(self, nbytes: int) -> None:
+        if not self._has_received:
+            self._has_received = True
+            self._check_first_byte(self._broker.read_buffer[0])
+        super().buffer_updated(nbytes)
+
+    def _check_first_byte(self, first_byte: int) -> None:
+        if first_byte == TLS_HANDSHAKE:
+            has_tls_port = bool(self._broker.settings.identity)
+            advice = f"use port {self._broker.port}" if has_tls_port else "write mqtt:// there, or turn TLS off"
+            reason = f"uses TLS on a plain-text port; {advice}"
+            self._broker.reject(self, reason, Reason.MALFORMED_PACKET, RefusalKind.UNKNOWN_CLIENT)
+        elif first_byte != incoming.CONNECT:
+            self._broker.reject(self, "does not speak MQTT", Reason.MALFORMED_PACKET, RefusalKind.STRANGER)
+
+    def accept(self, session: Subscriber) -> None:
+        """Answer the CONNECT, and handle the client's other packets from now on."""
+        self.session = session
+        self.will = self.client.will
+        self.packet_bytes_max = self._broker.settings.packet_bytes_max
+        # A client may pay for each packet, so TCP's probes wait for its own keep-alive.
+        enable_tcp_keepalive(self.transport.get_extra_info("socket"), self.client.keep_alive_s * _KEEP_ALIVE_FACTOR)
+
+        is_stored = isinstance(session, StoredSession)
+        self.send(
+            outgoing.encode_connack(self.client, self.client_id, self.packet_bytes_max, has_stored_session=is_stored)
+        )
+
+    def close(self, code: Reason | None = None) -> None:
+        """End the connection and publish its will. The client is sent `code` if its version of MQTT allows that."""
+        if self.is_closed:
+            return
+        if code is not None:
+            encode = outgoing.encode_refusal if self.session is None else outgoing.encode_disconnect
+            self.send(encode(self.client, code))
+        self.close_transport()
+
+        self._broker.on_closed(self)
+        if self.will is not None:
+            self._router.publish(self.will, self.session)
+        self.session = None
+
+    def eof_received(self) -> None:
+        self.close()
+
+    def connection_lost(self, _error: Exception | None) -> None:
+        self.close()
+
+    def on_packet_error(self, error: PacketError) -> None:
+        kind = RefusalKind.UNKNOWN_CLIENT if self.session is None else RefusalKind.CUT_OFF
+        self._broker.reject(self, str(error), error.code, kind)
+
+    def enforce_timeouts(self, now_s: float) -> None:
+        if self.is_waiting:
+            return
+
+        keep_alive_s = self.client.keep_alive_s
+        if self.session is None:
+            if now_s - self._opened_at_s > _CONNECT_TIMEOUT_S:
+                reason = f"sent no complete CONNECT within {_CONNECT_TIMEOUT_S:g} s"
+                kind = RefusalKind.UNKNOWN_CLIENT if self._has_received else RefusalKind.STRANGER
+                self._broker.reject(self, reason, Reason.UNSPECIFIED_ERROR, kind)
+        elif now_s > self.packet_deadline_s:
+            reason = "stopped in the middle of a packet; check its network"
+            self._broker.reject(self, reason, Reason.KEEP_ALIVE_TIMEOUT, RefusalKind.VANISHED)
+        elif keep_alive_s and now_s - self.read_at_s > keep_alive_s * _KEEP_ALIVE_FACTOR:
+            reason = f"was idle for longer than its keep-alive of {keep_alive_s} s; check its network, unless it sleeps"
+            self._broker.reject(self, reason, Reason.KEEP_ALIVE_TIMEOUT, RefusalKind.VANISHED)
+
+    # Packets
+
+    def before_write(self) -> None:
+        self._broker.write_journals()
+
+    def on_writable(self) -> None:
+        if self.session is not None:
+            self.session.send_queued()
+
+    def handle_packet(self, first_byte: int, body: bytes) -> bool:
+        session = self.session
+        if session is None:
+            self.client = Connect(is_version_5=incoming.is_version_5(body))  # A refusal needs the version too.
+            self.client = incoming.parse_connect(body)
+            self._broker.admit(self)
             return True
-        keep_alive = self.session.keep_alive
-        return bool(keep_alive) and self._loop_time() - self.read_at > keep_alive * _KEEP_ALIVE_FACTOR
 
-    async def start(self) -> None:
-        self._spawn(self._send_loop())
-        await super().start()
+        match packet := incoming.parse_packet(first_byte, body, self.client):
+            case Message():
+                return self._publish(session, packet)
+            case Puback():
+                session.on_puback(packet.packet_id)
+            case Pubrel():
+                # An unknown id is from an earlier connection, on which its message was delivered.
+                self._unreleased_ids.discard(packet.packet_id)
+                self.send(outgoing.encode_acknowledgement(self.client, outgoing.PUBCOMP, packet.packet_id))
+            case Subscribe():
+                self._subscribe(session, packet)
+            case Unsubscribe():
+                codes = [self._router.unsubscribe(session, topic_filter) for topic_filter in packet.filters]
+                self.send(outgoing.encode_unsuback(self.client, packet.packet_id, codes))
+            case Ping():
+                self.send(outgoing.PINGRESP)
+            case Disconnect():
+                if not packet.keeps_will:
+                    self.will = None
+                self.close()
+        return True
 
-    async def stop(self) -> None:
-        self.outbox.close()
-        self.end(None)
-        for task in self._tasks - {asyncio.current_task()}:
-            task.cancel()
-        await super().stop()
+    def _publish(self, session: Subscriber, message: Message) -> bool:
+        """Deliver and acknowledge a message. Return False if it has to wait for a subscriber."""
+        if (full_subscriber := self._router.find_full_subscriber(message.topic, session)) is not None:
+            self.wait()
+            full_subscriber.call_when_free(self.resume)
+            return False
 
-    async def wait_disconnect(self) -> Any:
-        return await asyncio.shield(self._ended)
+        is_repeated = message.qos == 2 and message.packet_id in self._unreleased_ids
+        is_accepted = is_repeated or self._router.publish(message, session)
+        if message.qos == 2 and is_accepted:
+            self._unreleased_ids.add(message.packet_id)
 
-    async def handle_disconnect(self, disconnect: Any) -> None:
-        self.end(disconnect)
+        if message.qos:
+            kind = outgoing.PUBACK if message.qos == 1 else outgoing.PUBREC
+            code = Reason.SUCCESS if is_accepted else Reason.NOT_AUTHORIZED
+            self.send(outgoing.encode_acknowledgement(self.client, kind, message.packet_id, code))
+        return True
 
-    def end(self, disconnect: Any) -> None:
-        """Let amqtt's loop for this client finish. If `disconnect` is None, the client's will is published."""
-        if not self._ended.done():
-            self._ended.set_result(disconnect)
+    def _subscribe(self, session: Subscriber, request: Subscribe) -> None:
+        if isinstance(session, StoredSession):
+            self.send(outgoing.encode_suback(self.client, request.packet_id, [1] * len(request.subscriptions)))
+            session.replace_filters([subscription.filter for subscription in request.subscriptions])
+            return
 
-    def cut(self, reason: str) -> None:
-        """Close the connection immediately, without waiting for the client to read what was sent."""
-        _log.warning("closing %s: %s", self.session.client_id, reason)
-        self.outbox.close()
-        self.end(None)
-        self.writer.abort()
+        has_certificate = self.credentials.certificate_name is not None
+        codes = []
+        with_retained = []
+        for subscription in request.subscriptions:
+            is_new = subscription.filter not in self._router.subscriptions.get_filters(session)
+            code = self._router.subscribe(session, subscription, has_certificate=has_certificate)
+            codes.append(code)
+            if code < Reason.UNSPECIFIED_ERROR and subscription.wants_retained(is_new=is_new):
+                with_retained.append(subscription)
 
-    def _spawn(self, coroutine: Any) -> None:
-        task = asyncio.ensure_future(coroutine)
-        self._tasks.add(task)
-        task.add_done_callback(self._on_task_done)
-
-    def _on_task_done(self, task: asyncio.Task[None]) -> None:
-        self._tasks.discard(task)
-        if not task.cancelled() and task.exception() is not None:
-            self.cut(f"{task.exception()}")
-
-    async def _send_loop(self) -> None:
-        try:
-            await self.outbox.run()
-        except OSError:
-            self.end(None)
-
-    async def read_packets(self) -> None:
-        try:
-            while await self._read_packet():
-                pass
-        except (asyncio.IncompleteReadError, OSError, asyncio.CancelledError):
-            pass  # The connection is gone or `stop` cancelled this task. The cleanup is the same.
-        except (EdgewaterError, AMQTTError, MQTTError, NoDataError, ValueError, IndexError) as error:
-            self.cut(str(error))
-        self.end(None)
-
-    async def _read_packet(self) -> bool:
-        """Read and handle one control packet. Return False after DISCONNECT."""
-        first_byte, length = await self._stream.readexactly(2)
-        self.read_at = self._loop_time()
-        self._packet_deadline = self.read_at + _PACKET_TIMEOUT_S
-        if length & 0x80:
-            length &= 0x7F
-            for shift in (7, 14, 21):
-                (byte,) = await self._stream.readexactly(1)
-                length |= (byte & 0x7F) << shift
-                if not byte & 0x80:
-                    break
-            else:
-                raise DecodeError("the length of an MQTT packet has more than four bytes")
-        if length > self._broker.settings.packet_bytes_max:
-            raise LimitError(
-                "MQTT packet bytes",
-                length,
-                self._broker.settings.packet_bytes_max,
-                "send smaller batches or raise mqtt.packet_bytes_max",
-            )
-        body = await self._read_body(length)
-        self._packet_deadline = math.inf
-        kind = first_byte >> 4
-        if kind == PUBLISH and first_byte & 0x06 != 0x04:
-            await self._on_publish(first_byte, body)
-        elif kind == PUBACK:
-            self.outbox.on_puback(int.from_bytes(body[:2], "big"))
-        else:
-            await self._on_other_packet(first_byte, body)
-        return kind != 14
-
-    async def _read_body(self, length: int) -> bytes:
-        """Read a packet's body. Arriving bytes count as life, because a client cannot ping within a packet."""
-        body = bytearray()
-        while len(body) < length:
-            chunk = await self._stream.read(length - len(body))
-            if not chunk:
-                raise asyncio.IncompleteReadError(b"", length)
-            self.read_at = self._loop_time()
-            if len(chunk) == length:
-                return chunk
-            body += chunk
-            earned_s = len(chunk) / _PACKET_BYTES_PER_S_MIN
-            self._packet_deadline = min(self._packet_deadline + earned_s, self.read_at + _PACKET_TIMEOUT_S)
-        return bytes(body)
-
-    async def _on_publish(self, first_byte: int, body: bytes) -> None:
-        """Deliver a QoS 0 or 1 PUBLISH to all subscribers, then send PUBACK for QoS 1."""
-        topic_end = 2 + int.from_bytes(body[:2], "big")
-        qos = first_byte >> 1 & 0x03
-        payload_at = topic_end + (2 if qos else 0)
-        if qos == 3 or payload_at > len(body):
-            raise DecodeError("a PUBLISH packet is shorter than its topic, or of QoS 3")
-        topic = body[2:topic_end].decode("utf-8")
-        if not topic or topic[0] == "$" or "+" in topic or "#" in topic or "\0" in topic:
-            raise RejectError(f"{topic!r} cannot be published to; use a topic without wildcards and leading $")
-        payload = memoryview(body)[payload_at:]
-        if self.name is None or self._broker.allows(self.name, "publish to", topic):
-            await self._broker.deliver(topic, payload, qos)
-            if first_byte & 0x01:
-                await self._broker.retain_message(self.session, topic, bytes(payload), qos)
-        if qos and not self.writer.is_closed:
-            self.writer.write(b"\x40\x02" + body[topic_end:payload_at])
-            if self.writer.waiting() > 65536:
-                await self.writer.drain()
-
-    async def _on_other_packet(self, first_byte: int, body: bytes) -> None:
-        """Pass a packet to amqtt's handler. A QoS 2 PUBLISH gets its own task, because it waits for PUBREL."""
-        header = MQTTFixedHeader(first_byte >> 4, first_byte & 0x0F, len(body))
-        if header.packet_type != PUBLISH and header.packet_type not in _HANDLERS:
-            raise RejectError(f"a connected client cannot send an MQTT packet of type {header.packet_type}")
-        packet = await packet_class(header).from_stream(BufferReader(body), fixed_header=header)
-        if header.packet_type in (SUBSCRIBE, UNSUBSCRIBE) and not packet.payload.topics:
-            raise DecodeError("a SUBSCRIBE or UNSUBSCRIBE packet is shorter than its filters")
-        if header.packet_type != PUBLISH:
-            await getattr(self, _HANDLERS[header.packet_type])(packet)
-        elif len(self._tasks) > self._qos2_max:
-            raise LimitError("QoS 2 messages in flight", len(self._tasks), self._qos2_max, "use QoS 1")
-        else:
-            self._spawn(self.handle_publish(packet))
+        self.send(outgoing.encode_suback(self.client, request.packet_id, codes))
+        for subscription in with_retained:
+            self._router.send_retained(session, subscription)

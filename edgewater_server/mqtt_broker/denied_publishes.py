@@ -7,6 +7,7 @@ a count and the last reason are kept.
 from __future__ import annotations
 
 import logging
+import time
 from collections import OrderedDict
 from typing import Any
 
@@ -34,20 +35,21 @@ class DenialTracker:
         self._dropped = 0
         self._last_drop: DropEntry | None = None
 
-    def record_drop(self, text: str, time_s: float) -> None:
+    def record_drop(self, text: str) -> None:
         """Record a dropped message or connection. `text` gives the reason and the remedy."""
         self._dropped += 1
-        self._last_drop = {"text": text, "at": time_s}
+        self._last_drop = {"text": text, "at": time.time()}
 
-    def record_rejected_client(self, address: str, reason: str, *, now_s: float, time_s: float) -> None:
+    def raise_alert(self, text: str) -> None:
+        self._alerts.raise_alert(text, time.time(), _log)
+
+    def record_rejected_client(self, address: str, reason: str) -> None:
         """Raise a rate-limited alert that the client at `address` was rejected. `reason` includes the remedy."""
-        if self._senders.allow_alert(f"{address} {reason}", now_s):
-            self._alerts.raise_alert(f"{address} {reason}", time_s, _log)
+        if self._senders.allow_alert(f"{address} {reason}", time.monotonic()):
+            self.raise_alert(f"{address} {reason}")
 
-    def record_denial(
-        self, name: str, action: str, topic: str, reason: str = _DEFAULT_REASON, *, now_s: float, time_s: float
-    ) -> None:
-        """Record that user `name` was denied `action` on `topic`. `now_s` is monotonic, and `time_s` is Unix time."""
+    def record_denial(self, name: str, action: str, topic: str, reason: str = _DEFAULT_REASON) -> None:
+        """Record that user `name` was denied `action` on `topic`."""
         self.count += 1
         topic = topic[:TOPIC_CHARACTERS_MAX]
         previous = self._latest_by_user.pop(name, None)
@@ -55,14 +57,14 @@ class DenialTracker:
             "name": name,
             "count": 1 + (previous["count"] if previous else 0),
             "last": f"{action} {topic}",
-            "at": time_s,
+            "at": time.time(),
         }
         if len(self._latest_by_user) > NAMES_MAX:
             self._latest_by_user.popitem(last=False)
         text = f"{quote_value(name)} may not {action} {quote_value(topic)}, {reason}"
-        self.record_drop(text, time_s)
-        if self._senders.allow_alert(name, now_s):
-            self._alerts.raise_alert(text, time_s, _log)
+        self.record_drop(text)
+        if self._senders.allow_alert(name, time.monotonic()):
+            self.raise_alert(text)
 
     def status_fields(self) -> dict[str, Any]:
         """Return the fields for the status file. The most recently denied user comes last."""

@@ -10,7 +10,7 @@ from edgewater.tls.handshake_errors import explain_tls_error
 
 from .refused_clients import RefusalKind
 
-__all__ = ["classify_handshake_error", "explain_client_handshake_error"]
+__all__ = ["NO_TLS_ADVICE", "classify_handshake_error", "explain_client_handshake_error"]
 
 _FIX_ENROLL_AGAIN = (
     "run the line that `edgewater enroll` prints here on that client, or give it a token: `edgewater enroll NAME`"
@@ -36,6 +36,7 @@ _HANDSHAKE_ERRORS = {
     "SSLV3_ALERT_CERTIFICATE_UNKNOWN": "it rejects the broker's certificate; check its clock and its trusted CAs",
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": f"it presented no certificate; {_FIX_ENROLL_AGAIN}",
 }
+NO_TLS_ADVICE = "it does not use TLS, which this port requires; write mqtts:// there, or turn TLS on"
 _NO_TLS = ("WRONG_VERSION_NUMBER", "HTTP_REQUEST", "UNSUPPORTED_PROTOCOL", "UNKNOWN_PROTOCOL", "BAD_RECORD_TYPE")
 
 
@@ -49,14 +50,14 @@ def explain_client_handshake_error(error: ssl.SSLError) -> str:
             )
         return _VERIFICATION_ERRORS.get(error.verify_code) or explain_tls_error(error)
     if error.reason in _NO_TLS:
-        return "it does not use TLS, which this port requires; write mqtts:// there, or turn TLS on"
+        return NO_TLS_ADVICE
     return _HANDSHAKE_ERRORS.get(error.reason or "") or explain_tls_error(error)
 
 
 def classify_handshake_error(error: ssl.SSLError) -> RefusalKind:
-    """Tell devices from scanners and health checks, which neither present a certificate nor verify the broker's."""
+    """Tell devices from other clients, which neither present a certificate nor verify the broker's."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return RefusalKind.REVOKED if error.verify_code == _REVOKED else RefusalKind.DEVICE
     reason = error.reason or ""
     rejects_broker = "ALERT" in reason and reason in _HANDSHAKE_ERRORS
-    return RefusalKind.DEVICE if rejects_broker else RefusalKind.STRANGER
+    return RefusalKind.DEVICE if rejects_broker else RefusalKind.UNKNOWN_CLIENT

@@ -1,7 +1,8 @@
-"""Count the clients that the broker refuses, and list those that keep trying, for `edgewater status`.
+"""Count the clients that the broker refuses or cuts off, and list the repeated cases for `edgewater status`.
 
 A refusal is lasting once it has happened REFUSALS_MIN times over at least LASTING_S. It ends when the client connects,
 or when it has stopped trying. Metered and sleeping devices try rarely, so that wait grows with the client's pauses.
+A client that is cut off has connected each time, so only that wait ends its entry.
 
 OpenSSL does not hand out a certificate that it has rejected. So a device is known only if it is the one client that has
 connected from that address since the broker started.
@@ -16,7 +17,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from itertools import islice
 
-from edgewater.status.brokers import RefusedClientEntry
+from edgewater.status.brokers import RefusedClientEntry, is_warning
 
 __all__ = ["RefusalKind", "RefusedClients"]
 
@@ -34,8 +35,20 @@ _QUIET_PAUSES = 5
 class RefusalKind(Enum):
     DEVICE = auto()
     REVOKED = auto()
+    UNKNOWN_CLIENT = auto()
+    """The client speaks MQTT or TLS, but nothing shows that it is one of the user's devices."""
     STRANGER = auto()
-    """Nothing shows that the client is a device. It may be a port scan or a health check, so it is only counted."""
+    """The client speaks neither. It may be a port scan or a health check, so it is only counted."""
+    CUT_OFF = auto()
+    """A connected client has broken the protocol or a limit."""
+    VANISHED = auto()
+    """A connected client has timed out or was replaced, which is also what a sleeping sensor looks like."""
+
+
+_AFTER_CONNECTING = (RefusalKind.CUT_OFF, RefusalKind.VANISHED)
+_ONLY_WARNINGS = (RefusalKind.UNKNOWN_CLIENT, RefusalKind.VANISHED)
+_Key = tuple[str, RefusalKind, str]
+"""The address, the kind and, for a client that had connected, its user name."""
 
 
 @dataclass(slots=True)
@@ -56,33 +69,38 @@ class RefusedClients:
 
     def __init__(self) -> None:
         self.count = 0
-        self._clients: OrderedDict[str, _RefusedClient] = OrderedDict()
+        self._clients: OrderedDict[_Key, _RefusedClient] = OrderedDict()
         self._names: OrderedDict[str, str] = OrderedDict()
         """The client that has connected from each address, or "" if several have."""
 
     def record_refusal(self, address: str, reason: str, kind: RefusalKind, now_s: float, device: str = "") -> None:
         """Record a refusal. `reason` continues a sentence about the client, and includes the remedy."""
-        self.count += 1
+        is_cut_off = kind in _AFTER_CONNECTING
+        if not is_cut_off:
+            self.count += 1
         if kind is RefusalKind.STRANGER:
             return
 
-        client = self._clients.get(address)
+        key = (address, RefusalKind.DEVICE if kind is RefusalKind.REVOKED else kind, device if is_cut_off else "")
+        client = self._clients.get(key)
         entry = RefusedClientEntry(
             address=address,
-            device=device or self._names.get(address, ""),
+            device=device if is_cut_off else device or self._names.get(address, ""),
             reason=reason,
             count=1,
             revoked=kind is RefusalKind.REVOKED,
+            cut_off=is_cut_off,
+            only_warning=kind in _ONLY_WARNINGS,
         )
         if client is None or now_s - client.last_s > _QUIET_MAX_S:
-            self._clients[address] = _RefusedClient(entry, now_s, now_s)
+            self._clients[key] = _RefusedClient(entry, now_s, now_s)
         else:
             entry["count"] += client.entry["count"]
             client.entry = entry
             client.longest_pause_s = max(client.longest_pause_s, now_s - client.last_s)
             client.last_s = now_s
 
-        self._clients.move_to_end(address)
+        self._clients.move_to_end(key)
         if len(self._clients) > CLIENTS_MAX:
             self._clients.popitem(last=False)
 
@@ -94,11 +112,12 @@ class RefusedClients:
             self._names.popitem(last=False)
 
         # Behind a NAT, one device's connection says nothing about another's.
-        client = self._clients.get(address)
-        if client is not None and (is_alone or client.entry["device"] == name):
-            del self._clients[address]
+        for key in ((address, RefusalKind.DEVICE, ""), (address, RefusalKind.UNKNOWN_CLIENT, "")):
+            client = self._clients.get(key)
+            if client is not None and (is_alone or client.entry["device"] == name):
+                del self._clients[key]
 
     def list_lasting(self, now_s: float) -> list[RefusedClientEntry]:
-        """Return the clients that keep being refused, in the order in which that began."""
-        clients = sorted(self._clients.values(), key=lambda client: client.first_s)
+        """Return the clients that keep being refused, problems first and then in the order in which that began."""
+        clients = sorted(self._clients.values(), key=lambda client: (is_warning(client.entry), client.first_s))
         return [*islice((client.entry for client in clients if client.is_lasting(now_s)), LISTED_MAX)]

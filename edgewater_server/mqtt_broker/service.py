@@ -24,6 +24,7 @@ from edgewater_server.log_server.open_file_limits import RESERVED_FILES, raise_o
 
 from .acl import AccessControlList, build_rules, parse_grants
 from .broker import EmbeddedBroker
+from .mapping_sessions import SessionSource
 from .settings import MqttSettings
 
 __all__ = ["run", "validate_settings"]
@@ -54,11 +55,11 @@ def validate_settings(settings: MqttSettings) -> None:
         )
 
 
-async def _serve(run_dir: Path | None, settings: MqttSettings, access: AccessControlList) -> int:
+async def _serve(run_dir: Path | None, broker: EmbeddedBroker) -> int:
+    settings = broker.settings
     loop = asyncio.get_running_loop()
     stopping = asyncio.Event()
     handle_stop_signals_in_loop(loop, stopping.set)
-    broker = EmbeddedBroker(settings, access)
     await broker.start()
     _log.info("MQTT broker at %s", MqttAddress(settings.host, broker.port, bool(settings.identity)))
     status = StatusFile(run_dir, "mqtt")
@@ -70,6 +71,7 @@ async def _serve(run_dir: Path | None, settings: MqttSettings, access: AccessCon
                 local_port=settings.local_port,
                 handshakes_refused=broker.refused_clients.count,
                 refused_clients=broker.refused_clients.list_lasting(time.monotonic()),
+                journal_problems=() if broker.mappings is None else broker.mappings.list_problems(),
                 **broker.refusals.status_fields() | broker.counters(),
             )
         )
@@ -77,13 +79,20 @@ async def _serve(run_dir: Path | None, settings: MqttSettings, access: AccessCon
             async with asyncio.timeout(_STATUS_INTERVAL_S):
                 await stopping.wait()
         except TimeoutError:
-            await broker.reload_certificates()
+            broker.reload_certificates()
             broker.reload_passwords()
+            if broker.mappings is not None:
+                await broker.mappings.tick()
     await broker.shutdown()
     return 0
 
 
-def run(run_dir: Path | None, settings: MqttSettings, mapped: Iterable[str] = ()) -> int:
+def run(
+    run_dir: Path | None,
+    settings: MqttSettings,
+    mapped: Iterable[str] = (),
+    session_source: SessionSource | None = None,
+) -> int:
     """Serve until SIGTERM or SIGINT, then return 0. `mapped` holds the topic filters that mappings may read.
 
     Raise StopError if a port cannot be bound, and SettingsError for plain text on a non-loopback address.
@@ -97,6 +106,4 @@ def run(run_dir: Path | None, settings: MqttSettings, mapped: Iterable[str] = ()
         )
         settings = replace(settings, connections_max=available_files)
     access = AccessControlList(build_rules(mapped=mapped, grants=parse_grants(settings.grants)))
-    logging.getLogger("amqtt").setLevel(logging.CRITICAL)
-    logging.getLogger("transitions").setLevel(logging.CRITICAL)
-    return asyncio.run(_serve(run_dir, settings, access))
+    return asyncio.run(_serve(run_dir, EmbeddedBroker(settings, access, session_source)))

@@ -1,17 +1,17 @@
-"""Define the `[mqtt]` settings of the embedded broker. They are separate so that `--help` need not import amqtt."""
+"""Define the `[mqtt]` settings of the embedded broker. They are separate so that `--help` need not import asyncio."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
-from edgewater.limits import BATCH_BYTES_MAX, HEADER_BYTES_MAX, KIB, MIB
+from edgewater.limits import KIB, MIB
 from edgewater.protocol.mqtt_url import MQTT_PORT
 from edgewater.settings.loading import setting
 
-__all__ = ["MqttSettings"]
+__all__ = ["PACKET_BYTES_MAX", "MqttSettings"]
 
-PACKET_FRAME_BYTES = 4096
-"""The allowance for the MQTT header and the topic, in addition to the largest batch."""
+PACKET_BYTES_MAX = 4 * MIB
+"""Far more than a batch needs, because Zigbee2MQTT lists all its devices in one message, with about 3.5 kB each."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -46,7 +46,7 @@ class MqttSettings:
         10_000, help="maximum concurrent connections; more are closed", minimum=1, maximum=60_000
     )
     packet_bytes_max: int = setting(
-        BATCH_BYTES_MAX + HEADER_BYTES_MAX + PACKET_FRAME_BYTES,
+        PACKET_BYTES_MAX,
         help="largest MQTT packet; a client that sends a larger one is disconnected",
         minimum=4 * KIB,
         maximum=16 * MIB,
@@ -65,4 +65,9 @@ class MqttSettings:
     )
     retained_bytes_max: int = setting(
         16 * MIB, help="maximum total size of retained messages; at the limit, new ones are not retained", minimum=0
+    )
+    journal_bytes_max: int = setting(
+        32 * MIB,
+        help="under `up`: maximum bytes kept for one mapping, on disk and in memory; further messages are lost",
+        minimum=64 * KIB,
     )

@@ -1,209 +1,201 @@
-"""Queue outgoing messages for each subscriber of the embedded broker, and cache each topic's subscribers.
+"""Queue the outgoing messages of each subscriber of the embedded broker.
 
 A message is written directly to a subscriber that keeps up, and queued otherwise. When a queue is full, the broker
 stops reading from its publishers, so TCP backpressure reaches all the way to the devices' spools. A subscriber that
-reads nothing for `stall_timeout_s` while its queue is full is disconnected, so one stalled client cannot block the
-others for long.
+reads nothing for `stall_timeout_s` while publishers wait is disconnected, so it cannot block the others for long.
 
-Guarantees: each publisher's messages are delivered in order. Queued messages are lost with the subscriber's connection,
-and the acknowledgement protocol resends them.
+Guarantees: each publisher's messages are delivered in order. Queued messages are lost with the subscriber's connection.
 
-Limits: each queue's messages and bytes, the messages in flight and the number of cached topics are limited.
+Limits: each queue's messages and bytes are limited, and so are the messages in flight.
 """
 
 from __future__ import annotations
 
 import asyncio
+from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping
-from typing import Generic, Protocol, TypeVar
+from collections.abc import Callable
+from typing import Protocol
 
-from edgewater.protocol.topic_filters import filter_matches
+from edgewater.errors import quote_value
 
 from .settings import MqttSettings
+from .subscriptions import Delivery
+from .wire.incoming import Connect, Message
+from .wire.outgoing import encode_publish
+from .wire.properties import Property
 
-__all__ = ["SubscriberCache", "SubscriberQueue", "encode_publish_header"]
+__all__ = ["PACKET_IDS", "OutputStream", "Subscriber", "SubscriberQueue"]
 
-_WRITE_BUFFER_BYTES = 256 * 1024
-_PACKET_IDS = 65535
-_CACHED_TOPICS_MAX = 20_000
-_CACHED_CHARACTERS_MAX = 512
-"""Longer topics are not cached, because anonymous clients can choose topics of up to 65,535 characters."""
-
-T = TypeVar("T")
+PACKET_IDS = 65535
+_OVERFILL_FACTOR = 4
+"""Wills and retained messages have no publisher that could wait, so they may fill a queue this many times."""
 
 
 class OutputStream(Protocol):
     """The writing side of a connection."""
 
-    def write(self, data: bytes) -> None:
-        """Buffer bytes for sending."""
-        ...
+    @property
+    def is_writable(self) -> bool: ...
 
-    def waiting(self) -> int:
-        """Return the number of bytes that have not been passed to the operating system yet."""
-        ...
-
-    async def drain(self) -> None:
-        """Wait until the buffer is nearly empty."""
-        ...
+    def send(self, packet: bytes) -> None: ...
 
 
-def encode_publish_header(topic: bytes, payload_bytes: int, qos: int, packet_id: int, retain: bool) -> bytes:
-    """Encode an MQTT 3.1.1 PUBLISH up to its payload (section 3.3). `topic` includes its two-byte length prefix."""
-    length = len(topic) + payload_bytes + (2 if qos else 0)
-    header = bytearray([0x30 | qos << 1 | retain])
-    while length > 0x7F:
-        header.append(length & 0x7F | 0x80)
-        length >>= 7
-    header.append(length)
-    header += topic
-    if qos:
-        header += packet_id.to_bytes(2, "big")
-    return bytes(header)
+class Subscriber(ABC):
+    """A destination of messages, with the publishers that wait for it.
 
-
-class SubscriberCache(Generic[T]):
-    """Caches the authorized subscribers of each topic until a matching subscription changes.
-
-    `T` is the type that represents a subscriber. Each device subscribes to its own topic, so exact filters are looked
-    up directly and only wildcard filters are scanned.
+    Attributes:
+        user: The name by which the ACL decides what it may read. If it is None, the ACL does not apply.
     """
 
-    def __init__(self, may_read: Callable[[T, str], bool] = lambda _subscriber, _topic: True) -> None:
-        self._may_read = may_read
-        self._subscribers_by_topic: dict[str, tuple[tuple[T, int], ...]] = {}
-        self._wildcard_filters: dict[str, None] = {}
-
-    def clear(self) -> None:
-        """Empty the cache. Call this when the ACL changes."""
-        self._subscribers_by_topic.clear()
-
-    def on_subscription_changed(self, topic_filter: str, *, subscribed: bool) -> None:
-        """Call this after adding or removing a subscription. `subscribed` is true if the filter is still in use."""
-        if "+" not in topic_filter and "#" not in topic_filter:
-            self._subscribers_by_topic.pop(topic_filter, None)
-            return
-        self._subscribers_by_topic.clear()
-        if subscribed:
-            self._wildcard_filters[topic_filter] = None
-        else:
-            self._wildcard_filters.pop(topic_filter, None)
-
-    def subscribers(
-        self, topic: str, subscriptions: Mapping[str, Iterable[tuple[T, int]]]
-    ) -> tuple[tuple[T, int], ...]:
-        """Return each subscriber once, with the highest QoS among its filters that match `topic`."""
-        result = self._subscribers_by_topic.get(topic)
-        if result is None:
-            highest_qos: dict[int, tuple[T, int]] = {}
-            for topic_filter in (
-                topic,
-                *(pattern for pattern in self._wildcard_filters if filter_matches(pattern, topic)),
-            ):
-                for subscriber, qos in subscriptions.get(topic_filter, ()):
-                    previous = highest_qos.get(id(subscriber))
-                    if previous is None or previous[1] < qos:
-                        highest_qos[id(subscriber)] = (subscriber, qos)
-            if len(self._subscribers_by_topic) >= _CACHED_TOPICS_MAX:
-                self._subscribers_by_topic.clear()
-            result = tuple(entry for entry in highest_qos.values() if self._may_read(entry[0], topic))
-            if len(topic) <= _CACHED_CHARACTERS_MAX:
-                self._subscribers_by_topic[topic] = result
-        return result
-
-
-class SubscriberQueue:
-    """The outgoing messages of one subscriber: those that are queued, and the packet ids of those in flight."""
-
-    def __init__(self, stream: OutputStream, settings: MqttSettings, now: Callable[[], float]) -> None:
-        self._stream = stream
+    def __init__(self, user: str | None, settings: MqttSettings, now: Callable[[], float]) -> None:
+        self.user = user
+        self.sent = 0
         self._settings = settings
         self._now = now
-        self._queue: deque[tuple[bytes, bytes | memoryview, int, bool]] = deque()
-        self._in_flight: set[int] = set()
-        self._packet_id = 0
-        self._progress_at = now()
-        self._wake = asyncio.Event()
-        self._space = asyncio.Event()
-        self.closed = False
-        self.bytes = 0
-        self.sent = 0
+        self._progress_at_s = now()
+        self._waiting_publishers: list[Callable[[], None]] = []
 
     @property
-    def full(self) -> bool:
-        """Whether a publisher must wait before calling `offer`."""
-        return self.bytes >= self._settings.queue_bytes_max or len(self._queue) >= self._settings.queue_messages_max
+    @abstractmethod
+    def is_full(self) -> bool:
+        """Whether publishers must wait before `offer()` is called."""
 
-    def offer(self, topic: bytes, payload: bytes | memoryview, qos: int, retain: bool = False) -> None:
-        """Send the message now if possible, or queue it. Check `full` first. A closed queue ignores the message."""
-        if self.closed:
-            return
-        if not self._queue and self._may_send(qos) and self._stream.waiting() < _WRITE_BUFFER_BYTES:
-            self._send(topic, payload, qos, retain)
-            return
+    @property
+    @abstractmethod
+    def queued_bytes(self) -> int:
+        """The size of the messages that are kept for the client."""
+
+    @abstractmethod
+    def offer(self, message: Message, delivery: Delivery) -> None:
+        """Send the message now if possible, or keep it."""
+
+    @abstractmethod
+    def on_puback(self, packet_id: int) -> None:
+        """Record a PUBACK. An unknown packet id is ignored."""
+
+    @abstractmethod
+    def send_queued(self) -> None:
+        """Send as many of the waiting messages as the client can take."""
+
+    @property
+    def is_stalled(self) -> bool:
+        return self._now() - self._progress_at_s >= self._settings.stall_timeout_s
+
+    @property
+    def blocks_publishers(self) -> bool:
+        return bool(self._waiting_publishers)
+
+    def call_when_free(self, resume: Callable[[], None]) -> None:
+        self._waiting_publishers.append(resume)
+
+    def release_publishers(self) -> None:
+        """Resume the waiting publishers if there is space, but not in the middle of another client's packet."""
+        if self._waiting_publishers and not self.is_full:
+            asyncio.get_running_loop().call_soon(self._resume_publishers)
+
+    def _resume_publishers(self) -> None:
+        while self._waiting_publishers and not self.is_full:
+            self._waiting_publishers.pop(0)()
+
+
+class SubscriberQueue(Subscriber):
+    """The messages for one connected client. `report_drop` is called with the reason for each that it cannot get."""
+
+    def __init__(
+        self,
+        stream: OutputStream,
+        client: Connect,
+        user: str | None,
+        settings: MqttSettings,
+        now: Callable[[], float],
+        report_drop: Callable[[str], None],
+    ) -> None:
+        super().__init__(user, settings, now)
+        self._stream = stream
+        self._client = client
+        self._report_drop = report_drop
+        self._in_flight_max = min(settings.in_flight_max, client.receive_maximum)
+        self._queue: deque[tuple[Message, Delivery]] = deque()
+        self._bytes = 0
+        self._in_flight: set[int] = set()
+        self._packet_id = 0
+
+    @property
+    def is_full(self) -> bool:
+        return bool(self._queue) and self._measure_fill() >= 1
+
+    def _measure_fill(self) -> float:
+        return max(self._bytes / self._settings.queue_bytes_max, len(self._queue) / self._settings.queue_messages_max)
+
+    @property
+    def queued_bytes(self) -> int:
+        return self._bytes
+
+    def offer(self, message: Message, delivery: Delivery) -> None:
         if not self._queue:
-            self._progress_at = self._now()
-        self._queue.append((topic, payload, qos, retain))
-        self.bytes += len(topic) + len(payload)
-        self._wake.set()
+            if self._may_send(message, delivery):
+                self._send(message, delivery)
+                return
+            self._progress_at_s = self._now()
+        elif self._measure_fill() >= _OVERFILL_FACTOR:
+            self._drop(message, "its queue is full; raise queue_messages_max and queue_bytes_max in [mqtt]")
+            return
+        self._queue.append((message, delivery))
+        self._bytes += message.size
 
     def on_puback(self, packet_id: int) -> None:
-        """Record a PUBACK. Unknown packet ids are ignored, as MQTT requires."""
         self._in_flight.discard(packet_id)
         if self._queue:
-            self._progress_at = self._now()
-            self._wake.set()
+            self._progress_at_s = self._now()
+            self.send_queued()
 
-    async def space(self) -> bool:
-        """Wait until the queue is not full. Return False if the subscriber read nothing for `stall_timeout_s`."""
-        while self.full and not self.closed:
-            remaining = self._progress_at + self._settings.stall_timeout_s - self._now()
-            if remaining <= 0:
-                return False
-            self._space.clear()
-            try:
-                async with asyncio.timeout(remaining):
-                    await self._space.wait()
-            except TimeoutError:
-                continue
-        return True
+    def send_queued(self) -> None:
+        while self._queue and self._may_send(*self._queue[0]):
+            message, delivery = self._queue.popleft()
+            self._bytes -= message.size
+            self._progress_at_s = now_s = self._now()
+            if not message.has_expired(now_s):
+                self._send(message, delivery)
+        self.release_publishers()
 
     def close(self) -> None:
-        """Discard all messages and release the waiting publishers."""
-        self.closed = True
+        """Discard all messages, and release the waiting publishers."""
         self._queue.clear()
-        self._in_flight.clear()
-        self.bytes = 0
-        self._space.set()
-        self._wake.set()
+        self._bytes = 0
+        self.release_publishers()
 
-    async def run(self) -> None:
-        """Send queued messages as the subscriber reads them, until closed. Raise OSError if the connection is lost."""
-        while not self.closed:
-            await self._wake.wait()
-            self._wake.clear()
-            while self._queue and self._may_send(self._queue[0][2]):
-                topic, payload, qos, retain = self._queue.popleft()
-                self.bytes -= len(topic) + len(payload)
-                self._send(topic, payload, qos, retain)
-                self._progress_at = self._now()
-                if not self.full:
-                    self._space.set()
-                if self._stream.waiting() >= _WRITE_BUFFER_BYTES:
-                    await self._stream.drain()
-                    self._progress_at = self._now()
+    def _may_send(self, message: Message, delivery: Delivery) -> bool:
+        if message.qos and delivery.qos and len(self._in_flight) >= self._in_flight_max:
+            return False
+        return self._stream.is_writable
 
-    def _may_send(self, qos: int) -> bool:
-        return qos == 0 or len(self._in_flight) < self._settings.in_flight_max
+    def _send(self, message: Message, delivery: Delivery) -> None:
+        packet_id = self._choose_packet_id() if message.qos and delivery.qos else 0
+        properties = self._encode_properties(message, delivery) if self._client.is_version_5 else None
+        retain = message.retain and delivery.keeps_retain
+        packet = encode_publish(message.topic, message.payload, packet_id, properties, retain=retain)
+        if len(packet) > self._client.packet_bytes_max:
+            self._drop(message, f"it accepts packets of {self._client.packet_bytes_max:,} bytes, not {len(packet):,}")
+            return
 
-    def _send(self, topic: bytes, payload: bytes | memoryview, qos: int, retain: bool) -> None:
-        packet_id = 0
-        if qos:
-            packet_id = self._packet_id % _PACKET_IDS + 1
-            while packet_id in self._in_flight:
-                packet_id = packet_id % _PACKET_IDS + 1
-            self._packet_id = packet_id
+        if packet_id:
             self._in_flight.add(packet_id)
         self.sent += 1
-        self._stream.write(b"".join((encode_publish_header(topic, len(payload), qos, packet_id, retain), payload)))
+        self._stream.send(packet)
+
+    def _choose_packet_id(self) -> int:
+        while True:
+            self._packet_id = self._packet_id % PACKET_IDS + 1
+            if self._packet_id not in self._in_flight:
+                return self._packet_id
+
+    def _encode_properties(self, message: Message, delivery: Delivery) -> bytes:
+        properties = message.properties + delivery.properties
+        if message.expiry_s is not None:
+            remaining_s = max(0, message.expiry_s - int(self._now() - message.arrived_s))
+            properties += Property.MESSAGE_EXPIRY.encode(remaining_s.to_bytes(4))
+        return properties
+
+    def _drop(self, message: Message, reason: str) -> None:
+        self._report_drop(f"{quote_value(message.topic)} for {quote_value(self._client.client_id)}: {reason}")

@@ -42,6 +42,7 @@ _OWN_ENTRIES = (
     "import/",
     "lake/",
     "log/",
+    "mqtt-journal/",
     "plant-is-set-up",
     "ports.json",
     "restore.partial/",

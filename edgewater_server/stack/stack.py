@@ -5,7 +5,7 @@
         ...
 
 By default, servers bind to free loopback ports, which clients read from the status files. Data is stored in
-DIR/{log,lake,agent}, and status files and service logs in DIR/run.
+DIR/{log,lake,agent,mqtt-journal}, and status files and service logs in DIR/run.
 
 Guarantees: any service may be killed at any time. The shutdown order (agents, workers, bridge, then log and broker)
 only saves time.
@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import secrets
 import shutil
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -37,6 +38,7 @@ from edgewater_server.stack.port_reservations import PortReservations
 from edgewater_server.status.data_directory import DirectoryLock, clean_up_previous_run
 from edgewater_server.supervisor import FAILURES_MAX, Service, Supervisor
 from lake.stores.object_store_url import StoreAddress, is_url
+from stream_jobs.mappings.stack_journal import JOURNAL_FOLDER, JournalAccess
 
 from .configuration import StackConfig, as_environment
 
@@ -83,6 +85,7 @@ class Stack:
         self.damage: list[str] = []
         """A message for each damaged file that does not prevent a start."""
         self._is_checked = False
+        self._journal_access = JournalAccess(directory / JOURNAL_FOLDER, secrets.token_hex(16))
         self._partitions = partitions
         self._on_event = on_event or (lambda _text: None)
 
@@ -165,6 +168,7 @@ class Stack:
             str(mqtt_local_port),
             *mqtt_options,
             *self.configuration.build_arguments("mqtt"),
+            environment=self._journal_access.to_environment(),
             group="services",
         )
         bootstrap = external_log or self._start_log(log_port)
@@ -279,6 +283,7 @@ class Stack:
             "--embedded-mqtt",
             addresses.mqtt_url,
             *self.configuration.build_arguments("mapping"),
+            environment=self._journal_access.to_environment(),
             first_tries=1,
         )
 
@@ -303,7 +308,7 @@ class Stack:
             "dir": self.agent_directory(device),
             "drain_timeout_s": drain_timeout_s,
         }
-        own_broker = ["--mqtt", addresses.mqtt_url, "--mqtt-version", "3.1.1"]
+        own_broker = ["--mqtt", addresses.mqtt_url]
         broker = [] if self.configuration.has_external_agent_broker else own_broker
         drain_timeout_s = float(self.configuration.get_value("agent", "drain_timeout_s") or drain_timeout_s)
         command = edgewater_command(

@@ -69,7 +69,7 @@ _ALERTS_INTERVAL_S = 2.0
 _POLL_INTERVAL_S = 0.5
 _INTERRUPTED = 130
 _FAILURE_CHARACTERS_MAX = 500
-_REQUIRED_PACKAGES = ("amqtt", "kafka", "faust", "pyarrow", "deltalake", "duckdb")
+_REQUIRED_PACKAGES = ("kafka", "faust", "pyarrow", "deltalake", "duckdb")
 _ALARMS_TABLE = "edgewater_alarms"
 """Repeated here because `alarms.table` imports pyarrow, which this process does not need."""
 _INGESTION = ("mqtt", "log", "bridge", "worker")

@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from edgewater.errors import quote_value
 from edgewater.settings.unmatched_names import WARNINGS_MAX, UnmatchedName, find_nearest
 from edgewater.status.base import Status
-from edgewater.status.brokers import MqttStatus, describe_refusal
+from edgewater.status.brokers import MqttStatus, describe_refusal, is_warning
 from edgewater.status.decoding import DEVICES_SUFFIX
 from edgewater.status.ingest import DevicesStatus, SourceStatus, WrongClockEntry
 from edgewater.status.jobs import WorkerStatus
@@ -110,17 +110,17 @@ def collect_warnings(observation: StackObservation) -> list[WarningEntry]:
     }
     log_warnings = [*_list_unreported_settings(files), *_list_sharing_warnings(observation, files)]
     notices = collect_notices(observation, "warning")
-    alerts = [*_list_lasting_alerts(files), *_list_revoked_clients(files)]
+    alerts = [*_list_lasting_alerts(files), *_list_refused_clients(files)]
     return [*saved_files, *alerts, *notices, *warnings.values(), *clocks.values(), *log_warnings]
 
 
-def _list_revoked_clients(files: Mapping[str, Status]) -> list[WarningEntry]:
-    """Return a warning for each of the first clients that keep presenting a revoked certificate."""
+def _list_refused_clients(files: Mapping[str, Status]) -> list[WarningEntry]:
+    """Return a warning for each of the first clients that keep being refused or cut off, perhaps rightly."""
     warnings = []
     for service, file in files.items():
         clients = file.refused_clients if isinstance(file, MqttStatus) else ()
         for client in clients:
-            if client["revoked"]:
+            if is_warning(client):
                 text = f"{service} {describe_refusal(client)} ({count_of(client['count'], 'time')})"
                 warnings.append(make_warning(service, "client", client["address"], text))
     return warnings[:WARNINGS_MAX]

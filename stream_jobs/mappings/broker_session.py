@@ -15,6 +15,7 @@ from .message_handler import MappingMessageHandler
 from .pubacks import PubackQueue
 from .roles import Role
 from .settings import MappingSettings
+from .stack_journal import JournalAccess, is_same_broker
 from .subscription_record import SubscriptionFile, SubscriptionRecord
 from .topic_patterns import topic_matches
 
@@ -45,8 +46,12 @@ class BrokerSession:
         """Only the owner may connect, because the broker gives the session to whoever has connected last."""
         self.probe: MqttConnection | None = None
         """A second connection that tests the link, if the service has a partner."""
-        self._is_embedded = url == settings.embedded_mqtt
-        self.mqtt_version = "3.1.1" if self._is_embedded else settings.mqtt_version
+        self._is_embedded = is_same_broker(url, settings.embedded_mqtt)
+        self.journal = JournalAccess.from_environment() if self._is_embedded else None
+        """Set if the broker keeps a journal for this mapping, and passes on each message's time of arrival."""
+        self.mqtt_version = settings.mqtt_version
+        if self._is_embedded:
+            self.mqtt_version = "5" if self.journal else "3.1.1"
         self._settings = settings
         self._alert = alert
         self._on_message = on_message
@@ -65,7 +70,7 @@ class BrokerSession:
 
     def _make_connection(self) -> PersistentConnection:
         mapping = self.mapping
-        return PersistentConnection(
+        connection = PersistentConnection(
             self.url,
             self.client_id,
             [mapping.topic],
@@ -76,6 +81,12 @@ class BrokerSession:
             stale_filters=[name for name in self._earlier_filters if name != mapping.topic],
             is_new_topic=self._is_new_topic,
         )
+        self._sign_in(connection)
+        return connection
+
+    def _sign_in(self, connection: PersistentConnection) -> None:
+        if self.journal is not None:
+            connection.use_journal(self.mapping.name, self.journal.key)
 
     def _choose_client_id(self, used_ids: set[str]) -> str:
         if self._file.record.client_id:
@@ -152,6 +163,7 @@ class BrokerSession:
         self.mapping = mapping = handler.mapping
         if mapping.name != earlier.mapping.name:
             self._file.rename(mapping.consumer_name, self._kept_client_id)
+            self._sign_in(self.connection)
         if mapping.topic == earlier.mapping.topic:
             return
 

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import operator
 from collections import Counter, defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 
 from edgewater.errors import DecodeError, quote_value
@@ -98,6 +98,7 @@ class DeadLetterEncoder:
         self._clock = clock
         self._alarm = alarm
         self._rates: dict[str, TokenBucket] = defaultdict(TokenBucket)
+        self._latest_arrivals_us: dict[str, int] = {}
         self._alarms_at_s: dict[str, float] = {}
 
     def encode(
@@ -105,6 +106,12 @@ class DeadLetterEncoder:
     ) -> bytes | None:
         """Return the log record for an undecodable message or a part of one, or None if the limit is exceeded."""
         now_s = self._clock.monotonic_s()
+        # A backlog is read much faster than it arrived, so each second of arrivals gets its own allowance.
+        if time_us >= self._latest_arrivals_us.setdefault(mapping, time_us) + 1_000_000:
+            self._latest_arrivals_us[mapping] = time_us
+            if time_us < self._clock.time_us() - 1_000_000:
+                self._rates[mapping] = TokenBucket()
+
         if self._rates[mapping].try_acquire(now_s):
             prefix = PARTIAL_REASON_PREFIX if is_partial else ""
             reason = f"{prefix}mapping {mapping}: {reason}"
@@ -158,9 +165,12 @@ class MappingMessageHandler:
         )
 
     def handle(
-        self, topic: str, payload: bytes, received_us: int, *, retained: bool = False
+        self, topic: str, payload: bytes, received_us: int, *, retained: bool = False, erased: Collection[str] = ()
     ) -> tuple[list[DecodedItem], list[bytes]]:
-        """Return the message's items, and dead letters for what is undecodable. Call `report_activity()` regularly."""
+        """Return the message's items, and dead letters for what is undecodable. Call `report_activity()` regularly.
+
+        The items of the devices `erased` are left out.
+        """
         self.counts.messages += 1
         try:
             if self.mapping.format == "influx":
@@ -173,6 +183,11 @@ class MappingMessageHandler:
         except DecodeError as error:
             items = []
             dead_letters = [self.reject(topic, payload, str(error), received_us)]
+
+        if erased and items:
+            items = [item for item in items if item.device not in erased]
+            if not items:
+                dead_letters = []
 
         if items:
             self.count_items(topic, payload, items, received_us, retained=retained)

@@ -46,12 +46,12 @@ class PubackQueue:
             self._unacknowledged.clear()
 
     def on_message(
-        self, packet_id: int, qos: int, duplicate: bool, topic: str, payload: bytes
+        self, packet_id: int, qos: int, duplicate: bool, topic: str, payload: bytes, arrived_us: int = 0
     ) -> PendingMessage | None:
         """Register an incoming message. Return None if it is a redelivery of one that has already been processed."""
         if qos == 0:
             return PendingMessage(0, 0)
-        digest = zlib.crc32(payload, zlib.crc32(topic.encode("utf-8", "surrogateescape")))
+        digest = zlib.crc32(payload, zlib.crc32(topic.encode("utf-8", "surrogateescape"))) ^ arrived_us
         previous = self._unacknowledged.get(packet_id)
         if duplicate and previous is not None and previous.digest == digest:
             self._order.append(previous)

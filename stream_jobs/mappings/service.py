@@ -12,9 +12,9 @@ owner runs it; see `standby/`.
 
 Guarantees: at least once. A message is acknowledged to its broker once the log has its rows (acks=all). `kill -9` loses
 nothing that the broker's session holds: unacknowledged messages are redelivered and may be written twice. Messages
-published while this process is down are lost if the broker keeps no sessions (the embedded one does not), or if they
-have QoS 0. After SIGTERM the process flushes and acknowledges its rows, closes its producer sessions, and exits within
-`stop_timeout_s`.
+published while this process is down are lost if the broker keeps no sessions or if they have QoS 0, but the broker of
+`up` keeps both. After SIGTERM the process flushes and acknowledges its rows, closes its producer sessions, and exits
+within `stop_timeout_s`.
 
 Limits: at most `in_flight_bytes_max` are not yet durable. Beyond that the brokers get backpressure, and after
 PAUSE_AFTER_S the process disconnects until it has capacity again. The mappings are served in turn, and a session's turn
@@ -45,6 +45,7 @@ from stream_jobs.service_alerts import ServiceAlertLog
 
 from .broker_session import BrokerSession
 from .collector import BatchCollector, BatchNumbering, MappedBatch
+from .erasure_notes import ErasureNotes
 from .log_writer import EncodedRecord, LogEntry, MappingLogWriter
 from .message_handler import DeviceActivity
 from .pubacks import PendingMessage
@@ -54,6 +55,7 @@ from .rules import Mapping
 from .settings import MappingSettings
 from .source_status import describe_sources
 from .sources import MappingSources
+from .stack_journal import JournalAccess
 from .standby.ownership import MappingOwnership
 
 __all__ = ["MappingService"]
@@ -114,6 +116,8 @@ class MappingService:
         )
         self._sources.set_mappings(mappings)
         self._ownership = MappingOwnership(settings, self._sources) if joins_group else None
+        journal = JournalAccess.from_environment()
+        self._erasures = None if journal is None else ErasureNotes(journal.folder)
         self._turn_bytes = 0
         self._status = StatusFile(settings.run_dir or None, settings.name)
         self._dead_letter_watch = DeadLetterWatch()
@@ -245,6 +249,9 @@ class MappingService:
 
     def _serve_turns(self, ready: dict[int, int]) -> None:
         """Give each mapping a turn. Those that find no capacity left go first the next time."""
+        if self._erasures is not None:
+            self._erasures.reload()
+
         served_count = 0
         for source in self._sources.turns:
             has_capacity = self._has_capacity
@@ -261,28 +268,34 @@ class MappingService:
     def _on_message(self, session: BrokerSession, message: SessionMessage) -> bool:
         """Queue the message's rows, and return True if the session's turn goes on."""
         self._turn_bytes += len(message.payload)
+        arrived_us = message.read_arrival_us() if session.journal else None
         pending = session.acknowledgements.on_message(
-            message.packet_id, message.qos, message.duplicate, message.topic, message.payload
+            message.packet_id, message.qos, message.duplicate, message.topic, message.payload, arrived_us or 0
         )
         if pending is None:
             session.counts.redelivered += 1
             return self._has_capacity
-        has_rows = self._collect(session, message, pending)
+        has_rows = self._collect(session, message, pending, arrived_us)
         pending.left -= 1
         session.flush_schedule.on_message(
             self._clock.monotonic_s(), len(session.acknowledgements), qos=message.qos, has_rows=has_rows
         )
         return self._has_capacity and self._turn_bytes < TURN_BYTES
 
-    def _collect(self, session: BrokerSession, message: SessionMessage, pending: PendingMessage) -> bool:
+    def _collect(
+        self, session: BrokerSession, message: SessionMessage, pending: PendingMessage, arrived_us: int | None
+    ) -> bool:
         """Decode the message, and queue its rows or its dead letter. Return True if it has rows."""
-        time_us = self._clock.time_us()
+        time_us = arrived_us or self._clock.time_us()
+        erased = self._erasures.find_erased_since(arrived_us) if arrived_us and self._erasures else ()
         handler = session.get_handler(message.topic)
-        array = None if message.retained else handler.handle_array(message.topic, message.payload, time_us)
+        array = None if message.retained or erased else handler.handle_array(message.topic, message.payload, time_us)
         if array is not None:
             self._collector.add_array(handler.mapping, array, pending)
             return True
-        items, dead_letters = handler.handle(message.topic, message.payload, time_us, retained=message.retained)
+        items, dead_letters = handler.handle(
+            message.topic, message.payload, time_us, retained=message.retained, erased=erased
+        )
         for dead_letter in dead_letters:
             pending.left += 1
             self._log_writer.put(EncodedRecord("", message.topic, dead_letter, pending))

@@ -33,7 +33,7 @@ class MappingSettings:
     )
     mqtt_version: str = setting("3.1.1", help="MQTT protocol version", choices=("3.1.1", "5"))
     embedded_mqtt: str = setting(
-        "", help="URL of Edgewater's own broker, which speaks only 3.1.1 and keeps no sessions; `up` sets it"
+        "", help="URL of Edgewater's own broker, to which mqtt_version does not apply; `up` sets it"
     )
     bootstrap_servers: str = setting(
         "127.0.0.1:9092", help="address of the message log (Kafka): host:port[,host:port...]"

@@ -27,7 +27,7 @@ __all__ = ["SubscriptionFile", "SubscriptionRecord"]
 class SubscriptionRecord(msgspec.Struct, frozen=True):
     filters: tuple[str, ...] = ()
     was_resumed: bool = False
-    """Whether the broker has ever kept the session. The embedded broker keeps none."""
+    """Whether the broker has ever kept the session."""
     client_id: str = ""
     """The session's client id, if it does not follow from the mapping's name. A renamed mapping keeps its session."""
 

@@ -18,13 +18,16 @@ import msgspec
 from edgewater.errors import DecodeError
 from edgewater.limits import LOG_RECORD_BYTES_MAX, MIB
 
-__all__ = ["PACKET_BYTES_MAX", "PacketBuffer", "Publish"]
+__all__ = ["PACKET_BYTES_MAX", "PacketBuffer", "Publish", "encode_arrival"]
 
 PACKET_BYTES_MAX = MIB + 128 * 1024
 _TOPIC_BYTES_MAX = 65_535
 assert PACKET_BYTES_MAX > LOG_RECORD_BYTES_MAX + _TOPIC_BYTES_MAX, "receivers must reject a truncated payload"
 _PUBLISH = 0x30
 _LENGTH_BYTES_MAX = 4
+_ARRIVAL_DIGITS = 18
+_ARRIVAL_PREFIX = b"\x26\x00\x0aarrived_us" + _ARRIVAL_DIGITS.to_bytes(2)
+"""The start of the user property with which the embedded broker tells a mapping when a message arrived."""
 
 
 class Publish(msgspec.Struct, frozen=True, gc=False):
@@ -36,6 +39,16 @@ class Publish(msgspec.Struct, frozen=True, gc=False):
     qos: int
     duplicate: bool
     retained: bool
+    properties: bytes = b""
+
+    def read_arrival_us(self) -> int | None:
+        """Return the Unix time that `encode_arrival()` has put into the properties, if there is one."""
+        digits = self.properties[-_ARRIVAL_DIGITS:]
+        return int(digits) if self.properties.startswith(_ARRIVAL_PREFIX, 1) and digits.isdigit() else None
+
+
+def encode_arrival(arrived_us: int) -> bytes:
+    return _ARRIVAL_PREFIX + b"%0*d" % (_ARRIVAL_DIGITS, arrived_us)
 
 
 class PacketBuffer:
@@ -133,7 +146,7 @@ def _parse_publish(data: bytes, header_byte: int, position: int, end: int, has_p
     topic_end = topic_at + (data[position] << 8 | data[position + 1] if topic_at <= end else 0)
     id_end = payload_at = topic_end + 2 if qos else topic_end
     if has_properties:
-        # Skip the MQTT 5 properties. None is needed, because the broker is not allowed to use topic aliases.
+        # The MQTT 5 properties need no parsing, because the broker is not allowed to use topic aliases.
         payload_at = _skip_properties(data, id_end, end)
     if payload_at > end or qos > 1:
         raise DecodeError(
@@ -146,6 +159,7 @@ def _parse_publish(data: bytes, header_byte: int, position: int, end: int, has_p
         qos,
         header_byte & 8 != 0,
         header_byte & 1 != 0,
+        data[id_end:payload_at],
     )
 
 

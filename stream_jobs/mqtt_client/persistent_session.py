@@ -52,12 +52,18 @@ class PersistentConnection(MqttConnection):
         self._handler = handler
         self._on_session = on_session
         self._was_subscribed = False
+        self._uses_journal = False
         self._session_present = False
         self._has_changed_filters = False
         self._unsubscribe_id: int | None = None
         self._is_new_topic = is_new_topic
         self.stale_filters = list(stale_filters)
         self._client.on_unsubscribe = self._on_unsubscribe
+
+    def use_journal(self, user: str, password: str) -> None:
+        """Sign in to a session of the embedded broker, which itself leaves out repeated retained messages."""
+        self._uses_journal = True
+        self._client.username_pw_set(user, password)
 
     def _on_connect(self, client: Any, userdata: Any, flags: Any, code: Any, properties: Any) -> None:
         if code.is_failure:
@@ -69,7 +75,7 @@ class PersistentConnection(MqttConnection):
             self.stale_filters = []
         self._on_session(self._session_present)
 
-        if self._session_present and self._was_subscribed:
+        if self._session_present and self._was_subscribed and not self._uses_journal:
             # A second SUBSCRIBE would bring every retained message again.
             self._subscribed.update(self._filters)
             self._mark_connected()
@@ -115,7 +121,7 @@ class PersistentConnection(MqttConnection):
 
     def _on_publish_received(self, message: Publish) -> None:
         may_be_repeated = message.retained and (self._session_present or self._has_changed_filters)
-        if may_be_repeated and not self._is_new_topic(message.topic):
+        if may_be_repeated and not self._uses_journal and not self._is_new_topic(message.topic):
             if message.qos:
                 self.acknowledge([message.packet_id])
             return

@@ -14,14 +14,12 @@ import pytest
 
 from tests.repository.sources import PACKAGES, ROOT, list_imports, python_files, relative
 
-SERVER_LIBRARIES = ("amqtt", "aiokafka", "cryptography", "deltalake", "duckdb", "faust", "kafka", "obstore", "pyarrow")
+SERVER_LIBRARIES = ("aiokafka", "cryptography", "deltalake", "duckdb", "faust", "kafka", "obstore", "pyarrow")
 """Libraries that a device must never load."""
 
 IMPORTERS_MAX = {
     # Faust's transport, and its compiled reader of records, which mappings use without loading Faust.
     "aiokafka": {"stream_jobs": 2},
-    # The adapter, and a client's connection, which uses amqtt's packets and streams.
-    "amqtt": {"edgewater_server": 2},
     # The extra `ca`: the CA, and the controller's signatures and encryption.
     "cryptography": {"edgewater_server": 2},
     "deltalake": {"lake": 1},
@@ -47,7 +45,6 @@ IMPORTERS_MAX = {
 
 ALLOWED_IMPORTERS = {
     "aiokafka": {"stream_jobs/worker/faust_source.py", "stream_jobs/kafka_client/kafka_python_internals.py"},
-    "amqtt": {"edgewater_server/mqtt_broker/amqtt_adapter.py", "edgewater_server/mqtt_broker/connection.py"},
     "cryptography": {"edgewater_server/ca/x509.py", "edgewater_server/controller/signing.py"},
     "duckdb": {
         "lake/query/engine.py",
@@ -201,7 +198,7 @@ def test_controller_loads_no_server_library_but_cryptography() -> None:
 
 
 def test_lake_loads_no_mqtt_or_kafka_client() -> None:
-    assert not loaded_by("import lake") & {"amqtt", "aiokafka", "faust", "kafka", "paho"}
+    assert not loaded_by("import lake") & {"aiokafka", "faust", "kafka", "paho"}
 
 
 def test_only_the_loaders_of_users_files_change_what_an_import_finds() -> None:

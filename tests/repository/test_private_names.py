@@ -37,24 +37,6 @@ INHERITED_NAMES = {
         "_sock_send",
         "_ssl_wrap_socket",
     },
-    "edgewater_server/mqtt_broker/amqtt_adapter.py": {
-        "_authenticate",
-        "_broadcast_message",
-        "_create_server_instance",
-        "_del_all_subscriptions",
-        "_del_subscription",
-        "_handle_disconnect",
-        "_initialize_client_session",
-        "_pending_subscriptions",
-        "_pending_unsubscriptions",
-        "_publish_retained_messages_for_subscription",
-        "_reader_loop",
-        "_reader_ready",
-        "_reader_stopped",
-        "_servers",
-        "_session_monitor",
-        "_subscriptions",
-    },
     "stream_jobs/worker/faust_source.py": {
         "_commit",
         "_create_directories",
@@ -175,7 +157,7 @@ def test_no_module_imports_a_private_name_of_a_library() -> None:
 
 
 @pytest.mark.parametrize(
-    "distribution", ["amqtt", "duckdb", "faust-streaming", "kafka-python", "paho-mqtt", "uvicorn", "waitress"]
+    "distribution", ["duckdb", "faust-streaming", "kafka-python", "paho-mqtt", "uvicorn", "waitress"]
 )
 def test_version_bound_admits_the_tested_version_and_no_later_minor_version(distribution: str) -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]

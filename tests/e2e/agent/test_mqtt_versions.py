@@ -134,14 +134,11 @@ def test_persistent_session_delivers_missed_and_unacknowledged_messages_on_recon
     assert (again.payload, again.duplicate, new.payload) == (b"2", True, b"3")
 
 
-def test_embedded_broker_rejects_mqtt_5_and_clients_name_the_setting(embedded_mqtt: EmbeddedMqtt) -> None:
-    with closing(Agent(embedded_mqtt.url, "5")) as agent:
-        event = agent.event()
-        assert isinstance(event, Disconnected)
-        assert "mqtt_version" in event.reason, event.reason
-    with bridge(embedded_mqtt.url, "5", ["x"]) as (connection, _):
-        run_until(connection, lambda: "mqtt_version" in connection.problem, "the refusal")
-    with closing(Agent(embedded_mqtt.url, "3.1.1")) as agent:
+@pytest.mark.parametrize("version", VERSIONS)
+def test_embedded_broker_accepts_agents_and_bridges_of_both_versions(embedded_mqtt: EmbeddedMqtt, version: str) -> None:
+    with bridge(embedded_mqtt.url, version, ["x"]) as (connection, _):
+        run_until(connection, lambda: connection.connected, "the subscription")
+    with closing(Agent(embedded_mqtt.url, version)) as agent:
         assert isinstance(agent.event(), Connected)
 
 

@@ -30,7 +30,7 @@ ALL_FILTERS = sorted(shard_filters(range(limits.SHARDS)))
 def test_bridges_keep_within_the_limits_through_rebalances_and_a_reconnect(
     services: Services, tmp_path: Path, broker: str
 ) -> None:
-    if broker == "embedded":  # It speaks only MQTT 3.1.1.
+    if broker == "embedded":
         _rebalance_and_reconnect(services, tmp_path, "3.1.1")
         return
     requires("mosquitto")

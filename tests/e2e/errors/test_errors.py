@@ -342,7 +342,6 @@ sys.meta_path.insert(0, Blocked())
     ("missing", "command", "extra"),
     [
         (["pyarrow", "deltalake", "duckdb"], ["lake", "query", "--dir", ".", "SELECT 1"], "lake"),
-        (["amqtt"], ["mqtt", "run", "--port", "0"], "embedded"),
         (["kafka"], ["log", "run", "--port", "0"], "stream"),
         (["kafka"], ["bridge", "run"], "stream"),
         (["faust"], ["worker", "run"], "stream"),

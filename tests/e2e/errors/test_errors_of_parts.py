@@ -169,7 +169,7 @@ class TestQueries:
 @pytest.mark.parametrize(
     ("missing", "command", "extra"),
     [
-        ("amqtt", ["up", "--dir", "data"], "all"),
+        ("deltalake", ["up", "--dir", "data"], "all"),
         ("faust", ["jobs", "run", "job.py"], "stream"),
         ("duckdb", ["lake", "query", "SELECT 1"], "lake"),
         ("deltalake", ["lake", "tables"], "lake"),

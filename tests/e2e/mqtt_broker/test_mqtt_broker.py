@@ -142,7 +142,7 @@ def test_messages_sent_one_at_a_time_each_arrive_once(broker: Broker, record_pro
 def test_oversized_packet_closes_only_its_senders_connection(broker: Broker) -> None:
     with client(broker, "good") as good, RawClient(broker.host, broker.port, "huge") as huge:
         good.subscribe("t")
-        huge.socket.sendall(b"\x32" + b"\x80\x80\x7f" + huge.text("t") + bytes(64 * 1024))
+        huge.socket.sendall(b"\x32" + b"\x81\x80\x80\x02" + huge.text("t") + bytes(64 * 1024))
         assert huge.closed()
         good.publish("t", b"still here")
         assert good.wait_received(1) == [("t", b"still here")]
@@ -173,7 +173,6 @@ def test_bytes_other_than_connect_close_only_their_connection(embedded_mqtt: Emb
     ("first", "body"),
     [
         (0x32, b"\x00\x04a/+b\x00\x01x"),
-        (0x32, b"\x00\x05$SYS/\x00\x01x"),
         (0x32, b"\x00\x00\x00\x01x"),
         (0x32, b"\xff\xffab"),
         (0x36, b"\x00\x01a\x00\x01x"),
@@ -186,7 +185,7 @@ def test_bytes_other_than_connect_close_only_their_connection(embedded_mqtt: Emb
 def test_packet_that_violates_the_protocol_closes_the_connection(
     embedded_mqtt: EmbeddedMqtt, first: int, body: bytes
 ) -> None:
-    """The cases are wildcards or $ in a topic, wrong lengths, QoS 3, invalid UTF-8, a CONNACK and a second CONNECT."""
+    """The cases are wildcards in a topic, wrong lengths, QoS 3, invalid UTF-8, a CONNACK and a second CONNECT."""
     with RawClient(embedded_mqtt.host, embedded_mqtt.port, "bad") as bad:
         bad.send(first, body)
         assert bad.closed()

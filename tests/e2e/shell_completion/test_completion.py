@@ -167,5 +167,5 @@ def test_generating_a_script_imports_no_third_party_library() -> None:
         "import sys; from edgewater.cli.completion import script; script('bash')\n"
         "heavy = {name.split('.')[0] for name in sys.modules} & set(sys.argv[1:])\nassert not heavy, heavy"
     )
-    libraries = ["pyarrow", "duckdb", "deltalake", "faust", "kafka", "aiokafka", "amqtt", "paho", "waitress"]
+    libraries = ["pyarrow", "duckdb", "deltalake", "faust", "kafka", "aiokafka", "paho", "waitress"]
     subprocess.run([sys.executable, "-c", code, *libraries], check=True, timeout=DEADLINE_S)

@@ -42,7 +42,7 @@ def test_every_public_name_is_importable_and_listed_by_dir() -> None:
 def test_device_api_works_without_server_libraries() -> None:
     found = run(
         "import sys\n"
-        "for name in ('pyarrow', 'deltalake', 'duckdb', 'kafka', 'faust', 'amqtt'): sys.modules[name] = None\n"
+        "for name in ('pyarrow', 'deltalake', 'duckdb', 'kafka', 'faust'): sys.modules[name] = None\n"
         "from edgewater import *\n"
         "from edgewater.testing import FunctionKit\n"
         "import builtins, edgewater\n"

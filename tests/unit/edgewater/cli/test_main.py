@@ -57,7 +57,7 @@ class TestErrors:
 
     @pytest.mark.parametrize(
         ("module", "extra"),
-        [("pyarrow.parquet", "lake"), ("faust", "stream"), ("amqtt.broker", "embedded"), ("x", "all")],
+        [("pyarrow.parquet", "lake"), ("faust", "stream"), ("x", "all")],
     )
     def test_missing_package_names_the_extra_to_install(
         self, module: str, extra: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]

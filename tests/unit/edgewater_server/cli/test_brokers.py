@@ -59,7 +59,7 @@ def test_mqtt_config_prints_a_mosquitto_configuration(capsys: pytest.CaptureFixt
     assert "listener 1884 127.0.0.1" in capsys.readouterr().out
 
 
-def test_importing_the_commands_loads_neither_amqtt_nor_asyncio() -> None:
-    code = "import sys, edgewater_server.cli.brokers; print([m for m in ('amqtt', 'asyncio') if m in sys.modules])"
+def test_importing_the_commands_does_not_load_asyncio() -> None:
+    code = "import sys, edgewater_server.cli.brokers; print([m for m in ('asyncio',) if m in sys.modules])"
     result = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert result.stdout.strip() == "[]"

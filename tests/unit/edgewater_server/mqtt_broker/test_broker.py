@@ -14,13 +14,15 @@ from pathlib import Path
 import psutil
 import pytest
 
+from edgewater.status.brokers import MqttStatus
 from edgewater.tls.identity import client_context
 from edgewater_server.ca.sensor_passwords import add_sensor
-from edgewater_server.mqtt_broker import connection as mqtt_connection
+from edgewater_server.mqtt_broker import packet_stream
 from edgewater_server.mqtt_broker.acl import AccessControlList
 from edgewater_server.mqtt_broker.broker import EmbeddedBroker
 from edgewater_server.mqtt_broker.settings import MqttSettings
 from edgewater_server.mqtt_broker.tls_listener import TlsListener
+from edgewater_server.mqtt_broker.wire.incoming import Message
 from tests.support.data.certificates import Authority
 from tests.support.ports import free_port
 from tests.support.wait import DEADLINE_S, until_async
@@ -61,7 +63,7 @@ async def _broker(
 
 def test_client_that_stalls_within_a_packet_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without a keep-alive, the connection would otherwise stay open forever."""
-    monkeypatch.setattr(mqtt_connection, "_PACKET_TIMEOUT_S", 0.3)
+    monkeypatch.setattr(packet_stream, "_PACKET_TIMEOUT_S", 0.3)
 
     async def scenario() -> None:
         async with _broker() as (broker, reader, writer):
@@ -75,18 +77,18 @@ def test_client_that_stalls_within_a_packet_is_disconnected(monkeypatch: pytest.
 @pytest.mark.parametrize(("bytes_per_s", "is_cut"), [(150, False), (20, True)])
 def test_packet_may_take_minutes_only_above_the_minimum_rate(bytes_per_s: int, is_cut: bool) -> None:
     async def scenario() -> bool:
-        async with _broker() as (broker, _, writer):
-            session, handler = await until_async(lambda: broker.sessions.get("c"))
-            session.keep_alive = 15
-            now_s = handler.read_at
-            handler._loop_time = lambda: now_s
+        async with _broker(keep_alive_s=15) as (broker, _, writer):
+            (handler,) = broker.connections
+            now_s = handler.read_at_s
+            handler.now = lambda: now_s
             writer.write(b"\x30\xff\xff\x0f" + _text("t"))
             for _ in range(20):
                 now_s += 10
-                if handler.idle_too_long:
+                handler.enforce_timeouts(now_s)
+                if handler.is_closed:
                     return True
                 writer.write(bytes(10 * bytes_per_s))
-                await until_async(lambda now_s=now_s: handler.read_at == now_s)
+                await until_async(lambda now_s=now_s: handler.read_at_s == now_s)
             return False
 
     assert asyncio.run(scenario()) == is_cut
@@ -121,7 +123,6 @@ def test_the_broker_sends_small_packets_without_delay() -> None:
 
 @pytest.mark.parametrize("renewed", [False, True])
 def test_tls_port_sends_small_packets_without_delay(tmp_path: Path, renewed: bool) -> None:
-    """After a renewal, a new server listens on a duplicate of the socket."""
     authority = Authority()
     server = authority.identity(tmp_path / "server", "service:mqtt", hosts=["127.0.0.1"])
     context = client_context(authority.identity(tmp_path / "device", "boiler"))
@@ -131,7 +132,7 @@ def test_tls_port_sends_small_packets_without_delay(tmp_path: Path, renewed: boo
         await broker.start()
         if renewed:
             authority.identity(server, "service:mqtt", hosts=["127.0.0.1"])
-            await broker.reload_certificates()
+            broker.reload_certificates()
         reader, writer = await asyncio.open_connection("127.0.0.1", broker.port, ssl=context)
         try:
             writer.write(CONNECT)
@@ -145,25 +146,6 @@ def test_tls_port_sends_small_packets_without_delay(tmp_path: Path, renewed: boo
     asyncio.run(scenario())
 
 
-def test_closing_a_tls_connection_that_is_already_closed_does_nothing(tmp_path: Path) -> None:
-    identity = Authority().identity(tmp_path, "service:mqtt", hosts=["127.0.0.1"])
-
-    async def scenario() -> None:
-        broker = EmbeddedBroker(MqttSettings(port=0, identity=str(identity)), AccessControlList(()))
-        await broker.start()
-        _, writer = await asyncio.open_connection("127.0.0.1", broker.port, ssl=client_context(identity))
-        try:
-            connection = mqtt_connection.ConnectionWriter(writer, trust=0)
-            writer.close()
-            await writer.wait_closed()
-            await connection.close()
-            assert connection.is_closed
-        finally:
-            await broker.shutdown()
-
-    asyncio.run(scenario())
-
-
 def test_long_topics_count_against_memory_limits_and_long_filters_are_rejected() -> None:
 
     async def scenario() -> None:
@@ -171,11 +153,11 @@ def test_long_topics_count_against_memory_limits_and_long_filters_are_rejected()
             for number in range(10):
                 writer.write(_packet(0x33, _text(f"{number}" + "x" * 60_000) + struct.pack("!H", 1 + number) + b"1"))
                 assert (await reader.readexactly(4))[:2] == b"\x40\x02"
-            assert len(broker.retained_messages) == 4
-            assert broker._cache._subscribers_by_topic == {}
+            assert len(broker.router.retained) == 4
+            assert broker.router.subscriptions._cache == {}
             writer.write(_packet(0x33, _text("0" + "x" * 60_000) + struct.pack("!H", 20)))
             await reader.readexactly(4)
-            assert (len(broker.retained_messages), broker._retained_bytes < 190_000) == (3, True)
+            assert (len(broker.router.retained), broker.router.retained.bytes < 190_000) == (3, True)
             writer.write(_packet(0x82, b"\x00\x01" + _text("y" * 2000) + b"\x01"))
             assert await reader.readexactly(5) == b"\x90\x03\x00\x01\x80"
 
@@ -185,14 +167,12 @@ def test_long_topics_count_against_memory_limits_and_long_filters_are_rejected()
 def test_reload_without_changed_certificates_keeps_the_server_and_its_clients(tmp_path: Path) -> None:
     Authority().identity(tmp_path, "service:mqtt", hosts=["127.0.0.1"])
 
-    async def scenario() -> None:
-        port = TlsListener(tmp_path, lambda *_: None, lambda *_: None, require_certificate=True)
-        server = await port.open("127.0.0.1", 0)
-        assert await port.reload(server) is server
-        assert port.trust == 0
-        server.close()
+    listener = TlsListener(tmp_path, lambda *_: None, lambda *_: None, require_certificate=True)
+    context = listener.context
 
-    asyncio.run(scenario())
+    listener.reload()
+
+    assert (listener.context, listener.trust) == (context, 0)
 
 
 def test_missing_and_wrong_passwords_get_different_connack_codes(tmp_path: Path) -> None:
@@ -243,10 +223,10 @@ def test_device_may_subscribe_to_a_topic_without_a_grant_and_only_a_withheld_mes
             reader, writer = await asyncio.open_connection("127.0.0.1", broker.port, ssl=context)
             writer.write(CONNECT + _packet(0x82, b"\x00\x01" + _text("valve/+") + b"\x01"))
             assert await reader.readexactly(9) == b"\x20\x02\x00\x00\x90\x03\x00\x01\x01"
-            await broker.deliver("pump/set", b"1", 0)
+            broker.router.publish(Message("pump/set", b"1"))
             assert broker.refusals.status_fields()["last_drop"] is None
 
-            await broker.deliver("valve/set", b"1", 0)
+            broker.router.publish(Message("valve/set", b"1"))
             assert broker.refusals.status_fields()["last_drop"]["text"] == (
                 "'boiler' may not read 'valve/set', to which it subscribes; "
                 "allow it with grants = 'boiler read TOPIC' in [mqtt]"
@@ -256,7 +236,7 @@ def test_device_may_subscribe_to_a_topic_without_a_grant_and_only_a_withheld_mes
 
             writer.close()
             await writer.wait_closed()
-            await until_async(lambda: not broker._withheld.by_filter)
+            await until_async(lambda: not broker.router.withheld)
 
     asyncio.run(scenario())
 
@@ -284,3 +264,64 @@ def test_device_of_another_ca_is_listed_as_refused_but_a_health_check_is_not(
             assert (client["address"], client["count"]) == ("127.0.0.1", 3)
 
     asyncio.run(scenario())
+
+
+@pytest.mark.parametrize(
+    ("data", "expected", "is_problem"),
+    [
+        (CONNECT + b"\x30\xff\xff\xff\x7f", "client id 'c' and sent a packet of 268,435,455 bytes", True),
+        (CONNECT + _packet(0x30, _text("a/#")), "sent the topic 'a/#'", True),
+        (_packet(0x10, _text("MQIsdp") + b"\x03\x02\x00\x00" + _text("c")), "asked for MQTT 3.1", False),
+        (_packet(0x10, _text("MQTT") + b"\x04\x00\x00\x00" + _text("")), "without a client id", False),
+        (b"\x16\x03\x01", "uses TLS on a plain-text port", False),
+        (CONNECT + b"\xe0\x00", "give each client its own id", False),
+    ],
+)
+def test_client_that_is_repeatedly_refused_or_cut_off_is_listed_with_the_reason(
+    monkeypatch, data, expected, is_problem
+):
+    monkeypatch.setattr("edgewater_server.mqtt_broker.refused_clients.LASTING_S", 0.0)
+
+    async def scenario():
+        async with _broker() as (broker, _, _):
+            for _ in range(3):
+                twin_reader, twin = await asyncio.open_connection("127.0.0.1", broker.port)
+                twin.write(CONNECT)
+                await twin_reader.readexactly(4)
+                reader, writer = await asyncio.open_connection("127.0.0.1", broker.port)
+                writer.write(data)
+                await reader.read()
+                writer.close()
+                twin.close()
+            return broker.refused_clients.list_lasting(time.monotonic())
+
+    (client,) = [client for client in asyncio.run(scenario()) if expected in client["reason"]]
+    assert client["count"] >= 3
+    assert bool(list(MqttStatus(refused_clients=[client]).find_problems("mqtt"))) == is_problem
+
+
+def test_device_list_of_a_large_zigbee_network_is_accepted() -> None:
+    async def scenario() -> None:
+        async with _broker() as (_, reader, writer):
+            writer.write(_packet(0x33, _text("zigbee2mqtt/bridge/devices") + b"\x00\x01" + bytes(1000 * 3500)))
+            assert await reader.readexactly(4) == b"\x40\x02\x00\x01"
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize(("first_byte", "answer"), [(0x32, 0x40), (0x34, 0x50)])
+def test_denied_message_of_mqtt_5_is_answered_with_not_authorized(tmp_path, first_byte, answer) -> None:
+    authority = Authority()
+    context = client_context(authority.identity(tmp_path / "device", "boiler"))
+
+    async def scenario() -> bytes:
+        async with _tls_broker(tmp_path, authority) as broker:
+            reader, writer = await asyncio.open_connection("127.0.0.1", broker.port, ssl=context)
+            writer.write(_packet(0x10, _text("MQTT") + b"\x05\x02\x00\x00\x00" + _text("c")))
+            writer.write(_packet(first_byte, _text("pump/set") + b"\x00\x07\x00") + b"\xe0\x00")
+            received = await reader.read()
+            writer.close()
+            assert broker.router.received == 0
+            return received
+
+    assert asyncio.run(scenario()).endswith(bytes([answer, 3, 0, 7, 0x87]))

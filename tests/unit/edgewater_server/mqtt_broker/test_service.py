@@ -20,7 +20,7 @@ def test_service_reloads_certificates_and_passwords_and_writes_its_status_until_
 ) -> None:
     looks: Counter[str] = Counter()
 
-    async def follow_identity(_: EmbeddedBroker) -> None:
+    def follow_identity(_: EmbeddedBroker) -> None:
         looks["identity"] += 1
 
     def follow_passwords(_: EmbeddedBroker) -> None:

@@ -1,220 +1,146 @@
-"""Test the embedded broker's subscriber queues and subscriber cache, without a network."""
+"""Test the embedded broker's subscriber queues, without a network."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine
-from typing import Any, TypeVar
 
 import pytest
 
 from edgewater_server.mqtt_broker.settings import MqttSettings
-from edgewater_server.mqtt_broker.subscriber_queues import (
-    SubscriberCache,
-    SubscriberQueue,
-    encode_publish_header,
-)
-from tests.support.wait import DEADLINE_S
-
-T = TypeVar("T")
-TOPIC = b"\x00\x01t"
+from edgewater_server.mqtt_broker.subscriber_queues import SubscriberQueue
+from edgewater_server.mqtt_broker.subscriptions import Delivery
+from edgewater_server.mqtt_broker.wire.incoming import Connect, Message
 
 
-class Stream:
-    """A fake connection that records packets. It reports `buffered` bytes as unsent until the test releases them."""
+class Client:
+    """A fake connection with its queue and a manual clock."""
 
-    def __init__(self) -> None:
-        self.packets: list[bytes] = []
-        self.buffered = 0
-        self.drained = asyncio.Event()
+    def __init__(self, connect=None, **settings):
+        self.packets = []
+        self.drops = []
+        self.is_writable = True
+        self.now_s = 0.0
+        self.queue = SubscriberQueue(
+            self, connect or Connect(), None, MqttSettings(**settings), lambda: self.now_s, self.drops.append
+        )
 
-    def write(self, data: bytes) -> None:
-        self.packets.append(data)
+    def send(self, packet):
+        self.packets.append(packet)
 
-    def waiting(self) -> int:
-        return self.buffered
+    def offer(self, payload=b"x", qos=1, **fields):
+        self.queue.offer(Message("t", payload, qos, **fields), Delivery(keeps_retain=True))
 
-    async def drain(self) -> None:
-        await self.drained.wait()
-
-
-class Time:
-    """A clock that the test sets."""
-
-    def __init__(self) -> None:
-        self.now = 0.0
-
-    def __call__(self) -> float:
-        return self.now
+    @property
+    def packet_ids(self):
+        return [int.from_bytes(packet[5:7]) for packet in self.packets]
 
 
-def run(coroutine: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine with a timeout."""
-
-    async def bounded() -> T:
-        async with asyncio.timeout(DEADLINE_S):
-            return await coroutine
-
-    return asyncio.run(bounded())
+@pytest.mark.parametrize(("size", "start"), [(0, b"\x32\x05"), (122, b"\x32\x7f"), (123, b"\x32\x80\x01")])
+def test_publish_uses_two_length_bytes_from_128(size, start):
+    client = Client()
+    client.offer(bytes(size))
+    assert client.packets == [start + b"\x00\x01t\x00\x01" + bytes(size)]
 
 
-def packet_ids(stream: Stream) -> list[int]:
-    """Return the ids of the recorded packets, which must have QoS 1, a one-letter topic and a short payload."""
-    return [int.from_bytes(packet[5:7], "big") for packet in stream.packets]
+def test_publish_for_qos_0_has_no_packet_id_and_sets_the_retain_flag():
+    client = Client()
+    client.offer(qos=0, retain=True)
+    assert client.packets == [b"\x31\x04\x00\x01tx"]
 
 
-@pytest.mark.parametrize(
-    ("payload_bytes", "expected"),
-    [(0, b"\x32\x05\x00\x01t\x00\x07"), (122, b"\x32\x7f\x00\x01t\x00\x07"), (123, b"\x32\x80\x01\x00\x01t\x00\x07")],
-)
-def test_publish_header_uses_two_length_bytes_from_128(payload_bytes: int, expected: bytes) -> None:
-    assert encode_publish_header(TOPIC, payload_bytes, 1, 7, False) == expected
+def test_subscriber_that_keeps_up_gets_messages_without_queueing():
+    client = Client()
+    for _ in range(3):
+        client.offer()
+    assert client.packet_ids == [1, 2, 3]
+    assert (client.queue.queued_bytes, client.queue.sent) == (0, 3)
 
 
-def test_publish_header_for_qos_0_has_no_packet_id_and_sets_the_retain_flag() -> None:
-    assert encode_publish_header(TOPIC, 1, 0, 0, True) == b"\x31\x04\x00\x01t"
+@pytest.mark.parametrize("limit", [{"in_flight_max": 2}, {"connect": Connect(receive_maximum=2)}])
+def test_messages_beyond_the_in_flight_limit_wait_in_order(limit):
+    client = Client(**limit)
+    for number, qos in enumerate([1, 1, 1, 0]):
+        client.offer(bytes([number]), qos)
+    client.queue.on_puback(99)
+    assert [packet[-1] for packet in client.packets] == [0, 1]
+
+    client.queue.on_puback(1)
+    assert [packet[-1] for packet in client.packets] == [0, 1, 2, 3]
 
 
-def test_overlapping_filters_give_one_delivery_with_the_highest_qos() -> None:
-    cache: SubscriberCache[str] = SubscriberCache()
-    one, two = "one", "two"
-    subscriptions = {"a/+": [(one, 0), (two, 1)], "#": [(one, 1)], "c": [(two, 1)]}
-    for topic_filter in subscriptions:
-        cache.on_subscription_changed(topic_filter, subscribed=True)
-    assert sorted(cache.subscribers("a/b", subscriptions)) == [("one", 1), ("two", 1)]
+def test_packet_ids_wrap_around_and_skip_those_in_flight():
+    client = Client()
+    client.offer()
+    for packet_id in range(2, 65536):
+        client.offer()
+        client.queue.on_puback(packet_id)
+    client.offer()
+    assert client.packet_ids[-2:] == [65535, 2]
 
 
-def test_cached_subscribers_are_used_until_a_matching_subscription_changes() -> None:
-    cache: SubscriberCache[str] = SubscriberCache()
-    subscriptions = {"a": [("one", 1)], "#": [("two", 1)]}
-    assert cache.subscribers("a", {}) == ()
-    cache.on_subscription_changed("b", subscribed=True)
-    assert cache.subscribers("a", subscriptions) == ()
-    cache.on_subscription_changed("a", subscribed=True)
-    assert cache.subscribers("a", subscriptions) == (("one", 1),)
-    cache.on_subscription_changed("#", subscribed=True)
-    assert cache.subscribers("a", subscriptions) == (("one", 1), ("two", 1))
-    cache.on_subscription_changed("#", subscribed=False)
-    assert cache.subscribers("a", subscriptions) == (("one", 1),)
-
-
-def test_subscriber_that_keeps_up_gets_messages_without_queueing() -> None:
-
-    async def scenario() -> None:
-        stream = Stream()
-        outbox = SubscriberQueue(stream, MqttSettings(), Time())
-        for number in range(3):
-            outbox.offer(TOPIC, bytes([number]), 1)
-        assert packet_ids(stream) == [1, 2, 3]
-        assert (outbox.bytes, outbox.sent) == (0, 3)
-
-    run(scenario())
-
-
-def test_messages_beyond_the_in_flight_limit_wait_in_order() -> None:
-
-    async def scenario() -> None:
-        stream = Stream()
-        outbox = SubscriberQueue(stream, MqttSettings(in_flight_max=2), Time())
-        sender = asyncio.ensure_future(outbox.run())
-        for number in range(4):
-            outbox.offer(TOPIC, bytes([number]), 0 if number == 3 else 1)
+@pytest.mark.parametrize("make_space", [lambda queue: queue.on_puback(1), SubscriberQueue.close])
+def test_full_queue_releases_its_publisher_once_there_is_space(make_space):
+    async def scenario():
+        client = Client(in_flight_max=1, queue_messages_max=1)
+        client.offer()
+        client.offer()
+        resumed = asyncio.Event()
+        client.queue.call_when_free(resumed.set)
+        client.queue.send_queued()
         await asyncio.sleep(0)
-        assert [packet[-1] for packet in stream.packets] == [0, 1]
-        outbox.on_puback(99)
-        outbox.on_puback(1)
+        assert not resumed.is_set()
+
+        make_space(client.queue)
         await asyncio.sleep(0)
-        await asyncio.sleep(0)
-        assert [packet[-1] for packet in stream.packets] == [0, 1, 2, 3]
-        outbox.close()
-        await sender
+        assert resumed.is_set()
+        assert client.queue.queued_bytes == 0
 
-    run(scenario())
+    asyncio.run(scenario())
 
 
-def test_packet_ids_wrap_around_and_skip_those_in_flight() -> None:
-
-    async def scenario() -> None:
-        stream = Stream()
-        outbox = SubscriberQueue(stream, MqttSettings(), Time())
-        outbox.offer(TOPIC, b"x", 1)
-        for packet_id in range(2, 65536):
-            outbox.offer(TOPIC, b"x", 1)
-            outbox.on_puback(packet_id)
-        outbox.offer(TOPIC, b"x", 1)
-        assert packet_ids(stream)[-2:] == [65535, 2]
-
-    run(scenario())
+def test_queue_is_full_at_its_byte_limit():
+    client = Client(queue_bytes_max=65536)
+    client.is_writable = False
+    client.offer(bytes(65534))
+    assert not client.queue.is_full
+    client.offer(b"")
+    assert client.queue.is_full
 
 
-def test_full_queue_releases_its_publisher_once_there_is_space() -> None:
-
-    async def scenario() -> None:
-        stream = Stream()
-        outbox = SubscriberQueue(stream, MqttSettings(in_flight_max=1, queue_messages_max=1), Time())
-        sender = asyncio.ensure_future(outbox.run())
-        outbox.offer(TOPIC, b"1", 1)
-        outbox.offer(TOPIC, b"2", 1)
-        assert outbox.full
-        publisher = asyncio.ensure_future(outbox.space())
-        await asyncio.sleep(0)
-        assert not publisher.done()
-        outbox.on_puback(1)
-        assert await publisher
-        assert not outbox.full
-        outbox.close()
-        await sender
-
-    run(scenario())
+def test_messages_that_cannot_wait_overfill_a_queue_up_to_a_limit_and_the_rest_is_reported():
+    client = Client(queue_messages_max=2)
+    client.is_writable = False
+    for _ in range(10):
+        client.offer()
+    assert (client.queue.queued_bytes, len(client.drops)) == (16, 2)
 
 
-def test_queue_is_full_at_its_byte_limit() -> None:
-
-    async def scenario() -> None:
-        stream = Stream()
-        stream.buffered = 1 << 20
-        outbox = SubscriberQueue(stream, MqttSettings(queue_bytes_max=65536), Time())
-        outbox.offer(TOPIC, bytes(65535 - len(TOPIC)), 1)
-        assert not outbox.full
-        outbox.offer(TOPIC, bytes(1), 1)
-        assert outbox.full
-        assert outbox.bytes == 65535 + len(TOPIC) + 1
-
-    run(scenario())
+def test_stalled_subscriber_times_out_counting_from_its_last_progress():
+    client = Client(in_flight_max=1, queue_messages_max=1, stall_timeout_s=5)
+    client.offer()
+    client.now_s = 1000.0
+    client.offer()
+    assert not client.queue.is_stalled, "time spent idle does not count"
+    client.now_s = 1005.0
+    assert client.queue.is_stalled
 
 
-def test_stalled_subscriber_times_out_counting_from_its_last_progress() -> None:
+def test_queued_message_expires_or_is_sent_with_its_remaining_time():
+    client = Client(Connect(is_version_5=True))
+    client.is_writable = False
+    client.offer(b"a", qos=0, expiry_s=5)
+    client.offer(b"b", qos=0, expiry_s=9)
 
-    async def scenario() -> None:
-        stream, clock = Stream(), Time()
-        outbox = SubscriberQueue(stream, MqttSettings(in_flight_max=1, queue_messages_max=1, stall_timeout_s=5), clock)
-        outbox.offer(TOPIC, b"1", 1)
-        clock.now = 1000.0
-        outbox.offer(TOPIC, b"2", 1)
-        waiting = asyncio.ensure_future(outbox.space())
-        await asyncio.sleep(0)
-        assert not waiting.done(), "time spent idle does not count"
-        waiting.cancel()
-        clock.now = 1005.0
-        assert await outbox.space() is False
+    client.now_s = 6.0
+    client.is_writable = True
+    client.queue.send_queued()
 
-    run(scenario())
+    assert client.packets == [b"\x30\x0a\x00\x01t\x05\x02\x00\x00\x00\x03b"]
 
 
-def test_close_discards_messages_and_releases_waiting_publishers() -> None:
-
-    async def scenario() -> None:
-        stream = Stream()
-        outbox = SubscriberQueue(stream, MqttSettings(in_flight_max=1, queue_messages_max=1), Time())
-        sender = asyncio.ensure_future(outbox.run())
-        outbox.offer(TOPIC, b"1", 1)
-        outbox.offer(TOPIC, b"2", 1)
-        publisher = asyncio.ensure_future(outbox.space())
-        await asyncio.sleep(0)
-        outbox.close()
-        assert await publisher
-        await sender
-        outbox.offer(TOPIC, b"3", 1)
-        assert (outbox.bytes, len(stream.packets)) == (0, 1)
-
-    run(scenario())
+def test_message_over_the_clients_packet_limit_is_reported_and_takes_no_place_in_flight():
+    client = Client(Connect(client_id="panel", packet_bytes_max=10, receive_maximum=1))
+    client.offer(b"four")
+    client.offer(b"one")
+    assert [len(packet) for packet in client.packets] == [10]
+    assert client.drops == ["'t' for 'panel': it accepts packets of 10 bytes, not 11"]

@@ -1,0 +1,252 @@
+"""Keep one mapping's unacknowledged messages in memory, and in a file from which a restarted broker loads them.
+
+docs/internals/mqtt-journal.md describes the format.
+
+Guarantees: after `write()`, the messages survive a kill. After `sync()`, they survive a power cut. If the file cannot
+be written, `error` says why, the messages stay in memory, and `compact()` writes them once it can.
+
+Limits: after `compact()`, the file is at most twice as large as its messages, plus _GARBAGE_BYTES_MIN.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import struct
+import zlib
+from collections import deque
+from collections.abc import Iterator
+from pathlib import Path
+
+import msgspec
+
+from edgewater.errors import StopError
+from edgewater.protocol.decoding_types import prepare_type
+from edgewater.system.atomic_files import Sync, open_replacement
+from edgewater.system.crash_points import crash_point
+from edgewater.system.durable_folders import make_folder, sync_folder
+
+from .wire.incoming import Message
+
+__all__ = ["Journal", "JournalState", "decode_message", "get_number"]
+
+VERSION = 1
+_GARBAGE_BYTES_MIN = 1024 * 1024
+_CHECKSUM_BYTES = 4
+_HEADER = struct.Struct("!IcQ")
+"""The length of the record's body, its kind and its number. The checksum comes before it."""
+_BODY_START = _CHECKSUM_BYTES + _HEADER.size
+_MESSAGE_HEADER = struct.Struct("!q?H")
+"""The time of arrival, the retain flag and the length of the topic."""
+_MESSAGE = b"M"
+_TRIM = b"T"
+_STATE = b"S"
+
+
+class JournalState(msgspec.Struct, frozen=True):
+    """The mapping's topic filter, and the latest loss of messages with its Unix time."""
+
+    topic: str = ""
+    dropped: int = 0
+    damaged_bytes: int = 0
+    lost_at_s: float = 0.0
+
+
+def _encode_record(kind: bytes, number: int, body: bytes = b"") -> bytes:
+    checked = _HEADER.pack(len(body), kind, number) + body
+    return zlib.crc32(checked).to_bytes(_CHECKSUM_BYTES) + checked
+
+
+def _split_records(data: bytes) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the kind and the bytes of each record whose checksum is right."""
+    position = 0
+    while position + _BODY_START <= len(data):
+        length, kind, _ = _HEADER.unpack_from(data, position + _CHECKSUM_BYTES)
+        record = data[position : position + _BODY_START + length]
+        if int.from_bytes(record[:_CHECKSUM_BYTES]) == zlib.crc32(record[_CHECKSUM_BYTES:]):
+            yield kind, record
+        position += len(record)
+
+
+def get_number(record: bytes) -> int:
+    number: int = _HEADER.unpack_from(record, _CHECKSUM_BYTES)[2]
+    return number
+
+
+def decode_message(record: bytes) -> Message:
+    arrived_us, retain, topic_bytes = _MESSAGE_HEADER.unpack_from(record, _BODY_START)
+    topic_start = _BODY_START + _MESSAGE_HEADER.size
+    topic_end = topic_start + topic_bytes
+    return Message(record[topic_start:topic_end].decode(), record[topic_end:], 1, retain, arrived_us=arrived_us)
+
+
+class Journal:
+    """`records` are the encoded messages, oldest first, and `size` is the sum of their lengths."""
+
+    def __init__(self, path: Path) -> None:
+        """Load the file if it exists. Raise StopError if it cannot be read, or is from a later release."""
+        self.path = path
+        self.records: deque[bytes] = deque()
+        self.size = 0
+        self.state = JournalState()
+        self.last_number = 0
+        self.unreadable_bytes = 0
+        self.error = ""
+        self._descriptor: int | None = None
+        self._file_bytes = 0
+        self._unwritten: list[bytes] = []
+        self._last_trimmed: bytes | None = None
+        self._written_state: JournalState | None = None
+        self._is_name_synced = False
+
+        self._load()
+        self._synced_number = self.last_number
+        self._rewrite()
+
+    def _load(self) -> None:
+        try:
+            data = self.path.read_bytes()
+        except (FileNotFoundError, NotADirectoryError):
+            return
+        except OSError as error:
+            raise StopError(f"cannot read {self.path}: {error.strerror}; check its owner and the disk") from None
+
+        self.unreadable_bytes = len(data)
+        for kind, record in _split_records(data):
+            self.unreadable_bytes -= len(record)
+            number = get_number(record)
+            if kind == _MESSAGE:
+                self.records.append(record)
+                self.last_number = number
+            elif kind == _TRIM:
+                while self.records and get_number(self.records[0]) <= number:
+                    self.records.popleft()
+            elif kind == _STATE and number == VERSION:
+                self.state = msgspec.json.decode(record[_BODY_START:], type=prepare_type(JournalState))
+            else:
+                raise StopError(f"{self.path} was written by a later release; upgrade Edgewater")
+        self.size = sum(map(len, self.records))
+
+    def append(self, message: Message, *, retain: bool) -> None:
+        topic = message.topic.encode()
+        body = _MESSAGE_HEADER.pack(message.arrived_us, retain, len(topic)) + topic + message.payload
+        self.last_number += 1
+        record = _encode_record(_MESSAGE, self.last_number, body)
+        self.records.append(record)
+        self._unwritten.append(record)
+        self.size += len(record)
+
+    def trim_first(self) -> None:
+        self._last_trimmed = self.records.popleft()
+        self.size -= len(self._last_trimmed)
+
+    def write(self) -> None:
+        """Pass all changes to the operating system."""
+        if self._last_trimmed is not None:
+            self._unwritten.append(_encode_record(_TRIM, get_number(self._last_trimmed)))
+            self._last_trimmed = None
+        if self.state is not self._written_state:
+            self._unwritten.insert(0, self._encode_state())
+            self._written_state = self.state
+        if not self._unwritten:
+            return
+
+        data = b"".join(self._unwritten)
+        self._unwritten.clear()
+        crash_point("mqtt.journal.write.before")
+        try:
+            while data and self._descriptor is not None:
+                written = os.write(self._descriptor, data)
+                self._file_bytes += written
+                data = data[written:]
+        except OSError as error:
+            self._fail(error)
+        crash_point("mqtt.journal.write.after")
+
+    def _encode_state(self) -> bytes:
+        return _encode_record(_STATE, VERSION, msgspec.json.encode(self.state))
+
+    def _fail(self, error: OSError) -> None:
+        """Append nothing more, because the file may end in the middle of a record."""
+        self.error = error.strerror or str(error)
+        self.close()
+
+    def compact(self) -> None:
+        """Remove acknowledged messages from the file if that is worthwhile, and recover from an error."""
+        self.write()
+        if not self.records and self._file_bytes > len(self._encode_state()):
+            self._truncate()
+        if self.error or self._file_bytes > 2 * self.size + _GARBAGE_BYTES_MIN:
+            self._rewrite()
+
+    def _truncate(self) -> None:
+        """Empty the file. That works on a full disk, and spares the disk the pages that are still in the cache."""
+        try:
+            os.truncate(self.path, 0)
+        except OSError as error:
+            self._fail(error)
+            return
+        self._file_bytes = 0
+        self._written_state = None
+        self.write()
+
+    def _rewrite(self) -> None:
+        self.close()
+        has_synced_messages = bool(self.records) and get_number(self.records[0]) <= self._synced_number
+        sync = Sync.FILE if has_synced_messages else Sync.NOTHING
+        try:
+            if not self.path.parent.is_dir():
+                make_folder(self.path.parent)
+            with open_replacement(self.path, sync, mode=0o600, temporary=self.path.with_suffix(".tmp")) as file:
+                file.write(self._encode_state())
+                file.writelines(self.records)
+            self._descriptor = os.open(self.path, os.O_WRONLY | os.O_APPEND)
+        except OSError as error:
+            self._fail(error)
+            return
+
+        self.error = ""
+        self._file_bytes = os.fstat(self._descriptor).st_size
+        self._written_state = self.state
+        self._is_name_synced = False
+
+    def has_unsynced(self, up_to_number: int) -> bool:
+        """Return True if a power cut could lose one of the messages up to this number."""
+        return bool(self.records) and max(get_number(self.records[0]), self._synced_number + 1) <= up_to_number
+
+    async def sync(self) -> None:
+        """Make the messages durable. A thread waits for the disk, so that clients are served meanwhile."""
+        self.write()
+        if self._descriptor is None:
+            return
+
+        number = self.last_number
+        try:
+            await asyncio.to_thread(_sync_and_close, os.dup(self._descriptor))
+            if not self._is_name_synced:
+                self._is_name_synced = True
+                await asyncio.to_thread(sync_folder, self.path.parent)
+        except OSError as error:
+            self._fail(error)
+            return
+        self._synced_number = number
+
+    def rename(self, path: Path) -> None:
+        try:
+            self.path.rename(path)
+        except OSError as error:
+            self._fail(error)
+        self.path = path
+        self._is_name_synced = False
+
+    def close(self) -> None:
+        if self._descriptor is not None:
+            os.close(self._descriptor)
+            self._descriptor = None
+
+
+def _sync_and_close(descriptor: int) -> None:
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)

@@ -1,0 +1,167 @@
+"""Keep a stored session for each mapping that reads from the broker of `edgewater up`.
+
+The sessions follow the settings file, so they exist before the mapping service has started. A connected mapping sets
+its filter itself, because only it knows when an edit takes effect. A new name with the topic of a mapping that is gone
+is a rename, as in `stream_jobs/mappings/sources.py`.
+
+Guarantees: only a client with the stack's key gets a session. Settings that cannot be loaded change no session.
+
+Limits: a removed mapping's session stays for REMOVAL_DELAY_S, in which it can finish, or the edit can be undone.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import secrets
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+
+import msgspec
+
+from edgewater.status.brokers import JournalProblemEntry
+from edgewater.text.plurals import count_of
+from stream_jobs.mappings.stack_journal import JournalAccess
+
+from .connection import ClientConnection
+from .denied_publishes import DenialTracker
+from .journal import Journal
+from .router import Router
+from .settings import MqttSettings
+from .stored_session import StoredSession
+from .wire.fields import Reason
+from .wire.incoming import Connect
+
+__all__ = ["MappingSessions", "SessionSource"]
+
+_log = logging.getLogger(__name__)
+REMOVAL_DELAY_S = 60.0
+_SUFFIX = ".journal"
+
+
+@dataclass(frozen=True, slots=True)
+class SessionSource:
+    """`poll_topics` takes the broker's URL, and returns each MQTT mapping's filter, or None if nothing has changed."""
+
+    access: JournalAccess
+    poll_topics: Callable[[str], dict[str, str] | None]
+
+
+class MappingSessions:
+    """The stored sessions, by the names of their mappings."""
+
+    def __init__(self, source: SessionSource, settings: MqttSettings, router: Router, denials: DenialTracker) -> None:
+        self._source = source
+        self._settings = settings
+        self._router = router
+        self._denials = denials
+        self.sessions: dict[str, StoredSession] = {}
+        self._url = ""
+        self._topics: dict[str, str] = {}
+        """The filter of each MQTT mapping. It is empty for one that reads from other brokers."""
+
+    def open(self, url: str) -> None:
+        """Load the journals and the settings. The stack's services reach the broker at `url`."""
+        self._url = url
+        for path in sorted(self._source.access.folder.glob(f"*{_SUFFIX}")):
+            self._topics[path.stem] = self._open_session(path.stem).journal.state.topic
+        self._follow_settings()
+
+    def _get_path(self, name: str) -> Path:
+        return self._source.access.folder / f"{name}{_SUFFIX}"
+
+    def _open_session(self, name: str) -> StoredSession:
+        if name not in self.sessions:
+            self.sessions[name] = StoredSession(Journal(self._get_path(name)), self._settings, self._router)
+        return self.sessions[name]
+
+    def is_mapping(self, client: Connect) -> bool:
+        return secrets.compare_digest((client.password or "").encode(), self._source.access.key.encode())
+
+    def attach(self, connection: ClientConnection) -> None:
+        """Give a mapping its session. Its user name is the mapping's name."""
+        self._follow_settings()
+        name = connection.client.user or ""
+        if name not in self._topics and name not in self.sessions:
+            connection.close(Reason.SERVER_UNAVAILABLE)  # The mapping service is about to load the saved settings.
+            return
+
+        session = self._open_session(name)
+        if session.connection is not None:
+            session.connection.close(Reason.SESSION_TAKEN_OVER)
+        connection.accept(session)
+        session.attach(connection)
+
+    def write(self) -> None:
+        for session in self.sessions.values():
+            session.write()
+
+    async def tick(self) -> None:
+        """Follow the settings, and maintain the journals. Call this once a second."""
+        self._follow_settings()
+        now_s = time.monotonic()
+        for name, session in list(self.sessions.items()):
+            # A change of the default broker applies only after a restart, so such a mapping may still be connected.
+            if self._topics.get(name) or (name in self._topics and session.connection is not None):
+                session.needed_at_s = now_s
+            elif now_s - session.needed_at_s >= REMOVAL_DELAY_S:
+                self._remove(name)
+        await asyncio.gather(*(session.tick() for session in self.sessions.values()))
+
+    def _follow_settings(self) -> None:
+        if (topics := self._source.poll_topics(self._url)) is not None:
+            self._topics = topics
+
+        for name, topic in self._topics.items():
+            if not topic:
+                continue
+            self._follow_rename(name, topic)
+            session = self._open_session(name)
+            if session.journal.state.topic != topic:
+                session.journal.state = msgspec.structs.replace(session.journal.state, topic=topic)
+            if session.connection is None:
+                session.add_filter(topic)
+
+    def _follow_rename(self, name: str, topic: str) -> None:
+        if name in self.sessions:
+            return
+        for former_name, session in self.sessions.items():
+            if former_name not in self._topics and session.journal.state.topic == topic:
+                session.journal.rename(self._get_path(name))
+                self.sessions[name] = self.sessions.pop(former_name)
+                return
+
+    def _remove(self, name: str) -> None:
+        session = self.sessions.pop(name)
+        if session.connection is not None:
+            session.connection.close(Reason.ADMINISTRATIVE_ACTION)
+        self._router.remove_subscriber(session)
+
+        journal = session.journal
+        journal.close()
+        if journal.records:
+            count = count_of(len(journal.records), "message")
+            self._denials.raise_alert(f"mapping {name} was removed, so its journal with {count} is deleted")
+        try:
+            journal.path.unlink(missing_ok=True)
+        except OSError as error:
+            self._denials.raise_alert(f"cannot delete {journal.path}: {error.strerror}")
+
+    def list_problems(self) -> list[JournalProblemEntry]:
+        return [
+            JournalProblemEntry(mapping=name, cause=cause, text=text)
+            for name, session in self.sessions.items()
+            for cause, text in session.find_problems(name)
+        ]
+
+    async def close(self) -> None:
+        for name, session in self.sessions.items():
+            journal = session.journal
+            journal.compact()
+            await journal.sync()
+            journal.close()
+            if journal.error and journal.records:
+                count = count_of(len(journal.records), "message")
+                _log.error("up to %s of mapping %s are lost: %s: %s", count, name, journal.path, journal.error)

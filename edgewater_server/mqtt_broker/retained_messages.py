@@ -1,0 +1,59 @@
+"""Keep the last retained message of each topic, in memory. All times are monotonic."""
+
+from __future__ import annotations
+
+from edgewater.protocol.topic_filters import filter_matches
+
+from .subscriptions import has_wildcard
+from .wire.incoming import Message
+
+__all__ = ["RetainedMessages"]
+
+_OVERHEAD_BYTES = 512
+"""The estimated size of a message apart from its topic, payload and properties."""
+_SWEEP_INTERVAL_S = 1.0
+
+
+class RetainedMessages:
+    def __init__(self, bytes_max: int) -> None:
+        self._bytes_max = bytes_max
+        self._by_topic: dict[str, Message] = {}
+        self._sweep_at_s = 0.0
+        self.bytes = 0
+
+    def __len__(self) -> int:
+        return len(self._by_topic)
+
+    def store(self, message: Message) -> bool:
+        """Replace the topic's message, or delete it if the payload is empty. Return False if there is no space."""
+        self._delete(message.topic)  # Even without space, an outdated value must not pass for the current one.
+        if not message.payload:
+            return True
+
+        size = message.size + _OVERHEAD_BYTES
+        if self.bytes + size > self._bytes_max:
+            self._delete_expired(message.arrived_s)
+        if self.bytes + size > self._bytes_max:
+            return False
+        self._by_topic[message.topic] = message
+        self.bytes += size
+        return True
+
+    def find(self, topic_filter: str, now_s: float) -> list[Message]:
+        if has_wildcard(topic_filter):
+            topics = [topic for topic in self._by_topic if filter_matches(topic_filter, topic)]
+        else:
+            topics = [topic_filter] if topic_filter in self._by_topic else []
+        return [self._by_topic[topic] for topic in topics if not self._by_topic[topic].has_expired(now_s)]
+
+    def _delete(self, topic: str) -> None:
+        if (message := self._by_topic.pop(topic, None)) is not None:
+            self.bytes -= message.size + _OVERHEAD_BYTES
+
+    def _delete_expired(self, now_s: float) -> None:
+        if now_s < self._sweep_at_s:
+            return
+        self._sweep_at_s = now_s + _SWEEP_INTERVAL_S
+        for message in list(self._by_topic.values()):
+            if message.has_expired(now_s):
+                self._delete(message.topic)

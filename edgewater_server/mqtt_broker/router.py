@@ -1,0 +1,165 @@
+"""Route published messages to their subscribers, as far as the ACL allows.
+
+All levels of QoS, both versions of MQTT and wills take the same path. A denied message is dropped and reported.
+
+A function that is only called, such as a valve, still subscribes to a topic, which nobody publishes to. Refusing that
+would report a problem where nothing is lost. So the subscription is granted, as in Mosquitto, and each message that is
+withheld from it is reported.
+
+Limits: there are at most _FILTERS_MAX different filters. Subscriptions are granted at most QoS 1.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Collection
+
+from edgewater.errors import quote_value
+from edgewater.protocol.dead_letter_records import TokenBucket
+from edgewater.protocol.topic_filters import filter_matches, filters_overlap
+from edgewater_server.ca.subject_names import is_device
+
+from .acl import AccessControlList, Action
+from .denied_publishes import DenialTracker
+from .retained_messages import RetainedMessages
+from .sensor_acl import describe_allowed_topics, is_routine_denial
+from .subscriber_queues import Subscriber
+from .subscriptions import SubscriptionTable, combine_subscriptions, is_valid_filter
+from .wire.fields import Reason
+from .wire.incoming import Message, Subscription
+
+__all__ = ["Router"]
+
+_log = logging.getLogger(__name__)
+_FILTERS_MAX = 50_000
+
+
+class Router:
+    """The subscriptions and retained messages of one broker."""
+
+    def __init__(self, access: AccessControlList, denials: DenialTracker, retained_bytes_max: int) -> None:
+        self._access = access
+        self._sensors: Collection[str] = ()
+        self._denials = denials
+        self.subscriptions: SubscriptionTable[Subscriber] = SubscriptionTable(self._may_read)
+        self.withheld: SubscriptionTable[Subscriber] = SubscriptionTable()
+        self.retained = RetainedMessages(retained_bytes_max)
+        self._retained_log = TokenBucket(1 / 60, 1)
+        self.received = 0
+        self.received_bytes = 0
+
+    # Access
+
+    def set_access(self, access: AccessControlList, sensors: Collection[str]) -> None:
+        """Replace the ACL. `sensors` are the users with a password."""
+        self._access = access
+        self._sensors = sensors
+        self.subscriptions.clear_cache()
+
+    def allows(self, user: str | None, action: Action, topic: str) -> bool:
+        """Return True if the ACL allows the action. A denial is counted and reported unless it is routine."""
+        if user is None or not self._access.denies(user, action, topic):
+            return True
+
+        if user not in self._sensors:
+            self._denials.record_denial(user, action, topic)
+        elif not is_routine_denial(action, topic):
+            self._denials.record_denial(user, action, topic, describe_allowed_topics(user))
+        return False
+
+    def _may_read(self, subscriber: Subscriber, topic: str) -> bool:
+        return subscriber.user is None or not self._access.denies(subscriber.user, "read", topic)
+
+    def _report_withheld(self, subscriber: Subscriber, topic: str) -> None:
+        advice = f"to which it subscribes; allow it with grants = '{subscriber.user} read TOPIC' in [mqtt]"
+        self._denials.record_denial(subscriber.user or "", "read", topic, advice)
+
+    # Publishing
+
+    def find_full_subscriber(self, topic: str, sender: Subscriber) -> Subscriber | None:
+        """Return a subscriber for which the sender must wait before it publishes to this topic."""
+        for subscriber, _, own_delivery in self.subscriptions.find_matches(topic):
+            if subscriber.is_full and (subscriber is not sender or own_delivery is not None):
+                return subscriber
+        return None
+
+    def publish(self, message: Message, sender: Subscriber | None = None) -> bool:
+        """Pass a message to its subscribers. Return False if the sender may not publish it."""
+        if message.topic.startswith("$"):
+            return True  # These topics are a broker's own, but a Mosquitto bridge reports its state there.
+        if sender is not None and not self.allows(sender.user, "publish to", message.topic):
+            return False
+
+        message.arrived_s = time.monotonic()
+        message.arrived_us = time.time_ns() // 1000
+        self.received += 1
+        self.received_bytes += len(message.payload)
+        if message.retain and not self.retained.store(message):
+            self._report_not_retained(message.topic)
+
+        for subscriber, delivery, own_delivery in self.subscriptions.find_matches(message.topic):
+            if subscriber is not sender:
+                subscriber.offer(message, delivery)
+            elif own_delivery is not None:
+                subscriber.offer(message, own_delivery)
+        if self.withheld:
+            for match in self.withheld.find_matches(message.topic):
+                self._report_withheld(match.subscriber, message.topic)
+        return True
+
+    def _report_not_retained(self, topic: str) -> None:
+        text = (
+            f"{quote_value(topic)} is not retained: {self.retained.bytes:,} bytes are already; "
+            "raise retained_bytes_max in [mqtt]"
+        )
+        self._denials.record_drop(text)
+        if self._retained_log.try_acquire(time.monotonic()):
+            _log.warning("%s", text)
+
+    # Subscribing
+
+    def subscribe(self, subscriber: Subscriber, subscription: Subscription, *, has_certificate: bool) -> int:
+        """Add a subscription, and return the code for SUBACK: the granted QoS or a failure."""
+        topic_filter = subscription.filter
+        if not is_valid_filter(topic_filter):
+            return Reason.INVALID_FILTER
+        if topic_filter.startswith("$share/"):
+            return Reason.NO_SHARED_SUBSCRIPTIONS
+        is_new = topic_filter not in self.subscriptions and topic_filter not in self.withheld
+        if is_new and len(self.subscriptions) + len(self.withheld) >= _FILTERS_MAX:
+            self._denials.record_drop(f"a subscription was refused: there are {_FILTERS_MAX:,} filters; use Mosquitto")
+            return Reason.QUOTA_EXCEEDED
+
+        if has_certificate and self._must_withhold(subscriber.user or "", topic_filter):
+            self.withheld.add(subscriber, subscription)
+            if retained := self.retained.find(topic_filter, time.monotonic()):
+                self._report_withheld(subscriber, retained[0].topic)
+        elif self.allows(subscriber.user, "subscribe to", topic_filter):
+            self.subscriptions.add(subscriber, subscription)
+        else:
+            return Reason.NOT_AUTHORIZED
+        return min(subscription.qos, 1)
+
+    def _must_withhold(self, user: str, topic_filter: str) -> bool:
+        """Return True if the filter is denied, and an `on_topic` function may be behind it."""
+        if not is_device(user) or topic_filter.startswith("$") or filters_overlap(topic_filter, "edgewater/#"):
+            return False
+        return self._access.denies(user, "subscribe to", topic_filter)
+
+    def send_retained(self, subscriber: Subscriber, subscription: Subscription, skipped: Collection[str] = ()) -> None:
+        """Send the retained messages of a subscription, except for those that match one of the filters `skipped`."""
+        delivery = combine_subscriptions((subscription,))._replace(keeps_retain=True)
+        for message in self.retained.find(subscription.filter, time.monotonic()):
+            is_skipped = any(filter_matches(topic_filter, message.topic) for topic_filter in skipped)
+            if not is_skipped and self._may_read(subscriber, message.topic):
+                subscriber.offer(message, delivery)
+
+    def unsubscribe(self, subscriber: Subscriber, topic_filter: str) -> Reason:
+        existed = self.subscriptions.remove(subscriber, topic_filter)
+        existed |= self.withheld.remove(subscriber, topic_filter)
+        return Reason.SUCCESS if existed else Reason.NO_SUBSCRIPTION
+
+    def remove_subscriber(self, subscriber: Subscriber) -> None:
+        self.subscriptions.remove_subscriber(subscriber)
+        self.withheld.remove_subscriber(subscriber)

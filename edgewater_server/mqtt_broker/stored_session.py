@@ -1,0 +1,206 @@
+"""The session of one mapping of `edgewater up`, which outlasts the mapping's connection and the broker's process.
+
+Guarantees: a message stays in the journal until the mapping acknowledges it. It is sent with its time of arrival, and
+always with the same packet id, by which a running mapping recognizes a repetition. Messages with QoS 0 take the journal
+only when the mapping is away or behind.
+
+Limits: once the journal is half full, publishers wait, but only for a mapping that makes progress. A full journal drops
+new messages, and that is reported for LOSS_REPORT_S.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Collection, Iterator
+from typing import Protocol
+
+import msgspec
+
+from edgewater.system.clock import format_utc_minute
+from edgewater.text.plurals import count_of
+from stream_jobs.mqtt_client.packets import encode_arrival
+
+from .journal import Journal, JournalState, decode_message, get_number
+from .router import Router
+from .settings import MqttSettings
+from .subscriber_queues import PACKET_IDS, OutputStream, Subscriber
+from .subscriptions import Delivery
+from .wire.fields import Reason
+from .wire.incoming import Message, Subscription
+from .wire.outgoing import encode_publish
+
+__all__ = ["StoredSession"]
+
+LOSS_REPORT_S = 3600.0
+
+
+class MappingConnection(OutputStream, Protocol):
+    def close(self, code: Reason | None = None) -> None: ...
+
+
+def _get_packet_id(number: int) -> int:
+    return number % PACKET_IDS + 1
+
+
+class StoredSession(Subscriber):
+    def __init__(self, journal: Journal, settings: MqttSettings, router: Router) -> None:
+        super().__init__(None, settings, time.monotonic)
+        self.journal = journal
+        self.connection: MappingConnection | None = None
+        self.needed_at_s = self._now()
+        """When the settings last had this mapping."""
+        self._router = router
+        self._in_flight = 0
+        """How many of the journal's first records have been sent on this connection."""
+        self._last_sent_number = journal.last_number
+        self._last_number_at_tick = journal.last_number
+        self._is_write_scheduled = False
+        if journal.unreadable_bytes:
+            self._record_loss(damaged_bytes=journal.unreadable_bytes)
+
+    # The connection and the filters
+
+    def attach(self, connection: MappingConnection) -> None:
+        self.connection = connection
+        self._progress_at_s = self._now()
+        self.send_queued()
+
+    def detach(self) -> None:
+        self.connection = None
+        self._in_flight = 0
+        self.release_publishers()
+
+    def add_filter(self, topic_filter: str) -> None:
+        """Keep the messages of this filter too, starting with the retained ones that the session has not had."""
+        earlier_filters = list(self._router.subscriptions.get_filters(self))
+        if topic_filter not in earlier_filters:
+            subscription = Subscription(topic_filter, qos=1)
+            self._router.subscriptions.add(self, subscription)
+            self._router.send_retained(self, subscription, skipped=earlier_filters)
+
+    def replace_filters(self, filters: Collection[str]) -> None:
+        for topic_filter in filters:
+            self.add_filter(topic_filter)
+        for topic_filter in set(self._router.subscriptions.get_filters(self)).difference(filters):
+            self._router.unsubscribe(self, topic_filter)
+
+    # Messages
+
+    @property
+    def is_full(self) -> bool:
+        is_half_full = 2 * self.journal.size >= self._settings.journal_bytes_max
+        return is_half_full and self.connection is not None and not self.is_stalled
+
+    @property
+    def queued_bytes(self) -> int:
+        return self.journal.size
+
+    def offer(self, message: Message, delivery: Delivery) -> None:
+        if message.topic.startswith("edgewater/"):
+            return  # Agents have their own spools, and their batches would fill the journal of a mapping of `#`.
+
+        journal = self.journal
+        retain = message.retain and delivery.keeps_retain
+        is_caught_up = self._in_flight == len(journal.records)
+        if not message.qos and is_caught_up and self.connection is not None and self.connection.is_writable:
+            self._send(self.connection, message, 0, retain=retain)
+            return
+
+        if journal.size >= self._settings.journal_bytes_max:
+            self._record_loss(dropped=1)
+        else:
+            if not journal.records:
+                self._progress_at_s = self._now()
+            journal.append(message, retain=retain)
+            self.send_queued()
+        self._schedule_write()
+
+    def on_puback(self, packet_id: int) -> None:
+        # Clients acknowledge in the order of delivery (MQTT 5, section 4.6).
+        if self._in_flight and packet_id == _get_packet_id(get_number(self.journal.records[0])):
+            self.journal.trim_first()
+            self._in_flight -= 1
+            self._progress_at_s = self._now()
+            self._schedule_write()
+            self.send_queued()
+            self.release_publishers()
+
+    def send_queued(self) -> None:
+        connection = self.connection
+        sendable = min(len(self.journal.records), self._settings.in_flight_max)
+        while self._in_flight < sendable and connection is not None and connection.is_writable:
+            record = self.journal.records[self._in_flight]
+            number = get_number(record)
+            message = decode_message(record)
+            duplicate = number <= self._last_sent_number
+            self._send(connection, message, _get_packet_id(number), retain=message.retain, duplicate=duplicate)
+            self._last_sent_number = max(number, self._last_sent_number)
+            self._in_flight += 1
+
+    def _send(
+        self, connection: OutputStream, message: Message, packet_id: int, *, retain: bool, duplicate: bool = False
+    ) -> None:
+        arrival = encode_arrival(message.arrived_us)
+        connection.send(
+            encode_publish(message.topic, message.payload, packet_id, arrival, retain=retain, duplicate=duplicate)
+        )
+        self.sent += 1
+
+    # The journal
+
+    def _schedule_write(self) -> None:
+        if not self._is_write_scheduled:
+            self._is_write_scheduled = True
+            asyncio.get_running_loop().call_soon(self.write)
+
+    def write(self) -> None:
+        if self._is_write_scheduled:
+            self._is_write_scheduled = False
+            self.journal.write()
+
+    async def tick(self) -> None:
+        """Call this once a second. It syncs the messages that would be two seconds old by the next call."""
+        self.release_publishers()
+        self.journal.compact()
+
+        must_sync = self.journal.has_unsynced(self._last_number_at_tick)
+        self._last_number_at_tick = self.journal.last_number
+        if must_sync:
+            await self.journal.sync()
+
+    def _get_recent_loss(self) -> JournalState:
+        state = self.journal.state
+        return state if time.time() - state.lost_at_s < LOSS_REPORT_S else JournalState(state.topic)
+
+    def _record_loss(self, *, dropped: int = 0, damaged_bytes: int = 0) -> None:
+        loss = self._get_recent_loss()
+        self.journal.state = msgspec.structs.replace(
+            loss,
+            dropped=loss.dropped + dropped,
+            damaged_bytes=loss.damaged_bytes + damaged_bytes,
+            lost_at_s=time.time(),
+        )
+
+    def find_problems(self, name: str) -> Iterator[tuple[str, str]]:
+        """Yield the cause and the text of each problem, for a mapping called `name`."""
+        loss = self._get_recent_loss()
+        if loss.dropped:
+            text = (
+                f"has lost {count_of(loss.dropped, 'message')} of mapping {name}, the last at "
+                f"{format_utc_minute(loss.lost_at_s)}, because its journal was full; check that the mapping and the "
+                "log work, or raise journal_bytes_max in [mqtt]"
+            )
+            yield "journal-full", text
+        if loss.damaged_bytes:
+            text = (
+                f"may have lost messages of mapping {name}, because {count_of(loss.damaged_bytes, 'byte')} of its "
+                "journal could not be read; check the disk, unless it was full or the power was cut"
+            )
+            yield "journal-damaged", text
+        if self.journal.error:
+            text = (
+                f"cannot write {self.journal.path}: {self.journal.error}; until that is fixed, a restart loses the "
+                f"messages that wait for mapping {name}"
+            )
+            yield "journal-unwritable", text

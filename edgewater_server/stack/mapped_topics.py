@@ -1,0 +1,57 @@
+"""Tell the broker of `edgewater up` which topics its mappings want, by the settings that the mapping service reads."""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import replace
+from pathlib import Path
+
+from edgewater.errors import EdgewaterError
+from edgewater.protocol.mqtt_url import parse_broker_urls
+from edgewater.settings.toml_file import TomlFile
+from edgewater.system.file_versions import FileVersion, file_version
+from edgewater.system.last_good_files import locate
+from stream_jobs.mappings.stack_journal import is_same_broker
+
+from .configuration import StackConfig
+
+__all__ = ["MappedTopics"]
+
+_log = logging.getLogger(__name__)
+
+
+class MappedTopics:
+    def __init__(self, settings_file: Path) -> None:
+        self._file = settings_file
+        self._version: FileVersion = None
+
+    def poll(self, own_url: str) -> dict[str, str] | None:
+        """Return each MQTT mapping's filter by its name, with "" for one that does not read from `own_url`.
+
+        Return None if the settings are unchanged or invalid.
+        """
+        copy = locate(self._file, service="mapping")
+        version = file_version(copy, with_metadata=True)
+        if version == self._version:
+            return None
+
+        self._version = version
+        try:
+            return self._load(copy, own_url)
+        except EdgewaterError as error:
+            _log.warning("the mappings' sessions stay as they are: %s", error)
+            return None
+
+    def _load(self, copy: Path, own_url: str) -> dict[str, str]:
+        configuration = StackConfig(copy)
+        if not configuration.has_mappings:
+            return {}
+        from stream_jobs.mappings.config import parse_document
+
+        default_urls = configuration.get_value("mapping", "mqtt") or own_url
+        topics = {}
+        for mapping in parse_document(replace(TomlFile.read(copy), path=self._file)):
+            if mapping.uses_mqtt:
+                urls = parse_broker_urls(mapping.mqtt or default_urls)
+                topics[mapping.name] = mapping.topic if any(is_same_broker(url, own_url) for url in urls) else ""
+        return topics
