@@ -7,12 +7,12 @@ a count and the last reason are kept.
 from __future__ import annotations
 
 import logging
-import time
 from collections import OrderedDict
 from typing import Any
 
 from edgewater.errors import quote_value
 from edgewater.status.brokers import DropEntry
+from edgewater.system.clock import Clock, SystemClock
 from stream_jobs.dead_letter_quotas import DeadLetterQuotas
 from stream_jobs.service_alerts import ServiceAlertLog
 
@@ -27,7 +27,8 @@ _DEFAULT_REASON = "by the rules for its certificate"
 class DenialTracker:
     """The denials and drops since the broker started."""
 
-    def __init__(self) -> None:
+    def __init__(self, clock: Clock | None = None) -> None:
+        self._clock = clock or SystemClock()
         self.count = 0
         self._senders = DeadLetterQuotas()
         self._latest_by_user: OrderedDict[str, dict[str, Any]] = OrderedDict()
@@ -38,14 +39,14 @@ class DenialTracker:
     def record_drop(self, text: str) -> None:
         """Record a dropped message or connection. `text` gives the reason and the remedy."""
         self._dropped += 1
-        self._last_drop = {"text": text, "at": time.time()}
+        self._last_drop = {"text": text, "at": self._clock.time_us() / 1e6}
 
     def raise_alert(self, text: str) -> None:
-        self._alerts.raise_alert(text, time.time(), _log)
+        self._alerts.raise_alert(text, self._clock.time_us() / 1e6, _log)
 
     def record_rejected_client(self, address: str, reason: str) -> None:
         """Raise a rate-limited alert that the client at `address` was rejected. `reason` includes the remedy."""
-        if self._senders.allow_alert(f"{address} {reason}", time.monotonic()):
+        if self._senders.allow_alert(f"{address} {reason}", self._clock.monotonic_s()):
             self.raise_alert(f"{address} {reason}")
 
     def record_denial(self, name: str, action: str, topic: str, reason: str = _DEFAULT_REASON) -> None:
@@ -57,13 +58,13 @@ class DenialTracker:
             "name": name,
             "count": 1 + (previous["count"] if previous else 0),
             "last": f"{action} {topic}",
-            "at": time.time(),
+            "at": self._clock.time_us() / 1e6,
         }
         if len(self._latest_by_user) > NAMES_MAX:
             self._latest_by_user.popitem(last=False)
         text = f"{quote_value(name)} may not {action} {quote_value(topic)}, {reason}"
         self.record_drop(text)
-        if self._senders.allow_alert(name, time.monotonic()):
+        if self._senders.allow_alert(name, self._clock.monotonic_s()):
             self.raise_alert(text)
 
     def status_fields(self) -> dict[str, Any]:

@@ -19,7 +19,7 @@ import sys
 import traceback
 from collections.abc import Callable
 
-from . import device_targets, format_targets, log_targets, text_targets
+from . import broker_targets, device_targets, format_targets, log_targets, text_targets
 from .engine import (
     INPUT_BYTES_MAX,
     KEPT_BYTES_MAX,
@@ -33,7 +33,7 @@ from .engine import (
 
 TARGETS = {
     target.name: target
-    for module in (device_targets, format_targets, log_targets, text_targets)
+    for module in (broker_targets, device_targets, format_targets, log_targets, text_targets)
     for target in module.TARGETS
 }
 _HANGS_S = 20.0

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from edgewater.errors import SettingsError
+from edgewater.system.clock import ManualClock
 from edgewater_server.mqtt_broker.acl import AccessControlList, Action, build_rules, parse_grants
 from edgewater_server.mqtt_broker.denied_publishes import NAMES_MAX, DenialTracker
 from edgewater_server.mqtt_broker.sensor_acl import is_routine_denial
@@ -99,16 +100,19 @@ def test_decisions_for_long_topics_are_not_cached() -> None:
 
 
 def test_denial_alerts_are_rate_limited_and_the_list_of_users_is_bounded() -> None:
-    refusals = DenialTracker()
-    for second in range(130):
-        refusals.record_denial("boiler", "publish to", "edgewater/batch/7/pump", now_s=second, time_s=1000 + second)
+    clock = ManualClock(1000 * 10**6)
+    refusals = DenialTracker(clock)
+    for _ in range(130):
+        refusals.record_denial("boiler", "publish to", "edgewater/batch/7/pump")
+        clock.advance(1)
     fields = refusals.status_fields()
     assert (fields["refused"], fields["alarm_count"]) == (130, 3)
     assert fields["refused_names"] == [
         {"name": "boiler", "count": 130, "last": "publish to edgewater/batch/7/pump", "at": 1129}
     ]
+    clock.advance(70)
     for number in range(1000):
-        refusals.record_denial(f"thief-{number}", "read", "x" * 10_000, now_s=200.0, time_s=2000.0)
+        refusals.record_denial(f"thief-{number}", "read", "x" * 10_000)
     fields = refusals.status_fields()
     assert (len(fields["refused_names"]), fields["alarm_count"]) == (NAMES_MAX, 13)
     assert len(str(fields)) < 20_000

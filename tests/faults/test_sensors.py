@@ -1,0 +1,152 @@
+"""Under `up`, each acknowledged message of a sensor reaches the lake, whatever is restarted, killed, edited or full."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import random
+import signal
+
+import pytest
+
+import lake
+from edgewater.system.status_file import read_status
+from tests.support.faults.chaos_disk import full_disk, small_disk
+from tests.support.forked import run
+from tests.support.ports import free_port
+from tests.support.processes import edgewater
+from tests.support.required import requires
+from tests.support.services.mqtt_client import MqttClient
+from tests.support.services.running_stack import RunningStack
+from tests.support.services.sensors import MAPPING, Sensors
+from tests.support.wait import until
+
+pytestmark = pytest.mark.timeout(420)
+
+
+class Site(RunningStack):
+    def __init__(self, folder, settings):
+        self.port = free_port()
+        self.settings = folder / "edgewater.toml"
+        self.settings.write_text(settings)
+        super().__init__(folder / "data", "--config", str(self.settings), "--mqtt-port", str(self.port))
+
+    def read(self, service):
+        return read_status(self.directory / "run", service) or {}
+
+    def signal(self, service, number):
+        pid = self.read(service)["pid"]
+        os.kill(pid, number)
+        return pid
+
+    def wait_for_successor(self, service, pid):
+        until(lambda: self.read(service).get("pid", pid) != pid, what=f"a new {service}")
+
+    def kill(self, service):
+        self.wait_for_successor(service, self.signal(service, signal.SIGKILL))
+
+    def save(self, settings):
+        version = self.read("mapping")["config_version"]
+        self.settings.write_text(settings)
+        until(lambda: self.read("mapping")["config_version"] != version, what="the saved mapping")
+
+    def wait_for_problem(self, text):
+        until(lambda: text in str(self.status()[1]["problems"]), what=text)
+
+
+@contextlib.contextmanager
+def run_site(folder, settings=MAPPING):
+    site = Site(folder, settings)
+    try:
+        yield site.start()
+        assert site.interrupt() == 0
+        assert "Traceback" not in (site.directory / "run" / "mqtt.log").read_text()
+    finally:
+        print(site.all_output)
+        site.product.kill()
+
+
+def test_acknowledged_messages_survive_edits_a_restart_and_a_kill_of_each_service(tmp_path, seed):
+    with run_site(tmp_path) as site, Sensors(site.port) as sensors:
+        site.save(MAPPING.replace('"sensors"', '"meters"'))
+        site.save(MAPPING.replace('"sensors"', '"meters"') + 'topic = "sensors/+/count"\n')
+        assert sensors.assert_stored(site.directory) == 0
+
+        assert site.interrupt() == 0
+        site.settings.write_text(MAPPING + 'topic = "sensors/+/count"\n')
+        site.start()
+        sensors.assert_stored(site.directory)
+
+        for service in random.Random(seed).sample(["mqtt", "mapping", "log", "worker"], 4):
+            sensors.wait_for_acknowledgements()
+            site.kill(service)
+        sensors.assert_stored(site.directory)
+
+
+@pytest.mark.extended
+def test_acknowledged_messages_survive_a_kill_of_up(tmp_path):
+    with run_site(tmp_path) as site, Sensors(site.port) as sensors:
+        sensors.wait_for_acknowledgements()
+        site.product.kill()
+        site.start()
+        sensors.assert_stored(site.directory)
+
+
+def test_only_copy_of_a_message_survives_a_crash_before_and_after_each_write_of_the_journal(tmp_path, monkeypatch):
+    armed = tmp_path / "crash-point"
+    monkeypatch.setenv("EDGEWATER_CRASH_POINT", f"@{armed}")
+    with run_site(tmp_path) as site, Sensors(site.port) as sensors:
+        site.signal("mapping", signal.SIGSTOP)
+        for point in ("mqtt.journal.write.before", "mqtt.journal.write.after"):
+            sensors.wait_for_acknowledgements()
+            pid = site.read("mqtt")["pid"]
+            armed.write_text(point)
+            until(lambda pid=pid: not os.path.exists(f"/proc/{pid}"), what=point)
+            armed.unlink()
+            site.wait_for_successor("mqtt", pid)
+
+        site.kill("mapping")
+        sensors.assert_stored(site.directory)
+
+
+def test_replay_skips_an_erased_device_and_a_full_journal_is_reported_with_the_exact_loss(tmp_path):
+    with run_site(tmp_path, f'[mqtt]\njournal_bytes_max = "64KiB"\nstall_timeout_s = 0.1\n{MAPPING}') as site:
+        site.signal("mapping", signal.SIGSTOP)
+        with MqttClient("127.0.0.1", site.port, "sensor") as client:
+            client.subscribe("sensors/#")
+            client.publish("sensors/private/count", b"1")
+            assert run(edgewater("devices", "erase", "private", "--dir", site.directory, "--yes")).returncode == 0
+            client.publish("sensors/private/count", b"2")
+            for number in range(1500):
+                client.publish("sensors/meter/count", b"%d" % number, wait=False)
+            client.wait_received(1502)
+
+        site.kill("mqtt")
+        site.kill("mapping")
+        until(lambda: site.read("mqtt")["bytes_waiting"] == 0, what="the replay")
+        with MqttClient("127.0.0.1", site.port, "sensor") as client:
+            client.publish("sensors/meter/count", b"-1")
+            client.publish("sensors/private/count", b"-1")
+
+        until(site.rows, what="rows")
+        with lake.open(site.directory) as data_lake:
+            until(lambda: len(data_lake.query("FROM readings WHERE value = -1").dicts()) == 2, what="the last rows")
+            rows = data_lake.query("SELECT device, value FROM readings WHERE value >= 0").dicts()
+        assert [row["value"] for row in rows if row["device"] == "private"] == [2]
+        site.wait_for_problem(f"has lost {1501 - len(rows)} messages of mapping sensors")
+
+
+@pytest.mark.extended
+def test_full_disk_is_reported_and_the_journal_catches_up_afterwards(tmp_path):
+    requires("small-disk")
+    disk = tmp_path / "data" / "mqtt-journal"
+    with small_disk(disk, "4m"), run_site(tmp_path) as site, Sensors(site.port) as sensors:
+        site.signal("mapping", signal.SIGSTOP)
+        with full_disk(disk):
+            site.wait_for_problem("No space left on device; until that is fixed, a restart loses")
+            sensors.wait_for_acknowledgements()
+        until(lambda: not site.read("mqtt")["journal_problems"], what="the journal")
+
+        site.kill("mqtt")
+        site.kill("mapping")
+        sensors.assert_stored(site.directory)

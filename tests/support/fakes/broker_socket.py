@@ -1,0 +1,74 @@
+"""A client's socket at the embedded broker, without a network."""
+
+from __future__ import annotations
+
+import asyncio
+
+from edgewater_server.mqtt_broker.connection import ClientConnection, Credentials
+from edgewater_server.mqtt_broker.wire.fields import encode_varint
+from stream_jobs.mqtt_client.packets import PacketBuffer, Publish
+
+
+def encode_string(text):
+    return len(text.encode()).to_bytes(2) + text.encode()
+
+
+def encode_packet(first_byte, body):
+    return bytes([first_byte]) + encode_varint(len(body)) + body
+
+
+def encode_connect(client_id, login=()):
+    """Return a CONNECT of MQTT 5."""
+    header = encode_string("MQTT") + bytes([5, 0xC2 if login else 0x02, 0, 0, 0])
+    return encode_packet(0x10, header + b"".join(map(encode_string, (client_id, *login))))
+
+
+class FakeSocket(asyncio.Transport):
+    def __init__(self, broker):
+        super().__init__()
+        self.received = b""
+        self._is_closed = False
+        self._connection = ClientConnection(broker, Credentials(is_open_port=True))
+        self._connection.connection_made(self)
+
+    async def send(self, data, chunk_bytes=65536):
+        """Pass bytes to the broker, and let it answer."""
+        for start in range(0, len(data), chunk_bytes):
+            chunk = data[start : start + chunk_bytes]
+            if not self._is_closed:
+                self._connection.get_buffer(-1)[: len(chunk)] = chunk
+                self._connection.buffer_updated(len(chunk))
+        for _ in range(3):
+            await asyncio.sleep(0)
+
+    @property
+    def has_session(self):
+        return bool(self.received[2])
+
+    @property
+    def messages(self):
+        """The messages that a client of MQTT 5 has received."""
+        buffer = PacketBuffer(version_5=True)
+        buffer.add(self.received)
+        return [packet for packet in iter(buffer.next_packet, None) if isinstance(packet, Publish)]
+
+    def write(self, data):
+        self.received += data
+
+    def close(self):
+        self._is_closed = True
+
+    def is_closing(self):
+        return self._is_closed
+
+    def get_write_buffer_size(self):
+        return 0
+
+    def set_write_buffer_limits(self, high=None, low=None):
+        pass
+
+    def pause_reading(self):
+        pass
+
+    def resume_reading(self):
+        pass

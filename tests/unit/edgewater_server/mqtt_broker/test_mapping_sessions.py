@@ -1,0 +1,177 @@
+"""Test how the mappings' stored sessions follow the settings, and who gets their messages."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+
+from edgewater_server.mqtt_broker import mapping_sessions
+from edgewater_server.mqtt_broker.acl import AccessControlList
+from edgewater_server.mqtt_broker.broker import EmbeddedBroker
+from edgewater_server.mqtt_broker.journal import decode_message
+from edgewater_server.mqtt_broker.settings import MqttSettings
+from edgewater_server.mqtt_broker.wire.incoming import Message
+from edgewater_server.stack.mapped_topics import MappedTopics
+from stream_jobs.mappings.stack_journal import JournalAccess
+from tests.support.fakes.broker_socket import FakeSocket, encode_connect, encode_packet, encode_string
+from tests.support.faults.failing_files import watch_files
+
+
+def mapping(name="plant", topic="plant/#"):
+    return f'[[mappings]]\nname = "{name}"\ntopic = "{topic}"\ndevice = "pump"\n'
+
+
+def save(folder, text):
+    (folder / "saved").write_text(text)
+    (folder / "saved").replace(folder / "edgewater.toml")
+
+
+@contextlib.asynccontextmanager
+async def run_broker(folder, text, **settings):
+    save(folder, text)
+    topics = MappedTopics(folder / "edgewater.toml")
+    source = mapping_sessions.SessionSource(JournalAccess(folder / "journal", "key"), topics.poll)
+    broker = EmbeddedBroker(MqttSettings(port=0, **settings), AccessControlList(()), source)
+    await broker.start()
+    try:
+        yield broker
+    finally:
+        await broker.shutdown()
+
+
+def publish(broker, *topics, qos=1, retain=False):
+    for topic in topics:
+        broker.router.publish(Message(topic, b"1", qos, retain))
+
+
+def list_journals(broker):
+    return {
+        name: [decode_message(record).topic for record in session.journal.records]
+        for name, session in broker.mappings.sessions.items()
+    }
+
+
+async def connect_mapping(broker, topic="plant/#", key="key"):
+    client = FakeSocket(broker)
+    await client.send(encode_connect("edgewater-mapping-plant", login=("plant", key)))
+    await client.send(encode_packet(0x82, b"\x00\x01\x00" + encode_string(topic) + b"\x01"))
+    return client
+
+
+def test_first_start_journals_for_the_mappings_of_this_broker_but_never_the_batches_of_agents(tmp_path):
+    elsewhere = mapping("other") + 'mqtt = "mqtt://127.0.0.1:1"\n'
+
+    async def scenario():
+        async with run_broker(tmp_path, mapping() + mapping("wide", "+/batch/#") + elsewhere) as broker:
+            publish(broker, "plant/a", "edgewater/batch/1/pump", "oven/batch")
+            publish(broker, "plant/b", qos=0)
+            assert list_journals(broker) == {"plant": ["plant/a", "plant/b"], "wide": ["oven/batch"]}
+
+    asyncio.run(scenario())
+
+
+def test_client_with_the_mappings_id_but_without_the_key_gets_nothing_and_displaces_nobody(tmp_path):
+    async def scenario():
+        async with run_broker(tmp_path, mapping()) as broker:
+            publish(broker, "plant/a")
+            owner = await connect_mapping(broker)
+            other = await connect_mapping(broker, key="guess")
+
+            assert (owner.has_session, other.has_session, owner.is_closing()) == (True, False, False)
+            assert (len(owner.messages), other.messages) == (1, [])
+
+    asyncio.run(scenario())
+
+
+def test_unacknowledged_message_is_repeated_after_a_restart_with_its_id_and_time(tmp_path):
+    async def scenario():
+        async with run_broker(tmp_path, mapping()) as broker:
+            publish(broker, "plant/a", "plant/b")
+            client = await connect_mapping(broker)
+            first, second = client.messages
+            await client.send(encode_packet(0x40, first.packet_id.to_bytes(2)))
+
+        async with run_broker(tmp_path, mapping()) as broker:
+            (repeated,) = (await connect_mapping(broker)).messages
+        assert (second.duplicate, repeated.duplicate, repeated.packet_id) == (False, True, second.packet_id)
+        assert repeated.read_arrival_us() == second.read_arrival_us() > 0
+
+    asyncio.run(scenario())
+
+
+def test_retained_message_is_journaled_once_across_a_new_mapping_a_reconnection_and_a_wider_filter(tmp_path):
+    async def scenario():
+        async with run_broker(tmp_path, "") as broker:
+            publish(broker, "plant/a", "hall/a", retain=True)
+            save(tmp_path, mapping())
+            for topic in ("plant/#", "plant/#", "+/a"):
+                await connect_mapping(broker, topic)
+            publish(broker, "plant/b")
+            assert list_journals(broker) == {"plant": ["plant/a", "hall/a"]}
+
+    asyncio.run(scenario())
+
+
+def test_backlog_follows_a_rename_outlasts_invalid_settings_and_goes_with_its_mapping(tmp_path, monkeypatch):
+    monkeypatch.setattr(mapping_sessions, "REMOVAL_DELAY_S", 0)
+
+    async def scenario():
+        async with run_broker(tmp_path, mapping()) as broker:
+            publish(broker, "plant/a")
+        async with run_broker(tmp_path, "[[mappings") as broker:
+            await broker.mappings.tick()
+            publish(broker, "plant/b")
+
+        async with run_broker(tmp_path, mapping("works")) as broker:
+            save(tmp_path, mapping("works", "hall/#"))
+            await broker.mappings.tick()
+            publish(broker, "hall/c")
+            assert list_journals(broker) == {"works": ["plant/a", "plant/b", "hall/c"]}
+
+            save(tmp_path, "")
+            await broker.mappings.tick()
+            assert "journal with 3 messages is deleted" in str(broker.refusals.status_fields())
+        assert not list((tmp_path / "journal").iterdir())
+
+    asyncio.run(scenario())
+
+
+def test_journal_is_synced_only_for_a_message_that_outlasts_two_ticks(tmp_path):
+    operations = []
+
+    async def scenario():
+        async with run_broker(tmp_path, mapping()) as broker:
+            client = await connect_mapping(broker)
+            with watch_files(tmp_path, lambda call: operations.append(call.operation) or True):
+                for _ in range(3):
+                    publish(broker, "plant/a")
+                    await broker.mappings.tick()
+                    await client.send(encode_packet(0x40, client.messages[-1].packet_id.to_bytes(2)))
+
+                publish(broker, "plant/b")
+                for expected_syncs in (0, 1, 1):
+                    await broker.mappings.tick()
+                    assert operations.count("sync") == expected_syncs
+
+    asyncio.run(scenario())
+
+
+def test_flood_waits_for_a_working_mapping_and_each_puback_follows_its_write(tmp_path):
+    flood = [encode_packet(0x32, encode_string("plant/a") + b"\x00\x01\x00" + b"%1000d" % n) for n in range(200)]
+
+    async def scenario():
+        async with run_broker(tmp_path, mapping(), journal_bytes_max=65536, stall_timeout_s=3600) as broker:
+            client = await connect_mapping(broker)
+            sensor = FakeSocket(broker)
+            written = []
+            sensor.write = lambda _data: written.append((tmp_path / "journal" / "plant.journal").read_bytes())
+            await sensor.send(encode_connect("sensor") + b"".join(flood))
+            assert b"plant/a" in written[0]
+            assert len(client.messages) < 50
+
+            for number in range(200):
+                assert int(client.messages[number].payload) == number
+                await client.send(encode_packet(0x40, client.messages[number].packet_id.to_bytes(2)))
+            assert broker.mappings.list_problems() == []
+
+    asyncio.run(scenario())
