@@ -24,6 +24,7 @@ from edgewater_server.log_server.open_file_limits import RESERVED_FILES, raise_o
 
 from .acl import AccessControlList, build_rules, parse_grants
 from .broker import EmbeddedBroker
+from .heap_trimming import HeapTrimmer
 from .mapping_sessions import SessionSource
 from .settings import MqttSettings
 
@@ -63,6 +64,8 @@ async def _serve(run_dir: Path | None, broker: EmbeddedBroker) -> int:
     await broker.start()
     _log.info("MQTT broker at %s", MqttAddress(settings.host, broker.port, bool(settings.identity)))
     status = StatusFile(run_dir, "mqtt")
+    heap = HeapTrimmer()
+
     while not stopping.is_set():
         status.write(
             MqttStatus(
@@ -81,6 +84,7 @@ async def _serve(run_dir: Path | None, broker: EmbeddedBroker) -> int:
         except TimeoutError:
             broker.reload_certificates()
             broker.reload_passwords()
+            heap.tick(broker.router.received_bytes)
             if broker.mappings is not None:
                 await broker.mappings.tick()
     await broker.shutdown()
