@@ -47,9 +47,10 @@ def add_registry_commands(commands: Any) -> None:
         commands,
         "set",
         _set,
-        "set a device's name, site, owner, labels, units or thresholds",
+        "set a device's name, site, owner, labels, units, kinds of readings or thresholds",
         "  edgewater devices set pump-7 site=north label.kind=pump temperature.unit=°C\n"
         "  edgewater devices set pump-7 name='Pump in hall 2' owner=\n"
+        "  edgewater devices set '*' energy.kind=counter mode.kind=state\n"
         "  edgewater devices set 'fridge-* site=north' temperature.high=8\n",
     )
     set_parser.add_argument(
@@ -61,8 +62,8 @@ def add_registry_commands(commands: Any) -> None:
         "changes",
         nargs="+",
         metavar="KEY=VALUE",
-        help="name, site, owner, position, expected (no: it may be silent), label.NAME, or READING.unit, .low, .high; "
-        "an empty value removes the key",
+        help="name, site, owner, position, expected (no: it may be silent), label.NAME, or READING.unit, .low, .high, "
+        ".kind (counter or state); an empty value removes the key",
     )
     set_parser.add_argument("--new", action="store_true", help="allow a device that has never sent anything")
     show = add_subcommand(
@@ -221,7 +222,7 @@ def _escape_formula(text: str) -> str:
 
 def _import(arguments: argparse.Namespace) -> int:
     from edgewater_server.status.expectations import change_registry
-    from lake.devices.registry import read_registry
+    from lake.devices.registry import get_existing_labels, read_registry
 
     path: Path = arguments.file
     lines = _read_rows(path)
@@ -232,10 +233,29 @@ def _import(arguments: argparse.Namespace) -> int:
         for line, row in lines:
             _check_unchanged(f"{path}:{line}: ", row, entries.get(row["device"]))
         changes = {row["device"]: _get_changed_values(row, entries.get(row["device"])) for _, row in lines}
+        labels = get_existing_labels(lake.snapshot())
+        for device, values in changes.items():
+            _check_values(positions[device], device, values, labels)
+
         changed = {device: values for device, values in changes.items() if values}
         change_registry(arguments.dir, lake, changed)
     print(f"{len(changed):,} of {count_of(len(lines), 'device')} changed")
     return 0
+
+
+def _check_values(where: str, device: str, values: Mapping[str, str], labels: set[str]) -> None:
+    """Raise RejectError, with the position in the file, if the registry would refuse one of a row's values."""
+    from lake.devices.registry import UnknownKeyError, parse_value
+
+    for key, value in values.items():
+        try:
+            parse_value(device, key, value, labels)
+        except UnknownKeyError as error:
+            raise RejectError(
+                f"{where}the column {quote_value(key)} is unknown, so nothing was imported; {error.advice}"
+            ) from None
+        except RejectError as error:
+            raise RejectError(f"{where}{error}. Nothing was imported") from None
 
 
 def _get_changed_values(row: Mapping[str, str], entry: RegistryEntry | None) -> dict[str, str]:

@@ -1,7 +1,7 @@
 """The device registry: metadata that users attach to devices, stored in the lake and queryable with SQL.
 
     edgewater_devices   a device's name, site, owner, position, whether it is `expected`, and labels (`label_kind`)
-    edgewater_limits    the unit and limits of a reading, for one device or for all (`*`)
+    edgewater_limits    the unit, kind and limits of a reading, for one device or for all (`*`)
 
 Both tables hold one partial row per change, and the last value of each column wins. Null means unchanged, and an empty
 string clears a value. The view `devices` has every device that has sent a reading or is registered. The view
@@ -29,6 +29,7 @@ from edgewater.protocol.names import get_gateway
 from edgewater.text.suggestions import find_closest_name
 from lake.devices.expectation import RETIRED, is_retired, may_be_silent
 from lake.devices.inheritance import inherit_values
+from lake.devices.reading_settings import ReadingKind
 from lake.devices.registry_tables import (
     ALL_DEVICES,
     DEVICE_FIELDS,
@@ -47,8 +48,11 @@ __all__ = [
     "ALL_DEVICES",
     "DEVICE_FIELDS",
     "RegistryEntry",
+    "UnknownKeyError",
+    "get_existing_labels",
     "get_registry_version",
     "make_metadata_lookup",
+    "parse_value",
     "read_registered_names",
     "read_registry",
     "update_registry",
@@ -57,7 +61,15 @@ __all__ = [
 LABELS_MAX = 100
 _BOOLEAN_WORDS = {"yes": "yes", "true": "yes", "1": "yes", "no": "no", "false": "no", "0": "no"}
 _LABEL = re.compile(r"label\.([a-z][a-z0-9_]{0,40})")
-_READING = re.compile(r"(.{1,128})\.(unit|low|high)", re.DOTALL)
+_READING = re.compile(r"(.{1,128})\.(unit|kind|low|high)", re.DOTALL)
+
+
+class UnknownKeyError(RejectError):
+    """The registry has no such key. `advice` says what to write instead."""
+
+    def __init__(self, key: str, advice: str) -> None:
+        super().__init__(f"there is no {key}; {advice}")
+        self.advice = advice
 
 
 @dataclass(slots=True)
@@ -147,23 +159,22 @@ def update_registry(lake: Commits, changes: Mapping[str, Mapping[str, str]], now
     devices = []
     limits: dict[tuple[str, str], dict[str, Any]] = {}
     labels: dict[str, None] = {}
-    existing_labels = _get_existing_labels(lake.snapshot())
+    existing_labels = get_existing_labels(lake.snapshot())
     for device, values in changes.items():
         row = {"device": device, "changed_at": now}
-        for key, value in values.items():
+        for key, text in values.items():
+            value = parse_value(device, key, text, existing_labels)
             if key in DEVICE_FIELDS:
-                row[key] = _parse_expected(device, value) if key == "expected" and value else value
+                row[key] = value
             elif match := _LABEL.fullmatch(key):
                 labels[match[1]] = None
                 row[f"label_{match[1]}"] = value
-            elif (match := _READING.fullmatch(key)) and match[1] != "label":
-                _check_limit(key, match[2], value)
-                limit_row = limits.setdefault(
-                    (device, match[1]), {"device": device, "reading": match[1], "changed_at": now}
-                )
-                limit_row[match[2]] = value
             else:
-                raise RejectError(f"there is no {key}; {_suggest_key(key, existing_labels)}")
+                reading, _, setting = key.rpartition(".")
+                limit_row = limits.setdefault(
+                    (device, reading), {"device": device, "reading": reading, "changed_at": now}
+                )
+                limit_row[setting] = value
         if len(row) > 2:
             devices.append(row)
     if len(labels.keys() | existing_labels) > LABELS_MAX:
@@ -179,13 +190,42 @@ def update_registry(lake: Commits, changes: Mapping[str, Mapping[str, str]], now
         lake.write(appends)
 
 
-def _get_existing_labels(snapshot: InternalSnapshot) -> set[str]:
+def get_existing_labels(snapshot: InternalSnapshot) -> set[str]:
+    """Return the names of the labels that any device has had."""
     return get_labels(snapshot.stored_columns(DEVICES))
 
 
-def _check_limit(key: str, setting: str, value: str) -> None:
-    if setting == "unit" or not value:
-        return
+def parse_value(device: str, key: str, value: str, labels: Iterable[str]) -> str:
+    """Return a value as it is stored. Raise UnknownKeyError, which may suggest one of `labels`, or RejectError."""
+    if key == "expected" and value:
+        return _parse_expected(device, value)
+    if key in DEVICE_FIELDS or _LABEL.fullmatch(key):
+        return value
+
+    match = _READING.fullmatch(key)
+    if not match or match[1] == "label":
+        raise UnknownKeyError(key, _suggest_key(key, labels))
+
+    reading, setting = match.groups()
+    if not value or setting == "unit":
+        return value
+    if setting == "kind":
+        return _parse_kind(reading, value)
+    _check_limit(key, value)
+    return value
+
+
+def _parse_kind(reading: str, value: str) -> str:
+    if value.lower() in list(ReadingKind):
+        return value.lower()
+    if find_closest_name(reading, ["label"], similarity_min=0.8):
+        raise UnknownKeyError(f"{reading}.kind", "did you mean label.kind?")
+    raise RejectError(
+        f"{reading}.kind={quote_value(value)} is neither counter nor state; leave it empty for a measurement"
+    )
+
+
+def _check_limit(key: str, value: str) -> None:
     try:
         is_number = math.isfinite(float(value))
     except ValueError:
@@ -205,10 +245,10 @@ def _parse_expected(device: str, value: str) -> str:
 
 
 def _suggest_key(key: str, labels: Iterable[str]) -> str:
+    if key == "kind":
+        return "write label.kind for the kind of a device, or READING.kind for that of a reading: energy.kind=counter"
+
     keys = [*DEVICE_FIELDS, *(f"label.{name}" for name in sorted(labels))]
-    closest = find_closest_name(key, keys, similarity_min=0.6)
-    return (
-        f"did you mean {closest}?"
-        if closest
-        else (f"set {', '.join(DEVICE_FIELDS)}, label.NAME, or a reading's unit, low or high: temperature.unit=°C")
-    )
+    if closest := find_closest_name(key, keys, similarity_min=0.6):
+        return f"did you mean {closest}?"
+    return f"set {', '.join(DEVICE_FIELDS)}, label.NAME, or a reading's unit, kind, low or high: temperature.unit=°C"

@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from datetime import UTC, datetime
 from pathlib import Path
 
+import pyarrow as pa
 import pytest
 
 import lake
 from edgewater.cli.main import main
 from lake.commits import open_commits
+from lake.devices.reading_settings import get_reading_kind
 from lake.devices.registry import make_metadata_lookup, read_registry
+from lake.devices.registry_tables import LIMITS, limits_schema
 from tests.support.data.lake_rows import readings
 from tests.support.data.minutes import ingest
 from tests.support.data.workbooks import write_workbook
@@ -72,6 +76,7 @@ def test_set_values_appear_in_the_sql_views(place: Path, devices: Callable[..., 
         (("pump-7", "temperature.high=hot"), "temperature.high='hot' is not a number"),
         (("pump-7", "temperature.high=nan"), "temperature.high='nan' is not a number"),
         (("pump-7", "expected=never"), "expected='never' is neither yes nor no"),
+        (("pump-7", "energy.kind=meter"), "energy.kind='meter' is neither counter nor state"),
         (("pump-7", "north"), "write KEY=VALUE"),
     ],
 )
@@ -85,7 +90,53 @@ def test_invalid_set_is_rejected_with_a_suggestion(
     assert devices("set", "new-1", "site=north", "--new")[0] == 0
 
 
+def test_kinds_can_be_set_in_a_registry_that_is_also_written_without_the_column(place, devices) -> None:
+    def append_without_kind(unit: str) -> None:
+        schema = pa.schema(column for column in limits_schema() if column.name != "kind")
+        row = {"device": "MAR-7", "reading": "power", "changed_at": datetime.now(UTC), "unit": unit}
+        with open_commits(place) as commits:
+            commits.write({LIMITS: pa.Table.from_pylist([row], schema)})
+
+    append_without_kind("W")
+    assert devices("set", "*", "power.kind=Counter")[0] == 0
+    assert devices("set", "MAR-7", "power.kind=state")[0] == 0
+    append_without_kind("kW")
+
+    assert devices("show", "MAR-7")[1].splitlines() == ["power.unit=kW", "power.kind=state"]
+    with open_commits(place) as commits:
+        get_values = make_metadata_lookup(read_registry(commits.snapshot()))
+        assert "kind" not in commits.snapshot().query("FROM device_readings").arrow().column_names
+    assert get_reading_kind(get_values("pump-7"), "", "power") == "counter"
+    assert get_reading_kind(get_values("MAR-7"), "", "power") == "state"
+    assert get_reading_kind(get_values("MAR-7"), "", "temperature") is None
+
+
 class TestSpreadsheets:
+    @pytest.mark.parametrize(
+        ("column", "cell", "why"),
+        [
+            ("power.high", "n/a", "devices.csv:3: power.high='n/a' is not a number. Nothing was imported"),
+            ("expected", "maybe", "devices.csv:3: expected='maybe' is neither"),
+            ("power.kind", "meter", "devices.csv:3: power.kind='meter' is neither"),
+            ("kind", "pump", "the column 'kind' is unknown, so nothing was imported; write label.kind"),
+        ],
+    )
+    def test_import_names_the_line_and_column_of_a_refused_cell(self, devices, tmp_path, column, cell, why) -> None:
+        file = tmp_path / "devices.csv"
+        file.write_text(f"device,site,{column}\npump-7,north,\nMAR-7,south,{cell}\n")
+        status, output = devices("import", file)
+        assert status == 1
+        assert why in output
+        assert "north" not in devices("show", "pump-7")[1]
+
+    def test_kind_is_exported_and_imported(self, devices, tmp_path) -> None:
+        file = tmp_path / "devices.csv"
+        devices("set", "pump-7", "power.kind=counter")
+        devices("export", file)
+        file.write_bytes(file.read_bytes().replace(b"counter", b"State"))
+        assert devices("import", file)[0] == 0
+        assert devices("show", "pump-7")[1] == "power.kind=state\n"
+
     def test_export_and_import_round_trip(
         self, place: Path, devices: Callable[..., tuple[int, str]], tmp_path: Path
     ) -> None:
