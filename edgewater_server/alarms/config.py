@@ -25,7 +25,7 @@ from edgewater.settings.loading import load_settings
 from edgewater.settings.sections import suggest_name
 from edgewater.settings.toml_file import TomlFile
 from edgewater.settings.toml_table import TomlTable
-from edgewater.system.time_zones import resolve_timezone
+from edgewater.system.zone_rules import load_zone
 from edgewater.text.units import format_duration
 from edgewater_server.console.settings import ConsoleSettings
 from edgewater_server.gateway.call_rules import parse_call_rules
@@ -120,7 +120,7 @@ class AlarmConfig:
         # Schedules decide who is woken when, so they do not follow a setting for display.
         self.message_zone = self.zone
         if self.zone is None and display_zone:
-            self.message_zone = ZoneInfo(display_zone)
+            self.message_zone = load_zone(display_zone)
         mail_context = {
             "timezone": str(self.message_zone) if self.message_zone else "",
             "console_url": load_settings(ConsoleSettings, "console", file=file).url,
@@ -393,6 +393,6 @@ def _parse_change_condition(table: TomlTable, *, rises: bool) -> dict[str, Any]:
 def _parse_time_zone(table: TomlTable) -> ZoneInfo | None:
     name = table.text("timezone")
     try:
-        return ZoneInfo(resolve_timezone(name)) if name else None
+        return load_zone(name) if name else None
     except RejectError as error:
         table.fail(str(error), "timezone")

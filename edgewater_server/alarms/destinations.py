@@ -17,7 +17,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
-from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
+from zoneinfo import ZoneInfoNotFoundError
 
 import msgspec
 
@@ -26,6 +26,7 @@ from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.settings.secret_references import SECRET_PREFIXES
 from edgewater.system.atomic_files import Sync, open_replacement
+from edgewater.system.zone_rules import load_zone
 
 from .config_types import Receiver
 from .schedules import WeeklySchedule
@@ -78,7 +79,7 @@ def _get_address(settings: Receiver) -> object:
 
 def _decode_schedule(_: type, value: Any) -> WeeklySchedule:
     texts, zone = value
-    return WeeklySchedule(texts, ZoneInfo(zone))
+    return WeeklySchedule(texts, load_zone(zone))
 
 
 class DestinationBook:

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import bisect
 from datetime import UTC, datetime
-from zoneinfo import ZoneInfo
 
 import pyarrow as pa
 import pyarrow.compute as pc
+
+from edgewater.system.zone_rules import load_zone
 
 __all__ = ["LocalDays"]
 
@@ -24,7 +25,7 @@ class LocalDays:
     """The offsets of `timezone` between two Unix times. "Local seconds" are Unix seconds plus the offset."""
 
     def __init__(self, timezone: str, start: int, end: int) -> None:
-        self._zone = ZoneInfo(timezone)
+        self._zone = load_zone(timezone)
         self._offsets = [self._get_offset(start)]
         self._changes: list[int] = []
         for low in range(start, min(end, _LAST_CHANGE_S), _PROBE_INTERVAL_S):

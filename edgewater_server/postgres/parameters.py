@@ -13,9 +13,9 @@ from collections.abc import Sequence
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from uuid import UUID
-from zoneinfo import ZoneInfo
 
 from edgewater.errors import quote_value
+from edgewater.system.zone_rules import load_zone
 
 from .binary_format import NUMERIC_NEGATIVE
 from .errors import PostgresError
@@ -188,7 +188,7 @@ def _parse_time(text: str, name: str, timezone: str) -> object:
         return text  # DuckDB knows more forms, such as `infinity`, and refuses the rest.
     if name == "timestamptz":
         # When the clocks change, a local time can mean two instants. PostgreSQL and DuckDB take the later one.
-        zone = value.tzinfo or ZoneInfo(timezone)
+        zone = value.tzinfo or load_zone(timezone)
         return max(value.replace(tzinfo=zone, fold=fold).astimezone(UTC) for fold in (0, 1))
     return value.date() if name == "date" else value.replace(tzinfo=None)
 

@@ -15,6 +15,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from edgewater.protocol.time_units import us_to_datetime
+from edgewater.system.zone_rules import load_zone
 
 __all__ = [
     "DAY_US",
@@ -71,7 +72,7 @@ def format_timestamps(column: pa.Array, timezone: str) -> pa.Array:
         format_usual = _format_local_times
         offset = ""
     else:
-        format_usual = partial(_format_zoned_times, zone=ZoneInfo(timezone))
+        format_usual = partial(_format_zoned_times, zone=load_zone(timezone))
         offset = "+00"
     format_unusual = partial(_format_unusual_timestamp, offset=offset)
     return _format_by_range(to_microseconds(column), DAY_US, format_usual, format_unusual)

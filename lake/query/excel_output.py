@@ -19,7 +19,6 @@ from decimal import Decimal
 from functools import cache, partial
 from pathlib import Path
 from typing import IO, Any, NamedTuple
-from zoneinfo import ZoneInfo
 
 import pyarrow as pa
 import xlsxwriter
@@ -27,6 +26,7 @@ from xlsxwriter.exceptions import FileCreateError
 
 from edgewater.errors import RejectError, StopError, quote_value
 from edgewater.system.time_zones import WORKBOOK_ZONE_PROPERTY
+from edgewater.system.zone_rules import load_zone
 from lake.query.output_formats import convert_for_csv
 from lake.tables.large_values import is_large_type
 
@@ -228,7 +228,7 @@ def _convert_dates(column: pa.Array, name: str) -> list[_Cell]:
         numbers = column.view(pa.int64())
         infinity = 2**63 - 1
         per_second = {"s": 1, "ms": 10**3, "us": 10**6, "ns": 10**9}[kind.unit]
-        convert = partial(_convert_timestamp, per_second=per_second, zone=ZoneInfo(kind.tz) if kind.tz else None)
+        convert = partial(_convert_timestamp, per_second=per_second, zone=load_zone(kind.tz) if kind.tz else None)
 
     # A date that Excel does not have is written as text. The column is converted only if there is such a date.
     get_texts = cache(lambda: _convert_like_csv(column, name))

@@ -23,6 +23,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from edgewater.errors import RejectError, quote_value
+from edgewater.system.zone_rules import load_zone
 from edgewater.text.tables import escape_text
 from lake.query.value_summaries import summarize_column
 
@@ -267,7 +268,7 @@ def _format_timestamps(column: pa.ChunkedArray) -> pa.ChunkedArray:
 def _format_local_timestamps(column: pa.ChunkedArray) -> pa.ChunkedArray:
     """Format times with their zone's offset. Those outside the years 1 to 9999 have none, and stay in UTC."""
     unit = "ns" if column.type.unit == "ns" else "us"
-    zone = ZoneInfo(column.type.tz)
+    zone = load_zone(column.type.tz)
     numbers = column.cast(pa.timestamp(unit)).cast(pa.int64()).to_pylist()
     texts = pa.chunked_array([[_format_local_time(number, unit, zone) for number in numbers]], pa.string())
     if texts.null_count == column.null_count:

@@ -12,12 +12,14 @@ from __future__ import annotations
 import itertools
 from collections.abc import Iterator
 from dataclasses import dataclass
+from datetime import datetime, timedelta
 from typing import Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from edgewater.errors import RejectError
+from edgewater.system.zone_rules import load_zone
 from edgewater.text.tables import display_width, escape_text, pad_to_width, truncate_to_width
 from lake.query.output_formats import format_cells, is_number
 from lake.query.terminal_plots import render_bar_chart, render_column_chart
@@ -215,13 +217,23 @@ def _format_axis_labels(x_values: Any) -> tuple[str, str]:
     if not pa.types.is_timestamp(x_values.type):
         first, last = x_values[0].as_py(), x_values[-1].as_py()
         return _format_number(first), _format_number(last)
-    if x_values.type.tz not in (None, "UTC"):
-        x_values = pc.local_timestamp(x_values)
     naive = x_values.cast(pa.timestamp("us"))
+    if x_values.type.tz not in (None, "UTC"):
+        ends = [_to_local_time(value.value, x_values.type.tz) for value in (naive[0], naive[-1])]
+        naive = pa.array(ends, pa.timestamp("us"))
     left, right = (str(value.cast(pa.string()).as_py()) for value in (naive[0], naive[-1]))
     if naive[-1].value - naive[0].value >= _FRACTIONS_BELOW_US:
         left, right = (text.partition(".")[0] for text in (left, right))
     return left, right
+
+
+def _to_local_time(time_us: int, timezone: str) -> int:
+    # Arrow would use the system's rules of the zone, which may differ from those of the query.
+    try:
+        offset = datetime.fromtimestamp(time_us // 1_000_000, load_zone(timezone)).utcoffset() or timedelta()
+    except (OverflowError, ValueError):
+        return time_us  # As in tables, a time outside the years 1 to 9999 stays in UTC.
+    return time_us + offset // timedelta(microseconds=1)
 
 
 def _format_number(value: Any) -> str:

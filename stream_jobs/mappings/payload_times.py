@@ -11,13 +11,12 @@ from __future__ import annotations
 import datetime as dt
 import re
 from collections.abc import Sequence
-from functools import lru_cache
 from typing import Any
-from zoneinfo import ZoneInfo
 
 from edgewater.errors import RejectError, quote_value
 from edgewater.limits import TIME_US_MIN
 from edgewater.protocol.time_units import datetime_to_us, guess_time_unit, microseconds_since_1970, us_to_datetime
+from edgewater.system.zone_rules import load_zone
 from edgewater.text.date_formats import parse_unambiguous_datetime
 
 __all__ = [
@@ -44,9 +43,8 @@ def _parse_number(value: float) -> int | None:
         return None
 
 
-@lru_cache(maxsize=64)
 def _get_timezone(name: str) -> dt.tzinfo:
-    return dt.UTC if name == "UTC" else ZoneInfo(name)
+    return dt.UTC if name == "UTC" else load_zone(name)
 
 
 def _parse_text(text: str, timezone: str, received_us: int) -> int | None:

@@ -18,7 +18,6 @@ from decimal import Decimal, InvalidOperation
 from edgewater.errors import RejectError, SettingsError, quote_value
 from edgewater.file_formats.plan import TimePlan
 from edgewater.limits import TIME_US_MAX, TIME_US_MIN
-from edgewater.system.time_zones import resolve_timezone
 from edgewater.text.date_formats import (
     DAY_US,
     SECOND_US,
@@ -61,7 +60,7 @@ _DstState = tuple[int, int, int]
 
 def parse_timezone(name: str) -> tzinfo:
     """Return the zone for an IANA name or an offset such as +01:00. Raise SettingsError if it is unknown."""
-    import zoneinfo
+    from edgewater.system.zone_rules import load_zone
 
     if not name or name.upper() == "UTC":
         return UTC
@@ -71,7 +70,7 @@ def parse_timezone(name: str) -> tzinfo:
         except ValueError as error:
             raise SettingsError(f"timezone {quote_value(name)}: {error}; write it as +01:00 or Europe/Berlin") from None
     try:
-        return zoneinfo.ZoneInfo(resolve_timezone(name))
+        return load_zone(name)
     except RejectError as error:
         raise SettingsError(str(error)) from None
 

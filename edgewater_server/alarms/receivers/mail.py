@@ -18,6 +18,7 @@ from zoneinfo import ZoneInfo
 from edgewater.errors import StopError
 from edgewater.settings.secret_references import resolve_secret
 from edgewater.system.listen_addresses import is_loopback
+from edgewater.system.zone_rules import load_zone
 from edgewater_server.alarms.config_types import Receiver, sanitize_field
 from edgewater_server.alarms.notification import SENT, Notification, Outcome
 
@@ -90,7 +91,7 @@ def _build_mail(receiver: Receiver, messages: Sequence[Notification]) -> EmailMe
 
 def _describe_alarm(fields: Mapping[str, str], timezone: str) -> str:
     """Return the facts about an alarm, one on each line. Without `timezone`, times are in the machine's zone."""
-    zone = ZoneInfo(timezone) if timezone else None
+    zone = load_zone(timezone) if timezone else None
     has_name = fields["name"] not in ("", fields["device"])
     facts = {
         "rule": fields["alarm"],

@@ -1,13 +1,13 @@
 """Test that every setting that takes a time zone accepts the same spellings."""
 
 from pathlib import Path
-from zoneinfo import ZoneInfo
 
 import pytest
 
 from edgewater.errors import RejectError
 from edgewater.file_formats.reading.timestamp_parser import parse_timezone
 from edgewater.system.time_zones import check_timezone, resolve_timezone
+from edgewater.system.zone_rules import load_zone
 from stream_jobs.mappings.config import parse_mappings
 
 
@@ -16,7 +16,7 @@ def test_zone_is_accepted_in_any_letter_case(name):
     text = f'[[mappings]]\nname = "m"\npreset = "tasmota"\ntimezone = "{name}"\n'
     (mapping,) = parse_mappings(Path("m.toml"), text)
     assert mapping.rules[0].timezone == check_timezone(name) == resolve_timezone(name) == "Europe/Berlin"
-    assert parse_timezone(name) == ZoneInfo("Europe/Berlin")
+    assert parse_timezone(name) == load_zone("Europe/Berlin")
 
 
 def test_unlisted_zone_file_is_accepted_only_for_local_use():
