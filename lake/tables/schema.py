@@ -218,6 +218,11 @@ def _get_delta_type(field: pa.Field, table: str) -> str:
         name = _ARRAY_TYPES_BY_ITEM.get(arrow.value_type)
     else:
         name = _TYPE_NAMES.get(arrow) or _EQUIVALENT_TYPES.get(arrow)
+    if pa.types.is_interval(arrow):
+        raise RejectError(
+            f"column {quote_value(field.name)} of table {table} is an interval, which a lake does not store; "
+            "store its seconds with epoch(), as in epoch(ended) - epoch(started)"
+        )
     if name is None:
         raise RejectError(
             f"column {quote_value(field.name)} of table {table} has type {arrow}, which a lake does not store; "
