@@ -14,8 +14,8 @@ from .query_api import MEMORY_BYTES, TIMEOUT_S
 __all__ = ["describe_tables_for_page"]
 
 _BUILTIN_ORDER = (
-    "readings", "readings_text", "wide", "latest", "readings_1m", "readings_1h", "devices", "device_readings",
-    "dead_letters", "skipped", "clock_corrections",
+    "readings", "readings_text", "readings_all", "wide", "latest", "readings_1m", "readings_1h", "devices",
+    "device_readings", "dead_letters", "skipped", "clock_corrections",
 )  # fmt: skip
 
 

@@ -173,7 +173,10 @@ def plan_session(call: Node, source: Node, rows: Scope) -> Scope:
 
 
 def plan_series(call: Node, rows: Scope) -> Scope:
-    """Return the columns of `resample()`, `time_weighted_avg()` or `counter_increase()` over the columns `rows`."""
+    """Return the columns of a series macro over the columns `rows`.
+
+    `since` and `until` do not change the reach, because a value holds for at most `max_gap` with them as well.
+    """
     every, max_gap, zone = (
         (find_macro_argument(call, name) or {}).get("expression") for name in ("every", "max_gap", "timezone")
     )

@@ -11,6 +11,7 @@ import hashlib
 from dataclasses import dataclass, replace
 
 from lake.derived.sources import Source
+from lake.query.series_macros import SERIES_VERSION, uses_series_macros
 from lake.query.wide_view import WideColumn
 
 __all__ = ["DAY_US", "HOUR_US", "Neighbors", "Plan", "Reach", "Scan", "Shift", "sum_shifts"]
@@ -162,6 +163,8 @@ class Plan:
         inputs = [(source.name, source.time, source.device, source.version) for source in self.sources.values()]
         if any(source.children for source in self.sources.values()):
             inputs.append(("inherited", None, None, ""))  # In the results of earlier releases, children have no site.
+        if uses_series_macros(self.sql):
+            inputs.append(("series macros", None, None, str(SERIES_VERSION)))  # The SQL has only their calls.
         text = self._list_names()
         types = [
             (name, kind)

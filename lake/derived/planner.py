@@ -28,7 +28,8 @@ from lake.derived.sources import DEVICES_VIEW, Source, describe_source, find_dev
 from lake.derived.time_expressions import read_interval, without_inferred_margins
 from lake.derived.zone_columns import find_zone_argument, guard_zones
 from lake.devices.registry_tables import DEVICE_READINGS, DEVICE_READINGS_SQL, DEVICES
-from lake.query.latest_view import LATEST, LATEST_SQL, has_latest_view
+from lake.query.all_readings_view import READINGS_ALL, READINGS_ALL_SQL
+from lake.query.latest_view import LATEST, LATEST_SQL, has_builtin_view
 from lake.query.macros import WINDOW_MACROS
 from lake.query.relations import SQL_TYPES
 from lake.query.saved_queries import parse_query
@@ -49,8 +50,10 @@ _Views = tuple[tuple[str, str], ...]
 def list_views(snapshot: InternalSnapshot) -> dict[str, str]:
     """Return the SELECT of each view that plans expand."""
     views = {name: view.query for name, view in snapshot.saved_queries.items()}
-    if has_latest_view(snapshot):
+    if has_builtin_view(snapshot, LATEST):
         views[LATEST] = LATEST_SQL
+    if has_builtin_view(snapshot, READINGS_ALL):
+        views[READINGS_ALL] = READINGS_ALL_SQL
     if not is_hours_name_taken(snapshot):  # Its stored rows can be an hour old, so plans read what it reads.
         views[HOURS] = select_with_mean(HOURS_SQL)
     return views if DEVICE_READINGS in snapshot.tables else {DEVICE_READINGS: DEVICE_READINGS_SQL, **views}

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 from edgewater.errors import RejectError
 from edgewater.protocol.streams import PARTIALS_SUFFIX
 from lake.internal_snapshot import InternalSnapshot
+from lake.query.all_readings_view import READINGS_ALL
 from lake.query.latest_view import LATEST
 from lake.query.macros import WINDOW_MACROS
 from lake.query.saved_queries import find_referenced_tables, find_required_queries, parse_query
@@ -52,7 +53,7 @@ class Reference(NamedTuple):
     job: str = ""
 
 
-_VIEWS = (WIDE, LATEST, HOURS, "devices", "device_readings")
+_VIEWS = (WIDE, LATEST, READINGS_ALL, HOURS, "devices", "device_readings")
 _KIND_BY_TABLE = {
     "readings": Kind.READING,
     "readings_1m": Kind.READING,

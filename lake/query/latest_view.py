@@ -39,7 +39,7 @@ __all__ = [
     "build_candidates",
     "build_latest_relations",
     "build_summary_sql",
-    "has_latest_view",
+    "has_builtin_view",
 ]
 
 LATEST = "latest"
@@ -66,10 +66,10 @@ _LATEST_FIRST = (
 """The last keys only make the choice among duplicates independent of the files that they are in."""
 
 
-def has_latest_view(snapshot: InternalSnapshot) -> bool:
-    """Return False if a table or a job has taken the view's name."""
-    is_taken = LATEST in snapshot.tables or LATEST in snapshot.saved_queries
-    return not is_taken and all(entry.name != LATEST for entry in snapshot.catalog)
+def has_builtin_view(snapshot: InternalSnapshot, name: str) -> bool:
+    """Return False if a table or a job has taken the name of a built-in view."""
+    is_taken = name in snapshot.tables or name in snapshot.saved_queries
+    return not is_taken and all(entry.name != name for entry in snapshot.catalog)
 
 
 def build_latest_relations(snapshot: InternalSnapshot, skipped: Collection[str] = ()) -> list[Relation]:

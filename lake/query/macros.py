@@ -13,9 +13,10 @@ __all__ = ["MACROS", "WINDOW_MACROS", "uses_macros"]
 WINDOW_MACROS = {
     "hop": ("rows", "every", "length"),
     "session": ("rows", "gap", "key", "split"),
-    "resample": ("rows", "every", "fill", "max_gap", "timezone"),
-    "time_weighted_avg": ("rows", "every", "fill", "max_gap", "timezone"),
-    "counter_increase": ("rows", "every", "max_gap", "timezone", "tolerance"),
+    "resample": ("rows", "every", "fill", "max_gap", "timezone", "since", "until"),
+    "time_weighted_avg": ("rows", "every", "fill", "max_gap", "timezone", "since", "until"),
+    "counter_increase": ("rows", "every", "max_gap", "timezone", "tolerance", "since", "until"),
+    "time_in_state": ("rows", "every", "max_gap", "timezone", "since", "until"),
 }
 """The parameters of the table macros whose first argument is a table or a subquery."""
 

@@ -9,8 +9,9 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
+from lake.query.all_readings_view import READINGS_ALL, READINGS_ALL_SQL
 from lake.query.engine import QueryLimits, QueryParameters
-from lake.query.latest_view import LATEST, build_latest_relations, has_latest_view
+from lake.query.latest_view import LATEST, build_latest_relations, has_builtin_view
 from lake.query.relations import Relation
 from lake.query.saved_queries import SavedQuery, find_required_queries, parse_query
 from lake.query.syntax_tree import format_query, name_macro_inputs, walk_syntax_tree
@@ -66,6 +67,9 @@ def resolve_names(snapshot: InternalSnapshot, sql: str, timezone: str = "UTC") -
         text += f" {STORED_HOURS} readings_1m"
     merged = snapshot.find_merged_tables(text)
     text = "\n".join([text, *(name for table in merged for name in table.reads)])
+    uses_all = READINGS_ALL in text and has_builtin_view(snapshot, READINGS_ALL)
+    if uses_all:
+        text += f" {READINGS} {READINGS_TEXT}"
 
     tables = snapshot.tables
     uses_wide = WIDE not in tables and re.search(rf"\b{WIDE}\b", text) is not None
@@ -80,11 +84,13 @@ def resolve_names(snapshot: InternalSnapshot, sql: str, timezone: str = "UTC") -
         relations[READINGS] = replace(relations[READINGS], names=lambda: snapshot.distinct_values(READINGS))
 
     views = [*hours]
+    if uses_all:
+        views.append(Relation(READINGS_ALL, (), None, select=READINGS_ALL_SQL))
     if uses_registry:
         from lake.devices.registry_tables import DEVICES, build_registry_relations
 
         views += build_registry_relations(tables, snapshot.stored_columns(DEVICES), snapshot.devices())
-    if re.search(rf"\b{LATEST}\b", text) and has_latest_view(snapshot):
+    if re.search(rf"\b{LATEST}\b", text) and has_builtin_view(snapshot, LATEST):
         views += build_latest_relations(snapshot)
     for merged_table in merged:
         stored = relations.pop(merged_table.entry.name, None)

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 import pyarrow as pa
 
 from edgewater.errors import RejectError
+from lake.query.all_readings_view import READINGS_ALL
 from lake.query.errors import QueryCancelledError, QueryTimeoutError
 from lake.query.latest_view import LATEST
 from lake.query.limits import QueryLimits
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
 
 __all__ = ["ListedTable", "build_unnamed_views", "list_tables"]
 
-_BUILTIN_VIEWS = (WIDE, LATEST, HOURS, "devices", "device_readings")
+_BUILTIN_VIEWS = (WIDE, LATEST, READINGS_ALL, HOURS, "devices", "device_readings")
 _NO_LIMITS = QueryLimits()
 
 

@@ -20,6 +20,7 @@ from lake.derived.planner import list_views, plan_query
 from lake.derived.result_types import find_storable_columns
 from lake.derived.sources import Source, describe_missing, describe_source, describe_table
 from lake.internal_snapshot import InternalSnapshot
+from lake.query.all_readings_view import READINGS_ALL
 from lake.query.engine import Relation, open_in_memory_session
 from lake.query.saved_queries import check_query, find_referenced_tables
 from lake.query.snapshot_planner import SnapshotPlanner
@@ -90,7 +91,7 @@ class QueryChecker:
         self._snapshot = snapshot
         self._declared = {name: rows.schema for name, rows in _build_empty_stream_tables(job).items()}
         replaced = {name for name, view in snapshot.saved_queries.items() if view.job == job.name} | {*job.tables}
-        replaced |= {*self._declared} & {HOURS}
+        replaced |= {*self._declared} & {HOURS, READINGS_ALL}
         self._views = {name: text for name, text in list_views(snapshot).items() if name not in replaced}
         self._fixed = {*BUILTIN_TABLES, *self._declared}
         """The inputs whose columns are all known. Others, such as `wide`, get columns when devices send them."""

@@ -52,7 +52,7 @@ TABLES = [
     "readings_text",
     "skipped",
 ]
-VIEWS = ["device_readings", "devices", "latest", "readings_1h", "totals", "wide"]
+VIEWS = ["device_readings", "devices", "latest", "readings_1h", "readings_all", "totals", "wide"]
 
 
 def fill_catalog_lake(data_lake: lake.Lake) -> None:
