@@ -50,7 +50,7 @@ WITHOUT_QUICK = [
     ("storage.py", ["--days", "1"], "minutes rebuilt"),
     ("device.py", ["--seconds", "1"], "its function"),
     ("function_rows.py", ["--rounds", "1", "--seconds", "1"], "with a full spool"),
-    ("mqtt_broker.py", ["--sizes", "200", "--seconds", "0.2", "--runs", "1"], "round trip"),
+    ("mqtt_broker.py", ["--sizes", "200", "--seconds", "0.2", "--runs", "1", "--devices", "5"], "after a backlog"),
     ("s3_requests.py", ["--after", "1", "--seconds", "5"], "in 30 days"),
 ]
 RUNS = [*((script, ["--quick", *options], expected) for script, options, expected in BENCHMARKS), *WITHOUT_QUICK]
