@@ -64,6 +64,16 @@ def mosquitto_binary() -> str | None:
     return shutil.which("mosquitto") or shutil.which("mosquitto", path="/usr/sbin:/usr/local/sbin:/opt/homebrew/sbin")
 
 
+def _mosquitto_clients() -> str:
+    return "" if shutil.which("mosquitto_pub") else "mosquitto_pub is missing (apt-get install mosquitto-clients)"
+
+
+def _mqtt_js() -> str:
+    if not shutil.which("node"):
+        return "Node.js is missing (apt-get install nodejs npm)"
+    return "" if (NODE_MODULES / "mqtt").is_dir() else "MQTT.js is missing (make console)"
+
+
 def _node_modules() -> str:
     return "" if (NODE_MODULES / "axe-core").is_dir() else "the packages of package.json are missing (make console)"
 
@@ -213,7 +223,9 @@ _CHECKS: dict[str, Callable[[], str]] = {
     "kubernetes": missing_kubernetes,
     "minio": missing_minio,
     "mosquitto": _mosquitto,
+    "mosquitto-clients": _mosquitto_clients,
     "moto": missing_moto,
+    "mqtt-js": _mqtt_js,
     "nftables": _nftables,
     "nginx": _nginx,
     "nginx-stream": _nginx_stream,
