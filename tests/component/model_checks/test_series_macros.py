@@ -197,7 +197,8 @@ def test_equal_times_unset_clocks_and_subqueries(tmp_path):
 )
 def test_fall_within_the_tolerance_is_no_reset_and_is_not_counted_twice(tmp_path, tolerance, increase, resets):
     values = [50_000.2, 50_000.1, 50_000.3, 50_000.2, 50_000.1, 3]
-    sql = f"SELECT increase, resets FROM counter_increase(samples, '1 day', tolerance := {tolerance})"
+    options = f"tolerance := {tolerance}, glitches := {tolerance >= 0.1}"  # Otherwise the small falls are glitches.
+    sql = f"SELECT increase, resets FROM counter_increase(samples, '1 day', {options})"
     with create_lake(tmp_path, [("a", "x", minute(at), value) for at, value in enumerate(values)]) as opened:
         assert opened.query(sql).dicts() == [{"increase": pytest.approx(increase), "resets": resets}]
 
