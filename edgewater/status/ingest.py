@@ -111,6 +111,8 @@ class MappingEntry(TypedDict, total=False):
     mapping: Required[str]
     role: str
     """`owner`, `standby` or `undecided`. It is left out for a running mapping that no other service has."""
+    source_ids: Sequence[str]
+    """Mappings of one name belong to independent sites if both have ids, and none in common."""
     topic: str
     mqtt: str
     kafka: str
@@ -157,8 +159,13 @@ class MappingStatus(SourceStatus):
     broken_links: Sequence[str] = ()
     """What a service that has a partner cannot reach."""
 
-    def list_owned_mappings(self) -> list[str]:
-        return [entry["mapping"] for entry in self.mappings if entry.get("role", "owner") == "owner"]
+    def owns_mapping(self, name: str, source_ids: Sequence[str]) -> bool:
+        """Return True if the service runs this mapping, and not another site's of the same name."""
+        for entry in self.mappings:
+            if entry["mapping"] == name and entry.get("role", "owner") == "owner":
+                own_ids = set(entry.get("source_ids", ()))
+                return not (own_ids and source_ids and own_ids.isdisjoint(source_ids))
+        return False
 
     def find_problems(self, part: str) -> Iterator[Problem]:
         yield from super().find_problems(part)

@@ -9,7 +9,7 @@ from edgewater.errors import SettingsError
 from edgewater.limits import SHARDS
 from edgewater.protocol.topics import LOG_STATUS
 from edgewater.status.base import Status
-from edgewater.status.ingest import BridgeStatus, MappingStatus
+from edgewater.status.ingest import BridgeStatus, MappingEntry, MappingStatus
 from edgewater.status.jobs import EngineStatus, WorkerStatus
 from edgewater.status.problems import Problem
 from edgewater.status.services import AlarmsStatus
@@ -56,7 +56,7 @@ def is_replaced(ended: Status, live: Collection[Status]) -> bool:
         case BridgeStatus():
             return not _count_unserved_shards(status for status in live if isinstance(status, BridgeStatus))
         case MappingStatus():
-            return {entry["mapping"] for entry in ended.mappings} <= _collect_owned_mappings(live)
+            return all(_has_owner(entry, live) for entry in ended.mappings)
         case AlarmsStatus():
             return any(isinstance(status, AlarmsStatus) and status.alarms_open is not None for status in live)
         case WorkerStatus():
@@ -66,6 +66,6 @@ def is_replaced(ended: Status, live: Collection[Status]) -> bool:
     return any(status.name == ended.name for status in live)
 
 
-def _collect_owned_mappings(statuses: Iterable[Status]) -> set[str]:
+def _has_owner(entry: MappingEntry, statuses: Iterable[Status]) -> bool:
     services = [status for status in statuses if isinstance(status, MappingStatus)]
-    return {name for service in services for name in service.list_owned_mappings()}
+    return any(service.owns_mapping(entry["mapping"], entry.get("source_ids", ())) for service in services)

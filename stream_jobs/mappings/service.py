@@ -183,7 +183,8 @@ class MappingService:
     def _write_devices(self) -> None:
         """List the devices, except for those that another service hears now and that would look silent here."""
         roles = {mapping.name: self._sources.get_role(mapping.name) for mapping in self._sources.mappings}
-        owned = frozenset(name for name, role in roles.items() if role is Role.OWNER)
+        source_ids = self._ownership.source_ids if self._ownership else {}
+        owned = frozenset((name, source_ids.get(name, ())) for name, role in roles.items() if role is Role.OWNER)
         handed_over = {name for name, role in roles.items() if role is Role.STANDBY}
         with self._devices_lock:
             if handed_over:

@@ -22,7 +22,7 @@ from .expectations import EXPECTATIONS_FILE, read_expectations
 from .tracker import PresenceTracker
 
 if TYPE_CHECKING:
-    from .sharing import SharedPresence
+    from .sharing import OwnedMappings, SharedPresence
 
 __all__ = ["ALL_BYTES_MAX", "ALL_DEVICES", "PresenceFiles"]
 
@@ -77,7 +77,7 @@ class PresenceFiles:
             self._complete_file.keep_next()
         self.write(now_us)
 
-    def write(self, now_us: int, owned_mappings: frozenset[str] = frozenset()) -> None:
+    def write(self, now_us: int, owned_mappings: OwnedMappings = frozenset()) -> None:
         """Write the summary and, if it is needed and due, the complete list."""
         if self._run_dir and (version := file_version(self._run_dir / EXPECTATIONS_FILE)) != self._expectations_version:
             self._expectations_version = version

@@ -34,12 +34,15 @@ from .tracker import PresenceRecord, PresenceTracker
 if TYPE_CHECKING:
     from stream_jobs.kafka_client import LogRecord
 
-__all__ = ["SharedPresence", "share_presence"]
+__all__ = ["OwnedMappings", "SharedPresence", "share_presence"]
 
 _log = logging.getLogger("edgewater.status")
 
 DEVICES_PER_S = 2500
 _PAUSE_MAX_S = 30.0
+
+OwnedMappings = frozenset[tuple[str, tuple[str, ...]]]
+"""The name and the source ids of each mapping that a service runs."""
 
 
 class _Ownership(Enum):
@@ -60,7 +63,7 @@ class _Takeover:
     ownership: _Ownership
     name: str
     shards: frozenset[int]
-    mappings: frozenset[str] = frozenset()
+    mappings: OwnedMappings = frozenset()
     own_instance: str = ""
 
     def includes(self, device: str) -> bool:
@@ -77,7 +80,7 @@ class _Takeover:
             sender = parse_status(status.name, records.decode_status(status.body))
             if not isinstance(sender, MappingStatus) or status.instance == self.own_instance:
                 return frozenset()
-            return self.mappings.intersection(sender.list_owned_mappings())
+            return frozenset(name for name, source_ids in self.mappings if sender.owns_mapping(name, source_ids))
         shard_ranges = records.decode_status(status.body).get("shard_ranges", "")
         return self.shards & parse_shards(str(shard_ranges))
 
@@ -99,7 +102,7 @@ class SharedPresence:
         self._get_shards: Callable[[], frozenset[int]] = get_shards or frozenset
         self._shards: frozenset[int] = frozenset()
         """The shards whose devices have been taken over, or are being read."""
-        self._mappings: frozenset[str] = frozenset()
+        self._mappings: OwnedMappings = frozenset()
         self._has_started = False
         self._is_reading = False
         self._results: queue.SimpleQueue[list[PresenceRecord]] = queue.SimpleQueue()
@@ -107,7 +110,7 @@ class SharedPresence:
         self._complete_due_s = 0.0
         tracker.track_changes()
 
-    def exchange(self, now_us: int, owned_mappings: frozenset[str] = frozenset()) -> None:
+    def exchange(self, now_us: int, owned_mappings: OwnedMappings = frozenset()) -> None:
         """Take over devices and queue a list, as far as either is due. Call this in the tracker's thread."""
         self._mappings &= owned_mappings
         if not self._results.empty():

@@ -52,6 +52,10 @@ class MappingOwnership:
         self._owners: dict[str, str | None] = {}
         """The member that was last elected for each mapping."""
 
+    @property
+    def source_ids(self) -> dict[str, tuple[str, ...]]:
+        return {claim.name: claim.source_ids for claim in self._group.offer.claims}
+
     def tick(self, *, is_log_ready: bool) -> None:
         """Follow the group, and start or stop the sources whose role has changed."""
         sources = self._sources
@@ -182,6 +186,8 @@ class MappingOwnership:
         claims = {claim.name: claim for claim in self._group.offer.claims}
         for entry in status.mappings:
             name = entry["mapping"]
+            if name in claims:
+                entry["source_ids"] = claims[name].source_ids
             role = self._sources.get_role(name)
             if role is not Role.OWNER or (name in claims and self._is_shared(claims[name])):
                 entry["role"] = role.value

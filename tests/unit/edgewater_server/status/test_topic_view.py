@@ -193,6 +193,17 @@ def test_stopped_mapping_suspends_silence_alarms_unless_it_was_only_renamed(clus
     assert list_disconnected_services(read_for_alarms(reader)) == []
 
 
+@pytest.mark.parametrize(("source", "disconnected"), [("north", []), ("south", ["mapping"])])
+def test_killed_mapping_is_replaced_only_by_one_with_the_same_source(
+    cluster: FakeCluster, source: str, disconnected: list[str]
+) -> None:
+    cluster.start("mapping", **MAPPING | {"mappings": [{"mapping": "zigbee", "source_ids": ["north"]}]}).runs = False
+    cluster.start("mapping-2", **MAPPING | {"mappings": [{"mapping": "zigbee", "source_ids": [source]}]})
+    reader = cluster.add_reader()
+    cluster.run(50)
+    assert list_disconnected_services(read_for_alarms(reader)) == disconnected
+
+
 def test_mapping_that_stays_stopped_no_longer_suspends_silence_alarms_but_a_killed_one_does(
     cluster: FakeCluster,
 ) -> None:

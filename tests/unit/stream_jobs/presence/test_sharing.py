@@ -32,7 +32,7 @@ class Service:
         self.accepts_devices = self.needs_complete_list = True
         self.lists: list[DeviceList] = []
         self.shards = shards
-        self.mappings: frozenset[str] = frozenset()
+        self.mappings: sharing.OwnedMappings = frozenset()
         self.tracker = PresenceTracker(100)
         self.now_us = round(cluster.now_s * 1e6)
         publisher: Any = self
@@ -124,10 +124,20 @@ def test_new_owner_of_a_mapping_takes_over_its_devices_with_new_timeouts(cluster
     standby = Service(cluster, "second", None)
     assert standby.publish() == {}
 
-    standby.mappings = frozenset({"plant"})
+    standby.mappings = frozenset({("plant", ("north",))})
     assert standby.publish() == {"pump": False, "fan": True}
     standby.now_us += 30 * SECOND_US
     assert standby.publish() == {"pump": True}
+
+
+def test_new_owner_leaves_the_devices_of_another_sites_mapping_alone(cluster: FakeCluster) -> None:
+    for site in ("north", "south"):
+        owner = cluster.start(site, kind="mapping", mappings=[{"mapping": "plant", "source_ids": [site]}])
+        owner.list_devices([PresenceRecord(f"pump-{site}", round(cluster.now_s * 1e6))])
+
+    standby = Service(cluster, "second", None)
+    standby.mappings = frozenset({("plant", ("north",))})
+    assert standby.publish() == {"pump-north": False}
 
 
 @pytest.mark.parametrize("shards", [{shard_of("pump"), shard_of("fan")}, None], ids=["bridge", "mapping"])
