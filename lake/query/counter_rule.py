@@ -47,7 +47,7 @@ _CHANGES = f"""
         lag(start_us) OVER series AS previous_start_us, lead(end_us) OVER series AS following_end_us,
         lag(value) OVER series AS previous_value, lead(next_value) OVER series AS following_value,
         lag(rate) OVER series AS previous_rate, lead(rate) OVER series AS following_rate,
-        lag(value, 2) OVER series AS second_previous_value,
+        lag(is_fall) OVER series AS follows_fall, lag(value, 2) OVER series AS second_previous_value,
         lead(next_value, 2) OVER series AS second_following_value,
         lead(next_value, 3) OVER series AS third_following_value
     FROM (
@@ -107,7 +107,7 @@ _ADJACENT_RATE = f"""coalesce(least(
     if(following_value > next_value AND {_is_in_reach("following_end_us", "fall")}, following_rate, NULL)), 0)"""
 _MAY_BE_RESTART = f"""
     is_fall OR value <= 0
-    OR (previous_value > value AND value > rise AND {_is_in_reach("previous_start_us", "fall")})"""
+    OR (follows_fall AND value > rise AND {_is_in_reach("previous_start_us", "fall")})"""
 # This only spares most changes the search for their pace.
 _MAY_LEAP = f"""
     CASE WHEN {_MAY_BE_RESTART} THEN rate > 10 * {_ADJACENT_RATE} ELSE rise > {_MONTH_US} * {_ADJACENT_RATE} END
@@ -173,7 +173,7 @@ _IS_IMPOSSIBLE_RISE = f"""
         OR ({_IS_SHORT} AND leap > pace * {_YEAR_US} AND leap > level / 4)
         OR ({_IS_SHORT} AND leap > level AND level > pace * {_WEEK_US}))"""
 _IS_IMPOSSIBLE_RESTART = f"""
-    CASE WHEN pace IS NULL THEN level > 100 AND depth < 0.01 AND {_IS_SHORT}
+    CASE WHEN pace IS NULL THEN level > 100 AND depth BETWEEN 0 AND 0.01 AND {_IS_SHORT}
         WHEN level > 0 AND {_IS_WELL_KNOWN} THEN leap_rate > 10 * top_pace
         WHEN {_IS_SHORT} THEN leap_rate > 100 * top_pace AND (ordinary_rises >= 3 OR leap > pace * {_MONTH_US})
         ELSE leap_rate > 20 * top_pace AND leap > pace * {_MONTH_US} AND (level <= 0 OR ordinary_rises >= 16 * falls)

@@ -124,7 +124,8 @@ def test_macros_agree_with_pandas(case):
         windows = steps[is_covered].resample(case.rule).sum()
         return windows[windows["seconds"] > 0].astype(np.float64)
 
-    case.compare(case.run("counter_increase"), increase)
+    # These counters jump at random, as no meter does. test_counter_truth.py covers glitches.
+    case.compare(case.run("counter_increase", ", glitches := false"), increase)
 
 
 @pytest.mark.parametrize(
