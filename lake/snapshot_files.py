@@ -384,7 +384,8 @@ class SnapshotFiles:
             current = self._tables.get(table)
             if current is None:
                 self.columns(table)
-                return TableVersionCache(-1, [], pa.table({"path": pa.array([], pa.string())}))
+                no_paths = pa.nulls(0, pa.string())  # `pa.array()` would import pandas.
+                return TableVersionCache(-1, [], pa.table({"path": no_paths}))
             cache = self._shared_cache.get(table)
             if cache is None or cache.version != current.version:
                 old = cache
