@@ -59,6 +59,7 @@ _KIND_BY_TABLE = {
     "readings_1m": Kind.READING,
     "device_readings": Kind.READING,
     "readings_text": Kind.TEXT_READING,
+    READINGS_ALL: Kind.ANY_READING,
 }
 """The tables whose column `name` holds the name of a reading."""
 _NOT_READINGS = {"device", "ts", "current_timestamp", "current_date", "current_time", "localtime", "localtimestamp"}
