@@ -39,6 +39,7 @@ BENCHMARKS = [
     ("dashboard.py", [], "every chart has the readings that were written"),
     ("remote_lake.py", [], "each result equals the local lake's"),
     ("small_queries.py", [], "each result equals the release's"),
+    ("series_macros.py", [], "each pair has the same result"),
     ("wide_names.py", [], "each result equals PIVOT's"),
     ("postgres_port.py", [], "both servers gave the same answers"),
     ("end_to_end.py", [], "every row accepted landed, none twice, in each run"),
