@@ -271,6 +271,10 @@ SERIES_TEMPLATES = {
         f"{_WINDOWS} {_ROUNDED.format('mean')} "
         "FROM time_weighted_avg(<<FROM readings WHERE value > {limit}>>, {a}, max_gap := {b})"
     ),
+    "time_in_state": Template(
+        f"SELECT device, name, window_start AS start, state, {_ROUNDED.format('duration_s')} FROM time_in_state("
+        "readings, {a}, max_gap := {b}, since := '2027-03-28 01:07Z', until := '2027-04-30 00:00Z')"
+    ),
     "counter_increase": Template(
         f"{_WINDOWS} resets, {_ROUNDED.format('increase')} FROM counter_increase(readings, {{a}}, max_gap := {{b}})"
     ),

@@ -18,6 +18,7 @@ from lake.commits import open_commits
 from lake.derived.status import list_warnings, read_stored_status
 from lake.derived.stored_tables import EngineContext, StoredTable
 from lake.maintenance.scheduler import Maintenance
+from lake.query.connection_cache import close_cached_databases
 from lake.query.engine import QueryLimits
 from lake.stores import paths
 from lake.tables.schema import READINGS
@@ -211,6 +212,29 @@ def test_lag_reaches_a_row_that_retention_has_deleted(world):
     assert world.lake.snapshot().rows("readings") == 0
     world.write((FIRST + 15 * HOUR, 130))
     assert world.read(merged=True) == world.totals() == [None, 10, 30]
+
+
+def test_new_version_of_the_macros_recomputes_the_results_that_are_not_frozen(world, monkeypatch, request):
+    earlier_macro = """CREATE MACRO resample(rows, every, max_gap := NULL) AS TABLE
+        SELECT device, name, ts, -value AS value FROM query_table(rows)"""
+    world.retention_s = {"readings": 8 * 3600}
+    close_cached_databases()  # An instance keeps its macros.
+    request.addfinalizer(close_cached_databases)
+    with monkeypatch.context() as earlier:
+        earlier.setattr("lake.derived.plan.uses_series_macros", lambda _: False)
+        earlier.setattr("lake.query.instance_setup.MACROS", [earlier_macro])
+        world.start("SELECT ts AS start, value AS total FROM resample(readings, '1 min', max_gap := '1 min')")
+        for value in (1, 2, 3):
+            world.write((FIRST + (value - 1) * 5 * HOUR, value))
+            world.expire()
+            world.clock.advance(5 * 3600)
+            world.refresh()
+        assert world.read(merged=False) == [-1, -2, -3]
+
+    close_cached_databases()
+    world.write((FIRST + 15 * HOUR, 4))
+    assert world.totals() == [-1, -2, 3, 4]
+    assert not world.status().problem
 
 
 def test_changed_query_applies_to_the_past_without_mixing_results(world):

@@ -188,6 +188,10 @@ class TestStoredQueries:
         with pytest.raises(JobQueryError, match="which a lake does not store"):
             check_queries(build_job(kept="SELECT ts, [name] AS several FROM readings"))
 
+    def test_stored_interval_is_refused_with_a_rewrite(self) -> None:
+        with pytest.raises(JobQueryError, match=r"'delay' of table kept is an interval.* epoch\(\)"):
+            check_queries(build_job(kept="SELECT ts, received_at - ts AS delay FROM readings"))
+
     def test_columns_of_an_earlier_stored_table_are_checked(self) -> None:
         with pytest.raises(JobQueryError, match="did you mean total"):
             check_queries(build_job(sums=HOURLY, more="SELECT start, totl FROM sums"))
