@@ -43,7 +43,7 @@ def test_tables_of_users_come_first_with_their_columns_and_internal_ones_last(di
     tables = connect(directory).get("/api/tables").json()["tables"]
     columns = {table["name"]: table["columns"] for table in tables}
     assert [*columns.items()][:2] == [("doubled", ["ts", "twice"]), ("tariffs", ["day", "price"])]
-    assert [*columns][2:5] == ["readings", "readings_text", "wide"]
+    assert [*columns][2:6] == ["readings", "readings_text", "readings_all", "wide"]
     assert {"a", "b"} < set(columns["wide"])
     assert "site" in columns["devices"]
     is_internal = [table["is_internal"] for table in tables]
