@@ -47,7 +47,7 @@ class MergedViews(Protocol):
 class QueryPlanner(Protocol):
     """Decides what a query reads. `query/snapshot_planner.py` implements it."""
 
-    def resolve_names(self, snapshot: InternalSnapshot, sql: str) -> list[Relation]: ...
+    def resolve_names(self, snapshot: InternalSnapshot, sql: str, timezone: str | None) -> list[Relation]: ...
 
     def prepare_query(
         self, snapshot: InternalSnapshot, sql: str, parameters: QueryParameters | None, limits: QueryLimits
@@ -177,8 +177,7 @@ class InternalSnapshot(SnapshotFiles):
         if is_confined:
             limits = _confine(sql, limits)
 
-        # The relations are those for UTC, which have the same columns and are never computed in advance.
-        relations = self.planner.resolve_names(self, sql)
+        relations = self.planner.resolve_names(self, sql, timezone=None)
         with stream_query(relations, name_macro_inputs(sql), parameters, limits, keep=True, schema_only=True) as result:
             return pa.Table.from_batches(result, result.schema).schema
 
@@ -203,7 +202,7 @@ class InternalSnapshot(SnapshotFiles):
         """
         from lake.query.engine import run_query
 
-        relations = [*relations, *self.planner.resolve_names(self, " ".join(reads))]
+        relations = [*relations, *self.planner.resolve_names(self, " ".join(reads), limits.timezone)]
         return run_query(relations, sql, parameters, limits, is_checked=True)
 
     def find_merged_tables(self, text: str) -> list[MergedTable]:

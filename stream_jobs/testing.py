@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import itertools
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -13,6 +14,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from edgewater.errors import RejectError, quote_value
+from edgewater.settings.project import SETTINGS_FILE, find_settings_file, has_project_table, read_project_timezone
+from edgewater.system.time_zones import check_timezone
 from edgewater.text.durations import parse_duration_seconds
 from lake.query.output_formats import is_number
 from lake.stores.paths import check_table_name
@@ -165,6 +168,22 @@ class _Run:
         return {name: sorted(map(repr, table.to_pylist())) for name, table in ordered.items()}
 
 
+def _find_project_zone(job: Job | Path | str) -> str:
+    file = find_settings_file()
+    if not isinstance(job, Job) and has_project_table(beside := Path(job).parent / SETTINGS_FILE):
+        file = beside
+    return read_project_timezone(file) or "UTC"
+
+
+def _load_in_zone(job: Job | Path | str, timezone: str) -> Job:
+    if not isinstance(job, Job):
+        return load_job(job, timezone)
+    if job.timezone != timezone:
+        job = copy.copy(job)  # Other kits may have the same job.
+        job.timezone = timezone
+    return job
+
+
 class JobKit:
     """Run a job without any service, for tests.
 
@@ -175,6 +194,8 @@ class JobKit:
     Args:
         job: A `Job`, or the path of a job file.
         others: Further jobs that run beside it, such as those whose tables it reads.
+        timezone: The zone in which queries begin their days. The default is `[project] timezone` of the
+            `edgewater.toml` beside the job's file or in the current folder, or else UTC.
 
     Raises:
         StopError: A job is invalid or refused. The message is the one that `edgewater jobs check` or `up` prints.
@@ -194,8 +215,9 @@ class JobKit:
         >>> kit.assert_any_cut("readings", rows)
     """
 
-    def __init__(self, job: Job | Path | str, *others: Job | Path | str) -> None:
-        self._jobs = [each if isinstance(each, Job) else load_job(each) for each in (job, *others)]
+    def __init__(self, job: Job | Path | str, *others: Job | Path | str, timezone: str | None = None) -> None:
+        timezone = _find_project_zone(job) if timezone is None else check_timezone(timezone)
+        self._jobs = [_load_in_zone(source, timezone) for source in (job, *others)]
         self.job = self._jobs[0]
         self._run = _Run(self._jobs, {})
         self._seqs = itertools.count(1)

@@ -1,7 +1,8 @@
-"""Find the project of the current folder, and read the list of its files.
+"""Find the project of the current folder, and read its time zone and the list of its files.
 
     [project]
     files = ["boiler.py", "heat.py"]
+    timezone = "Europe/Vienna"
 
     file = find_settings_file(arguments.config, arguments.dir)
     read_project_files(file)
@@ -18,8 +19,9 @@ import shlex
 from dataclasses import dataclass
 from pathlib import Path
 
-from edgewater.errors import SettingsError
+from edgewater.errors import RejectError, SettingsError
 from edgewater.system.file_writers import describe_other_writers
+from edgewater.system.time_zones import check_timezone
 
 from .toml_file import FILE_BYTES_MAX, TomlFile
 from .toml_table import TomlTable
@@ -34,13 +36,16 @@ __all__ = [
     "get_project_file",
     "has_project_table",
     "read_project_files",
+    "read_project_timezone",
 ]
 
 SETTINGS_FILE = Path("edgewater.toml")
 DATA_DIRECTORY = Path("edgewater-data")
 FOLDER_VARIABLE = "EDGEWATER_PROJECT"
 """Names the folder to look in if the current one has no project. If it is set but empty, no project is looked for."""
-_KEYS = ("files", "functions", "jobs")
+_ZONE_VARIABLE = "EDGEWATER_PROJECT__TIMEZONE"
+_FILE_KEYS = ("files", "functions", "jobs")
+_KEYS = (*_FILE_KEYS, "timezone")
 _TABLE_HEADER = re.compile(rb"^(?:\xef\xbb\xbf)?[ \t]*\[+[ \t]*project[ \t]*\]", re.MULTILINE)
 
 
@@ -113,7 +118,7 @@ def read_project_files(file: Path | None) -> list[ProjectFile]:
     table = TomlTable(document, document.tables.get("project", {}), _KEYS, "project")
 
     entries: dict[tuple[str, str], ProjectFile] = {}
-    for key in _KEYS:
+    for key in _FILE_KEYS:
         names = table.texts(key)
         key_location = table.location(key) if names else ""
         for name in names:
@@ -122,6 +127,22 @@ def read_project_files(file: Path | None) -> list[ProjectFile]:
             entry = ProjectFile(file.parent / name, key, _locate_entry(document, key_location, name))
             entries.setdefault((key, os.path.normpath(name)), entry)
     return list(entries.values())
+
+
+def read_project_timezone(file: Path | None) -> str | None:
+    """Return the zone that `[project] timezone` names, if any. Raise SettingsError if it is unknown."""
+    name = os.environ.get(_ZONE_VARIABLE)
+    where = f"environment variable {_ZONE_VARIABLE}"
+    if name is None and file is not None:
+        document = TomlFile.read(file)
+        table = TomlTable(document, document.tables.get("project", {}), None, "project")
+        name = table.text("timezone")
+        where = f"{table.location('timezone')} [project] timezone"
+
+    try:
+        return check_timezone(name) if name else None
+    except RejectError as error:
+        raise SettingsError(f"{where}: {error}") from None
 
 
 def _locate_entry(document: TomlFile, key_location: str, name: str) -> str:

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import re
 from functools import cache
+from pathlib import Path
 
 from edgewater.errors import RejectError, quote_value
 from edgewater.text.suggestions import find_closest_name
 
-__all__ = ["WORKBOOK_ZONE_PROPERTY", "check_timezone", "resolve_timezone"]
+__all__ = ["WORKBOOK_ZONE_PROPERTY", "check_timezone", "find_machine_timezone", "resolve_timezone"]
 
 WORKBOOK_ZONE_PROPERTY = "Edgewater time zone"
 """The document property in which an exported workbook names the zone of its times, because Excel's have none."""
@@ -55,6 +57,19 @@ def resolve_timezone(name: str) -> str:
         with contextlib.suppress(zoneinfo.ZoneInfoNotFoundError, ValueError, OSError):
             return zoneinfo.ZoneInfo(name).key
     return check_timezone(name)
+
+
+def find_machine_timezone() -> str:
+    """Return the name of this machine's zone, or UTC if it has no name that other machines would know."""
+    candidates = [os.environ.get("TZ", "").removeprefix(":"), os.path.realpath("/etc/localtime")]
+    with contextlib.suppress(OSError, UnicodeError):
+        candidates.append(Path("/etc/timezone").read_text(encoding="ascii").strip())
+
+    for candidate in candidates:
+        name = re.sub(r".*/zoneinfo[^/]*/(posix/)?", "", candidate)
+        if zone := _list_zones().get(name.lower()):
+            return "UTC" if zone == "Etc/UTC" else zone
+    return "UTC"
 
 
 @cache

@@ -22,6 +22,7 @@ from edgewater.protocol.streams import READINGS
 from edgewater.settings.display import load_timezone
 from edgewater.settings.error_collection import skip_on_error
 from edgewater.settings.loading import load_settings
+from edgewater.settings.project import read_project_timezone
 from edgewater.settings.sections import suggest_name
 from edgewater.settings.toml_file import TomlFile
 from edgewater.settings.toml_table import TomlTable
@@ -121,6 +122,9 @@ class AlarmConfig:
         self.message_zone = self.zone
         if self.zone is None and display_zone:
             self.message_zone = load_zone(display_zone)
+        with skip_on_error():
+            if self.zone is None and (project_zone := read_project_timezone(file)):
+                self.zone = load_zone(project_zone)
         mail_context = {
             "timezone": str(self.message_zone) if self.message_zone else "",
             "console_url": load_settings(ConsoleSettings, "console", file=file).url,

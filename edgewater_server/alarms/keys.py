@@ -25,7 +25,7 @@ RULE_KEYS = {
     "inherit": "Whether `site` and `label` also select the children that have them from their gateway. The default is "
     "`true`, except for a rule with a call.",
     "hours": 'A schedule such as `"22:00-06:00"`, `"Sat-Sun"` or `"Mon-Fri 18:00-07:00"`, or a list of them, in the '
-    "`timezone` of the section `[alarm]`.",
+    "`timezone` of the section `[alarm]`, or else of `[project]`.",
     "severity": '`"info"`, `"warning"` (the default) or `"critical"`.',
     "text": "The message, with `{name} {device} {site} {label.kind} {reading} {value} {unit} {bound} {since}` and the "
     "columns of `sql`.",

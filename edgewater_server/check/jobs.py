@@ -14,13 +14,16 @@ from pathlib import Path
 
 from edgewater.errors import StopError
 from lake.commits import open_commits
+from lake.derived.catalog import CatalogEntry
 from lake.derived.catalog_change import CatalogChange
 from lake.derived.catalog_listing import list_entries
 from lake.names.references import Kind, Reference
 from lake.query.saved_queries import lint_query
 from stream_jobs.engine.registration import plan_registration, register_job
+from stream_jobs.engine.table_zones import describe_other_zones
 from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.loader import load_job
+from stream_jobs.jobs.local_days import lint_local_days
 from stream_jobs.jobs.step_inputs import describe_steps_without_rows
 from stream_jobs.worker.job_names import list_batch_step_inputs, list_job_query_references, list_step_inputs
 
@@ -47,7 +50,9 @@ class CheckedJobs:
         return is_table and reference.name in self.tables
 
 
-def check_jobs(files: Sequence[Path], retention_s: Mapping[str, int], lake: str | None) -> CheckedJobs:
+def check_jobs(
+    files: Sequence[Path], retention_s: Mapping[str, int], lake: str | None, timezone: str | None
+) -> CheckedJobs:
     """Check `files` in order, each in its own process."""
     jobs = CheckedJobs()
     with tempfile.TemporaryDirectory(prefix="edgewater-lake-") as scratch_lake:
@@ -58,6 +63,7 @@ def check_jobs(files: Sequence[Path], retention_s: Mapping[str, int], lake: str 
                 "retention_s": retention_s,
                 "scratch_lake": scratch_lake,
                 "lake": lake,
+                "timezone": timezone,
             }
             try:
                 jobs = run_isolated(f"{__name__}:check_job", arguments, CheckedJobs, file)
@@ -69,13 +75,18 @@ def check_jobs(files: Sequence[Path], retention_s: Mapping[str, int], lake: str 
 
 
 def check_job(
-    jobs: CheckedJobs, file: Path, retention_s: Mapping[str, int], scratch_lake: str, lake: str | None
+    jobs: CheckedJobs,
+    file: Path,
+    retention_s: Mapping[str, int],
+    scratch_lake: str,
+    lake: str | None,
+    timezone: str | None,
 ) -> CheckedJobs:
     """Return `jobs` with the job in `file` added."""
     findings = jobs.findings
     location = _locate_job(file)
     try:
-        job = load_job(file)
+        job = load_job(file, timezone)
     except StopError as error:
         findings.errors.append(str(error))
         return jobs
@@ -86,11 +97,17 @@ def check_job(
     jobs.locations[job.name] = location
     jobs.tables.update(job.tables)
 
+    catalog: list[CatalogEntry] = []
     with findings.recording_error(location):
         with open_commits(scratch_lake, create=True) as commits:
             # An existing lake applies the rules of retention only to new and changed tables.
             register_job(commits, job, retention_s if lake is None else {}, warns=False)
-        warnings = describe_steps_without_rows(job) if lake is None else _plan_on_lake(job, retention_s, lake)
+        if lake is None:
+            warnings = describe_steps_without_rows(job)
+        else:
+            change = _plan_on_lake(job, retention_s, lake)
+            catalog = change.entries
+            warnings = change.warnings + describe_other_zones(job, catalog)
         findings.warnings += [f"{location}: {warning}" for warning in warnings]
 
     jobs.references += [(reference, location) for reference in (*list_step_inputs(job), *list_batch_step_inputs(job))]
@@ -99,16 +116,18 @@ def check_job(
         findings.warnings += [f"{query_location}: {name}: {warning}" for warning in lint_query(name, query.text)]
         references = list_job_query_references(job.name, [query.text])
         jobs.references += [(reference, query_location) for reference in references]
+    for name, warning in lint_local_days(job, catalog).items():
+        findings.warnings.append(f"{file}:{job.queries[name].line}: {name}: {warning}")
     return jobs
 
 
-def _plan_on_lake(job: Job, retention_s: Mapping[str, int], lake: str) -> list[str]:
-    """Return the warnings of the job's registration, without committing it. Raise StopError if it would be refused."""
+def _plan_on_lake(job: Job, retention_s: Mapping[str, int], lake: str) -> CatalogChange:
+    """Return the job's registration, without committing it. Raise StopError if it would be refused."""
     with open_commits(lake) as commits:
         snapshot = commits.snapshot(merged=False)
         change = CatalogChange(snapshot, list_entries(snapshot))
         plan_registration(change, job, retention_s)
-    return change.warnings
+    return change
 
 
 def _locate_job(file: Path) -> str:

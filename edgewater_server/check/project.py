@@ -7,12 +7,13 @@ sent. The module level of each Python file is executed, in a process of its own 
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
-from edgewater.errors import EdgewaterError
+from edgewater.errors import EdgewaterError, SettingsError
 from edgewater.protocol.names import check_device
-from edgewater.settings.project import find_settings_file, read_project_files
+from edgewater.settings.project import find_settings_file, read_project_files, read_project_timezone
 from edgewater.settings.unmatched_names import RETENTION_SETTING
 from edgewater_server.stack.configuration import StackConfig
 from edgewater_server.stack.up_options import UpOptions, apply_project, classify_files
@@ -52,7 +53,10 @@ def check_project(options: UpOptions) -> Findings:
     if functions or settings.has_builtin_functions:
         findings.add(check_functions(functions, options.config))
     lake = _find_lake(options.directory, settings, findings)
-    jobs = check_jobs(job_files, settings.retention_s, lake)
+    timezone = None
+    with suppress(SettingsError):  # It is among the findings of the settings.
+        timezone = read_project_timezone(options.config)
+    jobs = check_jobs(job_files, settings.retention_s, lake, timezone)
     findings.add(jobs.findings)
     findings.add(settings.findings)
 

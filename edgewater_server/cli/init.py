@@ -13,6 +13,7 @@ from pathlib import Path
 from edgewater.errors import StopError
 from edgewater.settings.project import SETTINGS_FILE
 from edgewater.system.git_ignore import IGNORE_FILE
+from edgewater.system.time_zones import find_machine_timezone
 
 __all__ = ["IGNORED_IN_PROJECT", "add_init_command", "write_project_file"]
 
@@ -21,6 +22,8 @@ _SETTINGS = """\
 
 [project]
 files = ["boiler.py", "heat.py"]
+# Days, shifts and schedules begin in this zone. A job's table keeps the zone in which it was created.
+timezone = "{timezone}"
 
 [[alarms]]
 name = "too hot"
@@ -87,7 +90,10 @@ def _render_files() -> dict[str, tuple[str, str]]:
     from stream_jobs.jobs.template import JOB_TEMPLATE, TEST_TEMPLATE
 
     return {
-        SETTINGS_FILE.name: (_SETTINGS, "the files to run, and an alarm rule"),
+        SETTINGS_FILE.name: (
+            _SETTINGS.format(timezone=find_machine_timezone()),
+            "the files to run, the time zone and an alarm rule",
+        ),
         "boiler.py": (render_function_file("boiler"), "functions, which take readings"),
         "heat.py": (JOB_TEMPLATE.format(name="heat", table="heat"), "a job, which derives tables"),
         "test_boiler.py": (render_test_file("boiler"), "tests of the functions, for pytest"),

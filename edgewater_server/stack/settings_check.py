@@ -20,6 +20,7 @@ from edgewater.protocol.mqtt_url import parse_mqtt_endpoints
 from edgewater.settings.display import load_timezone
 from edgewater.settings.error_collection import skip_on_error
 from edgewater.settings.loading import load_settings
+from edgewater.settings.project import read_project_timezone
 from edgewater.settings.sections import import_settings_class
 from edgewater.settings.toml_file import TomlFile
 from edgewater_server.console.proxy import parse_proxy_config
@@ -69,6 +70,8 @@ def load_sections(file: Path | None) -> dict[str, Any]:
                 parse_retention(settings[section].retention)
             elif section == "console":
                 parse_proxy_config(settings[section])
+    with errors_in_section(file, "project"):
+        read_project_timezone(file)
     with errors_in_section(file, "display"):
         load_timezone(file)
     return settings

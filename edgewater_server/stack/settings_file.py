@@ -25,6 +25,7 @@ __all__ = ["SettingsFile"]
 
 _RELOADED_TABLES = {"alarms": ALARM_SETTINGS, "gateway": ("calls",), "mapping": ("mappings",)}
 """The tables of a settings file that a running service reloads, by service."""
+_ZONE_SETTING = "[project] timezone"
 _STARTING_TABLES = {"alarms": ALARM_TABLES, "mapping": ("mappings",)}
 """The tables whose first entry starts a service, by service."""
 
@@ -112,10 +113,13 @@ class SettingsFile(WatchedFile):
             for name in sorted({*tables, *self._first_tables} - reloaded - {"project"})
             for change in _list_changes(name, self._first_tables.get(name), tables.get(name))
         ]
+        project_changes = _list_changes("project", self._first_tables.get("project"), tables.get("project"))
+        if _ZONE_SETTING in project_changes:
+            project_changes.remove(_ZONE_SETTING)
+            changes.append(_ZONE_SETTING)
+
         warnings = [f"restart `edgewater up` to apply the changes to {', '.join(changes)}"] if changes else []
-        if self._programs is None and _list_changes(
-            "project", self._first_tables.get("project"), tables.get("project")
-        ):
+        if self._programs is None and project_changes:
             warnings.append("[project] is not used, because the command line of `edgewater up` names the files")
         return "; ".join(warnings)
 

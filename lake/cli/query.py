@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
 from edgewater.errors import RejectError, StopError, quote_value
+from edgewater.settings.project import find_settings_file, read_project_timezone
 from edgewater.system.atomic_files import Sync, open_replacement
 from lake.cli.query_source import add_sign_in_options, take_selected_snapshot
 from lake.cli.shared_options import (
@@ -96,7 +97,7 @@ def add_query_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--timezone",
         metavar="NAME",
-        help="show times, and begin calendar days, in this zone, such as Europe/Berlin; default: UTC",
+        help="show times, and begin calendar days, in this zone, such as Europe/Berlin; default: the project's, or UTC",
     )
     parser.add_argument("--spreadsheet", action="store_true", help="escape CSV strings that look like formulas")
     parser.add_argument("--timeout-s", type=float, metavar="N", help="time out after N seconds; default: never")
@@ -116,7 +117,7 @@ def _run_query(arguments: argparse.Namespace) -> None:
         sql,
         timeout_s=arguments.timeout_s,
         memory_bytes=memory_bytes,
-        timezone=arguments.timezone,
+        timezone=_choose_timezone(arguments),
     ) as result:
         writer = _ResultWriter(sql, result, snapshot, spreadsheet=arguments.spreadsheet)
         if target is not None:
@@ -130,6 +131,12 @@ def _run_query(arguments: argparse.Namespace) -> None:
             writer.write_to_terminal(output_format)
         else:
             writer.write_to_file(output_format, get_binary_stdout())
+
+
+def _choose_timezone(arguments: argparse.Namespace) -> str | None:
+    if arguments.timezone is not None:
+        return str(arguments.timezone)
+    return read_project_timezone(find_settings_file(None, arguments.dir))
 
 
 def _decode_sql_argument(text: str) -> str:

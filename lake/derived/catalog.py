@@ -21,6 +21,7 @@ __all__ = [
     "encode_catalog",
     "find_job_id",
     "find_owners",
+    "find_view_zone",
     "sort_by_dependency",
 ]
 
@@ -70,6 +71,17 @@ class CatalogEntry(msgspec.Struct, frozen=True, kw_only=True):
         """The query, or for a step a SELECT of its input."""
         return self.query or f"FROM {quote_identifier(self.reads[0])}"
 
+    @property
+    def timezone(self) -> str:
+        """The zone in which the query runs. It is the project's at the time of the first registration."""
+        return str(self.options.get("timezone", "UTC"))
+
+    def with_timezone(self, timezone: str) -> CatalogEntry:
+        options = {**self.options, "timezone": timezone}
+        if timezone == "UTC":
+            del options["timezone"]  # The entries of earlier releases must stay equal.
+        return msgspec.structs.replace(self, options=options)
+
     def reads_table(self, table: str) -> bool:
         return table in self.reads or table + PARTIALS_SUFFIX in self.reads
 
@@ -98,6 +110,11 @@ def decode_catalog(rows: pa.Table) -> tuple[CatalogEntry, ...]:
 def find_owners(catalog: Iterable[CatalogEntry]) -> dict[str, CatalogEntry]:
     """Return the entries of the tables that only the engine writes, by table."""
     return {entry.name: entry for entry in catalog if entry.kind in _OWNED_KINDS}
+
+
+def find_view_zone(catalog: Iterable[CatalogEntry], name: str) -> str:
+    """Return the zone of the view `name`, or UTC if it is anything else."""
+    return next((entry.timezone for entry in catalog if entry.name == name and entry.kind == "view"), "UTC")
 
 
 def find_job_id(catalog: Iterable[CatalogEntry], job_name: str) -> str | None:

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from lake.derived.progress import Progress
+from lake.query.local_clock import DUCKDB_BUCKET
 from lake.tables.minute_view import MINUTES
 from lake.tables.row_regions import time_literal
 from lake.tables.schema import HOURS, STORED_HOURS
@@ -20,6 +22,7 @@ __all__ = [
     "find_pending_hours",
     "hours_outlive_minutes",
     "is_hours_name_taken",
+    "keep_utc_hours",
     "select_with_mean",
 ]
 
@@ -67,3 +70,10 @@ def find_expired_hours_end(snapshot: InternalSnapshot) -> int:
 def find_minutes_cutoff(snapshot: InternalSnapshot) -> int:
     """Return the time before which retention may have deleted minutes, or the readings that they are a view of."""
     return max(snapshot.progress.read_retention(table).cutoff for table in (MINUTES, snapshot.get_source(MINUTES)))
+
+
+def keep_utc_hours(views: Mapping[str, str], timezone: str) -> Mapping[str, str]:
+    """Return `views` for a query in `timezone`, in which the rollup's hours still begin on those of UTC."""
+    if timezone == "UTC" or views.get(HOURS) != select_with_mean(HOURS_SQL):
+        return views
+    return {**views, HOURS: views[HOURS].replace("time_bucket", DUCKDB_BUCKET)}

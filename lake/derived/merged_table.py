@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
+from functools import partial
 
 from lake.derived.catalog import CatalogEntry
 from lake.query.relations import Relation
@@ -39,16 +40,14 @@ class MergedTable:
         With `materialize`, the recomputed rows are a table, so that they do not depend on the reader's time zone.
         """
         name = self.entry.name
-        job = self.entry.job_name
+        define = partial(Relation, files=None, job=self.entry.job_name, timezone=self.entry.timezone)
         select = self.select
         inputs = [*self.carried, *([] if stored is None else [replace(stored, name=name_stored_rows(name))])]
         if materialize and self.recomputed:
-            rows = Relation(
-                f"{name} recomputed", self.columns, None, select=self.recomputed, job=job, is_materialized=True
-            )
+            rows = define(f"{name} recomputed", self.columns, select=self.recomputed, is_materialized=True)
             inputs.append(rows)
             select = f"FROM {quote_identifier(rows.name)}{select.removeprefix(self.recomputed)}"
-        return [*inputs, Relation(name, () if stored is None else stored.columns, None, select=select, job=job)]
+        return [*inputs, define(name, () if stored is None else stored.columns, select=select)]
 
 
 def name_stored_rows(table: str) -> str:

@@ -40,7 +40,7 @@ _log = logging.getLogger("edgewater.lake")
 
 def plan_stored_table(snapshot: InternalSnapshot, entry: CatalogEntry, progress: Progress | None) -> Plan:
     """Return the plan by which a stored table is refreshed. Raise RejectError if it has none."""
-    plan = plan_in_snapshot(snapshot, entry.name, entry.query)
+    plan = plan_in_snapshot(snapshot, entry.name, entry.query, entry.timezone)
     if progress is not None and progress.distrusted == plan.fingerprint:
         return plan.without_reach(progress.check_failure)
     return plan

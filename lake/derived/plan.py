@@ -102,6 +102,8 @@ class Plan:
         remedy: For a full refresh, the rewrite that would bound it (see `remedies.py`).
         unguarded_sql: `sql` without the checks that only a part of the results needs, if it has any.
         device_tables: If the query joins the view `devices` only to the devices of some tables, those tables.
+        timezone: The zone in which `sql` runs (see `local_plans.py`).
+        has_local_dates: Whether `time` may be a date, which that zone would compare by its own midnight.
     """
 
     sql: str
@@ -114,6 +116,8 @@ class Plan:
     remedy: str = ""
     unguarded_sql: str = ""
     device_tables: frozenset[str] = frozenset()
+    timezone: str = "UTC"
+    has_local_dates: bool = False
 
     @property
     def sources(self) -> dict[str, Source]:
@@ -161,6 +165,8 @@ class Plan:
     def fingerprint(self) -> str:
         """A value that changes whenever stored results of this plan can differ from those of an earlier one."""
         inputs = [(source.name, source.time, source.device, source.version) for source in self.sources.values()]
+        if self.timezone != "UTC":
+            inputs.append(("time zone", None, None, self.timezone))
         if any(source.children for source in self.sources.values()):
             inputs.append(("inherited", None, None, ""))  # In the results of earlier releases, children have no site.
         if uses_series_macros(self.sql):

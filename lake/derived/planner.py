@@ -17,15 +17,16 @@ from functools import lru_cache
 from typing import TYPE_CHECKING
 
 from lake.derived import remedies
-from lake.derived.hours_definition import HOURS_SQL, is_hours_name_taken, select_with_mean
+from lake.derived.hours_definition import HOURS_SQL, is_hours_name_taken, keep_utc_hours, select_with_mean
 from lake.derived.inlining import inline_query, list_scans
 from lake.derived.joins import apply_filter, plan_join
 from lake.derived.lineage import Column, Lineage, Scope
+from lake.derived.local_plans import localize_plan
 from lake.derived.neighbor_rules import Partitioning, apply_partitionings, plan_series, plan_session, plan_window
 from lake.derived.plan import Plan, Scan, Shift, sum_shifts
 from lake.derived.reshaping_rules import GroupingSets, plan_unpivot, unite_by_name, unite_by_position
 from lake.derived.sources import DEVICES_VIEW, Source, describe_source, find_devices_version
-from lake.derived.time_expressions import read_interval, without_inferred_margins
+from lake.derived.time_expressions import mark_local_times, read_interval, without_inferred_margins
 from lake.derived.zone_columns import find_zone_argument, guard_zones
 from lake.devices.registry_tables import DEVICE_READINGS, DEVICE_READINGS_SQL, DEVICES
 from lake.query.all_readings_view import READINGS_ALL, READINGS_ALL_SQL
@@ -59,22 +60,27 @@ def list_views(snapshot: InternalSnapshot) -> dict[str, str]:
     return views if DEVICE_READINGS in snapshot.tables else {DEVICE_READINGS: DEVICE_READINGS_SQL, **views}
 
 
-def plan_in_snapshot(snapshot: InternalSnapshot, table: str, query: str) -> Plan:
+def plan_in_snapshot(snapshot: InternalSnapshot, table: str, query: str, timezone: str = "UTC") -> Plan:
     """Return the plan of the query that defines `table`, over the tables and views of `snapshot`."""
-    plan = plan_query(table, query, list_views(snapshot), lambda name: describe_source(snapshot, name, table, query))
+    plan = plan_query(
+        table, query, list_views(snapshot), lambda name: describe_source(snapshot, name, table, query), timezone
+    )
     if plan.device_tables:
         return plan.with_version(DEVICES_VIEW, find_devices_version(snapshot, plan.device_tables))
     return plan
 
 
-def plan_query(table: str, query: str, views: Mapping[str, str], describe: Callable[[str], Source]) -> Plan:
+def plan_query(
+    table: str, query: str, views: Mapping[str, str], describe: Callable[[str], Source], timezone: str = "UTC"
+) -> Plan:
     """Return the plan of the query that defines `table`. `describe` returns the source with a given name.
 
     Raise RejectError if the query is not one SELECT, or its tables cannot be determined.
     """
-    frozen_views = tuple(views.items())
+    frozen_views = tuple(keep_utc_hours(views, timezone).items())
     sources = tuple(map(describe, _list_source_names(table, query, frozen_views)))
-    return _build_plan(table, query, frozen_views, sources)
+    plan = _build_plan(table, query, frozen_views, sources, timezone)
+    return plan if timezone == "UTC" else localize_plan(plan, timezone)
 
 
 @lru_cache(_CACHED_PLANS_MAX)
@@ -91,8 +97,12 @@ def _list_source_names(table: str, query: str, views: _Views) -> tuple[str, ...]
 
 
 @lru_cache(_CACHED_PLANS_MAX)
-def _build_plan(table: str, query: str, views: _Views, sources: tuple[Source, ...]) -> Plan:
+def _build_plan(table: str, query: str, views: _Views, sources: tuple[Source, ...], timezone: str) -> Plan:
     node = _inline(table, query, views)
+    if timezone != "UTC":
+        node = deepcopy(node)
+        mark_local_times(node)
+
     plan = _plan_node(node, sources)
     if plan.full_refresh_reason:
         extended = _plan_with_extended_rules(node, sources)

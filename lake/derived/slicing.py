@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
@@ -36,7 +37,7 @@ from lake.uncommitted_rows import find_appended_rows
 if TYPE_CHECKING:
     from lake.internal_snapshot import InternalSnapshot
 
-__all__ = ["Slicer", "find_appended_region", "find_uncommitted_region"]
+__all__ = ["Slicer", "find_appended_region", "find_uncommitted_region", "run_in_plan_zone"]
 
 _NO_LIMITS = QueryLimits()
 _PART_WIDE_VALUES = 10_000_000
@@ -59,6 +60,17 @@ def find_appended_region(snapshot: InternalSnapshot, table: str, earlier: pa.Tab
         return () if earlier is None else None
     appended = find_appended_rows(earlier, rows)
     return None if appended is None else find_changed_region(appended, snapshot.columns(table))
+
+
+def run_in_plan_zone(
+    snapshot: InternalSnapshot, plan: Plan, sql: str, limits: QueryLimits, relations: Sequence[Relation] = ()
+) -> pa.Table:
+    """Run SQL that contains a part of the plan's query. The result's times are labelled as UTC, like stored ones."""
+    rows = snapshot.query_with(relations, sql, plan.reads, replace(limits, timezone=plan.timezone)).arrow()
+    for index, field in enumerate(rows.schema):
+        if pa.types.is_timestamp(field.type) and field.type.tz not in (None, "UTC"):
+            rows = rows.set_column(index, field.name, rows[index].cast(pa.timestamp(field.type.unit, "UTC")))
+    return rows
 
 
 class Slicer:
@@ -113,9 +125,18 @@ class Slicer:
 
     def select(self, region: Region, inputs: Mapping[str, Region] | None = None) -> str:
         """Return a SELECT of the results in `region`, computed from `inputs` or else from the rows that they need."""
-        where = region_condition(region, self.plan.time, self.plan.device)
-        sql = f"FROM ({self.plan.sql}) WHERE {where}"
+        sql = f"FROM ({self.plan.sql}) WHERE {self.build_result_condition(region)}"
         return self.bind(sql, self.find_needed(region) if inputs is None else inputs)
+
+    def build_result_condition(self, region: Region) -> str:
+        """Return SQL that is true for the results in `region`."""
+        plan = self.plan
+        as_instant = region_condition(region, plan.time, plan.device)
+        if not plan.has_local_dates or plan.time is None:
+            return as_instant
+
+        as_date = region_condition(region, plan.time, plan.device, is_date=True)
+        return f"CASE WHEN typeof({quote_identifier(plan.time)}) = 'DATE' THEN {as_date} ELSE {as_instant} END"
 
     def bind(self, sql: str, inputs: Mapping[str, Region] | None = None) -> str:
         """Return `sql` with each source defined under its `input_name`: the rows in `inputs`, or else all."""
@@ -129,7 +150,7 @@ class Slicer:
     def run(self, sql: str) -> pa.Table:
         """Run SQL from `select()` or `bind()`."""
         try:
-            return self.snapshot.query_with([*self.carried.values()], sql, self.plan.reads, self._limits).arrow()
+            return run_in_plan_zone(self.snapshot, self.plan, sql, self._limits, [*self.carried.values()])
         except RejectError as error:
             # DuckDB's excerpt would show the rewritten query, which the user has never seen.
             error.args = (explain_overflow(str(error).partition("\nLINE ")[0].rstrip()),)

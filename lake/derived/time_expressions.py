@@ -10,13 +10,17 @@ import msgspec
 
 from edgewater.errors import RejectError
 from lake.derived.plan import DAY_US, HOUR_US, Shift
+from lake.query.bucket_calls import is_plain_constant
 from lake.query.engine import open_in_memory_session
 from lake.query.sql_parser import evaluate_interval
 from lake.query.syntax_tree import Node, format_query, parse_template, walk_syntax_tree
 
 __all__ = [
+    "CLOCK_CHANGE_MARGIN_US",
+    "ZONE_MARGIN_US",
     "Interval",
     "get_arguments",
+    "mark_local_times",
     "read_count",
     "read_interval",
     "read_text",
@@ -26,18 +30,17 @@ __all__ = [
     "without_locations",
 ]
 
-_ZONE_MARGIN_US = 16 * HOUR_US
+ZONE_MARGIN_US = 16 * HOUR_US
 """No time zone has ever been further from UTC."""
-_CLOCK_CHANGE_MARGIN_US = 3 * HOUR_US
+CLOCK_CHANGE_MARGIN_US = 3 * HOUR_US
 """A local day can be longer than 24 hours, and its start can be ambiguous."""
 _MONTH_MARGIN_US = 3 * DAY_US
-_MARGINS_BY_TYPE_US = {"VARCHAR": _CLOCK_CHANGE_MARGIN_US, "INTERVAL": _MONTH_MARGIN_US}
+_MARGINS_BY_TYPE_US = {"VARCHAR": CLOCK_CHANGE_MARGIN_US, "INTERVAL": _MONTH_MARGIN_US}
 """The third argument of `time_bucket()` is a zone or an offset. Otherwise it is an origin, which needs no margin."""
 _NO_MARGIN = "has_no_inferred_margin"
+_IS_LOCAL = "is_local_time"
 _CACHED_INTERVALS_MAX = 1024
 _TIMESTAMP_TYPES = {"timestamp", "datetime", "timestamptz", "timestamp with time zone"}
-_CONSTANT_CLASSES = {"CONSTANT", "CAST", "TYPE", "FUNCTION"}
-_ARITHMETIC = {"+", "-", "*", "/", "trunc"}
 _UNITS = {"second": "1 second", "minute": "1 minute", "hour": "1 hour", "day": "1 day", "week": "7 days"} | {
     "month": "1 month",
     "quarter": "3 months",
@@ -77,12 +80,8 @@ def read_count(node: Node | None) -> int | None:
 
 def read_interval(node: Node | None) -> Interval | None:
     """Return the length of a constant interval, or None for any other expression."""
-    if node is None:
+    if node is None or not is_plain_constant(node):
         return None
-    for item in walk_syntax_tree(node):
-        name = item.get("function_name", "+")
-        if item.get("class", "CONSTANT") not in _CONSTANT_CLASSES or not (name in _ARITHMETIC or name[:3] == "to_"):
-            return None
     return _evaluate(msgspec.json.encode(without_locations(node)))
 
 
@@ -103,7 +102,10 @@ def unwrap_time(node: Node) -> tuple[Node, Shift] | None:
         kind = node["type_expr"].get("type_name", "").lower()
         if kind == "date":
             return node["child"], Shift(0, DAY_US - 1, DAY_US)
-        return (node["child"], Shift(0, 0)) if kind in _TIMESTAMP_TYPES and not node["type_expr"]["children"] else None
+        if kind not in _TIMESTAMP_TYPES or node["type_expr"]["children"]:
+            return None
+        margin = CLOCK_CHANGE_MARGIN_US if _IS_LOCAL in node else 0
+        return node["child"], Shift(-margin, margin)
     if node["class"] != "FUNCTION" or len(node["arguments"]) < 2:
         return None
     name = node["function_name"]
@@ -113,9 +115,13 @@ def unwrap_time(node: Node) -> tuple[Node, Shift] | None:
         return None if shift is None else (second, shift)
     if name in ("date_trunc", "datetrunc") and (unit := _UNITS.get(read_text(first).lower().removesuffix("s"))):
         shift = shift_of_bucket(read_interval(parse_template(f"SELECT '{unit}'")["select_list"][0]), [])
+        if shift is not None and shift.window <= HOUR_US and _IS_LOCAL in node:
+            # Within the repeated hour, a shorter unit goes backwards, so it is not a window that could be closed.
+            window = shift.window if shift.window == HOUR_US else 0
+            shift = Shift(-HOUR_US, shift.high + HOUR_US, window)
         return None if shift is None else (second, shift)
     if name == "timezone" and read_text(first):
-        return second, Shift(-_ZONE_MARGIN_US, _ZONE_MARGIN_US)
+        return second, Shift(-ZONE_MARGIN_US, ZONE_MARGIN_US)
     if name == "-" and (interval := read_interval(second)):
         return first, Shift(interval.shortest, interval.longest)
     if name == "+":
@@ -123,6 +129,14 @@ def unwrap_time(node: Node) -> tuple[Node, Shift] | None:
             if interval := read_interval(other):
                 return time, Shift(-interval.longest, -interval.shortest)
     return None
+
+
+def mark_local_times(query: Node) -> None:
+    """Note that `query` runs in a zone, where `date_trunc()` and `::TIMESTAMP` merge autumn's repeated hour."""
+    for node in walk_syntax_tree(query):
+        cast_type = node["type_expr"].get("type_name", "").lower() if node.get("class") == "CAST" else ""
+        if cast_type in ("timestamp", "datetime") or node.get("function_name") in ("date_trunc", "datetrunc"):
+            node[_IS_LOCAL] = True
 
 
 def shift_of_bucket(length: Interval | None, rest: list[Node]) -> Shift | None:
@@ -135,7 +149,7 @@ def shift_of_bucket(length: Interval | None, rest: list[Node]) -> Shift | None:
     if rest and length.shortest != length.longest:
         margin = _MONTH_MARGIN_US
     elif rest and read_text(rest[0]):
-        margin = _CLOCK_CHANGE_MARGIN_US
+        margin = CLOCK_CHANGE_MARGIN_US
     elif rest and (offset := read_interval(rest[0])):
         margin = offset.longest - offset.shortest
     elif rest and _NO_MARGIN not in rest[0]:

@@ -37,13 +37,14 @@ from lake.query.instance_setup import (
     create_views_and_lock_down,
     describe_view,
     list_table_roots,
+    needs_bucket_macros,
     needs_macros,
     register_arrow_sources,
     set_timezone,
     update_views,
 )
 from lake.query.limits import MEMORY_BYTES_MIN, QueryLimits
-from lake.query.local_buckets import needs_local_buckets
+from lake.query.local_buckets import CREATE_LOCAL_BUCKETS
 from lake.query.relations import Relation, build_view_definitions, list_view_names
 from lake.query.result import Result
 from lake.query.spill import spill_folder
@@ -79,10 +80,15 @@ class _CheckedKey:
     roots: tuple[str, ...]
     memory_bytes: int | None
     threads: int | None
+    has_bucket_macros: bool
 
     def accepts(self, other: object) -> bool:
         """Return True if the instance `other` can run this key's queries. One that reads no file needs no `roots`."""
-        return isinstance(other, _CheckedKey) and self in (other, replace(other, roots=()))
+        if not isinstance(other, _CheckedKey):
+            return False
+        if not self.has_bucket_macros:
+            other = replace(other, has_bucket_macros=False)  # They change nothing for a query that does not need them.
+        return self in (other, replace(other, roots=()))
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,10 +156,12 @@ def stream_query(
             yield ResultStream(schema, read_batch)
         return
 
+    local_buckets = needs_bucket_macros(sql, relations, limits.timezone)
+    has_only_views = not any(relation.is_materialized for relation in relations)
     key: object = None  # Without a key, the query gets a new instance, which is closed afterwards.
-    if is_checked:
-        key = _CheckedKey(list_table_roots(relations), limits.memory_bytes, limits.threads)
-    elif keep and is_stateless_query(sql) and not any(relation.is_materialized for relation in relations):
+    if is_checked and has_only_views:
+        key = _CheckedKey(list_table_roots(relations), limits.memory_bytes, limits.threads, local_buckets)
+    elif keep and is_stateless_query(sql) and has_only_views:
         key = _build_cache_key(relations, limits, sql)
     accepts = key.accepts if isinstance(key, _CheckedKey) else None
 
@@ -163,6 +171,8 @@ def stream_query(
             try:
                 with query.translate_errors():
                     register_arrow_sources(instance.connection, relations)
+                    if local_buckets and instance.is_new:
+                        instance.connection.execute(CREATE_LOCAL_BUCKETS)
                     if is_checked:
                         create_temporary_views(instance, relations, limits)
                     elif isinstance(key, _ViewsKey):
@@ -172,7 +182,7 @@ def stream_query(
                         spill = str(instance.spill)
                         windows = needs_macros(sql, relations)
                         create_views_and_lock_down(instance.connection, relations, spill, limits, windows=windows)
-                    set_timezone(instance, sql, limits.timezone)
+                    set_timezone(instance.connection, limits.timezone, local_buckets=local_buckets)
                     reader = query.start(batch_rows, schema_only=schema_only)
 
                 result = _stream_reader(query, reader)
@@ -215,7 +225,7 @@ def _build_cache_key(relations: Sequence[Relation], limits: QueryLimits, sql: st
         limits.memory_bytes,
         limits.threads,
         needs_macros(sql, relations),
-        needs_local_buckets(sql, limits.timezone),
+        needs_bucket_macros(sql, relations, limits.timezone),
     )
     if reads_only_views(sql, relations):
         names = tuple(name for relation in relations for name in list_view_names(relation))

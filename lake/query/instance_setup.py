@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 
 import duckdb
 
 from edgewater.errors import RejectError
 from edgewater.limits import MIB
+from lake.query.bucket_calls import has_local_buckets
 from lake.query.connection_cache import BorrowedDatabase
 from lake.query.hidden_writes import reject_hidden_writes
 from lake.query.limits import QueryLimits
-from lake.query.local_buckets import CREATE_LOCAL_BUCKETS, USE_LOCAL_BUCKETS, needs_local_buckets
+from lake.query.local_buckets import LOCAL_SCHEMA, USE_LOCAL_BUCKETS, needs_local_buckets
 from lake.query.macros import MACROS, uses_macros
 from lake.query.relations import Relation, build_view_definitions, dataset_name, escape_glob, rows_name
 from lake.query.statement import describe_statements
@@ -27,6 +29,7 @@ __all__ = [
     "create_views_and_lock_down",
     "describe_view",
     "list_table_roots",
+    "needs_bucket_macros",
     "needs_macros",
     "register_arrow_sources",
     "set_timezone",
@@ -36,14 +39,21 @@ __all__ = [
 SPILL_MAX = "16GB"
 
 
-def set_timezone(instance: BorrowedDatabase, sql: str, timezone: str) -> None:
+def set_timezone(connection: duckdb.DuckDBPyConnection, timezone: str, *, local_buckets: bool) -> None:
     """Give this query's connection the reader's zone. The instance, and so its next connection, stays in UTC."""
     if timezone != "UTC":
-        instance.connection.execute(f"SET SESSION TimeZone = {quote_literal(timezone)}")
-    if needs_local_buckets(sql, timezone):
-        if instance.is_new:
-            instance.connection.execute(CREATE_LOCAL_BUCKETS)
-        instance.connection.execute(USE_LOCAL_BUCKETS)
+        connection.execute(f"SET SESSION TimeZone = {quote_literal(timezone)}")
+        if local_buckets:
+            connection.execute(USE_LOCAL_BUCKETS)
+
+
+def needs_bucket_macros(sql: str, relations: Sequence[Relation], timezone: str) -> bool:
+    """Return True if `sql` in `timezone`, or a job's view in its own zone, needs the macros of `local_buckets.py`."""
+    return needs_local_buckets(sql, timezone) or any(map(_has_local_buckets, relations))
+
+
+def _has_local_buckets(relation: Relation) -> bool:
+    return relation.timezone != "UTC" and has_local_buckets(relation.select or "", relation.timezone)
 
 
 def list_table_roots(relations: Sequence[Relation]) -> tuple[str, ...]:
@@ -65,7 +75,12 @@ def create_temporary_views(instance: BorrowedDatabase, relations: Sequence[Relat
         connection.execute("SET enable_external_file_cache = false")
         create_views_and_lock_down(connection, [], str(instance.spill), limits, windows=True)
     readable = [item for item in relations if item.files is not None or item.rows is not None or item.select]
-    create_views(connection, readable, "TEMPORARY VIEW")
+    for relation in readable:
+        if relation.is_materialized:
+            with _in_own_zone(connection, relation):
+                create_views(connection, [relation], "TEMPORARY TABLE")
+        else:
+            create_views(connection, [relation], "TEMPORARY VIEW")
 
 
 def update_views(instance: BorrowedDatabase, relations: Sequence[Relation], limits: QueryLimits, sql: str) -> None:
@@ -191,12 +206,34 @@ def _create_saved_views(connection: duckdb.DuckDBPyConnection, relations: Sequen
                     f"table {relation.name} of job {relation.job} is {describe_statements(statements)}, no SELECT"
                 )
             reject_hidden_writes(query)
-            kind = "TABLE" if relation.is_materialized else "VIEW"
-            connection.execute(f"CREATE OR REPLACE {kind} {quote_identifier(relation.name)} AS {query}")
+            if relation.is_materialized:
+                with _in_own_zone(connection, relation):
+                    _create_saved_view(connection, relation, "TABLE")
+            else:
+                _create_saved_view(connection, relation, "VIEW")
         except (duckdb.InterruptException, duckdb.OutOfMemoryException):
             raise  # These are the limits of the query.
         except duckdb.Error as error:
             raise RejectError(f"table {relation.name} of job {relation.job} cannot be read: {error}") from None
+
+
+def _create_saved_view(connection: duckdb.DuckDBPyConnection, relation: Relation, kind: str) -> None:
+    name = quote_identifier(relation.name)
+    if _has_local_buckets(relation):
+        local_name = f"{LOCAL_SCHEMA}.{quote_identifier(f'{relation.name} in its zone')}"
+        connection.execute(f"CREATE OR REPLACE {kind} {local_name} AS {relation.select}")
+        connection.execute(f"CREATE OR REPLACE VIEW main.{name} AS FROM {local_name}")
+    else:
+        connection.execute(f"CREATE OR REPLACE {kind} {name} AS {relation.select}")
+
+
+@contextmanager
+def _in_own_zone(connection: duckdb.DuckDBPyConnection, relation: Relation) -> Iterator[None]:
+    """Give the connection the zone of `relation` for a while. After an error, the instance is not used again."""
+    set_timezone(connection, relation.timezone, local_buckets=_has_local_buckets(relation))
+    yield
+    connection.execute("SET SESSION TimeZone = 'UTC'")
+    connection.execute("SET search_path = 'main'")
 
 
 def create_views(

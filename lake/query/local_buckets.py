@@ -1,7 +1,8 @@
 """Make `time_bucket()` follow the reader's time zone, as `date_trunc()` and casts do. DuckDB's own counts in UTC.
 
 A macro of that name in a schema of its own comes first in the reader's search path. A view looks in the schema `main`
-first, where a second macro leads to DuckDB's function. So rollups and the views of jobs keep their buckets.
+first, where a second macro leads to DuckDB's function. So rollups and views in UTC keep their buckets. A view with
+another zone is created in the macro's schema.
 """
 
 from __future__ import annotations
@@ -10,13 +11,16 @@ from lake.query.local_clock import (
     DUCKDB_BUCKET,
     SESSION_ZONE,
     follows_clock,
+    matches_utc_windows,
     short_window_offset,
     subtract_elapsed,
     window_start,
 )
 from lake.query.macros import uses_macros
 
-__all__ = ["CREATE_LOCAL_BUCKETS", "USE_LOCAL_BUCKETS", "needs_local_buckets"]
+__all__ = ["CREATE_LOCAL_BUCKETS", "LOCAL_SCHEMA", "USE_LOCAL_BUCKETS", "needs_local_buckets"]
+
+LOCAL_SCHEMA = "local_time"
 
 _HAS_ZONE = "typeof({}) = 'TIMESTAMP WITH TIME ZONE'".format
 
@@ -34,7 +38,8 @@ CREATE_LOCAL_BUCKETS = f"""
         (width, t, origin) AS {DUCKDB_BUCKET}(width, t, origin);
     CREATE SCHEMA local_time;
     CREATE MACRO local_time.time_bucket(width, t) AS CASE
-        WHEN {_HAS_ZONE("t")} THEN {_local_bucket("INTERVAL 0 HOUR")} ELSE {DUCKDB_BUCKET}(width, t) END,
+        WHEN {_HAS_ZONE("t")} AND NOT ({matches_utc_windows("width", SESSION_ZONE)})
+        THEN {_local_bucket("INTERVAL 0 HOUR")} ELSE {DUCKDB_BUCKET}(width, t) END,
     (width, t, origin) AS CASE
         WHEN {_HAS_ZONE("t")} AND typeof(origin) = 'INTERVAL' THEN {_local_bucket("origin::INTERVAL")}
         ELSE {DUCKDB_BUCKET}(width, t, origin) END;

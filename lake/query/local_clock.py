@@ -7,7 +7,15 @@ does neither for hours: it counts them from a local midnight in January 2000.
 
 from __future__ import annotations
 
-__all__ = ["DUCKDB_BUCKET", "SESSION_ZONE", "follows_clock", "short_window_offset", "subtract_elapsed", "window_start"]
+__all__ = [
+    "DUCKDB_BUCKET",
+    "SESSION_ZONE",
+    "follows_clock",
+    "matches_utc_windows",
+    "short_window_offset",
+    "subtract_elapsed",
+    "window_start",
+]
 
 DUCKDB_BUCKET = "system.main.time_bucket"
 SESSION_ZONE = "current_setting('TimeZone')"
@@ -24,6 +32,12 @@ def follows_clock(width: str) -> str:
 def short_window_offset(zone: str) -> str:
     """Return the interval that moves windows from UTC's full hours to those of `zone`."""
     return f"(timezone('UTC', timezone({zone}, {_RECENT_DAY})) - {_RECENT_DAY})"
+
+
+def matches_utc_windows(width: str, zone: str) -> str:
+    """Return the condition that windows of `width` are the same in `zone` as in UTC, where they are faster to find."""
+    remainder = f"epoch_us({short_window_offset(zone)}) % greatest(epoch_us({width}::INTERVAL), 1)"
+    return f"NOT {follows_clock(width)} AND {remainder} = 0"
 
 
 def subtract_elapsed(time: str, *lengths: str) -> str:

@@ -9,6 +9,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
+from lake.derived.catalog import find_view_zone
 from lake.query.all_readings_view import READINGS_ALL, READINGS_ALL_SQL
 from lake.query.engine import QueryLimits, QueryParameters
 from lake.query.latest_view import LATEST, build_latest_relations, has_builtin_view
@@ -56,8 +57,11 @@ def prepare_query(
     return relations, sql, parameters, limits
 
 
-def resolve_names(snapshot: InternalSnapshot, sql: str, timezone: str = "UTC") -> list[Relation]:
-    """Return the tables and views that `sql` may read in `timezone`, each after those that it reads."""
+def resolve_names(snapshot: InternalSnapshot, sql: str, timezone: str | None = "UTC") -> list[Relation]:
+    """Return the tables and views that `sql` may read in `timezone`, each after those that it reads.
+
+    Without a zone, nothing is computed in advance, and only their columns are reliable.
+    """
     # Names are searched for in `text`: the SQL, and the SQL or the inputs of each view and macro that it uses.
     saved = find_required_queries(sql, snapshot.saved_queries)
     text = "\n".join([sql, *(query.query for query in saved)]).lower()
@@ -92,17 +96,22 @@ def resolve_names(snapshot: InternalSnapshot, sql: str, timezone: str = "UTC") -
         views += build_registry_relations(tables, snapshot.stored_columns(DEVICES), snapshot.devices())
     if re.search(rf"\b{LATEST}\b", text) and has_builtin_view(snapshot, LATEST):
         views += build_latest_relations(snapshot)
+
+    view_zones = {query.name: find_view_zone(snapshot.catalog, query.name) for query in saved}
+    zones = {timezone, *view_zones.values(), *(table.entry.timezone for table in merged)}
     for merged_table in merged:
         stored = relations.pop(merged_table.entry.name, None)
-        views += merged_table.build_relations(stored, materialize=timezone != "UTC")
+        views += merged_table.build_relations(stored, materialize=timezone is not None and len(zones) > 1)
     for query in saved:
-        views += _build_saved_relations(snapshot, query, wide_columns, text)
+        *inputs, view = _build_saved_relations(snapshot, query, wide_columns, text)
+        views += [*inputs, replace(view, timezone=view_zones[query.name])]
 
-    if timezone == "UTC":
+    in_other_zones = [name for name, zone in view_zones.items() if zone != timezone]
+    if timezone is None or not in_other_zones:
         return [*relations.values(), *views]
-    from lake.query.utc_views import keep_views_in_utc
+    from lake.query.view_zones import keep_view_zones
 
-    return keep_views_in_utc([*relations.values(), *views], [query.name for query in saved], sql, timezone)
+    return keep_view_zones([*relations.values(), *views], in_other_zones, sql, timezone)
 
 
 def _build_table_relations(

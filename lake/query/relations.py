@@ -60,7 +60,8 @@ class Relation:
         names: Returns the names of the readings, to explain the error when a user mistakes one for a column.
         reading_columns: For `readings_1m` as a view, the columns of `readings`. `files` and `rows` are then readings.
         macros: Edgewater's own CREATE MACRO statements, which run after the view is created.
-        is_materialized: Whether a job's `select` is computed into a table, in UTC, before the query starts.
+        is_materialized: Whether a job's `select` is computed into a table before the query starts.
+        timezone: The zone in which a job's `select` has to be computed (see `view_zones.py`).
     """
 
     name: str
@@ -76,6 +77,7 @@ class Relation:
     reading_columns: tuple[Column, ...] = ()
     macros: tuple[str, ...] = ()
     is_materialized: bool = False
+    timezone: str = "UTC"
 
 
 def list_view_names(relation: Relation) -> list[str]:

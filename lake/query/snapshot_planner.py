@@ -14,10 +14,10 @@ __all__ = ["SnapshotPlanner"]
 class SnapshotPlanner:
     """Implements `QueryPlanner` with `name_resolution.py` and `derived/merging.py`."""
 
-    def resolve_names(self, snapshot: InternalSnapshot, sql: str) -> list[Relation]:
+    def resolve_names(self, snapshot: InternalSnapshot, sql: str, timezone: str | None) -> list[Relation]:
         from lake.query.name_resolution import resolve_names
 
-        return resolve_names(snapshot, sql)
+        return resolve_names(snapshot, sql, timezone)
 
     def prepare_query(
         self, snapshot: InternalSnapshot, sql: str, parameters: QueryParameters | None, limits: QueryLimits

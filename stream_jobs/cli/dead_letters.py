@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from edgewater.settings.loading import load_settings
+from edgewater.settings.project import read_project_timezone
 from edgewater.text.escaping import escape_text
 from edgewater.text.plurals import count_of
 from lake.cli.dead_letters import add_dead_letter_commands, add_limit_option, add_selection_options, parse_selection
@@ -82,7 +83,7 @@ def _run_replay(arguments: argparse.Namespace) -> int:
     from stream_jobs.jobs.loader import load_job
 
     letter_filter = parse_selection(arguments)
-    loaded = [_JobFile(file, load_job(file)) for file in arguments.jobs]
+    loaded = [_JobFile(file, load_job(file, read_project_timezone(arguments.config))) for file in arguments.jobs]
     with open_selected_commits(arguments) as commits:
         snapshot = commits.snapshot()
         # Dead letters and positions have the job's id, which is its name before any renaming.

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 from edgewater.errors import RejectError, StopError, quote_value
 from edgewater.protocol.names import check_stream
 from edgewater.settings.loading import add_options, flags_from, get_declared_fields, load_settings
+from edgewater.settings.project import find_settings_file, read_project_timezone
 from edgewater.status.brokers import LogStatus
 from edgewater.status.decoding import load_status
 from edgewater.system.status_file import read_status
@@ -129,7 +130,7 @@ def _run_check(arguments: argparse.Namespace) -> int:
     from stream_jobs.jobs.loader import load_job
     from stream_jobs.jobs.step_inputs import check_step_streams
 
-    job = load_job(arguments.file)
+    job = load_job(arguments.file, read_project_timezone(find_settings_file(None, arguments.dir)))
     snapshot, warnings = (None, []) if arguments.dir is None else _check_against_lake(job, arguments.dir)
     check_step_streams([job])
     print("\n".join([*_describe_job(job, snapshot), *(f"warning: {warning}" for warning in warnings)]))
@@ -143,11 +144,12 @@ def _check_against_lake(job: Job, directory: str) -> tuple[InternalSnapshot, lis
     from lake.derived.catalog_listing import list_entries
     from lake.location import locate_lake
     from stream_jobs.engine.registration import plan_registration
+    from stream_jobs.engine.table_zones import describe_other_zones
 
     snapshot = open_commits(locate_lake(Path(directory)) or directory).snapshot(merged=False)
     change = CatalogChange(snapshot, list_entries(snapshot))
     plan_registration(change, job, {})
-    return snapshot, change.warnings
+    return snapshot, change.warnings + describe_other_zones(job, change.entries)
 
 
 def _describe_job(job: Job, snapshot: InternalSnapshot | None = None) -> list[str]:
@@ -188,6 +190,7 @@ def _describe_plans(job: Job, snapshot: InternalSnapshot | None) -> list[str]:
     from stream_jobs.engine.final_definitions import describe_final
     from stream_jobs.engine.steps.status import QUERIES_SEE, describe_step_refresh
     from stream_jobs.engine.table_status import VIEW_STATUS
+    from stream_jobs.jobs.local_days import lint_local_days
     from stream_jobs.jobs.queries import check_queries
 
     rows = [("table", "kind", "refresh", "queries see")]
@@ -206,6 +209,8 @@ def _describe_plans(job: Job, snapshot: InternalSnapshot | None) -> list[str]:
         notes += [f"warning: line {query.line}: {name}: {warning}" for warning in lint_query(name, query.text)]
         if plan is not None and (missing := [table for table in plan.missing if table not in job.queries]):
             notes.append(f"note: the columns of {', '.join(missing)} are not known, so the plan of {name} may change")
+    for name, warning in lint_local_days(job, snapshot.catalog if snapshot else ()).items():
+        notes.append(f"warning: line {job.queries[name].line}: {name}: {warning}")
     return [*(f"  {line}" for line in align_columns(rows)), *notes]
 
 
@@ -229,7 +234,11 @@ def _run_job(arguments: argparse.Namespace) -> int:
 
     debug = getattr(arguments, "debug", False)
     return run_worker_and_exit(
-        lambda: _build_worker_settings(arguments), debug=debug, begins=_print_startup_banner, stays=False
+        lambda: _build_worker_settings(arguments),
+        arguments.config,
+        debug=debug,
+        begins=_print_startup_banner,
+        stays=False,
     )
 
 

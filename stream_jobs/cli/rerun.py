@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from edgewater.errors import StopError
+from edgewater.settings.project import find_settings_file, read_project_timezone
 from edgewater.text.plurals import count_of
 from edgewater.text.tables import escape_text
 from edgewater.text.units import format_duration
@@ -59,7 +60,7 @@ def _run_backfill(arguments: argparse.Namespace) -> int:
     from lake.location import locate_lake
     from stream_jobs.jobs.loader import load_job
 
-    job = load_job(arguments.file)
+    job = load_job(arguments.file, read_project_timezone(find_settings_file(None, arguments.dir)))
     if not job.stateful_steps:
         raise StopError(
             f"job {job.name} has no step with key=: SQL tables already include past rows, and stateless steps "

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 
 from edgewater.errors import EdgewaterError
 from edgewater.settings.loading import add_options, flags_from, load_settings
+from edgewater.settings.project import read_project_timezone
 from edgewater.system import tracing
 from edgewater.text.escaping import escape_lines, log_to_stderr
 from stream_jobs.shared_status.sharing import share_status
@@ -49,12 +50,14 @@ def run(arguments: argparse.Namespace) -> int:
         lambda: load_settings(
             WorkerSettings, "worker", file=arguments.config, flags=flags_from(arguments, WorkerSettings)
         ),
+        arguments.config,
         debug=debug,
     )
 
 
 def run_worker_and_exit(
     settings: Callable[[], WorkerSettings],
+    config: Path | None,
     *,
     debug: bool,
     begins: Callable[[Job, WorkerSettings], None] = lambda *_: None,
@@ -62,7 +65,7 @@ def run_worker_and_exit(
 ) -> int:
     """Run a worker with the result of `settings()`, then exit the process.
 
-    See `run_worker()` for `begins` and `stays`.
+    The settings file `config` supplies the project's time zone. See `run_worker()` for `begins` and `stays`.
     """
     # This has no effect if the `edgewater` command has already set up logging.
     log_to_stderr(logging.INFO, "%(asctime)s %(levelname)s %(name)s %(message)s")
@@ -76,7 +79,7 @@ def run_worker_and_exit(
         loaded = settings()
         start_closing_idle_databases()
         with share_status(loaded.status_log, reports_stop=False):  # The worker reports a clean stop itself.
-            status = run_worker(loaded, begins, stays=stays)
+            status = run_worker(loaded, begins, stays=stays, timezone=read_project_timezone(config))
     except EdgewaterError as error:
         if debug:
             raise

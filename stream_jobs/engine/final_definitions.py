@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from datetime import datetime
+from functools import partial
 from itertools import pairwise
 from typing import Any
 
@@ -46,10 +47,8 @@ _QUERIES_SEE = "closed windows"
 
 def plan_final_table(snapshot: InternalSnapshot, entry: CatalogEntry) -> FinalPlan:
     """Return the plan of a final table over the tables and views of `snapshot`. Raise RejectError if it has none."""
-    table = entry.name
-    return plan_final_query(
-        table, entry.query, list_views(snapshot), lambda name: describe_source(snapshot, name, table, entry.query)
-    )
+    describe = partial(describe_source, snapshot, reader=entry.name, query=entry.query)
+    return plan_final_query(entry.name, entry.query, list_views(snapshot), describe, entry.timezone)
 
 
 def find_final_refusal(

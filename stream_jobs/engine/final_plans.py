@@ -13,18 +13,21 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from copy import deepcopy
 from dataclasses import dataclass, replace
 from functools import cache, lru_cache
+from typing import Any
 
 from edgewater.errors import RejectError
+from lake.derived.hours_definition import keep_utc_hours
 from lake.derived.inlining import inline_query, list_scans
+from lake.derived.local_plans import add_clock_margins
 from lake.derived.plan import Plan, Scan, Shift, sum_shifts
 from lake.derived.planner import plan_query
 from lake.derived.sources import Source, get_input_name
-from lake.derived.time_expressions import unwrap_time
-from lake.query.engine import open_in_memory_session
+from lake.derived.time_expressions import mark_local_times, unwrap_time
+from lake.query.engine import QueryLimits, open_in_memory_session, run_query
 from lake.query.syntax_tree import Node, format_query, parse_template, walk_syntax_tree
 from lake.tables.row_regions import time_literal
 
-__all__ = ["FinalPlan", "Window", "has_arrival_times", "list_aggregates", "plan_final_query"]
+__all__ = ["FinalPlan", "Window", "evaluate_in_zone", "has_arrival_times", "list_aggregates", "plan_final_query"]
 
 _CACHED_PLANS_MAX = 256
 _TIME = '"edgewater time"'
@@ -86,7 +89,7 @@ class FinalPlan:
     @property
     def shape(self) -> str:
         """A value that changes with the driving stream and its windows, however they are written."""
-        return f"{self.stream} {_digest_window(self.window)}"
+        return f"{self.stream} {_digest_window(self.window, self.plan.timezone)}"
 
 
 def has_arrival_times(source: Source) -> bool:
@@ -95,26 +98,44 @@ def has_arrival_times(source: Source) -> bool:
     return source.is_stream and source.time == "ts" and (is_wide or "received_at" in source.columns)
 
 
-def plan_final_query(table: str, query: str, views: Mapping[str, str], describe: Callable[[str], Source]) -> FinalPlan:
+def plan_final_query(
+    table: str, query: str, views: Mapping[str, str], describe: Callable[[str], Source], timezone: str = "UTC"
+) -> FinalPlan:
     """Return the plan of a final table. The arguments are those of `plan_query()`.
 
     Raise RejectError, with the remedy, if the query cannot be final.
     """
     sources = plan_query(table, query, views, describe).sources
-    return _build_plan(table, query, tuple(views.items()), tuple(sources.values()))
+    frozen_views = tuple(keep_utc_hours(views, timezone).items())
+    final = _build_plan(table, query, frozen_views, tuple(sources.values()), timezone)
+    plan = add_clock_margins(final.plan, timezone)
+    return replace(final, plan=plan, driving=plan.scans[final.driving.number])
+
+
+def evaluate_in_zone(expression: str, timezone: str) -> Any:
+    """Return the value of a constant expression that is made from a `Window`."""
+    sql = f"SELECT {expression}"
+    if timezone != "UTC":
+        return run_query([], sql, None, QueryLimits(timezone=timezone), keep=True).arrow()[0][0].as_py()
+    with open_in_memory_session([]) as execute:
+        return execute(sql, None)[0][0].as_py()
 
 
 @lru_cache(_CACHED_PLANS_MAX)
-def _digest_window(window: Window) -> str:
+def _digest_window(window: Window, timezone: str) -> str:
     samples = ", ".join(f"epoch_us({window.of(time_literal(time_us))})" for time_us in _SAMPLE_TIMES_US)
-    with open_in_memory_session([]) as execute:
-        windows = execute(f"SELECT [{samples}]", None).column(0).to_pylist()
+    windows = [evaluate_in_zone(f"[{samples}]", timezone)]
     return hashlib.sha256(repr(windows).encode()).hexdigest()[:16]
 
 
 @lru_cache(_CACHED_PLANS_MAX)
-def _build_plan(table: str, query: str, views: tuple[tuple[str, str], ...], sources: tuple[Source, ...]) -> FinalPlan:
+def _build_plan(
+    table: str, query: str, views: tuple[tuple[str, str], ...], sources: tuple[Source, ...], timezone: str
+) -> FinalPlan:
     node = inline_query(table, query, dict(views))
+    if timezone != "UTC":
+        mark_local_times(node)
+
     by_name = {source.name: source for source in sources}
     candidates: list[tuple[tuple[bool, ...], FinalPlan]] = []
     refusals = []

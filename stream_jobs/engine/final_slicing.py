@@ -61,7 +61,7 @@ class FinalSlicer:
         self._table = table
         self._final_s = final_s
         self._progress = progress
-        self._limits = limits
+        self._limits = replace(limits, timezone=final.plan.timezone)
         self._first_seen = final.window.first_open("received_at", final_s)
         """SQL for the first window that a row of a joined stream counts for."""
 

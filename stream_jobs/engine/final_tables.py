@@ -27,13 +27,12 @@ from lake.derived.progress import REFRESH, Progress, Retention
 from lake.derived.replacement import Replacement, commit_replacements
 from lake.derived.stored_tables import ERROR_CHARACTERS_MAX, PAUSE_S_MAX, EngineContext
 from lake.internal_snapshot import InternalSnapshot
-from lake.query.engine import open_in_memory_session
 from lake.tables.row_regions import format_time, time_literal
 from lake.transaction_log.clock_jumps import GAP_US_MAX, SKEW_US_MAX
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, Span, clip_region, merge_spans
 
 from .final_definitions import find_final_refusal, get_final_s, plan_final_table
-from .final_plans import FinalPlan
+from .final_plans import FinalPlan, evaluate_in_zone
 from .final_slicing import FinalSlicer
 
 __all__ = ["IDLE_INTERVAL_S", "QUERIES_MAX", "RETRY_INTERVAL_S", "FinalTable"]
@@ -182,8 +181,7 @@ class FinalTable:
 
     def _find_first_open(self, final: FinalPlan, watermark_us: int) -> int:
         window = final.window.first_open(time_literal(watermark_us), self._final_s)
-        with open_in_memory_session([]) as execute:
-            return int(execute(f"SELECT epoch_us({window})", None)[0][0].as_py())
+        return int(evaluate_in_zone(f"epoch_us({window})", final.plan.timezone))
 
     def _compute(self, slicer: FinalSlicer, start: int, end: int) -> tuple[pa.Table, int]:
         """Return the results of the oldest windows from `start` up to `end`, and the window at which they stop."""

@@ -109,8 +109,8 @@ class FrozenEdits:
         views = {name: view.query for name, view in self._new.items() if view.kind == "view" and name not in self._old}
         describe = partial(describe_source, snapshot, reader=old.progress_name, query=old.select)
         try:
-            old_plan = plan_query(old.name, old.select, views | list_views(snapshot), describe)
-            new_plan = checker.plan(old.name, new.select)
+            old_plan = plan_query(old.name, old.select, views | list_views(snapshot), describe, old.timezone)
+            new_plan = checker.plan(old.name, new.select, new.timezone)
         except RejectError:
             return ""  # Registration or the engine reports a definition that has no plan.
         if old.kind == "stored" and progress.shape == old_plan.shape and not progress.windows:

@@ -15,6 +15,7 @@ from edgewater.errors import RejectError
 from edgewater.protocol.time_units import datetime_to_us
 from edgewater.system.clock import ManualClock
 from lake.commits import Commits, open_commits
+from lake.derived.planner import list_views
 from lake.derived.sources import describe_source
 from lake.derived.stored_tables import INTERVAL_S
 from lake.internal_snapshot import InternalSnapshot
@@ -126,7 +127,7 @@ def _decode_row(payload: bytes) -> pa.Table:
 def _is_readable(snapshot: InternalSnapshot, name: str) -> bool:
     if (view := snapshot.saved_queries.get(name)) is not None:
         return all(_is_readable(snapshot, source) for source in view.reads)
-    return not describe_source(snapshot, name).is_missing
+    return name in list_views(snapshot) or not describe_source(snapshot, name).is_missing
 
 
 def _read_table(snapshot: InternalSnapshot, name: str) -> pa.Table:

@@ -17,7 +17,7 @@ from edgewater.errors import RejectError, StopError
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.system.clock import Clock, SystemClock
 from lake.commits import Commits
-from lake.derived.catalog import KIND_NAMES, CatalogEntry, find_job_id
+from lake.derived.catalog import KIND_NAMES, CatalogEntry, find_job_id, find_view_zone
 from lake.derived.catalog_change import CatalogChange, change_catalog
 from lake.derived.catalog_listing import list_entries
 from lake.derived.determinism import check_determinism
@@ -53,6 +53,7 @@ from .frozen_edits import FrozenEdits
 from .migration import adopt_tables, has_old_state
 from .steps.local_runner import describe_job, override_keys
 from .steps.step_input import check_step_input
+from .table_zones import check_view_zones
 
 __all__ = ["plan_registration", "register_job"]
 
@@ -137,8 +138,9 @@ class _Registration:
             self._migrate(definitions, now_us)
         entries = self._merge_definitions(map(self._continue_entry, definitions))
         entries = [inherit_pins(self._snapshot, entry, self._previous.get(entry.name)) for entry in entries]
+        entries = [*map(self._assign_zone, entries)]
         unchanged = {entry.name for entry in entries if entry == self._previous.get(entry.name)}
-        checker = QueryChecker(self._job, self._snapshot)
+        checker = QueryChecker(self._job, self._snapshot, entries)
         if any(entry.kind == "final" or entry.name not in unchanged for entry in entries):
             checker.check_all(unchanged)
         entries = self._merge_definitions([*entries, *self._list_late_views(entries, checker.checked)])
@@ -152,11 +154,12 @@ class _Registration:
             self._check_claim(entry)
         _check_dependencies([*self._others, *entries], changed)
         self._check_readers(changed)
+        check_view_zones([*self._others, *entries], changed, checker)
         for entry in changed:
             self._take_table(entry)
             if entry.name not in edits.refusals:
                 self._check_retention(entry, checker.checked.get(entry.name, CheckedQuery()))
-        self._check_steps({entry.name for entry in changed}, checker)
+        self._check_steps({entry.name for entry in changed}, [*self._others, *entries], checker)
         for name in self._previous.keys() - {entry.name for entry in entries}:
             if self._previous[name].kind not in ("view", "paused"):
                 release_table(self._change, self._previous[name])
@@ -227,6 +230,16 @@ class _Registration:
             return replace(entry, options=previous.options)
         return replace(entry, options=final_options(previous, progress, get_final_s(entry)))
 
+    def _assign_zone(self, entry: CatalogEntry) -> CatalogEntry:
+        """Return a query's entry with the zone of its earlier definition, or with the project's if it is new."""
+        if not entry.query:
+            return entry
+
+        previous = self._previous.get(entry.name)
+        if previous is None and (release := self._find_release(entry)) is not None:
+            previous = release.entry
+        return entry.with_timezone(self._job.timezone if previous is None else previous.timezone)
+
     def _merge_definitions(self, definitions: Iterable[CatalogEntry]) -> list[CatalogEntry]:
         """Return one entry for each table."""
         entries: dict[str, CatalogEntry] = {}
@@ -251,7 +264,8 @@ class _Registration:
             if (final := checked[entry.name].final) is not None:
                 query = late_view(final, entry.options)
                 reads = tuple(find_referenced_tables(name, query))
-                yield replace(entry, name=name, kind="view", query=query, reads=reads, options={})
+                view = replace(entry, name=name, kind="view", query=query, reads=reads, options={})
+                yield view.with_timezone(entry.timezone)
             elif name in self._previous:
                 yield self._previous[name]
 
@@ -335,10 +349,12 @@ class _Registration:
         if refusal:
             raise RejectError(f"table {entry.name} cannot be {entry.kind}: {refusal}")
 
-    def _check_steps(self, changed: set[str], checker: QueryChecker) -> None:
+    def _check_steps(self, changed: set[str], catalog: list[CatalogEntry], checker: QueryChecker) -> None:
         for step in describe_job(self._job).steps:
             if changed.intersection(step.tables):
-                plan = checker.plan(step.id, f"FROM {quote_identifier(step.input)}")
+                plan = checker.plan(
+                    step.id, f"FROM {quote_identifier(step.input)}", find_view_zone(catalog, step.input)
+                )
                 check_step_input(step, plan, read_retentions(self._snapshot.progress, plan.tables, self._retention_s))
 
     def _forget_step(self, step: str, entry: CatalogEntry) -> None:

@@ -132,7 +132,7 @@ class _Comparison:
         plan = self._plan
         progress = self._progress
         inputs = {name: _widen(needed) for name, needed in self._slicer.find_needed(region).items()}
-        where = region_condition(region, plan.time, None)
+        where = self._slicer.build_result_condition(region)
         stored = self._read(f"FROM {quote_identifier(self._table)} WHERE {where}")
         expected = self._read(self._slicer.select(region, inputs))
         is_equal = _are_close(stored, expected)
@@ -205,7 +205,8 @@ class _Comparison:
     def _read(self, select: str) -> pa.Table:
         sql = f"{cast_results(select, self._columns)} LIMIT {_ROWS_MAX + 1}"
         reads = [self._table, *self._plan.reads]
-        rows = self._snapshot.query_with([*self._slicer.carried.values()], sql, reads, self._limits).arrow()
+        limits = replace_fields(self._limits, timezone=self._plan.timezone)
+        rows = self._snapshot.query_with([*self._slicer.carried.values()], sql, reads, limits).arrow()
         if rows.num_rows > _ROWS_MAX:
             raise RejectError(f"the range has more than {_ROWS_MAX} results")
         return rows

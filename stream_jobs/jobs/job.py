@@ -157,6 +157,7 @@ class Job:
                 f"stream {stream} has the columns {', '.join(KNOWN_STREAMS[stream])} everywhere; do not declare it"
             )
         self.streams: dict[str, StreamColumns] = {**KNOWN_STREAMS, **(streams or {})}
+        self.timezone = "UTC"  # The zone of new tables and views. Loading the job sets it to the project's.
         self.steps: list[Step] = []
         self.queries: dict[str, JobQuery] = {}
         self.stateful_steps: list[StatefulStep] = []

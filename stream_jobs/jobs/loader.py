@@ -33,8 +33,8 @@ _RESERVED_MODULES = ("edge_agent", "edgewater", "lake", "pyarrow", "stream_jobs"
 _FIX_HINT = "fix the file, then start again"
 
 
-def load_job(path: Path | str = "", *, checks_queries: bool = True) -> Job:
-    """Return the job in the file at `path`, or the default job if `path` is empty.
+def load_job(path: Path | str = "", timezone: str | None = None, *, checks_queries: bool = True) -> Job:
+    """Return the job in the file at `path`, or the default job if `path` is empty. `timezone` is the project's.
 
     Raise StopError with the file and line if the job is invalid. Checking its queries loads DuckDB.
     """
@@ -58,6 +58,7 @@ def load_job(path: Path | str = "", *, checks_queries: bool = True) -> Job:
             f"{location}: job {job.name} has nothing to do; put @job.step(stream=..., table=...) above a function, or "
             "give it a query: job.sql(table, query)"
         )
+    job.timezone = timezone or "UTC"
     if checks_queries and job.queries:
         _check_queries(file, job)
     return job

@@ -7,13 +7,15 @@ column that a device may still send, its errors appear when it runs.
 from __future__ import annotations
 
 import os
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
 from functools import partial
 
 import pyarrow as pa
 
 from edgewater.errors import RejectError
+from lake.derived.catalog import CatalogEntry
+from lake.derived.catalog_listing import list_entries
 from lake.derived.determinism import check_determinism
 from lake.derived.plan import Plan
 from lake.derived.planner import list_views, plan_query
@@ -21,10 +23,13 @@ from lake.derived.result_types import find_storable_columns
 from lake.derived.sources import Source, describe_missing, describe_source, describe_table
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.all_readings_view import READINGS_ALL
+from lake.query.bucket_calls import has_local_buckets
 from lake.query.engine import Relation, open_in_memory_session
 from lake.query.saved_queries import check_query, find_referenced_tables
 from lake.query.snapshot_planner import SnapshotPlanner
+from lake.query.sql_parser import name_sql_types
 from lake.query.syntax_tree import name_macro_inputs
+from lake.query.view_zones import view_differs_in_zone
 from lake.query.wide_view import WIDE
 from lake.stores.storage import DirectoryStorage
 from lake.tables.schema import BUILTIN_TABLES, HOURS, MERGE_RULE_KEY, READINGS, arrow_schema, columns_from_schema
@@ -84,9 +89,13 @@ def check_queries(job: Job, snapshot: InternalSnapshot | None = None) -> dict[st
 
 
 class QueryChecker:
-    """Checks the queries of one job in order, on empty tables that have the columns of their inputs."""
+    """Checks the queries of one job in order, on empty tables that have the columns of their inputs.
 
-    def __init__(self, job: Job, snapshot: InternalSnapshot) -> None:
+    `entries` are the job's new catalog entries, which have the zones of its tables.
+    """
+
+    def __init__(self, job: Job, snapshot: InternalSnapshot, entries: Iterable[CatalogEntry] = ()) -> None:
+        self._zones = {entry.name: entry.timezone for entry in (*list_entries(snapshot), *entries)}
         self._job = job
         self._snapshot = snapshot
         self._declared = {name: rows.schema for name, rows in _build_empty_stream_tables(job).items()}
@@ -107,11 +116,27 @@ class QueryChecker:
                     raise JobQueryError(name, f"{name}: {error}".replace(f"{name}: {name}: ", f"{name}: ")) from None
                 self.checked[name] = CheckedQuery()
 
-    def plan(self, table: str, query: str) -> Plan:
+    def plan(self, table: str, query: str, timezone: str) -> Plan:
         """Plan a query over the tables checked so far. Raise RejectError if its results could not be stored."""
-        plan = plan_query(table, query, self._views, partial(self._describe, table, query))
+        plan = plan_query(table, query, self._views, partial(self._describe, table, query), timezone)
         check_determinism(table, plan.sql)
         return plan
+
+    def differs_in_zone(self, view: CatalogEntry, timezone: str) -> bool:
+        """Return False if the view's own SELECT is known to give the same rows in `timezone` as in its zone."""
+        if has_local_buckets(view.query, timezone) or has_local_buckets(view.query, view.timezone):
+            return True
+
+        relations = []
+        for name in view.reads:
+            if (schema := self._find_schema(view.name, view.query, name)) is None:
+                return True
+            columns = [f"NULL::{kind} AS {quote_identifier(column)}" for column, kind in name_sql_types(schema).items()]
+            relations.append(Relation(name, (), None, select=f"SELECT {', '.join(columns)}"))
+
+        select = name_macro_inputs(view.query)
+        relations.append(Relation(view.name, (), None, select=select, job=view.job_name, timezone=view.timezone))
+        return view_differs_in_zone(relations, view.name, timezone)
 
     def _check(self, name: str) -> None:
         query = self._job.queries[name]
@@ -122,9 +147,10 @@ class QueryChecker:
                 raise RejectError(f"{name} reads {source}, which is defined below it; move it down")
         if is_fixed := self._fixed.issuperset(reads):
             self._fixed.add(name)
+        timezone = self._zones.get(name, self._job.timezone)
         plan = final = None
         if query.is_materialized:
-            plan = self.plan(name, query.text)
+            plan = self.plan(name, query.text, timezone)
         else:
             self._views[name] = query.text
         try:
@@ -138,7 +164,7 @@ class QueryChecker:
         if plan is not None and schema is not None:
             schema = arrow_schema(find_storable_columns(schema, name))
         if query.final_s is not None:
-            final = plan_final_query(name, query.text, self._views, partial(self._describe, name, query.text))
+            final = plan_final_query(name, query.text, self._views, partial(self._describe, name, query.text), timezone)
             self._views[name + LATE_SUFFIX] = late_view(final, final_options(None, None, query.final_s))
         self.checked[name] = CheckedQuery(plan, schema, final)
 
@@ -172,7 +198,7 @@ class QueryChecker:
         if name not in self._views and describe_source(self._snapshot, name).is_missing:
             return None
         try:
-            return self._snapshot.query(f"FROM {quote_identifier(name)} LIMIT 0").arrow().schema
+            return self._snapshot.describe(f"FROM {quote_identifier(name)}")
         except RejectError:
             return None  # It is a view whose own inputs are missing.
 

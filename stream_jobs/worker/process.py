@@ -70,17 +70,21 @@ _UNOWNED_CHECK_INTERVAL_S = 5.0
 
 
 def run_worker(
-    settings: WorkerSettings, begins: Callable[[Job, WorkerSettings], None] = lambda *_: None, *, stays: bool = True
+    settings: WorkerSettings,
+    begins: Callable[[Job, WorkerSettings], None] = lambda *_: None,
+    *,
+    stays: bool = True,
+    timezone: str | None = None,
 ) -> int:
     """Run the configured job until a signal arrives, and return the exit status.
 
     `begins` is called once the job is loaded. If `stays` is True, the process keeps running even for a job that has
-    only views and so has nothing to execute, and after its job has been deleted.
+    only views and so has nothing to execute, and after its job has been deleted. `timezone` is the project's.
     Raise StopError if the job file is invalid.
     """
     from stream_jobs.jobs.loader import load_job
 
-    job = load_job(settings.job)
+    job = load_job(settings.job, timezone)
     if not job.is_default and settings.name == WorkerSettings.name:
         settings = dataclasses.replace(settings, name=f"{WorkerSettings.name}-{job.name}")
     begins(job, settings)

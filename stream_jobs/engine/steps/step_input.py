@@ -13,12 +13,13 @@ from functools import cached_property
 import pyarrow as pa
 
 from edgewater.errors import RejectError
+from lake.derived.catalog import find_view_zone
 from lake.derived.horizons import find_refusal
 from lake.derived.plan import Plan
 from lake.derived.planner import plan_in_snapshot
 from lake.derived.progress import Progress, Retention, find_slot
 from lake.derived.result_types import find_storable_columns
-from lake.derived.slicing import Slicer
+from lake.derived.slicing import Slicer, run_in_plan_zone
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits, Relation
 from lake.query.relations import SQL_TYPES
@@ -44,7 +45,8 @@ _parse_json = json.JSONDecoder().raw_decode
 
 
 def plan_step_input(snapshot: InternalSnapshot, step: StepDescription) -> Plan:
-    return plan_in_snapshot(snapshot, step.id, f"FROM {quote_identifier(step.input)}")
+    timezone = find_view_zone(snapshot.catalog, step.input)
+    return plan_in_snapshot(snapshot, step.id, f"FROM {quote_identifier(step.input)}", timezone)
 
 
 def check_step_input(step: StepDescription, plan: Plan, retentions: Mapping[str, Retention]) -> None:
@@ -131,8 +133,11 @@ class StepInput:
         return self._select_with(region, f'{finish_hash(hash_columns(self.schema.names))} AS "{HASH}"')
 
     def _select_with(self, region: Region, *columns: str) -> str:
-        key = name_key(map(quote_identifier, self.step.key))
-        time = f"epoch_us({quote_identifier(self.plan.time or '')}::TIMESTAMPTZ)"
+        key = self._name_key([*map(quote_identifier, self.step.key)])
+        column = quote_identifier(self.plan.time or "")
+        time = f"epoch_us({column}::TIMESTAMPTZ)"
+        if self.plan.has_local_dates:
+            time = f"CASE WHEN typeof({column}) = 'DATE' THEN epoch_us({column}) ELSE {time} END"
         added = ", ".join([f'{key} AS "{KEY}"', f'{time} AS "{TIME}"', *columns])
         return f"""SELECT *, {added}
             FROM ({self.slicer.select(region)}) WHERE {time} BETWEEN {BEFORE_ALL} AND {AFTER_ALL - 1}"""  # noqa: S608
@@ -140,7 +145,7 @@ class StepInput:
     def query(self, sql: str, **tables: pa.Table) -> pa.Table:
         """Run SQL that reads `select()`, and each of `tables` as "edgewater <name>"."""
         relations = [make_relation(f"edgewater {name}", rows) for name, rows in tables.items()]
-        return self.snapshot.query_with(relations, sql, self.plan.reads, self.limits).arrow()
+        return run_in_plan_zone(self.snapshot, self.plan, sql, self.limits, relations)
 
     def _query_shared(self, sql: str, **tables: pa.Table) -> pa.Table:
         """Like `query()`, but take the result of another step that has asked the same of the same rows."""
@@ -227,7 +232,7 @@ class StepInput:
                 list("{HASH}" ORDER BY {self._order_ties()}) FILTER (edgewater_has_ties_ AND "{TIME}" = edgewater_last_)
             FROM ({select}) LEFT JOIN "edgewater ranges"
                 ON "{KEY}" = edgewater_key_ AND "{TIME}" BETWEEN edgewater_low_ AND edgewater_last_
-            WHERE edgewater_last_ IS NOT NULL OR {region_condition(changed, self.plan.time, self.plan.device)}
+            WHERE edgewater_last_ IS NOT NULL OR {self.slicer.build_result_condition(changed)}
             GROUP BY 1, 2"""  # noqa: S608 - names are quoted
         return self._query_shared(sql, ranges=bounds, **tables)
 
@@ -262,8 +267,17 @@ class StepInput:
             f"TRY_CAST({quote_identifier(name)} AS {sql_type})" if name in columns else "NULL"
             for name, sql_type in self.list_key_types()
         ]
-        key = name_key(values)
+        key = self._name_key(values)
         return f"coalesce({ROW_KEY_COLUMN}::VARCHAR, {key})" if ROW_KEY_COLUMN in columns else key
+
+    def _name_key(self, values: list[str]) -> str:
+        """Return SQL for a key. A time in it is written as in UTC, whichever zone the query has."""
+        if self.plan.timezone == "UTC":
+            return name_key(values)
+        return name_key(
+            f"timezone('UTC', {value})::VARCHAR || '+00'" if sql_type == "TIMESTAMPTZ" else value
+            for value, (_, sql_type) in zip(values, self.list_key_types(), strict=True)
+        )
 
     def _order_ties(self) -> str:
         if self._is_wide:

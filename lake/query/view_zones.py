@@ -1,4 +1,4 @@
-"""Keep the views of jobs in UTC when the reader has another time zone.
+"""Keep the views of jobs in their own time zone when the reader has another.
 
 DuckDB evaluates a view in the zone of the connection that reads it. Most views give the same rows in every zone, which
 their bound plan shows. Each of the others is computed into a table before the connection gets the reader's zone.
@@ -25,7 +25,7 @@ from lake.query.syntax_tree import Node, walk_syntax_tree
 from lake.tables.sql_quoting import quote_identifier, quote_literal
 from lake.transaction_log.records import Column
 
-__all__ = ["keep_views_in_utc"]
+__all__ = ["keep_view_zones", "view_differs_in_zone"]
 
 _CACHED_PLANS_MAX = 64
 _SAME_IN_EVERY_ZONE = {
@@ -34,27 +34,30 @@ _SAME_IN_EVERY_ZONE = {
 }
 _TIME_WITH_OFFSET = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d(:\d\d(\.\d+)?)?(Z|[+-]\d\d(:\d\d)?)")
 
-_Definition = tuple[str, tuple[Column, ...], str | None, str]
-"""A relation without its rows: its name, columns, SELECT and job."""
+_Definition = tuple[str, tuple[Column, ...], str | None, str, str]
+"""A relation without its rows: its name, columns, SELECT, job and zone."""
 
 
-def keep_views_in_utc(relations: list[Relation], views: Collection[str], sql: str, timezone: str) -> list[Relation]:
+def keep_view_zones(relations: list[Relation], views: Collection[str], sql: str, timezone: str) -> list[Relation]:
     """Return `relations`, with those `views` materialized that `sql` reads and that may differ in `timezone`.
 
-    A view that only other views read needs nothing: if it depends on the zone, so do they.
+    A view that only other views read needs nothing: if it depends on the zone, so do they, and registration has
+    made sure that their zone is the same.
     """
-    if not views:
-        return relations
-
-    definitions = tuple(map(_to_definition, relations))
-    names = {name for name in _find_read_views(sql, views) if _view_depends_on_zone(definitions, name, timezone)}
+    names = {name for name in _find_read_views(sql, views) if view_differs_in_zone(relations, name, timezone)}
     return [replace(item, is_materialized=True) if item.name in names else item for item in relations]
+
+
+def view_differs_in_zone(relations: list[Relation], view: str, timezone: str) -> bool:
+    """Return True if `view`, which is among `relations`, may give other rows in `timezone` than in its own zone."""
+    own_zone = next(relation.timezone for relation in relations if relation.name == view)
+    return _view_depends_on_zone(tuple(map(_to_definition, relations)), view, own_zone, timezone)
 
 
 def _to_definition(relation: Relation) -> _Definition:
     if relation.is_materialized:
-        return relation.name, relation.columns, None, ""  # It is computed in UTC already, so it counts as a table.
-    return relation.name, relation.columns, relation.select, relation.job
+        return relation.name, relation.columns, None, "", "UTC"  # It is computed already, so it counts as a table.
+    return relation.name, relation.columns, relation.select, relation.job, relation.timezone
 
 
 def _find_read_views(sql: str, views: Collection[str]) -> set[str]:
@@ -75,9 +78,12 @@ def _find_read_views(sql: str, views: Collection[str]) -> set[str]:
 
 
 @lru_cache(_CACHED_PLANS_MAX)
-def _view_depends_on_zone(definitions: tuple[_Definition, ...], view: str, timezone: str) -> bool:
+def _view_depends_on_zone(definitions: tuple[_Definition, ...], view: str, own_zone: str, timezone: str) -> bool:
     # DuckDB cannot serialize a plan that reads files, so all tables are empty here.
-    relations = [Relation(name, columns, [], select=select, job=job) for name, columns, select, job in definitions]
+    relations = [
+        Relation(name, columns, [], select=select, job=job, timezone=zone)
+        for name, columns, select, job, zone in definitions
+    ]
 
     def bind(zone: str) -> Node:
         select = quote_literal(f"FROM {quote_identifier(view)}")
@@ -87,7 +93,7 @@ def _view_depends_on_zone(definitions: tuple[_Definition, ...], view: str, timez
         return plan
 
     try:
-        plan = bind("UTC")
+        plan = bind(own_zone)
         # Binding evaluates functions of constants, whose dependence on the zone then shows only in their values.
         return plan["error"] or any(map(_depends_on_zone, walk_syntax_tree(plan))) or plan != bind(timezone)
     except RejectError:
