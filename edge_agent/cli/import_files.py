@@ -9,6 +9,7 @@ import sys
 import time
 import unicodedata
 from collections.abc import Container, Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -25,6 +26,7 @@ from edgewater.protocol.names import (
     get_gateway,
     sanitize_device_name,
 )
+from edgewater.settings.project import read_project_timezone
 from edgewater.system.clock import SystemClock
 from edgewater.text.escaping import escape_lines, escape_text
 from edgewater.text.plurals import count_of, format_days
@@ -69,7 +71,12 @@ def add_import_command(parser: argparse.ArgumentParser) -> None:
     add("--device", default="", metavar="NAME", help="the device of these readings (default: the file's name)")
     add("--device-column", default="", metavar="COLUMN", help="the column that names each row's device")
     add("--gateway", default="", metavar="NAME", help="import the devices as children of this gateway")
-    add("--timezone", default="", metavar="NAME", help="zone of naive timestamps, such as Europe/Berlin (default: UTC)")
+    add(
+        "--timezone",
+        default="",
+        metavar="NAME",
+        help="zone of naive timestamps, such as Europe/Berlin (default: the project's, or UTC)",
+    )
     add("--mapping", default="", metavar="NAME", help="read the files through this mapping of --config")
     add("--topic", default="", help="the topic for --mapping, if the files have none and its names need one")
     add("--sql", metavar="QUERY", help="import the columns device, ts, name and value of a DuckDB query over files")
@@ -263,7 +270,9 @@ class _PreviewCommand(_FileCommand):
             return
         options = self.answers.options()
         source = open_file_source(self.arguments, path, options)
-        while isinstance(plan := source.plan(options) if source else plan_file(path, options), Question):
+        zone = read_project_timezone(self.arguments.config) or "UTC"
+        plan_with = source.plan if source else partial(plan_file, path, default_zone=zone)
+        while isinstance(plan := plan_with(options), Question):
             options = self.answers.resolve(path, plan, options)
         print(("\n" if index else "") + escape_text(str(path)), flush=True)
         gateway = self.arguments.gateway
@@ -404,6 +413,7 @@ class _ImportCommand(_FileCommand):
                 named=bool(device),
                 gateway=self.arguments.gateway,
                 options=options,
+                project_zone=read_project_timezone(self.arguments.config) or "UTC",
                 again=self._again,
                 source=source,
             )

@@ -30,6 +30,7 @@ __all__ = [
     "DATA_DIRECTORY",
     "FOLDER_VARIABLE",
     "SETTINGS_FILE",
+    "ZONE_VARIABLE",
     "ProjectFile",
     "explain_unused",
     "find_settings_file",
@@ -43,7 +44,7 @@ SETTINGS_FILE = Path("edgewater.toml")
 DATA_DIRECTORY = Path("edgewater-data")
 FOLDER_VARIABLE = "EDGEWATER_PROJECT"
 """Names the folder to look in if the current one has no project. If it is set but empty, no project is looked for."""
-_ZONE_VARIABLE = "EDGEWATER_PROJECT__TIMEZONE"
+ZONE_VARIABLE = "EDGEWATER_PROJECT__TIMEZONE"
 _FILE_KEYS = ("files", "functions", "jobs")
 _KEYS = (*_FILE_KEYS, "timezone")
 _TABLE_HEADER = re.compile(rb"^(?:\xef\xbb\xbf)?[ \t]*\[+[ \t]*project[ \t]*\]", re.MULTILINE)
@@ -131,8 +132,8 @@ def read_project_files(file: Path | None) -> list[ProjectFile]:
 
 def read_project_timezone(file: Path | None) -> str | None:
     """Return the zone that `[project] timezone` names, if any. Raise SettingsError if it is unknown."""
-    name = os.environ.get(_ZONE_VARIABLE)
-    where = f"environment variable {_ZONE_VARIABLE}"
+    name = os.environ.get(ZONE_VARIABLE)
+    where = f"environment variable {ZONE_VARIABLE}"
     if name is None and file is not None:
         document = TomlFile.read(file)
         table = TomlTable(document, document.tables.get("project", {}), None, "project")

@@ -159,7 +159,7 @@ class AlarmConfig:
         if not (texts := table.texts(key)):
             return None
         if self.zone is None:
-            table.fail(f'{key} needs a time zone; write a section [alarm] with timezone = "Europe/Vienna"', key)
+            table.fail(f'{key} needs a time zone; write timezone = "Europe/Vienna" in [project] or [alarm]', key)
         with table.errors_at(key):
             return WeeklySchedule(texts, self.zone)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import importlib.util
+import os
 import sys
 from pathlib import Path
 
@@ -11,6 +12,7 @@ from edgewater.errors import SettingsError, StopError
 from edgewater.install_advice import advise_install
 from edgewater.settings.display import load_timezone
 from edgewater.settings.loading import add_options, flags_from, load_settings
+from edgewater.settings.project import ZONE_VARIABLE, read_project_timezone
 from edgewater.system.container import prepare_volume
 from edgewater.system.durable_folders import make_folder
 from edgewater.system.listen_addresses import is_loopback
@@ -107,6 +109,8 @@ def _run(arguments: argparse.Namespace) -> int:
     settings = load_settings(ConsoleSettings, "console", file=arguments.config, flags=flags)
     proxy = parse_proxy_config(settings)
     timezone = load_timezone(arguments.config)
+    if project_zone := read_project_timezone(arguments.config):
+        os.environ[ZONE_VARIABLE] = project_zone  # Uploads are imported by processes that have no settings file.
     for line in create_first_user(arguments.dir, arguments.host, settings):
         print(line, flush=True)
 

@@ -36,6 +36,7 @@ from edgewater.file_formats.reading.blocks import Block, blocks
 from edgewater.file_formats.reading.reader import read_batches, reading_name
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.names import sanitize_device_name
+from edgewater.settings.project import read_project_timezone
 
 __all__ = ["build_preview", "derive_device_name"]
 
@@ -51,7 +52,8 @@ _COMPRESSED_SUFFIXES = {".gz", ".bz2", ".xz", ".zip"}
 def build_preview(path: Path, options: FileOptions) -> dict[str, Any]:
     """Return a `question`, or the `columns` with their first values. Raise StopError if the file is unreadable."""
     source = _open_line_protocol(path, options) if is_line_protocol_file(path, options) else None
-    plan = source.plan(options) if source else plan_file(path, options)
+    zone = read_project_timezone(None) or "UTC"  # The console passes it on in the environment.
+    plan = source.plan(options) if source else plan_file(path, options, default_zone=zone)
     if isinstance(plan, Question):
         answers = [_describe_answer(answer, options) for answer in plan.answers]
         return {"question": {"subject": plan.subject.removeprefix(f"{path}: "), "answers": answers}}

@@ -14,6 +14,7 @@ from pathlib import Path
 from edgewater.install_advice import advise_install
 from edgewater.settings.display import load_timezone
 from edgewater.settings.loading import load_settings
+from edgewater.settings.project import ZONE_VARIABLE, read_project_timezone
 from edgewater.status.services import ConsoleStatus
 from edgewater.system.allocators import get_allocator_variables
 from edgewater.system.container import is_container
@@ -68,6 +69,8 @@ def start_console(stack: Stack, saved_ports: Mapping[str, int], host: str, show:
     environment = {**get_allocator_variables(), **as_environment("console", asdict(settings))}
     if timezone := load_timezone(stack.configuration.file):
         environment |= as_environment("display", {"timezone": timezone})
+    if project_zone := read_project_timezone(stack.configuration.file):
+        environment[ZONE_VARIABLE] = project_zone
     service = Service("console", command, environment, group="services", needed=False)
     if settings.postgres_port:
         # Only a request to the web port would wake a console that waits for its first client.

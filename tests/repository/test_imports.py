@@ -69,6 +69,7 @@ ALLOWED_IMPORTERS = {
 OPTIONAL_IMPORTS = {
     "edge_agent/cli/server_features.py": {"edgewater_server", "lake", "stream_jobs"},
     "edgewater/file_formats/reading/optional_libraries.py": {"pyarrow", "python_calamine"},
+    "edgewater/system/zone_rules.py": {"tzdata"},
 }
 """The device's modules that may import, inside functions, what a device need not have."""
 

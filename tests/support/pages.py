@@ -135,6 +135,7 @@ class _Page:
         }
         return {
             **inherited,
+            "TZ": "UTC",  # `init` gives a project the zone of the machine, and the pages show UTC.
             **self._local_port,
             "EDGEWATER_MAPPING__HTTP_PORT": str(self._ports["8086"]),
             "PATH": path,

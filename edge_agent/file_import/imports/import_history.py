@@ -15,6 +15,7 @@ import msgspec
 
 from edgewater.file_formats import FileOptions, FilePosition, FileSource, Plan, Question, RowSource, plan_file
 from edgewater.file_formats.plan import TableFormat
+from edgewater.file_formats.planning.assumed_zone import has_assumed_zone
 from edgewater.file_formats.planning.plan_comparison import describe_plan_change, give_same_readings, without_statistics
 from edgewater.file_formats.reading.row_source import build_source_plan
 
@@ -33,6 +34,7 @@ class ImportRequest(msgspec.Struct, frozen=True, kw_only=True):
     gateway: str = ""
     """If set, the devices are its children, and a `device` that is named is a full name."""
     options: FileOptions = FileOptions()
+    project_zone: str = "UTC"
     again: bool = False
     source: FileSource | None = None
     """Reads the file, unless it is a table."""
@@ -92,7 +94,6 @@ class _FileHistory:
         self._path = str(request.path.absolute())
         source = request.source
         self._definition = source.definition if source else ""
-        self._plan_with = functools.cache(source.plan if source else functools.partial(plan_file, request.path))
         fingerprints = compute_fingerprints(request.path, store.extents())
         self._whole_file = fingerprints[-1]
         self.versions: dict[int, ImportRecord] = {}
@@ -104,6 +105,17 @@ class _FileHistory:
                 if _is_same_device(request, file) or _is_same_file(self._path, file.path):
                     self.versions[file_id] = file
                     import_ids.add(file.import_id)
+
+        plan_table = functools.partial(plan_file, request.path, default_zone=self._choose_default_zone())
+        self._plan_with = functools.cache(source.plan if source else plan_table)
+
+    def _choose_default_zone(self) -> str:
+        """Return the zone that an earlier import has fallen back to, so that a changed setting moves no rows."""
+        for previous in self.versions.values():
+            zone = previous.plan.time.zone
+            if has_assumed_zone(previous.plan) or (zone == "UTC" and not previous.options.timezone):
+                return zone
+        return self._request.project_zone
 
     def find_or_plan(self) -> PlannedImport | Question:
         options = self._request.options

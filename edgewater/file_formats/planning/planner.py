@@ -21,6 +21,7 @@ import msgspec
 
 from edgewater.errors import SettingsError, StopError, quote_value
 from edgewater.file_formats.plan import FileOptions, FilePosition, Plan, TableFormat
+from edgewater.file_formats.planning.assumed_zone import assume_zone
 from edgewater.file_formats.reading.arrow_cells import integer_range
 from edgewater.file_formats.reading.blocks import Block, blocks
 from edgewater.file_formats.reading.compression import detect_file_type
@@ -64,11 +65,14 @@ class FileSource(RowSource, Protocol):
         """Take the place of `plan_file()`."""
 
 
-def plan_file(path: Path, options: FileOptions | None = None, *, numbers_only: bool = False) -> Plan | Question:
+def plan_file(
+    path: Path, options: FileOptions | None = None, *, numbers_only: bool = False, default_zone: str = "UTC"
+) -> Plan | Question:
     """Return the plan for reading `path`, based on all of its rows, or a Question if the file is ambiguous.
 
     To answer a Question, call again with the answer in `options`. With `numbers_only`, each numeric column becomes a
     reading with the column's name, and all other columns are ignored, and the plan is not checked.
+    `default_zone` applies to times for which neither the file nor `options` names a zone.
 
     Raises:
         StopError: The file is missing, empty or damaged, or has no table with timestamps. The message says what to do.
@@ -76,15 +80,15 @@ def plan_file(path: Path, options: FileOptions | None = None, *, numbers_only: b
     path = Path(path)
     detect_file_type(path)  # No query helps with a file that is missing, empty or of another kind.
     try:
-        return _plan_or_ask(path, options or FileOptions(), numbers_only=numbers_only)
+        return _plan_or_ask(path, options or FileOptions(), default_zone, numbers_only=numbers_only)
     except StopError as error:
         if numbers_only or isinstance(error, SettingsError):
             raise
         raise StopError(f"{error}\n{_SQL_ADVICE}") from None
 
 
-def _plan_or_ask(path: Path, options: FileOptions, *, numbers_only: bool) -> Plan | Question:
-    plan_with = functools.partial(_plan, path, numbers_only=numbers_only)
+def _plan_or_ask(path: Path, options: FileOptions, default_zone: str, *, numbers_only: bool) -> Plan | Question:
+    plan_with = functools.partial(_plan, path, default_zone=default_zone, numbers_only=numbers_only)
     notes: list[str] = []
     if not options.timezone and (zone := read_workbook_zone(path)):
         options = apply_answer(options, "timezone", zone)
@@ -102,20 +106,20 @@ def _plan_or_ask(path: Path, options: FileOptions, *, numbers_only: bool) -> Pla
             return msgspec.structs.replace(plan, notes=(*plan.notes, *notes))
 
 
-def _plan(path: Path, options: FileOptions, *, numbers_only: bool) -> Plan:
+def _plan(path: Path, options: FileOptions, *, default_zone: str, numbers_only: bool) -> Plan:
     table, notes = detect_table(path, options)
     if not numbers_only:
         table = detect_day_columns(table, options, notes)
     if {"_measurement", "_field"} <= set(table.header) and not options.name_column:
         notes.append(_INFLUX_NOTE)
-    early_scan = _EarlyTimestampScan(options, numbers_only)
+    early_scan = _EarlyTimestampScan(options, default_zone, numbers_only)
     profile = profile_file(path, table, early_scan.add)
     if not numbers_only:
         check_single_table(path, profile, options)
     profile.table = _without_footer(profile, notes)
     if not profile.rows:
         raise StopError(f"{path} has no rows below its header")
-    plan = assign_column_roles(profile, options, notes, numbers_only=numbers_only)
+    plan = assume_zone(assign_column_roles(profile, options, notes, numbers_only=numbers_only), default_zone)
     stats = early_scan.span if early_scan.span is not None and early_scan.span.applies_to(plan) else None
     plan, sample = _add_time_range(path, plan, stats)
     if numbers_only:
@@ -179,7 +183,8 @@ class _TimestampStats:
 class _EarlyTimestampScan:
     """Parses the timestamps during profiling, with a plan guessed from the first block. This usually saves a pass."""
 
-    def __init__(self, options: FileOptions, numbers_only: bool) -> None:
+    def __init__(self, options: FileOptions, default_zone: str, numbers_only: bool) -> None:
+        self._default_zone = default_zone
         self._options = options
         self._numbers_only = numbers_only
         self._first: Block | None = None
@@ -189,9 +194,8 @@ class _EarlyTimestampScan:
         if self._first is None:
             self._first = block
             with contextlib.suppress(AmbiguousFileError, StopError):  # Later rows may resolve this.
-                self.span = _TimestampStats(
-                    assign_column_roles(profile, self._options, [], numbers_only=self._numbers_only)
-                )
+                plan = assign_column_roles(profile, self._options, [], numbers_only=self._numbers_only)
+                self.span = _TimestampStats(assume_zone(plan, self._default_zone))
         if self.span is not None:
             self.span.add(block)
 

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 
 from edgewater.errors import SettingsError, StopError, quote_value
 from edgewater.file_formats.plan import TimePlan
+from edgewater.file_formats.planning.assumed_zone import describe_assumed_zone
 from edgewater.file_formats.reading.cell_kinds import is_time_heading, is_time_name
 from edgewater.file_formats.reading.timestamp_parser import LOCAL_UNITS, TimestampParser, parse_timezone
 from edgewater.text.date_formats import (
@@ -275,10 +276,10 @@ class _TimeColumnFinder:
         for name in sorted(set(map(unresolved_zone, naive)) - {""}):
             raise self._zone_ambiguity(name)
         if not any(_has_offset(cell) for column in columns for cell in column.examples):
-            self._columns.notes.append("the file's times have no zone: they are taken as UTC (--timezone)")
+            self._columns.notes.append(f"the file's times have no zone: {describe_assumed_zone('UTC')}")
         elif cell := next((cell for cell in naive if classify_time(cell).what == "moment"), ""):
             self._columns.notes.append(
-                f"some times have no zone, such as {quote_value(cell)}: they are taken as UTC (--timezone)"
+                f"some times have no zone, such as {quote_value(cell)}: {describe_assumed_zone('UTC')}"
             )
         return "UTC"
 

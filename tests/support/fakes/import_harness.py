@@ -96,6 +96,7 @@ class ImportHarness:
         device: str = "pump",
         source: FileSource | None = None,
         gateway: str = "",
+        project_zone: str = "UTC",
         **options: Any,
     ) -> ImportCounts | Question:
         with self._open_importer() as importer:
@@ -105,6 +106,7 @@ class ImportHarness:
                 named=bool(device),
                 gateway=gateway,
                 options=FileOptions(**options),
+                project_zone=project_zone,
                 again=overlap == "again" and not importer.had_backlog,
                 source=source,
             )

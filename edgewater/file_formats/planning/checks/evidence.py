@@ -10,6 +10,7 @@ from pathlib import Path
 from edgewater.errors import RejectError, SettingsError, quote_value
 from edgewater.file_formats.plan import ColumnPlan, FileOptions, Plan
 from edgewater.file_formats.planning.ambiguity import Answer
+from edgewater.file_formats.planning.assumed_zone import has_assumed_zone
 from edgewater.file_formats.planning.column_profile import FileProfile
 from edgewater.file_formats.planning.columns import AmbiguousFileError, ClassifiedColumn, FileColumns
 from edgewater.file_formats.reading.reader import CellCache
@@ -60,7 +61,7 @@ class Evidence:
     @property
     def is_zone_assumed(self) -> bool:
         """Whether the times are taken as UTC only because neither they nor the user name a zone."""
-        return any(note.endswith("(--timezone)") for note in self.plan.notes)
+        return self.plan.time.zone == "UTC" and has_assumed_zone(self.plan)
 
     def pad(self, rows: Iterable[Row]) -> list[Row]:
         """Return the rows with a cell for each column. Early JSON rows lack the fields that appear later."""

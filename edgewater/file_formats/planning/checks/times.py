@@ -11,6 +11,7 @@ import msgspec
 
 from edgewater.errors import SettingsError, StopError, quote_value
 from edgewater.file_formats.planning.ambiguity import Answer, apply_answer
+from edgewater.file_formats.planning.assumed_zone import has_assumed_zone
 from edgewater.file_formats.planning.column_names import name_words
 from edgewater.file_formats.planning.column_profile import DATE_ORDERS
 from edgewater.file_formats.planning.columns import AmbiguousFileError, ClassifiedColumn, FileColumns
@@ -231,8 +232,8 @@ def check_years(evidence: Evidence) -> None:
 
 
 def check_stated_zone(evidence: Evidence) -> None:
-    """Ask before taking times as UTC if a column, the header or a line above the table mentions another zone."""
-    if not evidence.is_zone_assumed or are_at_midnight(evidence):
+    """Ask before assuming a zone if a column, the header or a line above the table mentions another zone."""
+    if not has_assumed_zone(evidence.plan) or are_at_midnight(evidence):
         return
     places = {f"column {quote_value(column.name)}": column.name for column in evidence.time_columns}
     for column in evidence.other_columns:
@@ -272,6 +273,9 @@ def check_stated_zone(evidence: Evidence) -> None:
     elif mentions and not says_utc:
         reason = f"{mentions[0]} mentions one"
         zones = []
+    elif says_utc and evidence.plan.time.zone != "UTC":
+        reason = "it mentions UTC, which is not the project's zone"
+        zones = [evidence.plan.time.zone]
     else:
         return
     answers = [option_answer("timezone", [zone], f"local time in {zone}") for zone in list(dict.fromkeys(zones))[:4]]

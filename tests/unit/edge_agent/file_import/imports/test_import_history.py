@@ -102,3 +102,37 @@ def test_tables_of_one_file_keep_their_labels_and_are_never_offered_as_replaceme
     assert ("--device" in subject, answers) == (True, ["--again"])
     run(harness, path, header_line="7", device="field")
     assert harness.rows().total() == 12
+
+
+@pytest.mark.parametrize(("first_zone", "minute"), [("UTC", 0), ("Europe/Vienna", -60)])
+def test_growing_file_keeps_its_zone_when_the_projects_changes(
+    harness: ImportHarness, first_zone: str, minute: int
+) -> None:
+    run(harness, append(harness, "time,level\n@00,1\n"), project_zone=first_zone)
+    run(harness, append(harness, "@01,2\n"), project_zone="Asia/Tokyo")
+    assert levels(harness) == [(minute, 1), (minute + 1, 2)]
+
+
+@pytest.mark.parametrize(
+    ("text", "option"),
+    [("time (UTC),level\n@00,1\n", ""), ("time,level\n@00:00Z,1\n", ""), ("time,level\n@00,1\n", "UTC")],
+)
+def test_stated_zone_wins_over_the_projects(harness: ImportHarness, text: str, option: str) -> None:
+    run(harness, append(harness, text), project_zone="Europe/Vienna", timezone=option)
+    assert levels(harness) == [(0, 1)]
+
+
+@pytest.mark.parametrize("header", ["# All times are UTC\ntime,level", "time_utc,level"])
+def test_file_that_mentions_utc_is_never_read_silently_in_the_projects_zone(
+    harness: ImportHarness, header: str
+) -> None:
+    harness.run_import(append(harness, f"{header}\n@00,1\n@01,2\n"), project_zone="Europe/Vienna")
+    assert (-60, 1) not in levels(harness)
+
+
+def test_repeated_hour_is_read_in_the_projects_zone_without_a_question(harness: ImportHarness) -> None:
+    clocks = ["01:30", "02:00", "02:30", "02:00", "02:30", "03:00"]
+    rows = "".join(f"2025-10-26 {clock},{level}\n" for level, clock in enumerate(clocks))
+    run(harness, append(harness, f"time,level\n{rows}"), project_zone="Europe/Vienna")
+    start = levels(harness)[0][0]
+    assert levels(harness) == [(start + 30 * level, level) for level in range(6)]

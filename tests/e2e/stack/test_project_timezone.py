@@ -1,0 +1,65 @@
+"""The commands that follow `[project] timezone`."""
+
+from datetime import UTC, date, datetime
+from pathlib import Path
+
+import pytest
+
+from edgewater.settings.display import load_timezone
+from edgewater.testing import JobKit
+from lake.commits import open_commits
+from tests.support.forked import run
+from tests.support.processes import edgewater
+
+SETTINGS = Path("edgewater.toml")
+AFTER_MIDNIGHT = datetime(2026, 5, 31, 22, 30, tzinfo=UTC)
+
+
+def run_command(*words):
+    done = run(edgewater(*words))
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+@pytest.fixture(autouse=True)
+def _in_new_project(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.delenv("EDGEWATER_PROJECT", raising=False)
+    with monkeypatch.context() as machine:
+        machine.setenv("TZ", "Europe/Vienna")
+        run_command("init")
+    Path("days.sql").write_text("SELECT ts::DATE AS day FROM readings")
+
+
+def test_query_and_new_views_follow_the_project_and_check_names_views_that_differ():
+    open_commits("edgewater-data/lake", create=True).close()
+    sql = f"SELECT TIMESTAMPTZ '{AFTER_MIDNIGHT}'::DATE AS day"
+    assert "2026-06-01" in run_command("query", sql)
+    assert "2026-05-31" in run_command("query", sql, "--timezone", "UTC")
+
+    run_command("jobs", "run", "days.sql")
+    SETTINGS.write_text(SETTINGS.read_text().replace("Europe/Vienna", "Asia/Tokyo"))
+    assert "of days stays Europe/Vienna, although the project's is Asia/Tokyo" in run_command("check", "days.sql")
+
+
+def test_kit_finds_the_project_beside_the_job(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path.parent)
+    kit = JobKit(tmp_path / "days.sql")
+    kit.feed("readings", [{"ts": AFTER_MIDNIGHT, "name": "t", "value": 1.0}])
+    assert kit.tables["days"].to_pylist() == [{"day": date(2026, 6, 1)}]
+
+
+def test_imports_schedules_and_the_console_need_no_zone_of_their_own():
+    Path("tank.csv").write_text("time,level\n2026-06-01 00:30,1\n")
+    assert "2026-05-31 22:30:00" in run_command("import", "tank.csv", "--preview")
+
+    SETTINGS.write_text(SETTINGS.read_text().replace("above = 90", 'above = 90\nhours = "22:00-06:00"'))
+    run_command("alarms", "check")
+    assert load_timezone(SETTINGS) == "Europe/Vienna"
+
+
+def test_check_reports_an_unknown_zone_once_with_its_line():
+    SETTINGS.write_text(SETTINGS.read_text().replace("Europe/Vienna", "Vienna"))
+    output = run(edgewater("check", "days.sql")).stdout
+    assert output.count("did you mean Europe/Vienna?") == 1, output
+    assert "error: edgewater.toml:6" in output
