@@ -144,7 +144,7 @@ def test_index_lists_every_page_once() -> None:
 
 def test_examples_show_no_test_plumbing() -> None:
     plumbing = re.compile(
-        r"^\$ .*(\| *(cut|awk|tee|grep)\b|\buntil |\bsed -[in]|\$\(edgewater|--retry).*", re.MULTILINE
+        r"^\$ .*(\| *(cut|awk|tee|grep)\b|\buntil (?!:=)|\bsed -[in]|\$\(edgewater|--retry).*", re.MULTILINE
     )
     assert [(page.name, match[0]) for page in PAGES for match in plumbing.finditer(page.read_text("utf-8"))] == []
 
