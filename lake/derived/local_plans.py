@@ -12,9 +12,10 @@ from functools import lru_cache
 
 from edgewater.errors import RejectError
 from lake.derived.plan import HOUR_US, Neighbors, Plan, Scan, Shift
-from lake.derived.sources import Source
+from lake.derived.sources import DEVICES_VIEW, Source
 from lake.derived.time_expressions import CLOCK_CHANGE_MARGIN_US, ZONE_MARGIN_US
 from lake.query.engine import Relation, open_in_memory_session
+from lake.query.relations import SQL_TYPES
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.records import Column
 
@@ -65,16 +66,24 @@ def _list_columns(source: Source) -> tuple[Column, ...]:
     return tuple(Column(name, types.get(name, "string")) for name in source.columns)
 
 
+def _build_empty_input(source: Source) -> Relation:
+    types = {column.name: SQL_TYPES[column.type] for column in _list_columns(source)}
+    if source.name == DEVICES_VIEW and not source.types:
+        types["label"] = "MAP(VARCHAR, VARCHAR)"  # It stands in for a struct with any fields.
+    columns = ", ".join(f"NULL::{kind} AS {quote_identifier(name)}" for name, kind in types.items())
+    return Relation(source.input_name, (), None, select=f"SELECT {columns}")
+
+
 def _may_have_date_axis(plan: Plan) -> bool:
     """Return False if the result's time is known to be an instant."""
     if plan.time is None or plan.missing:
         return False
 
-    inputs = [Relation(source.input_name, _list_columns(source), []) for source in plan.sources.values()]
+    inputs = [*map(_build_empty_input, plan.sources.values())]
     try:
         with open_in_memory_session(inputs) as execute:
             sql = f"DESCRIBE SELECT {quote_identifier(plan.time)} FROM ({plan.sql})"  # noqa: S608 - the user's query
             column_type: str = execute(sql, None)["column_type"][0].as_py()
     except RejectError:
-        return True  # The types of some inputs, such as labels, are not known here. The margin is right for any type.
+        return True  # Running the query reports the error, if it has one. The margin is right for any type.
     return column_type != "TIMESTAMP WITH TIME ZONE"

@@ -10,8 +10,12 @@ import pytest
 
 from edgewater.errors import StopError
 from edgewater.testing import JobKit
+from lake.derived.planner import plan_in_snapshot
+from lake.derived.stored_tables import EngineContext
+from lake.query.limits import QueryLimits
 from lake.query.name_resolution import resolve_names
 from stream_jobs.engine.registration import register_job
+from stream_jobs.engine.self_check import INTERVAL_S, SelfCheck
 from stream_jobs.engine.sql_engine import SqlEngine
 from stream_jobs.engine.table_status import describe_tables
 from stream_jobs.engine.table_zones import describe_other_zones
@@ -204,3 +208,33 @@ def test_hourly_rollup_keeps_utc_hours_in_a_local_table(kind):
     kit = JobKit(job, timezone="Asia/Kolkata")
     kit.feed("readings", [{"ts": FIRST + timedelta(minutes=40), "name": "t", "value": 1.0}])
     assert kit.tables["t"].to_pylist() == [{"hour": FIRST, "local_hour": FIRST - timedelta(minutes=30)}]
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "readings JOIN devices USING (device) WHERE label.line = 'a'",
+        "device_readings",
+        "readings_all",
+        "(SELECT minute AS ts FROM readings_1m WHERE mean > 1)",
+        "wide WHERE t > 1",
+    ],
+)
+def test_short_windows_get_no_margin(harness, source):
+    harness.send(0)
+    sql = f"SELECT time_bucket(INTERVAL 15 MINUTE, ts) AS start, count(*) AS n FROM {source} GROUP BY ALL"
+    local, utc = (plan_in_snapshot(harness.lake.snapshot(), "quarters", sql, zone) for zone in (VIENNA, "UTC"))
+    assert local.windows == utc.windows
+    assert local.fingerprint != utc.fingerprint
+
+
+def test_self_check_recomputes_in_the_zone_of_the_table(harness, caplog):
+    caplog.set_level("INFO")
+    harness.send(99 * DAY - 30, 99 * DAY + 30)
+    harness.run(build_local_job(t=DATES))
+
+    check = SelfCheck(EngineContext(harness.lake, harness.clock, {}, QueryLimits()))
+    harness.clock.advance(INTERVAL_S)
+    snapshot = harness.lake.snapshot(merged=False)
+    assert not check.run(snapshot, snapshot.catalog)
+    assert "skipped" not in caplog.text
