@@ -177,9 +177,11 @@ class TimePlan(msgspec.Struct, frozen=True, kw_only=True):
     zone: str = "UTC"
     """The zone of timestamps that do not include one."""
     descending: bool = False
-    """Whether the newest row comes first."""
+    """Whether the newest row comes first in each series, apart from `opposite_series`."""
+    opposite_series: tuple[str, ...] = ()
+    """The keys of the series that run through a repeated daylight saving hour in the other direction."""
     twice: tuple[int, ...] = ()
-    """The days (since 1970) whose repeated daylight saving hour occurs twice in the file. Used only if `descending`."""
+    """The days (since 1970) whose repeated hour occurs twice in the file. Only descending series use it."""
     folds_by_name: bool = False
     """Whether the repeated hour is resolved for each device and name in long format, and not just for each device."""
 

@@ -111,7 +111,7 @@ def test_lines_that_pyarrow_would_read_differently_are_left_to_the_csv_module(li
 @given(st.lists(st.integers(-(2**62), 2**62) | st.integers(-20, 20), min_size=1), st.integers(0, 7))
 def test_range_and_remainders_of_an_array_match_python(values, limit):
     numbers = array("q", values)
-    assert arrow_cells.integer_range(numbers) == (min(values), max(values), values[-1] - values[0])
+    assert arrow_cells.integer_range(numbers) == (min(values), max(values))
     expected = [at for at, value in enumerate(values) if value % 7 < limit]
     assert list(arrow_cells.find_small_remainders(numbers, 7, limit)) == expected
 

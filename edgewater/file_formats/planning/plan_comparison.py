@@ -39,6 +39,12 @@ def _compute_checksum(path: Path, plan: Plan, last_line: int) -> int:
     return checksum
 
 
+def _describe_order(plan: Plan) -> str:
+    if plan.time.opposite_series:
+        return "different for each series"
+    return "newest first" if plan.time.descending else "oldest first"
+
+
 def describe_plan_change(old: Plan, new: Plan) -> str:
     """Name the decision that is most likely to explain why two plans give other readings."""
     decisions = [
@@ -46,6 +52,7 @@ def describe_plan_change(old: Plan, new: Plan) -> str:
         ("the delimiter", old.table.delimiter, new.table.delimiter),
         ("the order of dates", old.time.order or new.time.order, new.time.order),
         ("the unit of times", old.time.unit, new.time.unit),
+        ("the order of rows", _describe_order(old), _describe_order(new)),
     ]
     old_columns = {column.index: column for column in old.columns}
     types = {True: "text", False: "number"}

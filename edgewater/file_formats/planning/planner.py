@@ -43,6 +43,7 @@ from .column_roles import assign_column_roles
 from .columns import AmbiguousFileError
 from .own_exports import read_workbook_zone
 from .table_detection import check_single_table, detect_table
+from .time_direction import SeriesDirections
 
 __all__ = ["FileSource", "plan_file"]
 
@@ -154,7 +155,8 @@ class _TimestampStats:
         self._plan = plan
         self.times = TimestampParser(plan.time)
         self.first, self.last = 1 << 63, -(1 << 63)
-        self.rows = self.ups = self.downs = 0
+        self.rows = 0
+        self.directions = SeriesDirections()
         self.sample = RowSample(plan.header)
 
     def add(self, block: Block) -> None:
@@ -162,14 +164,15 @@ class _TimestampStats:
             self.sample.add(block, [])
             return
         cells = [block.columns[index] for index in self._plan.time.indexes]
-        timestamps = self.times.parse_compact(cells, series_keys(self._plan, block))
+        keys = series_keys(self._plan, block)
+        timestamps = self.times.parse_compact(cells, keys)
+        if self._plan.time.zone != "UTC":
+            self.directions.add(keys, timestamps)
+
         self.sample.add(block, timestamps)
         self.rows = block.row
-        if found := integer_range(timestamps):
-            earliest, latest, change = found
-            self.first, self.last = min(self.first, earliest), max(self.last, latest)
-            self.ups += change > 0
-            self.downs += change < 0
+        if bounds := integer_range(timestamps):
+            self.first, self.last = min(self.first, bounds[0]), max(self.last, bounds[1])
 
     def applies_to(self, plan: Plan) -> bool:
         """Return True if `plan` parses the timestamps in the same way."""
@@ -200,12 +203,16 @@ class _EarlyTimestampScan:
             self.span.add(block)
 
 
+def _scan_timestamps(path: Path, plan: Plan) -> _TimestampStats:
+    stats = _TimestampStats(plan)
+    for block in blocks(path, plan.table, FilePosition()):
+        stats.add(block)
+    return stats
+
+
 def _add_time_range(path: Path, plan: Plan, stats: _TimestampStats | None = None) -> tuple[Plan, RowSample]:
     """Return the plan with its row count, time range and row order, and a sample. `stats` may be known already."""
-    if stats is None:
-        stats = _TimestampStats(plan)
-        for block in blocks(path, plan.table, FilePosition()):
-            stats.add(block)
+    stats = stats or _scan_timestamps(path, plan)
     times = stats.times
     if times.gap_us > _LATE_GAP_US:
         _raise_wrong_zone(plan, times)
@@ -216,11 +223,15 @@ def _add_time_range(path: Path, plan: Plan, stats: _TimestampStats | None = None
             f"{path}: none of its times can be read as {plan.time.unit or 'dates'} (line {first.lines[0]}: {reason}); "
             "write them as 2024-03-13 08:00:00, or choose other columns with --time"
         )
-    twice = tuple(sorted(times.twice)) if plan.time.descending else ()
-    if stats.downs > stats.ups and times.twice and (not plan.time.descending or plan.time.twice != twice):
-        # The file is newest first. Reparse it in that direction to resolve the repeated daylight saving hours.
-        time = msgspec.structs.replace(plan.time, descending=True, twice=twice)
-        return _add_time_range(path, msgspec.structs.replace(plan, time=time))
+
+    time = stats.directions.apply(plan.time, times)
+    if time != plan.time:
+        # Only a pass in the right directions shows on which days the repeated hour occurs twice.
+        stats = _scan_timestamps(path, msgspec.structs.replace(plan, time=time))
+        time = msgspec.structs.replace(time, twice=tuple(sorted(stats.times.twice)))
+        plan = msgspec.structs.replace(plan, time=time)
+        if time.twice:
+            stats = _scan_timestamps(path, plan)
     return msgspec.structs.replace(plan, row_count=stats.rows, first_us=stats.first, last_us=stats.last), stats.sample
 
 

@@ -68,13 +68,13 @@ def select_cells(cells: Sequence[str], rows: Sequence[int]) -> Sequence[str]:
     return cells.select(rows) if isinstance(cells, ArrowCells) else [cells[row] for row in rows]
 
 
-def integer_range(values: Sequence[int | None]) -> tuple[int, int, int] | None:
-    """Return the lowest and the highest integer and the last minus the first, or None if there is no integer."""
+def integer_range(values: Sequence[int | None]) -> tuple[int, int] | None:
+    """Return the lowest and the highest integer, or None if there is no integer."""
     if isinstance(values, array) and values and (pa := _import_arrow()):
         bounds = pa.compute.min_max(_to_arrow(values)).as_py()
-        return bounds["min"], bounds["max"], values[-1] - values[0]
+        return bounds["min"], bounds["max"]
     valid = [value for value in values if value is not None]
-    return (min(valid), max(valid), valid[-1] - valid[0]) if valid else None
+    return (min(valid), max(valid)) if valid else None
 
 
 def find_small_remainders(values: Sequence[int | None], modulus: int, limit: int) -> Sequence[int]:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import functools
 import re
+from collections import Counter
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from decimal import Decimal, InvalidOperation
@@ -169,6 +170,11 @@ class TimestampParser:
         self.winter_offset_hours = 0
         self.twice: set[int] = set()
         """The days on which the file contains the repeated hour twice."""
+        self.steps_in_repeated_hour = Counter[str]()
+        """For each series, its steps forward minus its steps back between two times of a repeated hour."""
+        self.steps_around_repeated_hour = Counter[str]()
+        """The same for its steps into and out of that hour, whose direction is certain."""
+        self._opposite_series = frozenset(plan.opposite_series)
 
     # Timestamps as text
 
@@ -365,9 +371,16 @@ class TimestampParser:
                 timestamps.append(us - offsets_by_day[day])
             else:
                 timestamps.append(self._to_utc_on_dst_day(us, keys[row] if keys else ""))
-        if local and local[-1] is not None and local[-1] // DAY_US in offsets_by_day:
-            self.states.clear()  # The file has left the daylight saving day.
+        if self.states:
+            self._forget_finished_series(local, keys)
         return timestamps
+
+    def _forget_finished_series(self, local: Sequence[int | None], keys: Sequence[str] | None) -> None:
+        """Drop the state of each series that has left the daylight saving day."""
+        last_times = dict(zip(keys or [""] * len(local), local, strict=True))
+        for key, us in last_times.items():
+            if us is not None and us // DAY_US in self._offsets_by_day:
+                self.states.pop(key, None)
 
     def _is_dst_day(self, day: int) -> bool:
         """Return True if the UTC offset changes during a day. Otherwise put the offset into `_offsets_by_day`."""
@@ -409,17 +422,31 @@ class TimestampParser:
             return None
         last_us, last_fold, last_step_us = self.states.get(key, (0, 0, 0))
         is_in_repeated_hour = offset_before > offset_after
-        fold = self._resolve_fold(us, last_us, last_fold, last_step_us) if is_in_repeated_hour else 0
+        if last_us // DAY_US == us // DAY_US:
+            self._count_step(key, last_us, us)
+
+        fold = self._resolve_fold(key, us, last_us, last_fold, last_step_us) if is_in_repeated_hour else 0
         step_us = abs(us - last_us) or last_step_us
         self.states[key] = (us, fold, step_us)
         return us - (offset_after if fold else offset_before)
 
-    def _resolve_fold(self, us: int, last_us: int, last_fold: int, last_step_us: int) -> int:
+    def _is_repeated(self, us: int) -> bool:
+        offset_before, offset_after = self._both_offsets(us)
+        return offset_before > offset_after
+
+    def _count_step(self, key: str, last_us: int, us: int) -> None:
+        direction = (us > last_us) - (us < last_us)
+        was_repeated, is_repeated = self._is_repeated(last_us), self._is_repeated(us)
+        if was_repeated and is_repeated:
+            self.steps_in_repeated_hour[key] += direction
+        elif was_repeated or is_repeated:
+            self.steps_around_repeated_hour[key] += direction
+
+    def _resolve_fold(self, key: str, us: int, last_us: int, last_fold: int, last_step_us: int) -> int:
         """Return 1 if a time in the repeated hour belongs to its second occurrence, otherwise 0."""
         day = us // DAY_US
-        descending = self._plan.descending
-        offset_before, offset_after = self._both_offsets(last_us)
-        was_in_repeated_hour = offset_before > offset_after and last_us // DAY_US == day
+        descending = self._plan.descending != (key in self._opposite_series)
+        was_in_repeated_hour = self._is_repeated(last_us) and last_us // DAY_US == day
         if not was_in_repeated_hour:
             # A file that runs backwards meets the second occurrence first, if it has both.
             return int(descending and day in self._plan.twice)

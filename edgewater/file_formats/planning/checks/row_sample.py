@@ -115,7 +115,7 @@ def _has_repeated_hour(times: Sequence[int | None]) -> bool:
     hours = _repeated_hours()
     # The range of an array is found much faster than its items are looked up, and it rarely includes such an hour.
     if isinstance(times, array) and (found := integer_range(times)):
-        earliest, latest, _ = found
+        earliest, latest = found
         if not any(earliest <= hour <= latest for hour in hours):
             return False
     return not hours.isdisjoint(times)

@@ -1,0 +1,59 @@
+"""Find out whether each series of a file runs forwards or backwards, which decides how autumn's repeated hour is read.
+
+Only rows of one series are compared. The step from one device's last row to the next device's first says nothing.
+
+Limits: two timestamps are kept for each series.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+
+from edgewater.file_formats.plan import TimePlan
+from edgewater.file_formats.reading.timestamp_parser import TimestampParser
+
+__all__ = ["SeriesDirections"]
+
+_UNCERTAIN_US = 2 * 3_600_000_000
+"""Two times that are closer may both be in the repeated hour."""
+
+
+class SeriesDirections:
+    """Collects the times of the first and the last row of each series."""
+
+    def __init__(self) -> None:
+        self._first_us: dict[str, int] = {}
+        self._last_us: dict[str, int] = {}
+
+    def add(self, keys: Sequence[str] | None, timestamps: Sequence[int | None]) -> None:
+        """Take the next rows. Without `keys`, they are one series."""
+        for key, us in zip(keys or [""] * len(timestamps), timestamps, strict=True):
+            if us is not None:
+                self._first_us.setdefault(key, us)
+                self._last_us[key] = us
+
+    def apply(self, plan: TimePlan, parser: TimestampParser) -> TimePlan:
+        """Return `plan` with the directions, if they matter. `parser` has parsed all rows."""
+        uncertain_steps = parser.steps_in_repeated_hour
+        if not uncertain_steps:
+            return plan
+
+        directions = {key: self._find_direction(key, parser) for key in self._first_us}
+        # A series that has no rows outside the repeated hour follows the others.
+        is_descending = (sum(directions.values()) or uncertain_steps.total()) < 0
+        opposite = 1 if is_descending else -1
+        opposite_series = sorted(key for key in uncertain_steps if directions[key] == opposite)
+        return msgspec.structs.replace(plan, descending=is_descending, opposite_series=tuple(opposite_series))
+
+    def _find_direction(self, key: str, parser: TimestampParser) -> int:
+        """Return 1 for forwards, -1 for backwards, and 0 if the series does not show it."""
+        # These steps come first, because a file may list the days backwards and the hours of each day forwards.
+        if steps := parser.steps_around_repeated_hour[key]:
+            return 1 if steps > 0 else -1
+
+        span_us = self._last_us[key] - self._first_us[key]
+        if abs(span_us) < _UNCERTAIN_US:
+            return 0
+        return 1 if span_us > 0 else -1
