@@ -24,7 +24,6 @@ from edgewater.protocol.names import (
     child_device,
     describe_name_hazard,
     get_gateway,
-    sanitize_device_name,
 )
 from edgewater.settings.project import read_project_timezone
 from edgewater.system.clock import SystemClock
@@ -32,6 +31,7 @@ from edgewater.text.escaping import escape_lines, escape_text
 from edgewater.text.plurals import count_of, format_days
 
 if TYPE_CHECKING:
+    from edge_agent.file_import.imports.device_names import PreviewNames
     from edge_agent.file_import.imports.import_history import PlannedImport
     from edge_agent.file_import.imports.import_run import ImportCounts
     from edge_agent.file_import.imports.import_store import ImportRecord
@@ -130,13 +130,6 @@ def _check_device_options(device: str, gateway: str) -> str:
         return device and check_device(device)
     except RejectError as error:
         raise SettingsError(f"--device: {error}") from None
-
-
-def _preview_device(name: str, gateway: str) -> str:
-    if not gateway or name == gateway:
-        return sanitize_device_name(name)
-    prefix = gateway + CHILD_SEPARATOR
-    return prefix + sanitize_device_name(name.removeprefix(prefix))
 
 
 def _expand_paths(paths: Sequence[Path], directory: Path) -> Iterator[Path]:
@@ -260,6 +253,14 @@ class _FileCommand:
 class _PreviewCommand(_FileCommand):
     """Prints how each file would be read (`--preview`)."""
 
+    def __init__(self, arguments: argparse.Namespace) -> None:
+        from edge_agent.file_import.imports.device_names import PreviewNames
+        from edgewater.system.import_folders import STORE_NAME
+
+        super().__init__(arguments)
+        target = find_import_target(arguments, asks_cluster=False)
+        self._names = PreviewNames(target.state / STORE_NAME, arguments.gateway)
+
     def process_file(self, path: Path, index: int) -> None:
         from edge_agent.file_import.imports.import_history import plan_query
         from edgewater.file_formats import Question, describe_plan, plan_file, plan_to_arguments
@@ -276,12 +277,12 @@ class _PreviewCommand(_FileCommand):
             options = self.answers.resolve(path, plan, options)
         print(("\n" if index else "") + escape_text(str(path)), flush=True)
         gateway = self.arguments.gateway
-        device = self.arguments.device or _preview_device(default_device_name(path), gateway)
+        device = self.arguments.device or self._names.resolve(default_device_name(path))
         if source:
             print(_format_source_preview(source, plan, device), flush=True)
             return
         print(escape_lines(describe_plan(plan)))
-        for line in _format_preview_rows(plan, path, device, gateway):
+        for line in _format_preview_rows(plan, path, device, self._names):
             print(escape_text(line))
         words = ["edgewater", "import", str(path), *plan_to_arguments(plan, options)]
         if plan.device_index is None:
@@ -304,7 +305,7 @@ def _format_source_preview(source: RowSource, plan: Plan, device: str) -> str:
     return "\n".join(map(escape_text, lines))
 
 
-def _format_preview_rows(plan: Plan, path: Path, device: str, gateway: str) -> list[str]:
+def _format_preview_rows(plan: Plan, path: Path, device: str, device_names: PreviewNames) -> list[str]:
     """Format the first rows of the file with one column per reading, as in the `wide` view."""
     from edgewater.file_formats import read_batches
     from edgewater.file_formats.planning.plan_description import format_timestamp
@@ -313,7 +314,7 @@ def _format_preview_rows(plan: Plan, path: Path, device: str, gateway: str) -> l
     rows: list[tuple[str, int, dict[str, str]]] = []
     for batch in read_batches(plan, path):
         for part in (*batch.numbers, *batch.texts):
-            row_device = device if part.device is None else _preview_device(part.device, gateway)
+            row_device = device if part.device is None else device_names.resolve(part.device)
             for ts_us, code, value in zip(part.ts_us, part.codes, part.values, strict=True):
                 name = part.names[code]
                 row = next(

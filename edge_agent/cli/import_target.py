@@ -47,10 +47,11 @@ class ImportTarget(NamedTuple):
     problem: str = ""
 
 
-def find_import_target(arguments: argparse.Namespace) -> ImportTarget:
+def find_import_target(arguments: argparse.Namespace, *, asks_cluster: bool = True) -> ImportTarget:
     """Return the broker given by --mqtt, or else the stack in --dir.
 
-    In a directory in which `up` has never run, the agent's setting `mqtt` is the default of --mqtt.
+    In a directory in which `up` has never run, the agent's setting `mqtt` is the default of --mqtt. Without
+    `asks_cluster`, no connection is made, and the retention behind another broker stays unknown.
     """
     directory: Path = arguments.dir
     if not (directory / "run").is_dir() and (directory.parent / "run").is_dir():
@@ -66,7 +67,8 @@ def find_import_target(arguments: argparse.Namespace) -> ImportTarget:
         # Another broker may feed another lake, so each broker gets its own import history.
         (endpoint, *_) = parse_mqtt_endpoints(broker, "--mqtt")
         state = directory / "import" / sanitize_device_name(endpoint.url.rpartition("@")[2])
-        return ImportTarget(broker, state, find_cluster_retention(directory, arguments.config))
+        retention_s = find_cluster_retention(directory, arguments.config) if asks_cluster else {}
+        return ImportTarget(broker, state, retention_s)
     if not url:
         option = "" if directory == DIRECTORY_DEFAULT else f" --dir {shlex.quote(str(directory))}"
         starting = "is just starting; try again" if stack_state == "starting" else "does not run"

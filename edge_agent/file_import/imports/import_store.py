@@ -11,7 +11,6 @@ import is undone.
 from __future__ import annotations
 
 import contextlib
-import hashlib
 import os
 import secrets
 import sqlite3
@@ -22,18 +21,19 @@ from typing import Any, NamedTuple
 import msgspec
 
 from edgewater import limits
-from edgewater.errors import RejectError, StopError
+from edgewater.errors import StopError
 from edgewater.file_formats import FileOptions, FilePosition, Plan
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.imported_rows import Sessions
-from edgewater.protocol.names import CHILD_SEPARATOR, child_device, get_gateway, sanitize_device_name
+from edgewater.protocol.names import get_gateway
 from edgewater.system.import_folders import STORE_NAME, lock_import_folder
+
+from .device_names import choose_child_name, choose_device_name
 
 __all__ = ["ImportEntry", "ImportRecord", "ImportStore", "PendingChunk"]
 
 _APPLICATION_ID = 0x45574D50
 _VERSION = 2
-_HASH_SUFFIX_CHARACTERS = 6
 _SCHEMA = """
 CREATE TABLE about (name TEXT PRIMARY KEY, value TEXT NOT NULL) WITHOUT ROWID;
 CREATE TABLE files (id INTEGER PRIMARY KEY, extent INTEGER NOT NULL, file BLOB NOT NULL);
@@ -344,12 +344,10 @@ class ImportStore:
 
     def resolve_child(self, gateway: str, name: str) -> str:
         """Return the full name for a child's short or full name in a file. Raise StopError if it is too long."""
-        if name == gateway:
-            return gateway
-        try:
-            return child_device(gateway, self.resolve_device(name.removeprefix(gateway + CHILD_SEPARATOR)))
-        except RejectError as error:
-            raise StopError(str(error)) from None
+        return choose_child_name(gateway, name, self.resolve_device)
+
+    def _has_device(self, device: str) -> bool:
+        return self._database.execute("SELECT 1 FROM devices WHERE device = ?", (device,)).fetchone() is not None
 
     def resolve_device(self, name: str) -> str:
         """Return the valid device name for a name found in a file.
@@ -359,10 +357,7 @@ class ImportStore:
         row = self._database.execute("SELECT device FROM devices WHERE name = ?", (name,)).fetchone()
         if row is not None:
             return str(row[0])
-        device = sanitize_device_name(name)
-        if self._database.execute("SELECT 1 FROM devices WHERE device = ?", (device,)).fetchone():
-            digest = hashlib.sha256(name.encode("utf-8", "surrogateescape")).hexdigest()[:_HASH_SUFFIX_CHARACTERS]
-            device = f"{device[: limits.DEVICE_ID_CHARACTERS_MAX - _HASH_SUFFIX_CHARACTERS - 1]}-{digest}"
+        device = choose_device_name(name, self._has_device)
         with self.transaction() as database:
             database.execute("INSERT INTO devices VALUES (?, ?)", (device, name))
         return device

@@ -1,0 +1,42 @@
+"""A preview names the devices as the import does."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from edge_agent.file_import.imports.import_store import ImportStore
+from edgewater.cli.main import main
+from tests.support.fakes.import_harness import MemoryImportHarness
+
+ROWS = "time,line,power\n2024-03-13T08:00:00Z,Linje Å,5\n2024-03-13T08:00:00Z,Linje Ö,7\n"
+
+
+def preview_devices(folder: Path, capsys: pytest.CaptureFixture[str], gateway: str = "") -> dict[float, str]:
+    """Return the device that the preview shows for each value."""
+    (folder / "lines.csv").write_text(ROWS)
+    options = ["--device-column", "line", "--gateway", gateway, "--dir", str(folder / "data")]
+    assert main(["import", str(folder / "lines.csv"), "--preview", *options]) == 0
+
+    rows = [line.split() for line in capsys.readouterr().out.splitlines() if "Linje-" in line]
+    return {float(cells[-1]): cells[0] for cells in rows}
+
+
+@pytest.mark.parametrize("gateway", ["", "gw"])
+def test_preview_keeps_similar_names_apart(tmp_path: Path, capsys: pytest.CaptureFixture[str], gateway: str) -> None:
+    devices = preview_devices(tmp_path, capsys, gateway)
+    assert devices[5] != devices[7]
+    assert not (tmp_path / "data").exists()
+
+    harness = MemoryImportHarness(tmp_path)
+    harness.run_import(tmp_path / "lines.csv", device="", gateway=gateway, device_column="line")
+    assert {value: device for device, _, _, value in harness.rows()} == devices
+
+
+def test_preview_continues_the_names_of_a_running_import(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    with closing(ImportStore(tmp_path / "data" / "import")) as store:
+        earlier = store.resolve_device("Linje Ö")
+        devices = preview_devices(tmp_path, capsys)
+        assert devices == {7: earlier, 5: store.resolve_device("Linje Å")}
