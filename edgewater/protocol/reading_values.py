@@ -22,7 +22,9 @@ from edgewater.errors import LimitError, RejectError, quote_value
 
 __all__ = [
     "ABSENT_TYPES",
+    "EMPTY_TEXT",
     "NO_READING",
+    "UNAVAILABLE_TEXTS",
     "ReadingValue",
     "as_integer",
     "check_text",
@@ -39,6 +41,8 @@ _INTEGER = re.compile(r"[+-]?[0-9]+")
 _NUMBER = re.compile(r"[+-]?(?:(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]+)?|inf|infinity)", re.IGNORECASE)
 ABSENT_TYPES = frozenset({"NAType", "NaTType", "MaskedConstant"})
 """The types with which pandas and numpy represent a missing value."""
+UNAVAILABLE_TEXTS = ("unavailable", "unknown")
+"""The texts with which a device says that it has no value. They end a state."""
 
 
 class ReadingValue(NamedTuple):
@@ -49,6 +53,8 @@ class ReadingValue(NamedTuple):
 
 
 NO_READING = ReadingValue(None, None)
+EMPTY_TEXT = ReadingValue(None, "")
+"""Mappings store this for a blank string, with which a device withdraws its previous text."""
 
 
 def to_reading_value(value: Any, *, numbers_in_text: bool = False) -> ReadingValue:
@@ -77,7 +83,9 @@ def convert_declared_string(value: str) -> ReadingValue:
     """
     reading = _from_text(value, numbers_in_text=True)
     word = value.strip().lower()
-    if reading.text is not None or not word or word in _WORDS:
+    if not word:
+        return EMPTY_TEXT
+    if reading.text is not None or word in _WORDS:
         return reading
     # Infinite floats reach a mapping as the texts that JSON has for them.
     printed = repr(reading.number).removesuffix(".0").replace("inf", "Infinity")

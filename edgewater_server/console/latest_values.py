@@ -78,6 +78,8 @@ def query_latest_readings(
     for row in run_query(relations, sql, [complete_devices, pairs, arrival_us, time_us], _LIMITS).dicts():
         value = row["value"]
         text = row["text"]
+        if text == "" and unread:
+            continue  # An unread file may have a number, which an empty text does not replace.
         if value is None:
             value = text if len(text) <= TEXT_CHARACTERS_MAX else text[:TEXT_CHARACTERS_MAX] + "…"
         elif not math.isfinite(value):

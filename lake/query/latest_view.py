@@ -4,7 +4,8 @@
 
 Rows are ordered as for `last` in `readings_1m`: by (ts, epoch, seq, row), where a missing epoch, seq or row is the
 highest. Null values are ignored, and a row with an unset clock counts only if the reading has no other. The row has a
-`value` or a `text`, whichever is more recent, and both if they have the same time.
+`value` or a `text`, whichever is more recent, and both if they have the same time. If a reading has numbers and
+its latest text is empty, that only means a missing number, and the row has the latest number.
 
 A reading has up to two *candidates*: of its rows that are ahead (see `future_rows.py`) the last to arrive, and the
 newest of the others. The first wins only if it arrived strictly later. A row without `received_at` counts as having
@@ -131,17 +132,28 @@ def _select_latest(source: str) -> str:
     return f"SELECT device, name, {unpacked} FROM ({groups})"  # noqa: S608 - constants
 
 
+def _unite_candidates(numbers: str, texts: str) -> str:
+    """Return a SELECT of the candidates with a value, without the texts of a numeric reading whose last is empty."""
+    shared = "device, name, ts, received_at, unset_clock"
+    # One window, and so one sort, has the latest text first and any numbers last.
+    window = f"""PARTITION BY device, name ORDER BY text IS NULL, {WINNER_FIRST}
+        ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING"""
+    return f"""
+        FROM (
+            SELECT {shared}, value, NULL::VARCHAR AS text FROM ({numbers}) WHERE value IS NOT NULL
+            UNION ALL SELECT {shared}, NULL, value FROM ({texts}) WHERE value IS NOT NULL
+        ) QUALIFY text IS NULL OR first_value(text) OVER ({window}) <> '' OR last_value(value) OVER ({window}) IS NULL
+    """  # noqa: S608 - constants
+
+
 def _combine(numbers: str, texts: str) -> str:
     """Return the view's SELECT, from those of the candidates among the numbers and among the texts."""
-    shared = "device, name, ts, received_at, unset_clock"
     candidates = f"""
         SELECT device, name, max(ts) AS ts, max(value) AS value, max(text) AS text,
             max(received_at) AS received_at, max(unset_clock) AS unset_clock
         FROM (
-            FROM (
-                SELECT {shared}, value, NULL::VARCHAR AS text FROM ({numbers}) WHERE value IS NOT NULL
-                UNION ALL SELECT {shared}, NULL, value FROM ({texts}) WHERE value IS NOT NULL
-            ) QUALIFY rank() OVER (PARTITION BY device, name, {IS_AHEAD_SQL} ORDER BY {_BY_TIME}) = 1
+            FROM ({_unite_candidates(numbers, texts)})
+            QUALIFY rank() OVER (PARTITION BY device, name, {IS_AHEAD_SQL} ORDER BY {_BY_TIME}) = 1
         ) GROUP BY device, name, {IS_AHEAD_SQL}
     """  # noqa: S608 - constants
     return f"FROM ({candidates}) QUALIFY rank() OVER (PARTITION BY device, name ORDER BY {WINNER_FIRST}) = 1"

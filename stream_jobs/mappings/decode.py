@@ -289,6 +289,7 @@ class MessageDecoder:
                 self._keys[id(rule)],
                 self._fast_paths.get(id(rule)),
                 declares_strings=is_typed,
+                keeps_empty_texts=self.mapping.format != "text",
             )
         if len(self._routes) >= TOPIC_CACHE_SIZE:
             self._routes.clear()

@@ -18,7 +18,13 @@ from typing import Any, NamedTuple
 
 from edgewater.errors import DecodeError, RejectError, quote_value
 from edgewater.limits import KIB
-from edgewater.protocol.reading_values import ReadingValue, check_text, convert_declared_string, to_reading_value
+from edgewater.protocol.reading_values import (
+    EMPTY_TEXT,
+    ReadingValue,
+    check_text,
+    convert_declared_string,
+    to_reading_value,
+)
 
 from .decoded_items import READING_BYTES
 from .field_keys import FieldKeys, PlacedKeys
@@ -52,6 +58,8 @@ class TopicRoute(NamedTuple):
     keys: FieldKeys | None
     flat: FlatJsonReader | None = None
     declares_strings: bool = False
+    keeps_empty_texts: bool = True
+    """False for separated text such as `21.5,,40`, which has no other way to leave a value out."""
 
 
 class LeftOut:
@@ -326,10 +334,16 @@ class ReadingCollector:
                 value = parts[0]
             elif self._route.declares_strings and value not in rule.values:
                 return convert_declared_string(value)
+            elif not value.strip() and value not in rule.values and self._route.keeps_empty_texts:
+                return EMPTY_TEXT
         return to_reading_value(rule.values.get(value, value), numbers_in_text=True)
 
     def _add(self, name: str, number: float | None, text: str | None) -> None:
+        if self.texts.get(name) == "":  # Of two fields with one name, the empty one gives way.
+            del self.texts[name]
         if name in self.numbers or name in self.texts:
+            if text == "":
+                return
             raise DecodeError(f"two fields become the reading {quote_value(name)}; rename one with `names`")
         if len(self.numbers) > READINGS_MAX:  # The caller checks the exact count. This stops early.
             raise DecodeError(describe_too_many_readings())

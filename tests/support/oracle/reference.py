@@ -30,11 +30,11 @@ _MINUTES = f"""
 """
 IS_AHEAD = "(ts > received_at + INTERVAL 1 MINUTE) IS TRUE"
 SEEN_AT = f"CASE WHEN {IS_AHEAD} THEN received_at ELSE ts END"
-_LATEST = f"""
+_LATEST_OF = f"""
     WITH marked AS (
         SELECT *, CASE WHEN {IS_AHEAD} THEN received_at END AS ahead_at
-        FROM (FROM readings UNION ALL BY NAME SELECT * EXCLUDE (value), value AS text FROM readings_text)
-        WHERE value IS NOT NULL OR text IS NOT NULL
+        FROM (FROM readings UNION ALL BY NAME SELECT * EXCLUDE (value), value AS text FROM readings_text) r
+        WHERE {{condition}}
         QUALIFY unset_clock IS NULL OR NOT bool_or(unset_clock IS NULL) OVER (PARTITION BY device, name)
     ), ranked AS (
         SELECT *, row_number() OVER (
@@ -53,6 +53,15 @@ _LATEST = f"""
     SELECT DISTINCT ON (device, name) * EXCLUDE (ahead_at) FROM (FROM others UNION ALL FROM later)
     ORDER BY ahead_at DESC NULLS LAST, ts DESC
 """
+_MISSING_NUMBERS = f"""
+    SELECT device, name FROM ({_LATEST_OF.format(condition="text IS NOT NULL")}) WHERE text = ''
+    INTERSECT SELECT device, name FROM readings WHERE value IS NOT NULL
+"""
+_LATEST = _LATEST_OF.format(
+    condition=f"""value IS NOT NULL OR (text IS NOT NULL AND NOT EXISTS (
+        FROM ({_MISSING_NUMBERS}) m
+        WHERE m.device IS NOT DISTINCT FROM r.device AND m.name IS NOT DISTINCT FROM r.name))"""
+)
 _DEVICES = """
     SELECT DISTINCT device, device AS name, NULL::VARCHAR AS site, NULL::VARCHAR AS owner, NULL::VARCHAR AS position,
         NULL::VARCHAR AS expected

@@ -173,3 +173,12 @@ def test_plan_of_a_derived_table_reads_the_tables_behind_latest(here: lake.Lake)
     assert {scan.source.name for scan in plan.scans} == {"readings", "readings_text"}
     # An earlier row becomes the latest when that is deleted, so no time bounds the input.
     assert all(scan.reach is None for scan in plan.scans)
+
+
+def test_empty_text_replaces_a_text_but_not_a_number(here: lake.Lake) -> None:
+    numbers = pa.Table.from_pylist([reading(1, 7, name="speed")], READINGS)
+    texts = [reading(1, "jam", name="reason"), reading(2, "", name="reason"), reading(2, "", name="speed")]
+    here.commit({"readings": numbers, "readings_text": pa.Table.from_pylist(texts, READINGS_TEXT)})
+
+    latest = {row["name"]: (row["value"], row["text"]) for row in here.query("FROM latest").dicts()}
+    assert latest == {"reason": (None, ""), "speed": (7, None)}

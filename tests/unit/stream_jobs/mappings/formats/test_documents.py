@@ -82,3 +82,19 @@ def test_json_inside_a_string_is_expanded_only_with_its_format():
     assert read_values(decoder_for("json-in-string"), "t", payload) == expanded
     assert read_values(decoder_for("json-in-string"), "t", rb'"{\"t\": 20}"') == {"t": 20}
     assert read_values(decoder_for("json"), "t", payload).keys() == {"data", "log"}
+
+
+@pytest.mark.parametrize(
+    ("name", "lines", "payload", "numbers", "texts"),
+    [
+        ("json", "", b'{"speed": 5, "reason": ""}', {"speed": 5}, {"reason": ""}),
+        ("json", "", b'{"reason": "   ", "gap": null}', {}, {"reason": ""}),
+        ("json", 'values = { "" = 0 }', b'{"reason": ""}', {"reason": 0}, {}),
+        ("json", 'names = { old = "new" }', b'{"old": "", "new": 1}', {"new": 1}, {}),
+        ("json", 'names = { old = "new" }', b'{"old": "jam", "new": ""}', {}, {"new": "jam"}),
+        ("text", "", b"21.5,,40", {"0": 21.5, "2": 40}, {}),
+    ],
+)
+def test_empty_string_is_a_text_unless_it_stands_for_something_else(name, lines, payload, numbers, texts):
+    (item,) = decoder_for(name, lines).decode("t", payload, RECEIVED_US)
+    assert (item.readings, item.texts) == (numbers, texts)
