@@ -18,6 +18,7 @@ from zoneinfo import ZoneInfo
 import msgspec
 
 from edgewater.errors import RejectError, SettingsError, quote_value
+from edgewater.protocol.reading_values import NO_READING, to_reading_value
 from edgewater.protocol.streams import READINGS
 from edgewater.settings.display import load_timezone
 from edgewater.settings.error_collection import skip_on_error
@@ -58,6 +59,7 @@ class _Condition(Enum):
     """A kind of condition. Its value is the keys that may be used with it."""
 
     THRESHOLD = (*_SOURCE_KEYS, "above", "below", "ends_below", "ends_above", "for", "times", "holds", "ends_after")
+    EQUALS = ("equals", *_SOURCE_KEYS, "for", "times", "holds", "ends_after")
     NO_DATA = ("silent", *_SOURCE_KEYS, "together")
     RISE = ("rises", *_SOURCE_KEYS, "within", "for", "ends_after")
     FALL = ("falls", *_SOURCE_KEYS, "within", "for", "ends_after")
@@ -69,6 +71,7 @@ class _Condition(Enum):
 _CONDITIONS = {
     "above": _Condition.THRESHOLD,
     "below": _Condition.THRESHOLD,
+    "equals": _Condition.EQUALS,
     "silent": _Condition.NO_DATA,
     "rises": _Condition.RISE,
     "falls": _Condition.FALL,
@@ -237,7 +240,8 @@ def _identify_condition(table: TomlTable) -> _Condition:
     conditions = {_CONDITIONS[key] for key in selecting_keys}
     if len(conditions) != 1:
         table.fail(
-            "an alarm needs exactly one condition: above and below, rises, falls, silent, sql, table or problems"
+            "an alarm needs exactly one condition: "
+            "above and below, equals, rises, falls, silent, sql, table or problems"
         )
     condition = conditions.pop()
     for key in table.values:
@@ -270,6 +274,8 @@ def _parse_condition(table: TomlTable, condition: _Condition) -> dict[str, Any]:
     """Return the fields of the AlarmRule that depend on the condition. They override the common fields."""
     if condition is _Condition.THRESHOLD:
         return _parse_threshold_condition(table)
+    if condition is _Condition.EQUALS:
+        return _parse_equals_condition(table)
     if condition is _Condition.NO_DATA:
         return _parse_no_data_condition(table)
     if condition is _Condition.QUERY:
@@ -282,7 +288,7 @@ def _parse_condition(table: TomlTable, condition: _Condition) -> dict[str, Any]:
 
 
 def _parse_threshold_condition(table: TomlTable) -> dict[str, Any]:
-    holds = table.flag("holds")
+    holds = table.flag("holds") if "holds" in table else None
     fields: dict[str, Any] = {"kind": RuleKind.THRESHOLD, "holds": holds}
     registered = []
     for limit in _LIMITS:
@@ -299,6 +305,35 @@ def _parse_threshold_condition(table: TomlTable) -> dict[str, Any]:
     words = [f"{key} {table.values[key]}" for key in ("above", "below", "for", "times") if key in table]
     fields["condition"] = " ".join([_describe_reading(table), *words])
     return fields
+
+
+def _parse_equals_condition(table: TomlTable) -> dict[str, Any]:
+    given = table.values["equals"]
+    states = given if isinstance(given, list) and given else [given]
+    equals = [value for state in states for value in _list_stored_forms(table, state)]
+
+    timing = [f"{key} {table.values[key]}" for key in ("for", "times") if key in table]
+    return {
+        "kind": RuleKind.THRESHOLD,
+        "equals": tuple(equals),
+        "is_state": True,
+        "holds": table.flag("holds") if "holds" in table else "times" not in table,
+        "times": _parse_times(table) if "times" in table else None,
+        "condition": " ".join([_describe_reading(table), "equals", " or ".join(map(quote_value, states)), *timing]),
+    }
+
+
+def _list_stored_forms(table: TomlTable, state: object) -> list[float | str]:
+    """Return the values as which a state may be stored. "off" and "7" are texts in a column, but may become numbers."""
+    reading = NO_READING
+    if isinstance(state, str | int | float):
+        with table.errors_at("equals"):
+            reading = to_reading_value(state, numbers_in_text=True)
+    if reading == NO_READING:
+        table.fail(f'equals has {quote_value(state)}; write a text such as "FAULT", a number or a list', "equals")
+
+    text = state if isinstance(state, str) else reading.text
+    return [value for value in (reading.number, text) if value is not None]
 
 
 def _parse_end_value(table: TomlTable, limit: _Limit, threshold: float | None) -> float | None:

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from edgewater.settings.toml_table import TomlTable
 from edgewater.text.durations import parse_duration_seconds
 from edgewater.text.tables import escape_text
-from lake.devices.reading_settings import get_reading_setting
+from lake.devices.reading_settings import ReadingKind, get_reading_kind, get_reading_setting
 from lake.devices.selector import ALL, Selector
 
 from .schedules import WeeklySchedule
@@ -100,7 +100,12 @@ class AlarmRule:
     ends_below: float | None = None
     ends_above: float | None = None
     times: tuple[int, int] | None = None
-    holds: bool = False
+    equals: tuple[float | str, ...] = ()
+    """The values that trigger the rule, in each form in which they may be stored."""
+    holds: bool | None = None
+    """None leaves it to the reading's kind in the registry."""
+    is_state: bool = False
+    """Whether texts count as values. They do with `equals`, and for a held reading of the kind `state`."""
     silent_s: float | None = None
     """How long a device may be silent. None derives the time from the device's usual interval."""
     together: str = "site"
@@ -114,14 +119,23 @@ class AlarmRule:
     condition: str = ""
     """A description of the condition, for display."""
 
-    def with_device_thresholds(self, details: Mapping[str, str]) -> AlarmRule:
-        """Return this rule with the thresholds from a device's registry values filled in."""
+    @property
+    def follows_kind(self) -> bool:
+        """Whether the rule changes if the registry says that its reading is a state."""
+        return not (self.is_state or self.holds is False or self.times or self.ends_after_s)
+
+    def resolve_for_device(self, details: Mapping[str, str]) -> AlarmRule:
+        """Return this rule with the thresholds and the reading's kind from a device's registry values filled in."""
+        rule = self
+        if self.follows_kind and get_reading_kind(details, self.stream, self.reading) is ReadingKind.STATE:
+            rule = replace(self, holds=True, is_state=True)
         if not self.registered:
-            return self
+            return rule
+
         texts = {name: get_reading_setting(details, self.stream, self.reading, name) for name in self.registered}
         thresholds = {name: float(text) for name, text in texts.items() if text}
         return replace(
-            self, above=thresholds.get("high", self.above), below=thresholds.get("low", self.below), registered=()
+            rule, above=thresholds.get("high", self.above), below=thresholds.get("low", self.below), registered=()
         )
 
     def is_active_at(self, at: datetime) -> bool:
@@ -134,8 +148,16 @@ class AlarmRule:
             return self.above
         return self.below if self.below is not None and value < self.below else None
 
-    def is_cleared_by(self, value: float) -> bool:
+    def is_triggered_by(self, value: float | str) -> bool:
+        """Return True if `value` is one of `equals`, or is beyond a threshold."""
+        if self.equals or isinstance(value, str):
+            return value in self.equals
+        return self.get_exceeded_threshold(value) is not None
+
+    def is_cleared_by(self, value: float | str) -> bool:
         """Return True if `value` is in range and has also passed the hysteresis threshold, if there is one."""
+        if self.equals or isinstance(value, str):
+            return value not in self.equals
         return (
             self.get_exceeded_threshold(value) is None
             and (self.ends_below is None or value <= self.ends_below)

@@ -19,6 +19,7 @@ import msgspec
 
 from edgewater.errors import quote_value
 from edgewater.protocol.names import get_gateway
+from edgewater.protocol.reading_values import UNAVAILABLE_TEXTS
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from edgewater.settings.unmatched_names import UnmatchedName, find_nearest, list_examples
 from edgewater.text.plurals import count_of
@@ -57,6 +58,7 @@ class Gap(Enum):
     SHUT_DOWN = ("was shut down", "were shut down")
     IRREGULAR = ("has no usual interval", "have no usual interval")
     ONLY_TEXT = ("sends it only as text", "send it only as text")
+    ONLY_NUMBERS = ("has sent it only as a number", "have sent it only as a number")
     ONLY_NULL = ("sends it without a value", "send it without a value")
     NOT_SENT = ("has not sent it", "have not sent it")
     NO_LIMIT = ("has no limit", "have no limit")
@@ -227,7 +229,11 @@ class CoverageMeter:
         if not rule.stream and READINGS in self._indexes:
             nulls = self._indexes[READINGS].null_senders[rule.reading]
 
-        if rule.kind != RuleKind.NO_DATA:  # Texts and nulls can stop coming too.
+        if _accepts_text(rule):
+            coverage.exclude(Gap.ONLY_NULL, nulls - numbers - texts)
+            if all(isinstance(value, str) and value not in UNAVAILABLE_TEXTS for value in rule.equals):
+                coverage.exclude(Gap.ONLY_NUMBERS, numbers - texts)
+        elif rule.kind != RuleKind.NO_DATA:  # Texts and nulls can stop coming too.
             coverage.exclude(Gap.ONLY_TEXT, texts - numbers)
             coverage.exclude(Gap.ONLY_NULL, nulls - numbers)
         coverage.exclude(Gap.NOT_SENT, coverage.watched.difference(numbers, texts, nulls))
@@ -263,7 +269,10 @@ class CoverageMeter:
         return "; ".join(clauses)
 
     def _explain_blindness(self, snapshot: InternalSnapshot, rule: AlarmRule, coverage: RuleCoverage) -> str:
-        if rule.stream and (reason := explain_unusable_column(snapshot, rule.stream, rule.reading)):
+        with_text = _accepts_text(rule)
+        if rule.stream and (
+            reason := explain_unusable_column(snapshot, rule.stream, rule.reading, with_text=with_text)
+        ):
             return reason
         if not coverage.gaps:
             if rule.watches not in self._explanations:
@@ -291,6 +300,10 @@ def _depends_on_known_devices(rule: AlarmRule) -> bool:
     """Return False for a rule that can fire without any device that has sent rows. A query may return any name."""
     needs_devices = bool(rule.reading) or rule.kind not in (RuleKind.QUERY, RuleKind.PROBLEM)
     return needs_devices or _allow_inheritance(rule.watches) != ALL
+
+
+def _accepts_text(rule: AlarmRule) -> bool:
+    return any(isinstance(value, str) for value in rule.equals)
 
 
 def _is_irregular(device: DevicePresence) -> bool:

@@ -35,16 +35,18 @@ RULE_KEYS = {
 
 CONDITION_KEYS = {
     "reading": "The name of the reading, or with `stream`, of the column.",
-    "stream": "The stream, or the job's table, that has `reading` as a numeric column.",
+    "stream": "The stream, or the job's table, that has `reading` as a column.",
     "above": 'A value is over this number. `"high"` is the device\'s own limit in the registry.',
     "below": 'A value is under this number. `"low"` is the device\'s own limit in the registry.',
+    "equals": 'A state is exactly this text or number, or one of a list, as in `["FAULT", "JAM"]`.',
     "ends_below": "Hysteresis: the alarm of `above` clears only at this value or a lower one.",
     "ends_above": "Hysteresis: the alarm of `below` clears only at this value or a higher one.",
-    "for": 'Debounce: the condition must hold that long between two readings, as in `"30s"`.',
+    "for": 'Debounce: the condition must hold that long, as in `"30s"`. Unless the value `holds`, a later reading '
+    "must confirm it.",
     "times": 'Instead of `for`: with `"3 of 5"`, three of the last five readings must match. The alarm clears when '
     "none does.",
-    "holds": "If `true`, a value stays valid until the next one. Use it for sensors that send only on change, such as "
-    "a door contact.",
+    "holds": "If `true`, a value stays valid until the next one. That is the default with `equals`, and for a "
+    "reading whose kind in the registry is `state`.",
     "ends_after": "The delay before the alarm clears. With `table`, how long a row keeps it open.",
     "silent": 'A device sent nothing for that long, as in `"10m"`, or with `reading`, no value of that. With '
     '`"usual"`, it missed four of its usual intervals.',

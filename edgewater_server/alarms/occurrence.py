@@ -17,6 +17,7 @@ __all__ = [
     "OUTSIDE_HOURS",
     "RETIRED_DEVICE",
     "RULE_CHANGED",
+    "UNAVAILABLE",
     "AlarmKey",
     "Occurrence",
     "format_alarm_time",
@@ -28,6 +29,7 @@ NOT_WATCHED = "it is not watched any more"
 OUTSIDE_HOURS = "its hours are over"
 RETIRED_DEVICE = "it was retired"
 RULE_CHANGED = "its rule was changed"
+UNAVAILABLE = "its reading is unavailable"
 
 _PROBLEM_CHARACTERS_MAX = 600
 
@@ -89,6 +91,8 @@ class Occurrence:
         elif self.alarm.kind == RuleKind.NO_DATA:
             subject = "{name}: {reading} silent" if self.reading else "{name}: silent"
             headline = f"{subject} since {{since}}"
+        elif self.alarm.equals:
+            headline = subject = "{name}: {reading} is {value}"
         elif self.alarm.kind == RuleKind.THRESHOLD and self.value is not None and self.bound is not None:
             limit = f"{'above' if self.value > self.bound else 'below'} {{bound}}{unit}"
             headline = f"{{name}}: {{reading}} {{value}}{unit}, {limit}"

@@ -28,7 +28,7 @@ def list_rule_references(rules: AlarmConfig) -> tuple[Reference, ...]:
         if alarm.stream:
             continue  # `coverage.py` checks the stream together with the column.
         if alarm.reading:
-            kind = Kind.ANY_READING if alarm.kind == RuleKind.NO_DATA else Kind.READING
+            kind = Kind.ANY_READING if alarm.kind == RuleKind.NO_DATA or alarm.equals else Kind.READING
             references.append(Reference(setting, kind, alarm.reading))
         elif alarm.sql:
             references += _list_references(setting, alarm.sql)

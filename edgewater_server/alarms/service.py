@@ -377,7 +377,7 @@ class AlarmService:
             "messages_waiting": sum(map(len, self._outbox.waiting.values())),
             "waiting_for": "; ".join(filter(None, problems))[:2000],
             "failing_receivers": failing,
-            "notices": [*self._no_data.notices, *self._queries.notices][:WARNINGS_MAX],
+            "notices": [*self._no_data.notices, *self._queries.notices, *self._thresholds.notices][:WARNINGS_MAX],
         }
 
     def _describe_open_alarms(self) -> list[OpenAlarm]:

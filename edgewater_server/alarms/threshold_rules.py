@@ -25,7 +25,9 @@ from typing import NamedTuple
 import msgspec
 
 from edgewater.protocol.decoding_types import prepare_type
+from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from edgewater.protocol.time_units import us_to_datetime
+from edgewater.system.notices import Notice
 from lake.devices.selector import Selector
 from lake.internal_snapshot import InternalSnapshot
 from stream_jobs.jobs.state_store import StateEntries
@@ -37,6 +39,7 @@ from .threshold_scan import FIRST_RUN_LOOKBACK, PARTITION_LAG_MAX, NewValues, Ta
 from .threshold_series import Moment, SeriesRules, SeriesState, ThresholdRun
 from .threshold_values import SeriesKey, SeriesSummary, ValueReader
 from .timeline import Timeline
+from .unconfirmed_runs import UnconfirmedRuns
 
 __all__ = ["SeriesEvaluation", "ThresholdEvaluator"]
 
@@ -46,6 +49,8 @@ _HELD_VALUE_AGE_MAX = timedelta(days=30)
 _REPLAY_PERIOD = timedelta(hours=1)
 """How much of a series is replayed after an edit, in addition to the rule's own delays."""
 _MICROSECOND = timedelta.resolution
+_TEXT_SCAN = "/text"
+"""Names the scan of `readings_text` among those of the streams, none of which can have this name."""
 
 
 class SeriesEvaluation(NamedTuple):
@@ -85,7 +90,8 @@ class ThresholdEvaluator:
     ) -> None:
         self._timeline = timeline
         self._positions = {step: entries for (step, kind), entries in stored.items() if kind == "seq"}
-        self._values = ValueReader(timeline, with_history=backtest_since is not None)
+        self._is_backtest = backtest_since is not None
+        self._values = ValueReader(timeline, with_history=self._is_backtest)
         self._edits = EditDetector(stored)
         self._edit: Edit | None = None
         start: datetime = backtest_since or timeline.now - FIRST_RUN_LOOKBACK
@@ -110,6 +116,13 @@ class ThresholdEvaluator:
             for stream, stream_start in msgspec.msgpack.decode(stream_starts).items():
                 self._add_scan(stream, stream_start)
         self._deadlines: dict[SeriesKey, datetime] = {}
+        self._unconfirmed = UnconfirmedRuns()
+
+    @property
+    def notices(self) -> list[Notice]:
+        """A warning for each rule whose `for` is over, and which still waits for another reading."""
+        present = self._progress.present
+        return self._unconfirmed.list_notices(present) if present else []
 
     @property
     def last_seqs(self) -> Mapping[tuple[str | None, int], int]:
@@ -145,16 +158,25 @@ class ThresholdEvaluator:
             for source, by_filter in self._rules_by_reading.items()
         }
         self._rules_by_series: dict[SeriesKey, SeriesRules] = {}
-        self._update_scans(rules)
+
         self._edit = self._edits.compare(rules, device_details, registered)
-        if self._is_first and (holding := {rule.name: rule for rule in rules if rule.holds}):
-            self._edit = Edit(holding, holding, None, {})  # Their values may be older than the first rows to be read.
+        # A backtest gets no list of the registered devices, so any reading may be a state.
+        state_rules = rules if self._is_backtest else self._edits.list_state_rules(rules)
+        self._values.set_state_rules(state_rules)
+        self._update_scans(rules)
+
+        always_holding = {rule.name: rule for rule in rules if rule.holds}
+        self._holding = always_holding | {rule.name: rule for rule in state_rules if rule.follows_kind}
+        if self._is_first and self._holding:  # Their values may be older than the first rows to be read.
+            self._edit = Edit(self._holding, always_holding, None, {})
         self._is_first = False
+
+        self._unconfirmed = UnconfirmedRuns()
         for key, series in self._series.items():
             if series.is_active:
-                for name in series.runs.keys() - {rule.name for rule in self._get_rules(key).alarms}:
-                    del series.runs[name]
+                if series.drop_unwatched(self._get_rules(key)):
                     self._changed.add(key)
+                self._note_unconfirmed(key)
         self._deadlines = {
             key: us_to_datetime(0)
             for key, series in self._series.items()
@@ -162,8 +184,10 @@ class ThresholdEvaluator:
         }
 
     def _update_scans(self, rules: list[AlarmRule]) -> None:
-        """Follow the readings, and exactly the streams that `rules` name."""
+        """Follow the readings, the texts of states, and exactly the streams that `rules` name."""
         names_by_stream = _group_names_by_stream(rules)
+        if state_names := self._values.state_names[""]:
+            names_by_stream[_TEXT_SCAN] = state_names
         self._scans = {stream: scan for stream, scan in self._scans.items() if not stream or stream in names_by_stream}
         for stream in sorted(names_by_stream.keys() - self._scans.keys()):
             # The start of the readings does not advance while no rule watches one.
@@ -171,9 +195,13 @@ class ThresholdEvaluator:
         for stream, scan in self._scans.items():
             scan.set_names(names_by_stream.get(stream, ()))
 
-    def _add_scan(self, stream: str, start: datetime) -> None:
-        positions = self._positions.pop(_name_position_step(stream), {})
-        self._scans[stream] = TableScan(stream, positions, start, self._values, self._timeline)
+    def _add_scan(self, name: str, start: datetime) -> None:
+        positions = self._positions.pop(_name_position_step(name), {})
+        table, stream = (READINGS_TEXT, "") if name == _TEXT_SCAN else (name or READINGS, name)
+        self._scans[name] = TableScan(table, stream, positions, start, self._values, self._timeline)
+
+    def _note_unconfirmed(self, key: SeriesKey) -> None:
+        self._unconfirmed.update(self._series[key], self._get_rules(key).alarms)
 
     def _get_rules(self, key: SeriesKey) -> SeriesRules:
         if key not in self._rules_by_series:
@@ -182,7 +210,7 @@ class ThresholdEvaluator:
                 alarms for watches, alarms in self._rules_by_reading[key[1:]].items() if watches(key[0], details)
             ]
             self._rules_by_series[key] = SeriesRules.from_rules(
-                [alarm.with_device_thresholds(details) for alarms in matching for alarm in alarms]
+                [alarm.resolve_for_device(details) for alarms in matching for alarm in alarms]
             )
         return self._rules_by_series[key]
 
@@ -208,9 +236,7 @@ class ThresholdEvaluator:
             rules = self._get_rules(key)
             start = starts[key]
             for time_us, value, received_us, value_era in values:
-                if (series.is_active or not rules.low <= value <= rules.high) and (
-                    at := us_to_datetime(time_us)
-                ) >= start:
+                if series.is_affected_by(rules, value) and (at := us_to_datetime(time_us)) >= start:
                     evaluations[key].occurrences.extend(
                         series.evaluate(rules, at, value, us_to_datetime(received_us), value_era)
                     )
@@ -230,6 +256,7 @@ class ThresholdEvaluator:
 
     def _project(self, key: SeriesKey) -> list[Occurrence]:
         self._changed.add(key)
+        self._note_unconfirmed(key)
         occurrences, deadline = self._series[key].project(self._get_rules(key), self._progress.present)
         if deadline is None:
             self._deadlines.pop(key, None)
@@ -249,20 +276,18 @@ class ThresholdEvaluator:
         series = self._series.get(values.key)
         if series is not None and (series.is_active or series.is_late(values.first)):
             return True
-        return self._is_beyond(values.key, values.low, values.high)
 
-    def _is_beyond(self, key: SeriesKey, low: float, high: float) -> bool:
-        rules = self._range_by_reading[key[1:]]
-        if low < rules.low or high > rules.high:
-            rules = self._get_rules(key)
-        return low < rules.low or high > rules.high
+        key, low, high, has_watched_text, _ = values
+        if not self._range_by_reading[key[1:]].may_be_triggered(low, high, has_watched_text):
+            return False
+        return self._get_rules(key).may_be_triggered(low, high, has_watched_text)
 
     def _apply_edit(
         self, snapshot: InternalSnapshot, edit: Edit, first_times: dict[SeriesKey, datetime]
     ) -> Iterator[SeriesEvaluation]:
         """Replay the changed rules over the values from before the edit. Later ones are noted in `first_times`."""
         sources = {(rule.reading, rule.stream) for rule in edit.rules.values()}
-        period = _HELD_VALUE_AGE_MAX if any(rule.holds for rule in edit.rules.values()) else _VALUE_AGE_MAX
+        period = _HELD_VALUE_AGE_MAX if self._holding.keys() & edit.rules.keys() else _VALUE_AGE_MAX
         summaries: dict[SeriesKey, SeriesSummary] = {}
         for stream, names in _group_names_by_stream(edit.rules.values()).items():
             summaries |= self._values.summarize(snapshot, stream, names, edit.devices, period)
@@ -288,7 +313,7 @@ class ThresholdEvaluator:
                     first_times[key] = min(at, first_times.get(key, at))
                     continue
                 last_times[key] = at
-                if series.is_active or not rules.low <= value <= rules.high:
+                if series.is_affected_by(rules, value):
                     series.evaluate(rules, at, value, received, era)
         for key, alarms in changed.items():
             yield self._finish_replay(key, alarms, replayed[key], last_times.get(key))
@@ -305,7 +330,7 @@ class ThresholdEvaluator:
         elif summary is not None and self._timeline.get_age_s(summary.received) > _VALUE_AGE_MAX.total_seconds():
             alarms = [rule for rule in alarms if rule.holds]
         rules = SeriesRules.from_rules(alarms)
-        if summary is not None and (summary.low < rules.low or summary.high > rules.high):
+        if summary is not None and rules.may_be_triggered(summary.low, summary.high, summary.has_watched_text):
             delay = timedelta(seconds=max(rule.hold_s + rule.ends_after_s for rule in alarms))
             starts += [summary.recent, min(summary.last, now) - delay - _REPLAY_PERIOD]
         return (rules, self._timeline.find_earliest(min(starts))) if starts else None

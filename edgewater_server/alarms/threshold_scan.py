@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from edgewater.protocol.streams import IMPORTED, READINGS
+from edgewater.protocol.streams import IMPORTED
 from edgewater.protocol.time_units import datetime_to_us, us_to_datetime
 from lake.internal_snapshot import InternalSnapshot
 from lake.tables.sql_quoting import quote_literal
@@ -31,8 +31,8 @@ PARTITION_LAG_MAX = timedelta(days=1)
 """How much later one partition of the message log may reach the lake than another."""
 FIRST_RUN_LOOKBACK = timedelta(hours=1)
 """On its first start, the service also evaluates readings that are up to this old."""
-_SUMMARY_COLUMNS = f"""r.device, r.name, epoch_us(min({EVENT_TIME_SQL})) AS first, min(r.value) AS low,
-    max(r.value) AS high, r.epoch, max(r.seq) AS seq, max(r.received_at) AS received"""
+_SUMMARY_COLUMNS = f"""r.device, r.name, epoch_us(min({EVENT_TIME_SQL})) AS first, r.epoch, max(r.seq) AS seq,
+    max(r.received_at) AS received"""
 _ORIGIN_COLUMNS = ("device", "received_at", "epoch", "seq", "function")
 _QUIET_ROWS_MAX = 500
 """For more rows, a query costs less than checking each."""
@@ -44,16 +44,17 @@ class NewValues(NamedTuple):
     key: SeriesKey
     low: float
     high: float
+    has_watched_text: bool
     first: datetime
 
 
 class TableScan:
-    """Follows the readings, or the columns of `stream`. Rows that were received before `start` are ignored."""
+    """Follows the readings in `table`, or the columns of `stream`. Rows received before `start` are ignored."""
 
     def __init__(
-        self, stream: str, positions: StateEntries, start: datetime, values: ValueReader, timeline: Timeline
+        self, table: str, stream: str, positions: StateEntries, start: datetime, values: ValueReader, timeline: Timeline
     ) -> None:
-        self.rows = IncrementalReader(stream or READINGS, positions)
+        self.rows = IncrementalReader(table, positions)
         self.start = start
         self._stream = stream
         self._values = values
@@ -77,9 +78,10 @@ class TableScan:
             return
         self._needs_query &= not self.rows.has_changed(snapshot)
 
-        source = self._values.select(snapshot, self._stream, self._names)
+        source = self._values.select(snapshot, self._stream, [self.rows.table], self._names)
+        columns = f"{_SUMMARY_COLUMNS}, {self._values.format_range_columns()}"
         tail = f"AND r.received_at >= {quote_literal(self.start.isoformat())}::TIMESTAMPTZ GROUP BY ALL"
-        for batch in self.rows.select_new(snapshot, _SUMMARY_COLUMNS, tail, source, has_positions=has_positions):
+        for batch in self.rows.select_new(snapshot, columns, tail, source, has_positions=has_positions):
             if has_positions:
                 self.rows.mark_read(batch)
             self._advance_start(pc.max(batch["received"]).as_py())
@@ -87,13 +89,13 @@ class TableScan:
 
     def _list_summaries(self, batch: pa.RecordBatch) -> Iterator[NewValues]:
         timeline = self._timeline
-        columns = (column.to_pylist() for column in batch.columns[:5])
-        for index, (device, name, first_us, low, high) in enumerate(zip(*columns, strict=True)):
+        columns = (batch[name].to_pylist() for name in ("device", "name", "first", "low", "high", "has_watched_text"))
+        for index, (device, name, first_us, low, high, has_watched_text) in enumerate(zip(*columns, strict=True)):
             first = us_to_datetime(first_us)
             if timeline.has_steps:
                 # The rows may be from both sides of a step. Starting too early does no harm.
                 first += min(timeline.find_era(at).back for at in (first, batch["received"][index].as_py()))
-            yield NewValues((device, name, self._stream), low, high, first)
+            yield NewValues((device, name, self._stream), low, high, has_watched_text, first)
 
     def _advance_start(self, received: datetime) -> None:
         self.start = max(self.start, min(received, self._timeline.now) - PARTITION_LAG_MAX)
@@ -104,6 +106,8 @@ class TableScan:
         if appended is None or appended.num_rows > _QUIET_ROWS_MAX:
             return False
         if not {*_ORIGIN_COLUMNS, "ts"} <= {*appended.column_names}:  # A job has left some out.
+            return False
+        if self._stream and self._values.state_names[self._stream]:  # Only the query reads the texts of a column.
             return False
 
         rows = self._list_watched_values(snapshot, appended)
@@ -133,11 +137,15 @@ class TableScan:
     def _is_quiet(self, row: dict[str, Any], matters: Callable[[NewValues], bool]) -> bool:
         """Return True if the query would count `row`, and find that it affects no series. Any doubt gives False."""
         is_imported = row.pop("function") == IMPORTED
-        if is_imported or None in row.values() or math.isnan(row["value"]) or row["received_at"] < self.start:
+        value = row["value"]
+        is_nan = isinstance(value, float) and math.isnan(value)
+        if is_imported or None in row.values() or is_nan or row["received_at"] < self.start:
             return False
 
         earliest_us = min(row["ts_us"], datetime_to_us(row["received_at"]))
         if self._timeline.has_steps:
             earliest_us = 0  # Only the query finds the ordered time.
         key = row["device"], row["name"], self._stream
-        return not matters(NewValues(key, row["value"], row["value"], us_to_datetime(max(earliest_us, 0))))
+        first = us_to_datetime(max(earliest_us, 0))
+        low, high = (math.inf, -math.inf) if isinstance(value, str) else (value, value)
+        return not matters(NewValues(key, low, high, value in self._values.watched_texts, first))

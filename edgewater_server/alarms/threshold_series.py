@@ -3,6 +3,8 @@
 A run starts with the first value beyond a threshold, and ends with the first value that clears the rule. It becomes an
 alarm when it has lasted long enough. Time alone can also change a run, through `holds`, `ends_after` and `hours`.
 
+A rule on a state (`AlarmRule.is_state`) takes texts as values too. The other rules skip them.
+
 The state only ever reflects values. The time since the last value is applied to a copy (`project()`), because a value
 from that time may still arrive. All times are ordered times (see `timeline.py`).
 """
@@ -12,18 +14,23 @@ from __future__ import annotations
 import copy
 import math
 from collections.abc import Iterator
+from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import NamedTuple
 
 import msgspec
 
+from edgewater.protocol.reading_values import UNAVAILABLE_TEXTS
+
 from .config_types import AlarmRule
-from .occurrence import OUTSIDE_HOURS, Occurrence
+from .occurrence import OUTSIDE_HOURS, UNAVAILABLE, Occurrence
 from .timeline import ZERO, Era
 
 __all__ = ["Moment", "SeriesRules", "SeriesState", "ThresholdRun"]
 
 _SPANS_MAX = 8
+_NO_VALUES = frozenset[float | str]()
+"""Shared, because an empty set for each series of a fleet adds up."""
 _LOOKAHEAD = timedelta(days=1)
 
 
@@ -35,21 +42,39 @@ class Moment(NamedTuple):
 
 
 class SeriesRules(NamedTuple):
-    """A set of rules, and the range of values in which none of them is triggered."""
+    """A set of rules, and the range of values in which none of their thresholds is crossed."""
 
     alarms: list[AlarmRule]
     timed: list[AlarmRule]
     """The rules whose state can change without a value."""
     low: float
     high: float
+    equals: frozenset[float | str]
+    has_state: bool
 
     @classmethod
     def from_rules(cls, alarms: list[AlarmRule]) -> SeriesRules:
         timed = [rule for rule in alarms if rule.holds or rule.ends_after_s or rule.hours]
-        if any(rule.registered for rule in alarms):
-            return cls(alarms, timed, math.inf, -math.inf)
         low = max((rule.below for rule in alarms if rule.below is not None), default=-math.inf)
-        return cls(alarms, timed, low, min((rule.above for rule in alarms if rule.above is not None), default=math.inf))
+        high = min((rule.above for rule in alarms if rule.above is not None), default=math.inf)
+        if any(rule.registered for rule in alarms):
+            low, high = math.inf, -math.inf
+
+        equals = _NO_VALUES
+        if values := [value for rule in alarms for value in rule.equals]:
+            equals = frozenset(values)
+        return cls(alarms, timed, low, high, equals, any(rule.is_state for rule in alarms))
+
+    def is_triggered_by(self, value: float | str) -> bool:
+        return value in self.equals or not (isinstance(value, str) or self.low <= value <= self.high)
+
+    def may_be_triggered(self, low: float, high: float, has_watched_text: bool) -> bool:
+        """Return True if a rule may be triggered by values with this summary."""
+        if low < self.low or high > self.high:
+            return True
+        if not self.equals:
+            return False
+        return has_watched_text or any(isinstance(value, float) and low <= value <= high for value in self.equals)
 
 
 class ThresholdRun(msgspec.Struct, omit_defaults=True):
@@ -69,6 +94,18 @@ class ThresholdRun(msgspec.Struct, omit_defaults=True):
     """How much of the time after `since` did not pass, because the clock stepped."""
     skipped_over: timedelta = ZERO
     """The same for the time after `over`."""
+    text: str | None = None
+    """Takes the place of `value` if a text has triggered the rule."""
+    reason: str | None = None
+    """Why the run is `over`, if the device has not recovered."""
+
+    def set_trigger(self, alarm: AlarmRule, value: float | str) -> None:
+        """Remember the value and the threshold that the alarm's message will name."""
+        if isinstance(value, str):
+            self.value, self.text = None, value
+        else:
+            self.value, self.text = value, None
+            self.bound = alarm.get_exceeded_threshold(value) or 0.0
 
     def get_raise_time(self, alarm: AlarmRule) -> datetime:
         return self.since + self.skipped + timedelta(seconds=alarm.hold_s)
@@ -91,7 +128,9 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
     era: Era = Era()
     """The era in which the last value arrived."""
     held: float | None = None
-    """The last value, if it will start a run when the `hours` of a rule begin."""
+    """The last number, if it will start a run when the `hours` of a rule begin."""
+    held_state: float | str | None = None
+    """The same for the rules on a state, whose last value may be a text."""
     projected_until: datetime | None = None
     """The time up to which a projection has been acted on. A value from just before it must not undo that."""
     settled: dict[str, datetime] = {}
@@ -100,7 +139,16 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
     @property
     def is_active(self) -> bool:
         """Whether the next value matters even if it is in the normal range."""
-        return bool(self.runs) or self.held is not None
+        return bool(self.runs) or self.held is not None or self.held_state is not None
+
+    def is_affected_by(self, rules: SeriesRules, value: float | str) -> bool:
+        """Return False if the next value need not be evaluated."""
+        if self.is_active:
+            return rules.has_state or not isinstance(value, str)
+        return rules.is_triggered_by(value)
+
+    def _get_held(self, alarm: AlarmRule) -> float | str | None:
+        return self.held_state if alarm.is_state else self.held
 
     def is_late(self, at: datetime) -> bool:
         """Return True if a value with the time `at` may change earlier results."""
@@ -111,11 +159,11 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
         while self.is_late(at):
             at = min(at, self.spans.pop()[0])
             self.runs.clear()
-            self.held = None
+            self.held = self.held_state = None
         return at
 
     def evaluate(
-        self, rules: SeriesRules, at: datetime, value: float, received: datetime, era: Era
+        self, rules: SeriesRules, at: datetime, value: float | str, received: datetime, era: Era
     ) -> list[Occurrence]:
         """Process the next value, and return the alarms that have ended since the previous one."""
         was_active = self.is_active
@@ -124,15 +172,14 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
             self.projected_until = None
         self.received = received
         self.era = era
-        is_beyond = not rules.low <= value <= rules.high
+
+        is_beyond = rules.is_triggered_by(value)
         for alarm in rules.alarms:
-            is_affected = alarm.name in self.runs or (is_beyond and alarm.get_exceeded_threshold(value) is not None)
+            is_affected = alarm.name in self.runs or (is_beyond and alarm.is_triggered_by(value))
             if is_affected and (occurrence := self._evaluate_rule(alarm, at, value)):
                 ended.append(occurrence)
-        self.held = None
-        for alarm in rules.timed:
-            if alarm.holds and alarm.hours and alarm.get_exceeded_threshold(value) is not None:
-                self.held = value
+        self._hold_for_hours(rules, value)
+
         if was_active:
             self.spans[-1] = self.spans[-1][0], at
         elif self.is_active:
@@ -141,21 +188,39 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
                 self.spans[:2] = [(self.spans[0][0], self.spans[1][1])]
         return ended
 
-    def _evaluate_rule(self, alarm: AlarmRule, at: datetime, value: float) -> Occurrence | None:
+    def _hold_for_hours(self, rules: SeriesRules, value: float | str) -> None:
+        self.held_state = None
+        if not isinstance(value, str):
+            self.held = None
+
+        for alarm in rules.timed:
+            if alarm.holds and alarm.hours and alarm.is_triggered_by(value):
+                if alarm.is_state:
+                    self.held_state = value
+                else:
+                    self.held = float(value)
+
+    def _evaluate_rule(self, alarm: AlarmRule, at: datetime, value: float | str) -> Occurrence | None:
+        """Apply a value that triggers the rule or falls into its run. Return the alarm if the value ends it."""
+        if not alarm.is_state and isinstance(value, str):
+            return None
         if alarm.hours is not None and at - self.era.back not in alarm.hours:
             return None
+
         run = self.runs.get(alarm.name)
-        bound = alarm.get_exceeded_threshold(value)
         if run is None:
-            if bound is None:
-                return None
-            run = self.runs[alarm.name] = ThresholdRun(at, bound)
-        if bound is not None and not run.raised:
-            run.value = value
-            run.bound = bound
+            run = self.runs[alarm.name] = ThresholdRun(at, 0.0)
+        is_triggered = alarm.is_triggered_by(value)
+        if is_triggered and not run.raised:
+            run.set_trigger(alarm, value)
+
+        is_unavailable = not is_triggered and value in UNAVAILABLE_TEXTS
+        if is_unavailable and run.raised and alarm.has_call:
+            return None  # A leak sensor that drowns must not open the valve again.
+
         is_cleared = alarm.is_cleared_by(value)
         if alarm.times is not None:
-            run.recent = (run.recent << 1 | (bound is not None)) % (1 << alarm.times[1])
+            run.recent = (run.recent << 1 | is_triggered) % (1 << alarm.times[1])
             is_cleared = is_cleared and not run.recent
             run.raised |= run.recent.bit_count() >= alarm.times[0]
         elif not run.raised and (alarm.holds or not is_cleared):
@@ -164,10 +229,13 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
             run.over = None
             run.skipped_over = ZERO
             return None
-        run.over = run.over or at
+
+        if run.over is None:
+            run.over = at
+            run.reason = UNAVAILABLE if is_unavailable else None
         if run.raised and at < (run.get_end_time(alarm) or at):
             return None
-        return self._end_run(alarm, run.over, self.era)
+        return self._end_run(alarm, run.over, self.era, run.reason)
 
     def pass_time(self, rules: SeriesRules, until: datetime, received: datetime, era: Era) -> list[Occurrence]:
         """Apply the time from the last value to `until`, which the server's clock shows as `received`."""
@@ -192,12 +260,9 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
                 ended.append(self._wait(alarm, at, era))
                 if not is_inside:
                     ended.append(self._end_run(alarm, at, era, OUTSIDE_HOURS))
-                elif (
-                    alarm.holds
-                    and self.held is not None
-                    and (bound := alarm.get_exceeded_threshold(self.held)) is not None
-                ):
-                    run = ThresholdRun(at, bound, self.held, skipped=max(ZERO, skipped - (at - last)))
+                elif alarm.holds and (held := self._get_held(alarm)) is not None and alarm.is_triggered_by(held):
+                    run = ThresholdRun(at, 0.0, skipped=max(ZERO, skipped - (at - last)))
+                    run.set_trigger(alarm, held)
                     self.runs.setdefault(alarm.name, run)
             ended.append(self._wait(alarm, until, era))
         return [*filter(None, ended)]
@@ -209,7 +274,7 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
         if alarm.holds and until >= run.get_raise_time(alarm):
             run.raised = True
         if run.over is not None and until > (run.get_end_time(alarm) or until):
-            return self._end_run(alarm, run.over, era)
+            return self._end_run(alarm, run.over, era, run.reason)
         return None
 
     def _end_run(self, alarm: AlarmRule, until: datetime, era: Era, reason: str | None = None) -> Occurrence | None:
@@ -245,7 +310,7 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
         """Yield the times at which a rule's state may change without a value."""
         for alarm in rules.timed:
             run = self.runs.get(alarm.name)
-            if alarm.hours and (run is not None or self.held is not None):
+            if alarm.hours and (run is not None or self._get_held(alarm) is not None):
                 start = after - era.back
                 changes = alarm.hours.list_changes(start, start + _LOOKAHEAD)
                 yield changes[1][0] + era.back if len(changes) > 1 else after + _LOOKAHEAD
@@ -263,9 +328,22 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
         self, alarm: AlarmRule, run: ThresholdRun, until: datetime | None, era: Era, reason: str | None = None
     ) -> Occurrence:
         since, until = run.since - era.back, until and until - era.back
-        return Occurrence(
-            alarm, self.device, self.reading, since, until, run.value, run.bound, offset=era.back, reason=reason
+        bound = None if alarm.equals else run.bound
+        occurrence = Occurrence(
+            alarm, self.device, self.reading, since, until, run.value, bound, offset=era.back, reason=reason
         )
+        return occurrence if run.text is None else replace(occurrence, more={"value": run.text})
+
+    def drop_unwatched(self, rules: SeriesRules) -> bool:
+        """Drop the state that none of `rules` keeps up to date. Return True if there was any."""
+        names = self.runs.keys() - {rule.name for rule in rules.alarms}
+        for name in names:
+            del self.runs[name]
+
+        if self.held_state is not None and not rules.has_state:
+            self.held_state = None
+            return True
+        return bool(names)
 
     def replace_runs(self, alarms: list[AlarmRule], replayed: SeriesState) -> None:
         """Take the state of `alarms` from `replayed`, which has evaluated only these rules."""
@@ -275,6 +353,7 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
             return
         self.runs |= replayed.runs
         self.held = self.held if replayed.held is None else replayed.held
+        self.held_state = self.held_state if replayed.held_state is None else replayed.held_state
         start, end = replayed.spans[-1]
         if not self.is_late(end):
             self.received = replayed.received

@@ -22,6 +22,7 @@ __all__ = [
     "is_sequenced",
     "is_stream",
     "list_value_columns",
+    "select_readings",
     "select_values",
 ]
 
@@ -53,27 +54,24 @@ def select_values(snapshot: InternalSnapshot, stream: str, names: Iterable[str],
     """
     names = sorted(names)
     if not stream:
-        selects = _select_readings(names, with_text=with_text)
-    elif is_stream(snapshot, stream):
-        columns = _get_columns(snapshot, stream)
-        selects = [_select_column(snapshot, stream, name) for name in names if name.lower() in columns]
-    else:
-        selects = []
+        return select_readings([READINGS, READINGS_TEXT] if with_text else [READINGS], names)
+
+    columns = _get_columns(snapshot, stream) if is_stream(snapshot, stream) else {}
+    selects = [_select_column(snapshot, stream, name) for name in names if name.lower() in columns]
     return " UNION ALL ".join(selects) or _NO_ROWS_SQL
 
 
-def _select_readings(names: list[str], *, with_text: bool) -> list[str]:
-    if not names:
-        return []
+def select_readings(tables: Iterable[str], names: Iterable[str]) -> str:
+    """Return a SELECT like that of `select_values()`, from `readings`, `readings_text` or both."""
+    name_list = ", ".join(map(quote_literal, sorted(names)))
+    if not name_list:
+        return _NO_ROWS_SQL
 
-    cells_by_table = {READINGS: "value, NULL::VARCHAR AS text"}
-    if with_text:
-        cells_by_table[READINGS_TEXT] = "NULL::DOUBLE AS value, value AS text"
-    name_list = ", ".join(map(quote_literal, names))
-    return [
-        f"SELECT device, name, ts, received_at, {cells}, {_ORIGIN_SQL} FROM {table} WHERE name IN ({name_list})"  # noqa: S608 - quoted
-        for table, cells in cells_by_table.items()
-    ]
+    cells = {READINGS: "value, NULL::VARCHAR AS text", READINGS_TEXT: "NULL::DOUBLE AS value, value AS text"}
+    return " UNION ALL ".join(
+        f"SELECT device, name, ts, received_at, {cells[table]}, {_ORIGIN_SQL} FROM {table} WHERE name IN ({name_list})"  # noqa: S608 - quoted
+        for table in tables
+    )
 
 
 def _select_column(snapshot: InternalSnapshot, stream: str, name: str) -> str:
@@ -124,8 +122,8 @@ def get_arrival_column(snapshot: InternalSnapshot, table: str) -> str:
     return "received_at" if _has_column(_get_columns(snapshot, table), "received_at", "timestamp") else "ts"
 
 
-def explain_unusable_column(snapshot: InternalSnapshot, stream: str, name: str) -> str:
-    """Return why the column `name` of `stream` has no numbers for a rule, or an empty string if it can have some."""
+def explain_unusable_column(snapshot: InternalSnapshot, stream: str, name: str, *, with_text: bool = False) -> str:
+    """Return why the column `name` of `stream` has no values for a rule, or an empty string if it can have some."""
     if reason := _explain_unusable_table(snapshot, stream):
         return reason
 
@@ -133,8 +131,8 @@ def explain_unusable_column(snapshot: InternalSnapshot, stream: str, name: str) 
     if name.lower() not in columns:
         return f"the stream {stream} has no column {quote_value(name)} yet{_suggest(name.lower(), columns)}"
     number_columns, _ = list_value_columns(snapshot, stream, name)
-    if not number_columns:
-        column_type = columns[name.lower()].type
+    column_type = columns[name.lower()].type
+    if not (number_columns or (with_text and column_type == "string")):
         return f"the column {name} of {stream} has the type {column_type}; send a number in a column of its own"
     return ""
 

@@ -31,6 +31,7 @@ def _combine_rules(rules: list[AlarmRule], registry: Mapping[str, RegistryEntry]
         if (present := keys & entry.values.keys())
     }
     limits = {limit for rule in rules for limit in (rule.above, rule.below, rule.ends_above, rule.ends_below)}
+    limits.update(value for rule in rules for value in rule.equals if isinstance(value, float))
     limits.update(by_device.pop(ALL_DEVICES, ()))
     return ReadingThresholds(
         limits=sorted(limit for limit in limits if limit is not None),

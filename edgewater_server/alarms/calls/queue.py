@@ -271,9 +271,12 @@ class CallQueue:
             for record in records
             if record.rule in rules.alarms and rules.alarms[record.rule].kind == RuleKind.THRESHOLD
         }
-        latest = read_latest_times(snapshot, keys.values(), since)
-        for record, key in keys.items():
-            record.measured_at = latest.get(key, record.measured_at)
+        for with_text in (False, True):
+            group = {record: key for record, key in keys.items() if rules.alarms[record.rule].is_state == with_text}
+            latest = read_latest_times(snapshot, group.values(), since, with_text=with_text)
+            for record, key in group.items():
+                record.measured_at = latest.get(key, record.measured_at)
+
         for record in records:
             if _is_stale(record, now) and record.detail != _STALE:
                 record.detail = _STALE

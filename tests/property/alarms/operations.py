@@ -43,7 +43,8 @@ class Rule:
     above: int | Literal["high"] | None = None
     ends_below: int | None = None
     for_s: int = 0
-    holds: bool = False
+    equals: tuple[int | str, ...] = ()
+    holds: bool | None = None
     times: tuple[int, int] | None = None
     ends_after_s: int = 0
     silent_s: int = 0
@@ -51,9 +52,15 @@ class Rule:
     """The rule's `hours`: the minutes after START at which they begin and end."""
     is_resolved: bool = False
     """Set by the oracle if `above` was "high". Writing that number in its place is an edit."""
+    is_state: bool = False
+    """Set by the oracle if texts count for the device."""
+    is_held_by_kind: bool = False
+    """Set by the oracle if `holds` comes from the registry. Writing it into the rule is an edit."""
 
     def __repr__(self) -> str:
-        values = (f"{field.name}={value!r}" for field in fields(self) if (value := getattr(self, field.name)))
+        values = (
+            f"{field.name}={value!r}" for field in fields(self) if (value := getattr(self, field.name)) != field.default
+        )
         return f"Rule({', '.join(values)})"
 
 
@@ -67,7 +74,7 @@ class Send:
     """A reading arrives. It was taken `age_s` ago; if that is negative, its timestamp is in the future."""
 
     device: str
-    value: int
+    value: int | str
     age_s: int = 0
     is_imported: bool = False
 

@@ -16,7 +16,7 @@ from .row_rules import CONDITIONS, Row
 class Reading(NamedTuple):
     time_s: int
     received_s: int
-    value: int
+    value: int | str
 
 
 class Period(NamedTuple):
@@ -73,9 +73,10 @@ def find_present(readings: list[Reading], now_s: int) -> int:
 
 def replay_limit(rule: Rule, readings: list[Reading], now_s: int) -> list[Period]:
     """Return the periods in which a limit's condition held for long enough, stepping through time."""
-    values = defaultdict[int, list[int]](list)
+    values = defaultdict[int, list[int | str]](list)
     for reading in readings:
-        values[reading.time_s].append(reading.value)
+        if rule.is_state or not isinstance(reading.value, str):
+            values[reading.time_s].append(reading.value)
     periods, recent = [], []
     held = since_s = cleared_s = None
     is_raised = False
@@ -91,7 +92,7 @@ def replay_limit(rule: Rule, readings: list[Reading], now_s: int) -> list[Period
             is_raised = True
         if cleared_s is not None and time_s - cleared_s > rule.ends_after_s:
             finish(cleared_s)
-        is_starting = rule.holds and held is not None and not is_in_hours(rule, time_s - 5)
+        is_starting = bool(rule.holds) and held is not None and not is_in_hours(rule, time_s - 5)
         arrived = [held] * is_starting + values[time_s]
         held = arrived[-1] if arrived else held
         if not is_in_hours(rule, time_s):
@@ -99,12 +100,14 @@ def replay_limit(rule: Rule, readings: list[Reading], now_s: int) -> list[Period
             recent.clear()
             continue
         for value in arrived:
-            recent.append(value > rule.above)
-            if since_s is None and value > rule.above:
+            is_compared = not rule.equals and not isinstance(value, str)
+            is_bad = value > rule.above if is_compared else value in rule.equals
+            recent.append(is_bad)
+            if since_s is None and is_bad:
                 since_s = time_s
             if since_s is None:
                 continue
-            is_clear = value <= (rule.ends_below or rule.above)
+            is_clear = value <= (rule.ends_below or rule.above) if is_compared else not is_bad
             if rule.times:
                 count = sum(recent[-rule.times[1] :])
                 is_raised, is_clear = is_raised or count >= rule.times[0], is_clear and count == 0
@@ -175,6 +178,11 @@ class Oracle:
             return None
         if rule.above == "high":
             rule = replace(rule, above=int(entry["heat.high"]), is_resolved=True)
+        may_hold = rule.kind == "limit" and rule.holds is not False and not rule.times
+        if rule.equals:
+            rule = replace(rule, is_state=True, holds=may_hold)
+        elif may_hold and not rule.ends_after_s and entry.get("heat.kind") == "state":
+            rule = replace(rule, is_state=True, holds=True, is_held_by_kind=rule.holds is None)
         return replace(rule, to=())
 
     def _limit(self, watch: _Watch, rule: Rule, device: str, now_s: int) -> None:
@@ -245,6 +253,7 @@ class Oracle:
     def _begin(self, watch: _Watch, rule: Rule, device: str, period: Period) -> None:
         self.counts["returned after close"] += any(alarm.is_closed for alarm in watch.alarms)
         self.counts["raised by an inherited site"] += bool(rule.site and not self.registry[device].get("site"))
+        self.counts.update({"raised by a text": bool(rule.equals), "held by its kind": rule.is_held_by_kind})
         watch.alarms.append(alarm := Alarm(self.rules[rule.name], device, period))
         if period.until_s is None:
             self._tell(alarm, "raised", f"{rule.kind} raised")

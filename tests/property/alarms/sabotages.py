@@ -39,6 +39,11 @@ SABOTAGES = {
     "unexpected-devices-stay-silent": _replace(
         2, "no_data_rules:NoDataEvaluator._find_end", "and may_be_silent(", "and False and may_be_silent("
     ),
+    # States
+    "texts-are-not-scanned": _replace(
+        -2, "threshold_rules:ThresholdEvaluator._update_scans", "names_by_stream[_TEXT_SCAN] = state_names", "pass"
+    ),
+    "kinds-hold-nothing": _replace(-2, "config_types:AlarmRule.resolve_for_device", "holds=True, ", ""),
     # Time
     "time-alone-changes-nothing": _replace(
         4, "threshold_rules:ThresholdEvaluator.evaluate", "at <= present.at", "False"

@@ -10,6 +10,7 @@ and between two readings of each device that are on time.
 
 from __future__ import annotations
 
+import math
 import random
 from collections import defaultdict
 from collections.abc import Iterator
@@ -25,6 +26,7 @@ REMOTE_SEEDS_FROM = 1_000_000
 ROUNDS = 10
 _KINDS = {"hot": "limit", "warm": "limit", "glowing": "limit", "silent": "silence", "due": "query"}
 _VALUES = (20, 20, 60, 70, 80, 90, 90, 100)
+_TEXTS = ("FAULT", "FAULT", "FAULT", "JAM", "RUN", "unavailable", "")
 _STEPS_S = (-200_000, -10_800, -1800, -201, -31, 31, 201, 1800, 10_800, 200_000)
 _REGISTRY = {
     "site": ("north", "north", "south"),
@@ -35,6 +37,9 @@ _REGISTRY = {
 
 
 def generate_scenario(seed: int) -> list[op.Operation]:
+    """Return the operations of a seed. A negative one has texts, `equals`, and a reading whose kind changes."""
+    if seed < 0:
+        return list(_StateGenerator(seed).generate())
     if seed >= REMOTE_SEEDS_FROM:
         return list(generate_remote_sites(random.Random(seed)))
     return list(_Generator(seed).generate())
@@ -115,7 +120,7 @@ class _Generator:
             if self._chance(0.05):  # A backlog of normal values, which can show that an alarm never was.
                 yield from (self._send(device, 20, age_s) for age_s in range(280, 0, -40))
 
-    def _send(self, device: str, value: int, age_s: int) -> op.Send:
+    def _send(self, device: str, value: int | str, age_s: int) -> op.Send:
         age_s = min(age_s, self._now_s - 10)  # Nobody is told of what was over before the first start.
         times_s = self._times_s[device]
         is_newest = self._now_s - age_s >= max(times_s, default=0)
@@ -179,3 +184,43 @@ class _Generator:
             )
         )
         return replace(rule, above=above, ends_below=ends_below, **timing)
+
+
+class _StateGenerator(_Generator):
+    def __init__(self, seed: int) -> None:
+        super().__init__(seed)
+        self._last_number_s = dict.fromkeys(DEVICES, -math.inf)
+
+    def generate(self) -> Iterator[op.Operation]:
+        yield from (op.Register(device, "heat.kind", "state") for device in DEVICES if self._chance(0.4))
+        for operation in super().generate():
+            if not (isinstance(operation, op.SetRule) and operation.rule.kind in op.ROW_KINDS):
+                yield operation
+
+    def _send(self, device: str, value: int | str, age_s: int) -> op.Send:
+        # The newest reading is on time, so the device's present is the same for rules that skip texts.
+        is_text = self._chance(0.4)
+        if age_s < 0 or self._now_s - age_s >= self._last_number_s[device]:
+            age_s = 0
+        if not is_text and not age_s:
+            self._last_number_s[device] = self._now_s
+        return super()._send(device, self._random.choice(_TEXTS) if is_text else value, age_s)
+
+    def _generate_changes(self) -> Iterator[op.Operation]:
+        yield from super()._generate_changes()
+        if self._chance(0.25):
+            kind = self._random.choice(("state", "state", "counter", ""))
+            yield op.Register(self._random.choice(DEVICES), "heat.kind", kind)
+
+    def _make_rule(self, name: str) -> Rule:
+        rule = super()._make_rule(name)
+        if rule.kind != "limit":
+            return rule
+
+        choice = self._random.choice
+        if not rule.times:
+            rule = replace(rule, for_s=choice((0, 45, 45, 125)), holds=choice((None, None, False, rule.holds)))
+        if name == "glowing":
+            equals = choice((("FAULT",), ("FAULT", "JAM"), ("FAULT", 90), ("unavailable",)))
+            rule = replace(rule, equals=equals, above=None, ends_below=None)
+        return rule

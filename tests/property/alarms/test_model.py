@@ -25,6 +25,7 @@ EVENTS = {
     *("visibly failing", "others told of a failure", "sent to a removed address"),
 }
 REMOTE_EVENTS = {"rise late by design", "table late by design", "raised by an inherited site", "no longer watched"}
+STATE_EVENTS = {"raised by a text", "held by its kind", "limit ended", "taken back", "raised by an edit", "late"}
 
 
 def run_seeds(seeds: Iterable[int]) -> Counter[str]:
@@ -60,6 +61,18 @@ def test_alarms_equal_a_replay_for_remote_sites_in_many_seeds(seed: int) -> None
     counts = run_seeds(range(REMOTE_SEEDS_FROM + seed, REMOTE_SEEDS_FROM + seed + 20))
     assert counts[UNSPECIFIED] <= 5
     assert counts.keys() >= REMOTE_EVENTS
+
+
+def test_alarms_equal_a_replay_for_texts_and_states() -> None:
+    assert run_seeds([-2]).keys() >= STATE_EVENTS
+
+
+@pytest.mark.extended
+@pytest.mark.timeout(3600)
+def test_alarms_equal_a_replay_for_texts_and_states_in_many_seeds(seed: int) -> None:
+    counts = run_seeds(range(-seed - 20, -seed))
+    assert counts[UNSPECIFIED] <= 5
+    assert counts.keys() >= STATE_EVENTS
 
 
 @pytest.mark.extended

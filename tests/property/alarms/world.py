@@ -22,7 +22,7 @@ from lake.devices.registry import update_registry
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits, Result, run_query
 from lake.query.name_resolution import prepare_query
-from lake.tables.schema import READINGS
+from lake.tables.schema import READINGS, READINGS_TEXT
 from lake.tables.staging import PositionUpdate
 from tests.support.fakes.ingest_status import build_ingest_status
 
@@ -130,7 +130,10 @@ class World:
             self._held = []  # They have been committed.
         self._held_origin = origin
         self._held += self._rows
-        appends = {"readings": pa.Table.from_pylist(self._held, READINGS)}
+        appends = {}
+        for table, schema, value_type in (("readings", READINGS, int), ("readings_text", READINGS_TEXT, str)):
+            if rows := [row for row in self._held if isinstance(row["value"], value_type)]:
+                appends[table] = pa.Table.from_pylist(rows, schema)
         link = PositionUpdate(
             job="readings", partition=0, origin_transaction=origin, offset=self._seq, topic_id="", last_record_crc=None,
             state=b"",
@@ -197,6 +200,7 @@ def _format_rule(rule: Rule) -> str:
         "ends_after": rule.ends_after_s and f"{rule.ends_after_s}s",
         "above": rule.above,
         "ends_below": rule.ends_below,
+        "equals": rule.equals,
         "holds": rule.holds,
         "times": rule.times and "{} of {}".format(*rule.times),
     } | {
@@ -207,4 +211,6 @@ def _format_rule(rule: Rule) -> str:
         "latest": {"sql": f"SELECT device FROM latest WHERE value > {LATEST_ABOVE}"},
         "table": {"table": "readings", "ends_after": f"{PERIOD_S}s"},
     }[rule.kind]
-    return "[[alarms]]\n" + "".join(f"{key} = {json.dumps(value)}\n" for key, value in keys.items() if value)
+    return "[[alarms]]\n" + "".join(
+        f"{key} = {json.dumps(value)}\n" for key, value in keys.items() if value or value is False
+    )

@@ -1,0 +1,145 @@
+"""Rules on states: their messages, warnings and settings. The model test checks when their alarms are open."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pyarrow as pa
+import pytest
+
+from edgewater.errors import SettingsError
+from edgewater_server.alarms.backtest import backtest_rules
+from edgewater_server.alarms.coverage import measure_coverage
+from edgewater_server.alarms.threshold_values import read_latest_times
+from lake.devices.registry import update_registry
+from lake.tables.schema import READINGS, READINGS_TEXT
+from tests.component.edgewater_server.alarms.test_service import AlarmSetup
+from tests.component.edgewater_server.alarms.test_threshold_rules import alarms
+
+RULE = '[[alarms]]\nname = "stoppage"\nreading = "mode"\nfor = "5m"\nto = "me"\n'
+FAULT = RULE + 'equals = "FAULT"\n'
+LIMIT = RULE + "above = 1.5\n"
+
+
+def send(stack: AlarmSetup, value: float | str, minutes_ago: int, stream: str = "") -> datetime:
+    """Store a value that arrived on time, and evaluate the rules. Return its time."""
+    at = datetime.now(UTC) - timedelta(minutes=minutes_ago)
+    row = {"device": "press", "ts": at, "received_at": at, "epoch": 1, "seq": 100_000 - minutes_ago, "row": 0}
+    if stream:
+        stack.lake.write({stream: pa.Table.from_pylist([{**row, "mode": value}])})
+    else:
+        table, schema = ("readings_text", READINGS_TEXT) if isinstance(value, str) else ("readings", READINGS)
+        stack.lake.write({table: pa.Table.from_pylist([{**row, "name": "mode", "value": value}], schema)})
+    stack.process.run_once()
+    return at
+
+
+def register(stack: AlarmSetup, device: str, key: str, value: str) -> None:
+    update_registry(stack.lake, {device: {key: value}}, datetime.now(UTC))
+
+
+def list_warnings(stack: AlarmSetup) -> list[str]:
+    stack.process.run_once()
+    return [notice["text"] for notice in stack.process.get_status_fields()["notices"]]
+
+
+@pytest.mark.parametrize("stream", ["", "presses"])
+def test_lasting_text_raises_an_alarm_until_it_is_unavailable(tmp_path: Path, stream: str) -> None:
+    stack = AlarmSetup(tmp_path, FAULT + (f'stream = "{stream}"\n' if stream else ""))
+    stack.process.run_once()
+    since = send(stack, "FAULT", 20, stream)
+    assert stack.texts() == ["press: mode is FAULT"]
+
+    stack.process = stack.start_service()
+    until = send(stack, "unavailable", 2, stream)
+    assert alarms(stack, "since, until, reason") == [(since, until, "its reading is unavailable")]
+
+    rules, snapshot = stack.process.rules, stack.lake.snapshot()
+    (replayed,) = backtest_rules(stack.lake, rules, lambda _: {}, since - timedelta(hours=1), {})
+    assert (replayed.since, replayed.until) == (since, until)
+
+    coverage = measure_coverage(snapshot, rules)["stoppage"]
+    assert (coverage.text, coverage.warning) == ("on 1 device", "")
+    key = "press", "mode", stream
+    assert read_latest_times(snapshot, [key], since, with_text=True) == {key: since}
+
+
+def test_alarm_with_a_call_stays_open_while_its_reading_is_unavailable(tmp_path: Path) -> None:
+    call = '[to.valve]\ncall = "valve"\nstart = { percent = 0 }\n[[calls]]\nfunction = "valve"\n'
+    stack = AlarmSetup(tmp_path, FAULT.replace('"me"', '["me", "valve"]') + call)
+    send(stack, "FAULT", 50)
+    send(stack, "unavailable", 40)
+    assert alarms(stack) == [("raised",)]
+
+    until = send(stack, "RUN", 30)
+    assert alarms(stack, "until, reason") == [(until, None)]
+
+
+@pytest.mark.parametrize(("equals", "value"), [('"OFF"', 0), ('"7"', 7), ('["it\'s {name}", 2]', "it's {name}")])
+def test_equals_matches_a_state_as_it_is_stored(tmp_path: Path, equals: str, value: float | str) -> None:
+    stack = AlarmSetup(tmp_path, f"{RULE}equals = {equals}\n")
+    send(stack, value, 20)
+    assert stack.texts() == [f"press: mode is {value}"]
+
+
+@pytest.mark.parametrize("equals", ['""', "[]", "nan", '[["FAULT"]]', "{ a = 1 }"])
+def test_equals_that_names_no_state_is_rejected(tmp_path: Path, equals: str) -> None:
+    with pytest.raises(SettingsError, match=r"toml:6: equals has"):
+        AlarmSetup(tmp_path, f"{RULE}equals = {equals}\n")
+
+
+def test_rule_for_a_text_warns_if_the_reading_has_only_numbers(tmp_path: Path) -> None:
+    stack = AlarmSetup(tmp_path, FAULT)
+    send(stack, 2, 20)
+    assert "only as a number" in measure_coverage(stack.lake.snapshot(), stack.process.rules)["stoppage"].warning
+
+
+def test_first_start_finds_a_state_that_began_a_week_ago(tmp_path: Path) -> None:
+    stack = AlarmSetup(tmp_path, LIMIT)
+    register(stack, "*", "mode.kind", "state")
+    since = send(stack, 2, 7 * 24 * 60)
+    assert alarms(stack, "since, state") == [(since, "raised")]
+
+
+@pytest.mark.parametrize(
+    ("key", "value", "states"), [("mode.kind", "state", [("raised",)]), ("expected", "retired", [])]
+)
+def test_waiting_rule_is_a_warning_until_the_registry_settles_it(
+    tmp_path: Path, key: str, value: str, states: list[tuple[str]]
+) -> None:
+    stack = AlarmSetup(tmp_path, LIMIT)
+    send(stack, 2, 20)
+    stack.process.close()
+    stack.process = stack.start_service()
+    (warning,) = list_warnings(stack)
+    assert warning.startswith("alarm 'stoppage' waits for another reading")
+    assert warning.endswith("edgewater devices set press mode.kind=state")
+
+    register(stack, "press", key, value)
+    assert not list_warnings(stack)
+    assert alarms(stack) == states
+
+
+@pytest.mark.parametrize(
+    ("setting", "values"),
+    [("", {1: 2}), ("", {20: 2, 19: 0}), ("", {20: 2, 10: 2}), ("holds = false\n", {20: 2})],
+    ids=["not yet due", "recovered", "confirmed", "on purpose"],
+)
+def test_rule_that_is_not_overdue_is_no_warning(tmp_path: Path, setting: str, values: dict[int, float]) -> None:
+    stack = AlarmSetup(tmp_path, LIMIT + setting)
+    for minutes_ago, value in values.items():
+        send(stack, value, minutes_ago)
+    assert not list_warnings(stack)
+
+
+def test_alarm_continues_when_holds_false_is_new_to_the_stored_rules(tmp_path: Path) -> None:
+    """Earlier releases stored the same digest for a rule with `holds = false` as for one without."""
+    stack = AlarmSetup(tmp_path, LIMIT)
+    since = send(stack, 2, 20)
+    send(stack, 2, 10)
+
+    stack.file.write_text(stack.file.read_text().replace(LIMIT, LIMIT + "holds = false\n"))
+    stack.start_service().run_once()
+    assert alarms(stack, "since, state") == [(since, "raised")]
+    assert len(stack.texts()) == 1
