@@ -24,7 +24,6 @@ __all__ = [
     "ABSENT_TYPES",
     "EMPTY_TEXT",
     "NO_READING",
-    "UNAVAILABLE_TEXTS",
     "ReadingValue",
     "as_integer",
     "check_text",
@@ -41,8 +40,6 @@ _INTEGER = re.compile(r"[+-]?[0-9]+")
 _NUMBER = re.compile(r"[+-]?(?:(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]+)?|inf|infinity)", re.IGNORECASE)
 ABSENT_TYPES = frozenset({"NAType", "NaTType", "MaskedConstant"})
 """The types with which pandas and numpy represent a missing value."""
-UNAVAILABLE_TEXTS = ("unavailable", "unknown")
-"""The texts with which a device says that it has no value. They end a state."""
 
 
 class ReadingValue(NamedTuple):

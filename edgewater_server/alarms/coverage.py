@@ -19,7 +19,6 @@ import msgspec
 
 from edgewater.errors import quote_value
 from edgewater.protocol.names import get_gateway
-from edgewater.protocol.reading_values import UNAVAILABLE_TEXTS
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from edgewater.settings.unmatched_names import UnmatchedName, find_nearest, list_examples
 from edgewater.text.plurals import count_of
@@ -32,6 +31,7 @@ from lake.devices.selector_hints import explain_empty_selection
 from lake.internal_snapshot import InternalSnapshot
 from lake.names.checker import check_names, list_stream_tables
 from lake.names.senders import SenderIndex
+from lake.query.series_spans import UNAVAILABLE_TEXTS
 from lake.tables.schema import BUILTIN_TABLES
 
 from .config import AlarmConfig
@@ -231,7 +231,7 @@ class CoverageMeter:
 
         if _accepts_text(rule):
             coverage.exclude(Gap.ONLY_NULL, nulls - numbers - texts)
-            if all(isinstance(value, str) and value not in UNAVAILABLE_TEXTS for value in rule.equals):
+            if all(isinstance(value, str) and value.lower() not in UNAVAILABLE_TEXTS for value in rule.equals):
                 coverage.exclude(Gap.ONLY_NUMBERS, numbers - texts)
         elif rule.kind != RuleKind.NO_DATA:  # Texts and nulls can stop coming too.
             coverage.exclude(Gap.ONLY_TEXT, texts - numbers)

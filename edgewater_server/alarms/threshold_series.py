@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from edgewater.protocol.reading_values import UNAVAILABLE_TEXTS
+from lake.query.series_spans import UNAVAILABLE_TEXTS
 
 from .config_types import AlarmRule
 from .occurrence import OUTSIDE_HOURS, UNAVAILABLE, Occurrence
@@ -214,7 +214,7 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
         if is_triggered and not run.raised:
             run.set_trigger(alarm, value)
 
-        is_unavailable = not is_triggered and value in UNAVAILABLE_TEXTS
+        is_unavailable = not is_triggered and isinstance(value, str) and value.lower() in UNAVAILABLE_TEXTS
         if is_unavailable and run.raised and alarm.has_call:
             return None  # A leak sensor that drowns must not open the valve again.
 

@@ -11,12 +11,12 @@ from typing import NamedTuple
 
 import pyarrow as pa
 
-from edgewater.protocol.reading_values import UNAVAILABLE_TEXTS
 from edgewater.protocol.streams import IMPORTED, READINGS, READINGS_TEXT
 from edgewater.protocol.time_units import us_to_datetime
 from lake.devices.inheritance import build_gateway_sql
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import Relation
+from lake.query.series_spans import UNAVAILABLE_TEXTS
 from lake.tables.sql_quoting import quote_literal
 from lake.transaction_log.records import Column
 
@@ -198,7 +198,7 @@ def read_latest_times(
     """Return the time of the latest live value of those series that have received one since `since`."""
     is_value = "NOT isnan(value)"
     if with_text:
-        is_value += f" OR NOT {_format_membership('text', UNAVAILABLE_TEXTS)}"
+        is_value += f" OR NOT {_format_membership('lower(text)', UNAVAILABLE_TEXTS)}"
 
     latest: dict[SeriesKey, datetime] = {}
     for stream in {key[2] for key in keys}:

@@ -52,7 +52,7 @@ def test_lasting_text_raises_an_alarm_until_it_is_unavailable(tmp_path: Path, st
     assert stack.texts() == ["press: mode is FAULT"]
 
     stack.process = stack.start_service()
-    until = send(stack, "unavailable", 2, stream)
+    until = send(stack, "UNAVAILABLE", 2, stream)
     assert alarms(stack, "since, until, reason") == [(since, until, "its reading is unavailable")]
 
     rules, snapshot = stack.process.rules, stack.lake.snapshot()
