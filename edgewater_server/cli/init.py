@@ -90,10 +90,7 @@ def _render_files() -> dict[str, tuple[str, str]]:
     from stream_jobs.jobs.template import JOB_TEMPLATE, TEST_TEMPLATE
 
     return {
-        SETTINGS_FILE.name: (
-            _SETTINGS.format(timezone=find_machine_timezone()),
-            "the files to run, the time zone and an alarm rule",
-        ),
+        SETTINGS_FILE.name: (_SETTINGS.format(timezone=find_machine_timezone()), "the files to run, and an alarm rule"),
         "boiler.py": (render_function_file("boiler"), "functions, which take readings"),
         "heat.py": (JOB_TEMPLATE.format(name="heat", table="heat"), "a job, which derives tables"),
         "test_boiler.py": (render_test_file("boiler"), "tests of the functions, for pytest"),
