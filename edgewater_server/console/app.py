@@ -11,6 +11,7 @@
     GET  /api/newest            the newest pictures, arrays and other bytes of one device; ?id=
     GET  /api/series            chart data; ?device= &from= &to= (Unix seconds) &points= &name=
     GET  /api/columns           the same for the numeric columns of a device's streams; ?device= &from= &to= &points=
+    GET  /api/kinds             a device's counters as their use, and its states as steps; ?device= &from= &to=
     GET  /api/alarms            open alarms, those of the last 30 days, the rules, and the receivers that fail;
                                 with ?device= only that device's, and with ?from= those since that time
     GET  /api/calls             the gateway's latest calls, and the devices that serve each function
@@ -115,6 +116,7 @@ class ConsoleApp:
             Route("/api/newest", self._get_newest_values),
             Route("/api/series", self._get_series),
             Route("/api/columns", self._get_stream_columns),
+            Route("/api/kinds", self._get_counters_and_states),
             Route("/api/alarms", self._get_alarms),
             *(
                 Route(f"/api/do/{action}", self._post_change, methods=["POST"])
@@ -277,6 +279,21 @@ class ConsoleApp:
         snapshot = self._get_local_snapshot()
         streams = list_streams(snapshot, device["readings"])
         return JSONResponse(query_stream_columns(snapshot, name, streams, device.get("register", {}), span, points))
+
+    def _get_counters_and_states(self, request: Request) -> Response:
+        from .reading_kinds.device_page import query_counters_and_states
+        from .stream_columns import list_streams
+
+        name = request.query_params.get("device", "")
+        span = _get_number_param(request, "from"), _get_number_param(request, "to")
+        device = self._devices.get_device(name)
+        if device is None:
+            return _build_unknown_device_response(name)
+
+        snapshot = self._get_local_snapshot()
+        streams = list_streams(snapshot, device["readings"])
+        registered = device.get("register", {})
+        return JSONResponse(query_counters_and_states(snapshot, name, streams, registered, span, time.time()))
 
     def _get_alarms(self, request: Request) -> Response:
         from edgewater_server.alarms.table import LISTED_MAX, list_alarms

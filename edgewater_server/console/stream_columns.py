@@ -29,7 +29,7 @@ from .device_history import (
 )
 from .local_days import LocalDays
 
-__all__ = ["list_streams", "query_stream_columns"]
+__all__ = ["describe_column", "list_streams", "query_stream_columns"]
 
 _POSITION_COLUMNS = ("epoch", "seq", "row")
 _DAY_S = 86_400
@@ -64,7 +64,7 @@ def query_stream_columns(
         stream, name = columns[queried]
         queried += 1
         if line := _query_line(snapshot, select_values(snapshot, stream, [name]), (device, start, end), step):
-            results.append({**_describe_column(registry_values, stream, name), **line})
+            results.append({**describe_column(registry_values, stream, name), **line})
     return {"from": start, "to": end, "step": step, "columns": results, "more": len(columns) - queried}
 
 
@@ -74,7 +74,7 @@ def _list_numeric_columns(snapshot: InternalSnapshot, stream: str) -> list[str]:
     return [name for name in names if name not in left_out and not explain_unusable_column(snapshot, stream, name)]
 
 
-def _describe_column(registry_values: Mapping[str, str], stream: str, name: str) -> dict[str, Any]:
+def describe_column(registry_values: Mapping[str, str], stream: str, name: str) -> dict[str, Any]:
     unit, low, high = (get_reading_setting(registry_values, stream, name, key) for key in ("unit", "low", "high"))
     return {"stream": stream, "name": name, "unit": unit, "low": parse_limit(low), "high": parse_limit(high)}
 

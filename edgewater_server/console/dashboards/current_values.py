@@ -40,6 +40,11 @@ def _get_reading_name(alarm: dict[str, Any]) -> str:
     return "" if alarm.get("stream") else alarm["reading"] or ""
 
 
+def _describe_value(row: dict[str, Any]) -> dict[str, Any]:
+    value = row["text"] if row["value"] is None else finite_or_none(row["value"])
+    return {"value": value, "at": finite_or_none(row["seen_at"])}
+
+
 class CurrentValues:
     """The latest values of the readings that have been fetched, with their limits and alarms."""
 
@@ -101,11 +106,18 @@ class CurrentValues:
         ]
 
     def list_lines(self, readings: Sequence[_Reading], start_s: int) -> list[Candidate]:
-        """Return a candidate for each of `readings` that has had a number since `start_s`."""
+        """Return a candidate for each of `readings` that has had a number since `start_s`.
+
+        A counter or a state may have any value from any time, since it still holds or is shown as unknown.
+        """
         candidates = []
         for reading in readings:
-            row = self._numbers.get(reading)
-            if row is None or (row["at"] or 0) < start_s:
+            has_kind = self._fleet.get_kind(*reading) is not None
+            row = self._latest.get(reading) if has_kind else self._numbers.get(reading)
+            if row is None:
+                continue
+            is_expected = has_kind and not self._fleet.is_retired(reading[0])
+            if (row["at"] or 0) < start_s and not is_expected:
                 continue
             # The last value of a retired device is no reason for attention.
             number = None if self._fleet.is_retired(reading[0]) else row["value"]
@@ -130,6 +142,11 @@ class CurrentValues:
             urgency = Urgency.NONE
         return Candidate(device, name, urgency, excess)
 
+    def get_latest(self, reading: _Reading) -> dict[str, Any] | None:
+        """Return the latest `value` of a reading and its time `at`, or None if it has no rows."""
+        row = self._latest.get(reading)
+        return None if row is None else _describe_value(row)
+
     def get_value(self, candidate: Candidate) -> float | None:
         """Return the current value if it is a finite number."""
         value: float | None = finite_or_none(self._latest[candidate.device, candidate.name]["value"])
@@ -145,8 +162,7 @@ class CurrentValues:
         reading = self._fleet.describe_reading(device, name)
         description = {
             **reading,
-            "value": row["text"] if row["value"] is None else finite_or_none(row["value"]),
-            "at": finite_or_none(row["seen_at"]),
+            **_describe_value(row),
             "state": compare_with_limits(row["value"], reading["low"], reading["high"]),
         }
         if alarms := self._open_alarms.get(device):

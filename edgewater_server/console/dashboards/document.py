@@ -24,11 +24,12 @@ __all__ = [
     "Panel",
     "SqlPanel",
     "StatePanel",
+    "TotalPanel",
     "ValuePanel",
     "decode_dashboard",
 ]
 
-VERSION = 3
+VERSION = 4
 PANELS_MAX = 24
 LINES_MAX = 12
 
@@ -51,10 +52,11 @@ class _Panel(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
 
 class ChartPanel(_Panel, frozen=True, tag="chart"):
-    """A line for each reading of each selected device."""
+    """A line for each reading of each selected device. A state has steps, and a counter a bar for `every` period."""
 
     readings: Annotated[tuple[_Reading, ...], Meta(min_length=1, max_length=LINES_MAX)]
     device: _Name = ""
+    every: Literal["hour", "day", "month"] | UnsetType = UNSET
 
 
 class ValuePanel(_Panel, frozen=True, tag="value"):
@@ -79,6 +81,10 @@ class StatePanel(ValuePanel, frozen=True, tag="state"):
     """The current state of a reading that is on or off or a text, and its timeline."""
 
 
+class TotalPanel(ValuePanel, frozen=True, tag="total"):
+    """The use that a counter has counted in the time range, for each selected device."""
+
+
 class SqlPanel(_Panel, frozen=True, tag="sql"):
     """The result of a SELECT, which may use the parameters `$from`, `$to`, `$step` and `$devices`."""
 
@@ -90,13 +96,13 @@ class AlarmsPanel(_Panel, frozen=True, tag="alarms"):
     """The open alarms of the selected devices."""
 
 
-Panel = ChartPanel | ValuePanel | GaugePanel | StatePanel | SqlPanel | AlarmsPanel
+Panel = ChartPanel | ValuePanel | GaugePanel | StatePanel | TotalPanel | SqlPanel | AlarmsPanel
 
 
 class Dashboard(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A page of panels, and the time range and selection with which it opens."""
 
-    version: Literal[1, 2, 3]
+    version: Literal[1, 2, 3, 4]
     name: Annotated[str, Meta(max_length=100)]
     last_s: Annotated[int, Meta(ge=60, le=3660 * 86_400)] = 86_400
     device: _Name = ""
@@ -130,12 +136,13 @@ def _check_selections(dashboard: Dashboard) -> None:
 
 
 def _get_version(dashboard: Dashboard) -> int:
-    if dashboard.devices:
-        return 3
-    return max(map(_get_panel_version, dashboard.panels), default=1)
+    own_version = 3 if dashboard.devices else 1
+    return max([own_version, *map(_get_panel_version, dashboard.panels)])
 
 
 def _get_panel_version(panel: Panel) -> int:
+    if isinstance(panel, TotalPanel) or (isinstance(panel, ChartPanel) and panel.every):
+        return 4
     if panel.devices:
         return 3
     if isinstance(panel, SqlPanel):

@@ -13,6 +13,7 @@ from edgewater.errors import quote_value
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from edgewater_server.console.device_history import parse_limit
 from lake.devices.expectation import is_retired
+from lake.devices.reading_settings import ReadingKind, get_reading_kind
 from lake.devices.registry import ALL_DEVICES, RegistryEntry, get_registry_version, make_metadata_lookup, read_registry
 from lake.devices.selector import Selector
 from lake.internal_snapshot import InternalSnapshot
@@ -75,6 +76,11 @@ class Fleet:
         """Return the names of the readings that have a limit on some device."""
         return {key.rpartition(".")[0] for key, _ in self._iterate_registry() if key.endswith((".low", ".high"))}
 
+    def list_counters_and_states(self) -> list[str]:
+        """Return the names of the readings that have a kind on some device."""
+        keys = {key for key, _ in self._iterate_registry() if key.endswith(".kind")}
+        return sorted(key.removesuffix(".kind") for key in keys - {"label.kind"})
+
     def _iterate_registry(self) -> Iterator[tuple[str, str]]:
         for entry in self._registry.values():
             yield from entry.values.items()
@@ -91,6 +97,9 @@ class Fleet:
 
     def get_unit(self, device: str, name: str) -> str:
         return self._get_values(device).get(f"{name}.unit", "")
+
+    def get_kind(self, device: str, name: str) -> ReadingKind | None:
+        return get_reading_kind(self._get_values(device), "", name)
 
     def get_limits(self, device: str, name: str) -> tuple[float | None, float | None]:
         """Return the low and the high limit of a device's reading."""

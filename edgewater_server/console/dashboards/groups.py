@@ -14,7 +14,7 @@ from typing import Any
 
 from edgewater.errors import EdgewaterError, RejectError, quote_value
 
-from .document import ChartPanel, Panel, SqlPanel, StatePanel
+from .document import ChartPanel, Panel, SqlPanel, StatePanel, TotalPanel
 from .pacing import CURRENT_LANE, PAUSE_MIN_S
 
 __all__ = ["answer_in_groups"]
@@ -36,7 +36,7 @@ async def answer_in_groups(panels: tuple[Panel, ...], wanted: str, query: Query)
     heading = await query((), "heading")
     tasks = {
         asyncio.ensure_future(query(tuple(panels[index] for index in members), lane)): members
-        for (lane, _), members in _group_panels(panels).items()
+        for (lane, _), members in _group_panels(panels, set(heading.get("counters_and_states", ()))).items()
         if indexes.intersection(members)
     }
     results: list[Answer | None] = [None] * len(panels)
@@ -61,14 +61,16 @@ def _parse_indexes(text: str, count: int) -> set[int]:
         raise RejectError(f"panels={quote_value(text)} is neither `all` nor a list of numbers") from None
 
 
-def _group_panels(panels: tuple[Panel, ...]) -> dict[tuple[str, object], list[int]]:
+def _group_panels(panels: tuple[Panel, ...], counters_and_states: set[str]) -> dict[tuple[str, object], list[int]]:
     """Return the indexes of each group's panels, by its lane and something that tells it from the lane's others."""
     groups = defaultdict[tuple[str, object], list[int]](list)
     for index, panel in enumerate(panels):
         match panel:
             case SqlPanel():
                 groups["sql", index].append(index)
-            case ChartPanel() | StatePanel():
+            case ChartPanel() if counters_and_states.intersection(panel.readings):
+                groups["history", index].append(index)  # It has slower queries of its own.
+            case ChartPanel() | StatePanel() | TotalPanel():
                 groups["history", type(panel)].append(index)
             case _:
                 groups[CURRENT_LANE, None].append(index)

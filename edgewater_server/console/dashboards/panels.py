@@ -1,6 +1,6 @@
 """Compute the data of all panels of a dashboard from one snapshot, for one time range and one selection of devices.
 
-All charts share their queries, and so do all current values. A panel whose query fails gets an `error`, and the others
+All lines share their queries, and so do all current values. A panel whose query fails gets an `error`, and the others
 are not affected. A panel that has no room for all its devices shows the most urgent ones (see `urgency.py`).
 
 Limits: a chart has LINES_MAX lines of about POINTS_MAX buckets, and the other panels list VALUES_MAX values or
@@ -19,6 +19,11 @@ from edgewater.errors import EdgewaterError, RejectError
 from edgewater_server.alarms.table import remove_start_time
 from edgewater_server.console.device_history import choose_step, query_lines, round_range
 from edgewater_server.console.query_api import BATCH_ROWS, MEMORY_BYTES, preview_result
+from edgewater_server.console.reading_kinds.counters import choose_bar_width, query_use
+from edgewater_server.console.reading_kinds.macro_input import Series
+from edgewater_server.console.reading_kinds.periods import Period
+from edgewater_server.console.reading_kinds.states import query_states
+from lake.devices.reading_settings import ReadingKind
 from lake.devices.selector import ALL, Selector
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.confined.client import check_tree_size
@@ -28,7 +33,7 @@ from lake.query.fixed_interval import FixedInterval
 from lake.query.syntax_tree import list_parameters
 
 from .current_values import LIMITS, CurrentValues, query_open_alarms
-from .document import LINES_MAX, AlarmsPanel, ChartPanel, Dashboard, Panel, SqlPanel, StatePanel, ValuePanel
+from .document import LINES_MAX, AlarmsPanel, ChartPanel, Dashboard, Panel, SqlPanel, StatePanel, TotalPanel, ValuePanel
 from .fleet import Fleet
 from .timelines import STEP_MIN_S, query_timelines
 from .urgency import Candidate, choose_most_urgent, count_urgent
@@ -56,7 +61,7 @@ def query_dashboard(
     """Return the range, the selection and the data of each panel. Raise RejectError if the range is invalid."""
     end_s = now_s if view.end_s is None else view.end_s
     start, end = round_range(end_s - view.length_s, end_s)
-    reader = _PanelReader(snapshot, fleet, view, start, end)
+    reader = _PanelReader(snapshot, fleet, view, (start, end), now_s)
     reader.prefetch(dashboard.panels)
     selection = view.selection
     return {
@@ -70,6 +75,7 @@ def query_dashboard(
         "note": fleet.explain(selection),
         "sites": fleet.list_sites(),
         "labels": fleet.list_labels(),
+        "counters_and_states": fleet.list_counters_and_states(),
         "transaction": snapshot.transaction,
         "at": now_s,
         "panels": [{"kind": panel.__struct_config__.tag, **reader.read(panel)} for panel in dashboard.panels],
@@ -79,12 +85,16 @@ def query_dashboard(
 class _PanelReader:
     """Computes the panels of one refresh. Call `prefetch()` with all panels first."""
 
-    def __init__(self, snapshot: InternalSnapshot, fleet: Fleet, view: View, start: int, end: int) -> None:
+    def __init__(
+        self, snapshot: InternalSnapshot, fleet: Fleet, view: View, span: tuple[int, int], now_s: float
+    ) -> None:
+        start, end = span
         self.step = choose_step(end - start, POINTS_MAX)
         self._snapshot = snapshot
         self._fleet = fleet
         self._view = view
         self._start, self._end = start, end
+        self._period = Period.until_now(start, end, now_s)
         self._devices: dict[Selector, list[str]] = {}
         self._current = CurrentValues(snapshot, fleet)
         self._candidates: dict[ChartPanel, list[Candidate]] = {}
@@ -96,7 +106,7 @@ class _PanelReader:
         """Run the queries that several panels share."""
         self._sql_left_s -= SQL_RESERVED_S * sum(isinstance(panel, SqlPanel) for panel in panels)
         readers = [panel for panel in panels if isinstance(panel, ChartPanel | ValuePanel)]
-        need_latest = [panel for panel in readers if isinstance(panel, ValuePanel) or self._may_overflow(panel)]
+        need_latest = [panel for panel in readers if self._needs_latest(panel)]
         try:
             self._fetch_latest(need_latest)
         except EdgewaterError as error:
@@ -117,6 +127,8 @@ class _PanelReader:
                     return self._read_chart(panel)
                 case StatePanel():
                     return self._read_states(panel)
+                case TotalPanel():
+                    return self._read_totals(panel)
                 case ValuePanel():
                     return self._read_values(panel)
                 case SqlPanel():
@@ -137,6 +149,11 @@ class _PanelReader:
 
     def _may_overflow(self, panel: ChartPanel) -> bool:
         return len(self._get_devices(panel)) * len(panel.readings) > LINES_MAX
+
+    def _needs_latest(self, panel: ChartPanel | ValuePanel) -> bool:
+        if isinstance(panel, ValuePanel) or self._may_overflow(panel):
+            return True
+        return any(self._fleet.get_kind(device, name) for device in self._get_devices(panel) for name in panel.readings)
 
     def _fetch_latest(self, panels: list[ChartPanel | ValuePanel]) -> None:
         devices = {device for panel in panels for device in self._get_devices(panel)}
@@ -161,8 +178,10 @@ class _PanelReader:
             return self._current.list_lines(readings, self._start)
         return [Candidate(*reading) for reading in readings]
 
-    def _choose_lines(self, panel: ChartPanel) -> list[_Reading]:
-        return [(item.device, item.name) for item in choose_most_urgent(self._candidates[panel], LINES_MAX)]
+    def _choose_lines(self, panel: ChartPanel, kind: ReadingKind | None = None) -> list[_Reading]:
+        """Return the readings of one kind, or the measurements, among those for which a chart has room."""
+        chosen = [(item.device, item.name) for item in choose_most_urgent(self._candidates[panel], LINES_MAX)]
+        return [reading for reading in chosen if self._fleet.get_kind(*reading) == kind]
 
     def _read_chart(self, panel: ChartPanel) -> dict[str, Any]:
         lines = [
@@ -170,7 +189,36 @@ class _PanelReader:
             for reading in self._choose_lines(panel)
             if reading in self._lines
         ]
-        return {"lines": lines, **self._describe_cut(panel, self._candidates[panel], LINES_MAX)}
+        result = {"lines": lines, **self._describe_cut(panel, self._candidates[panel], LINES_MAX)}
+
+        if counters := self._choose_lines(panel, ReadingKind.COUNTER):
+            uses = self._query_use(counters, panel.every or "")
+            result["counters"] = self._describe_histories(uses, "last_at")
+        if states := self._choose_lines(panel, ReadingKind.STATE):
+            histories = query_states(self._snapshot, Series(states), self._period, self.step)
+            result["states"] = self._describe_histories(histories, "durations")
+        return result
+
+    def _query_use(self, counters: list[_Reading], every: str = "") -> dict[_Reading, dict[str, Any]]:
+        width = choose_bar_width(self._end - self._start, every)
+        return query_use(self._snapshot, Series(counters), self._period, width)
+
+    def _describe_histories(self, histories: dict[_Reading, dict[str, Any]], data_key: str) -> list[dict[str, Any]]:
+        """Label the histories. A kind may be set for all devices, so leave out those that never had the reading."""
+        described = []
+        for reading, history in histories.items():
+            latest = self._current.get_latest(reading)
+            if latest or history[data_key]:
+                described.append({**self._fleet.describe_reading(*reading), **history, "last": latest})
+        return described
+
+    def _read_totals(self, panel: TotalPanel) -> dict[str, Any]:
+        result = self._read_values(panel)
+        uses = self._query_use([(item["device"], panel.reading) for item in result["values"]])
+        for item in result["values"]:
+            use = uses[item["device"], panel.reading]
+            item["use"] = {key: use[key] for key in ("total", "unknown_s", "is_estimated")}
+        return result
 
     def _read_values(self, panel: ValuePanel) -> dict[str, Any]:
         named = self._get_selector(panel).devices
@@ -187,12 +235,18 @@ class _PanelReader:
 
     def _read_states(self, panel: StatePanel) -> dict[str, Any]:
         result = self._read_values(panel)
-        devices = [item["device"] for item in result["values"]]
+        items = {(item["device"], panel.reading): item for item in result["values"]}
+        held = [reading for reading in items if self._fleet.get_kind(*reading) == ReadingKind.STATE]
+        for reading, history in query_states(self._snapshot, Series(held), self._period, self.step).items():
+            items[reading]["history"] = history
+
+        sampled = [item for item in result["values"] if "history" not in item]
+        devices = [item["device"] for item in sampled]
         step = max(self.step, STEP_MIN_S)
         if devices:
             device_range = devices, self._start, self._end
             timelines = query_timelines(self._snapshot, device_range, step, panel.reading, LIMITS)
-            for item in result["values"]:
+            for item in sampled:
                 item["timeline"] = timelines.get(item["device"], [])
         return {**result, "step": step}
 

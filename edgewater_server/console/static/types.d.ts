@@ -139,16 +139,53 @@ declare namespace Api {
     more: number;
     units?: Record<string, string>;
   }
-  interface StreamColumn extends Buckets {
+  interface ColumnDetails {
     stream: string;
     name: string;
     unit: string;
     low: number | null;
     high: number | null;
+  }
+  interface StreamColumn extends ColumnDetails, Buckets {
     last: LatestValue;
   }
   interface StreamColumns extends Grid {
     columns: StreamColumn[];
+    more: number;
+  }
+
+  // Counters and states
+
+  type Quality = "measured" | "estimated" | "partial" | "unknown";
+  interface Use {
+    total: number | null;
+    unknown_s: number;
+    is_estimated: boolean;
+  }
+  interface Counter extends Use {
+    every: string;
+    bars: { from: number; to: number; use: number | null; quality: Quality }[];
+    last_at: number | null;
+  }
+  /** The seconds in each state. Null stands for all the rare ones. */
+  type Durations = [string | null, number][];
+  interface StateStep {
+    from: number;
+    to: number;
+    durations: Durations;
+    mean?: number | null;
+    min?: number;
+    max?: number;
+  }
+  interface StateHistory {
+    steps: StateStep[];
+    durations: Durations;
+    unknown_s: number;
+    is_numeric: boolean;
+  }
+  interface CountersAndStates extends Grid {
+    counters: (ColumnDetails & Counter)[];
+    states: (ColumnDetails & StateHistory)[];
     more: number;
   }
 
@@ -220,7 +257,7 @@ declare namespace Api {
 
   // Dashboards
 
-  type PanelKind = "chart" | "value" | "gauge" | "state" | "sql" | "alarms";
+  type PanelKind = "chart" | "value" | "gauge" | "state" | "total" | "sql" | "alarms";
   type SqlView = "table" | "chart" | "bars" | "number";
   interface Panel {
     kind: PanelKind;
@@ -231,6 +268,7 @@ declare namespace Api {
     devices?: string;
     readings?: string[];
     reading?: string;
+    every?: string;
     min?: number | null;
     max?: number | null;
     sql?: string;
@@ -276,6 +314,7 @@ declare namespace Api {
     state: "" | "ok" | "low" | "high";
     alarm?: { rule: string | null; severity: string | null; is_other: boolean };
     timeline?: StateBucket[];
+    history?: StateHistory;
   }
   /** `urgent` counts all that are in alarm or out of limits, shown or not. */
   interface Cut {
@@ -305,6 +344,8 @@ declare namespace Api {
   }
   interface ChartResult extends Computed, Cut {
     lines: (Reading & Buckets)[];
+    counters?: (Reading & Counter & { last: LatestValue | null })[];
+    states?: (Reading & StateHistory & { last: LatestValue | null })[];
     note: string;
   }
   interface ValuesResult extends Computed, Cut {

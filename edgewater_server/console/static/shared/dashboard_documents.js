@@ -22,6 +22,9 @@ export function nameCopy(name) {
 
 /** @param {Api.Panel} panel */
 export function getPanelTitle({ title, kind, readings, reading }) {
+  if (kind === "total") {
+    return title || `${reading} in this time range`;
+  }
   return title || readings?.join(", ") || reading || (kind === "sql" ? "Query" : "Open alarms");
 }
 
@@ -30,7 +33,7 @@ export function getPanelTitle({ title, kind, readings, reading }) {
  * @param {Api.SqlView} [show]
  */
 export function getDefaultSize(kind, show) {
-  if (kind === "value" || (kind === "sql" && show === "number")) {
+  if (kind === "value" || kind === "total" || (kind === "sql" && show === "number")) {
     return { width: 3, height: 1 };
   }
   if (kind === "gauge") {
@@ -43,6 +46,6 @@ export function getDefaultSize(kind, show) {
  * Return, as JSON, the part of a panel that decides its data. Moving, resizing or renaming a panel does not change it.
  * @param {Api.Panel} panel
  */
-export function getDataKey({ kind, readings, reading, device, devices, sql }) {
-  return JSON.stringify({ kind, readings, reading, device: device || undefined, devices, sql });
+export function getDataKey({ kind, readings, reading, device, devices, sql, every }) {
+  return JSON.stringify({ kind, readings, reading, device: device || undefined, devices, sql, every });
 }

@@ -7,7 +7,11 @@
  * @property {number[]} [min] With `max`, the line has a band.
  * @property {number[]} [max]
  * @property {number} style The index of its colour and dash.
+ * @property {"bars" | "steps"} [shape] With it, the `periods` are drawn, and the points only guide the cursor.
+ * @property {Period[]} [periods]
  */
+
+/** @typedef {{ from: number, to: number, value: number | null, quality: Api.Quality, min?: number, max?: number }} Period */
 
 const GAP_INTERVALS = 3;
 
@@ -111,6 +115,9 @@ export function findRuns(times) {
 export function alignLines(lines) {
   const runsOfLines = lines.map((line) => findRuns(line.at));
   const timeSet = new Set(lines.flatMap((line) => line.at));
+  for (const { from, to } of lines.flatMap((line) => line.periods ?? [])) {
+    timeSet.add((from + to) / 2); // The cursor stops at an unknown period too.
+  }
   for (const [index, { at }] of lines.entries()) {
     for (const { first } of runsOfLines[index].slice(1)) {
       timeSet.add((at[first - 1] + at[first]) / 2); // Each gap needs a time of its own.
@@ -145,11 +152,23 @@ function placeValues(values, places, blank) {
 }
 
 /**
+ * @template {{ from: number, to: number }} T
+ * @param {T[]} periods
+ * @param {number | null} time
+ */
+export function findPeriod(periods, time) {
+  return periods.find(({ from, to }) => time != null && from <= time && time < to);
+}
+
+/**
  * Return the mean of the line's point that is nearest to `time`, or null if the line has a gap there.
  * @param {Line} line
  * @param {number} time
  */
 export function getValueAt(line, time) {
+  if (line.periods) {
+    return findPeriod(line.periods, time)?.value ?? null;
+  }
   const next = line.at.findIndex((at) => at >= time);
   if (line.at[next] === time) {
     return line.mean[next];

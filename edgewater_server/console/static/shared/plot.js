@@ -72,7 +72,7 @@ class PlotCanvas {
       return;
     }
     const scale = Number.parseFloat(getComputedStyle(this.#element).fontSize) / BASE_FONT_PIXELS;
-    const styles = data.lines.map((line) => [line.style, Boolean(line.max)]);
+    const styles = data.lines.map((line) => [line.style, Boolean(line.max), line.shape]);
     const shape = JSON.stringify([scale, styles, data.isBars, document.documentElement.dataset.theme]);
     if (!this.#chart || shape !== this.#shape) {
       this.#shape = shape;
@@ -102,7 +102,7 @@ class PlotCanvas {
       ...buildPlotOptions(() => this.#props.current.data, scale),
       cursor: {
         y: false,
-        points: { size: 7 },
+        points: { size: this.#props.current.data.lines[0]?.shape === "bars" ? 0 : 7 },
         drag: { x: true, y: false, setScale: false },
         sync: this.#props.current.data.isArray ? undefined : PAGE_CURSOR,
       },

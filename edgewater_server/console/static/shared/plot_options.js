@@ -3,6 +3,7 @@
 import { DAY_S } from "./calendar.js";
 import { findRuns } from "./lines.js";
 import { formatFixed, formatTicks } from "./numbers.js";
+import { drawBars, drawSteps, listExtremes } from "./plot_periods.js";
 import { formatDay, formatMinute, formatMonth, formatSecond, zone } from "./time.js";
 
 /** @import { Line } from "./lines.js" */
@@ -107,7 +108,9 @@ function buildSeries({ lines, isBars }, colours, scale) {
   const common = { pxAlign: 0, points: { show: false } };
   for (const [index, line] of lines.entries()) {
     const colour = colours[index];
-    if (isBars) {
+    if (line.shape) {
+      series.push({ ...common, stroke: colour, paths: () => null });
+    } else if (isBars) {
       series.push({ ...common, fill: colour, stroke: colour, paths: uPlot.paths.bars?.({ size: [0.8, 60, 1] }) });
     } else {
       const dash = describeStyle(line.style).isDashed ? [6, 4] : [];
@@ -190,11 +193,12 @@ function shadeAlarms(chart, { alarms = [], from, to }, pixel) {
  * @param {number | null} dataMax
  * @returns {import("uplot").Range.MinMax}
  */
-function getValueRange({ limits = [], includesLimits, isBars }, dataMin, dataMax) {
+function getValueRange({ lines, limits = [], includesLimits, isBars }, dataMin, dataMax) {
   if (dataMin == null || dataMax == null) {
     return [null, null];
   }
   const values = [dataMin, dataMax, ...(includesLimits ? limits : []), ...(isBars ? [0] : [])];
+  values.push(...lines.flatMap(listExtremes));
   return uPlot.rangeNum(Math.min(...values), Math.max(...values), 0.1, true);
 }
 
@@ -206,7 +210,20 @@ function getValueRange({ limits = [], includesLimits, isBars }, dataMin, dataMax
 export function buildPlotOptions(getData, scale) {
   const colours = getData().lines.map((line) => readColour(describeStyle(line.style).colourName));
   const alarmColour = readColour("bad");
+  const unknownColour = `${readColour("edge")}30`;
   const pixel = scale * devicePixelRatio;
+
+  const drawLine = (/** @type {Chart} */ chart, /** @type {Line} */ line, /** @type {number} */ index) => {
+    const pen = { colour: colours[index], isDashed: describeStyle(line.style).isDashed, unknownColour, pixel };
+    if (!line.periods) {
+      chart.ctx.fillStyle = pen.colour;
+      drawLonePoints(chart, line, pixel);
+    } else if (line.shape === "bars") {
+      drawBars(chart, line.periods, pen, { index, count: colours.length });
+    } else {
+      drawSteps(chart, line.periods, pen);
+    }
+  };
 
   const drawMarks = (/** @type {Chart} */ chart) => {
     const data = getData();
@@ -214,8 +231,7 @@ export function buildPlotOptions(getData, scale) {
     chart.ctx.fillStyle = `${alarmColour}24`;
     shadeAlarms(chart, data, pixel);
     for (const [index, line] of data.isBars ? [] : data.lines.entries()) {
-      chart.ctx.fillStyle = colours[index];
-      drawLonePoints(chart, line, pixel);
+      drawLine(chart, line, index);
     }
     chart.ctx.strokeStyle = alarmColour;
     drawLimits(chart, data.limits ?? [], pixel);

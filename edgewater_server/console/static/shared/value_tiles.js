@@ -20,13 +20,14 @@ export function isBeyond(value, { low, high }) {
 
 /**
  * A value in large type, which is smaller the longer the value is.
- * @param {{ value: number | string | null, unit: string, limits?: (number | null)[] }} props
+ * @param {{ value: number | string | null, unit: string, limits?: (number | null)[], qualifier?: string }} props
  */
-export function Figure({ value, unit, limits }) {
+export function Figure({ value, unit, limits, qualifier = "" }) {
   const text = typeof value === "string" ? value : formatValue(value, limits);
-  const characters = Math.max(4, text.length + unit.length * 0.6 + 0.5);
+  const characters = Math.max(4, text.length + (unit.length + qualifier.length) * 0.6 + 0.5);
   const style = { "--characters": characters };
-  return html`<p class="figure" title=${value} style=${style}>${valueWithUnit(value, unit, limits)}</p>`;
+  const prefix = qualifier && [html`<small>${qualifier}</small>`, " "];
+  return html`<p class="figure" title=${value} style=${style}>${prefix}${valueWithUnit(value, unit, limits)}</p>`;
 }
 
 /** @param {Api.CurrentValue} item */

@@ -26,7 +26,9 @@ function listShownValues({ answer, results }) {
       return result.values.map(({ device, label, at }) => ({ device, label, ageS: result.at - (at ?? result.at) }));
     }
     if ("lines" in result) {
-      return result.lines.map(({ device, label, at }) => ({ device, label, ageS: getShortfall(at, result) }));
+      const held = [...(result.counters ?? []), ...(result.states ?? [])];
+      const lines = [...result.lines, ...held.map((item) => ({ ...item, at: item.last?.at ? [item.last.at] : [] }))];
+      return lines.map(({ device, label, at }) => ({ device, label, ageS: getShortfall(at, result) }));
     }
     return [];
   });

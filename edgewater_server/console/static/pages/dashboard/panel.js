@@ -10,6 +10,7 @@ import { ChartPanel } from "./panels/chart.js";
 import { GaugePanel } from "./panels/gauge.js";
 import { SqlPanel } from "./panels/sql.js";
 import { StatePanel } from "./panels/state.js";
+import { TotalPanel } from "./panels/total.js";
 import { ValuePanel } from "./panels/value.js";
 
 const CONTENTS = {
@@ -17,6 +18,7 @@ const CONTENTS = {
   value: ValuePanel,
   gauge: GaugePanel,
   state: StatePanel,
+  total: TotalPanel,
   sql: SqlPanel,
   alarms: AlarmsPanel,
 };
@@ -48,7 +50,7 @@ export function Panel({ panel, result, isLoading, answer, onZoom, editing }) {
   const values = result && "values" in result ? result.values : [];
   const isSingle = values.length === 1 && panel.kind === "value";
   const classes = {
-    single: isSingle || panel.show === "number",
+    single: isSingle || panel.show === "number" || (values.length === 1 && panel.kind === "total"),
     alert: isSingle && isOutside(values[0]),
     narrow: panel.width <= NARROW_WIDTH_MAX,
     outdated: isLoading,

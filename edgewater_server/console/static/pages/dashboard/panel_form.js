@@ -20,9 +20,11 @@ const KINDS = Object.entries({
   value: "Value",
   gauge: "Gauge",
   state: "State",
+  total: "Total",
   sql: "SQL",
   alarms: "Alarms",
 });
+const BAR_WIDTHS = Object.entries({ "": "Automatic", hour: "Hour", day: "Day", month: "Month" });
 const READINGS_LISTED = 24;
 const READINGS_MAX = 12;
 const FOLLOW_SELECTION = "Follow the dashboard’s selection";
@@ -46,13 +48,14 @@ function toFields(panel) {
     device = "",
     devices = "",
     reading,
+    every = "",
     min = null,
     max = null,
     sql = EXAMPLES.table,
     show = "table",
   } = panel ?? {};
   const readings = panel?.readings ?? (reading ? [reading] : []);
-  return { kind, title, device, devices, readings, min, max, sql, show };
+  return { kind, title, device, devices, readings, every, min, max, sql, show };
 }
 
 /**
@@ -60,14 +63,15 @@ function toFields(panel) {
  * @param {Api.Panel | undefined} original
  * @returns {Api.Panel}
  */
-function toPanel({ kind, title, device, devices, readings, min, max, sql, show }, original) {
+function toPanel({ kind, title, device, devices, readings, every, min, max, sql, show }, original) {
   const { width, height } = original ?? getDefaultSize(kind, show);
   const value = { reading: readings[0], device };
   const own = {
-    chart: { readings, device },
+    chart: { readings, device, every: every || undefined },
     value,
     gauge: { ...value, min, max },
     state: value,
+    total: value,
     sql: { sql, show },
     alarms: {},
   };
@@ -97,13 +101,16 @@ function findProblem({ kind, readings, min, max, sql }) {
 
 /**
  * @param {string} device A device, or "" for all.
- * @returns {Promise<string[]>}
+ * @returns {Promise<{ known: string[], isCounter: (name: string) => boolean }>}
  */
 async function loadReadingNames(device) {
   /** @type {Api.DeviceList} */
   const { devices } = await get("devices", { q: device, rows: 1000 });
   const members = devices.filter((item) => !device || item.device === device);
-  return [...new Set(members.flatMap(({ readings }) => readings))].sort();
+  const known = [...new Set(members.flatMap(({ readings }) => readings))].sort();
+  const isCounter = (/** @type {string} */ name) =>
+    members.some(({ register }) => register?.[`${name}.kind`] === "counter");
+  return { known, isCounter };
 }
 
 /** @param {FieldProps & { answer?: Api.DashboardData }} props */
@@ -119,9 +126,10 @@ function DevicesField({ fields, change, answer }) {
 }
 
 /** @param {FieldProps} props */
-function ReadingFields({ fields: { kind, device, readings }, change }) {
+function ReadingFields({ fields: { kind, device, readings, every }, change }) {
   const [typed, setTyped] = useState("");
-  const { data: known = [], error } = useRequest(() => loadReadingNames(device), [device]);
+  const { data, error } = useRequest(() => loadReadingNames(device), [device]);
+  const known = data?.known ?? [];
   const text = typed.trim();
   const isChart = kind === "chart";
   const chosen = isChart ? readings : readings.slice(0, 1);
@@ -151,6 +159,13 @@ function ReadingFields({ fields: { kind, device, readings }, change }) {
       <//>
     `,
   );
+  const hasBars = isChart && (Boolean(every) || chosen.some((name) => data?.isCounter(name)));
+  const chooseWidth = (/** @type {string} */ width) => change({ every: width });
+  const widthField = html`
+    <${Field} name="A bar for each">
+      <${Choice} label="Width of a bar" options=${BAR_WIDTHS} chosen=${every} onChoose=${chooseWidth} />
+    <//>
+  `;
   return html`
     <${Field} name=${isChart ? "Readings" : "Reading"}>
       <input
@@ -167,6 +182,7 @@ function ReadingFields({ fields: { kind, device, readings }, change }) {
       </div>
       ${error && html`<p class="bad">The readings could not be listed. ${safeText(error.message)}</p>`}
     <//>
+    ${hasBars && widthField}
   `;
 }
 
@@ -263,6 +279,7 @@ export function PanelForm({ original, view, answer, onApply, onClose }) {
           <//>
           <${DevicesField} fields=${fields} change=${change} answer=${answer} />
           ${kind === "alarms" && html`<p class="soft">Lists the open alarms of the selected devices.</p>`}
+          ${kind === "total" && html`<p class="soft">Shows what a counter has counted in the time range.</p>`}
           ${kind === "sql" && html`<${SqlFields} fields=${fields} change=${change} onRun=${setPreviewedSql} />`}
           ${kind !== "alarms" && kind !== "sql" && html`<${ReadingFields} fields=${fields} change=${change} />`}
           ${kind === "gauge" && html`<${ScaleFields} fields=${fields} change=${change} />`}

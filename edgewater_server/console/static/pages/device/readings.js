@@ -3,24 +3,25 @@
 import { get } from "../../shared/api.js";
 import { ErrorNotice } from "../../shared/controls.js";
 import { useRequest } from "../../shared/hooks.js";
-import { lineFromBuckets, NO_BUCKETS } from "../../shared/lines.js";
-import { clamp, countOf, formatValue } from "../../shared/numbers.js";
-import { Plot } from "../../shared/plot.js";
-import { html, useMemo, useState } from "../../shared/preact.js";
-import { describeRange, getRefreshInterval, RangePicker, resolveNow, zoomTo } from "../../shared/range_picker.js";
+import { NO_BUCKETS } from "../../shared/lines.js";
+import { clamp, countOf } from "../../shared/numbers.js";
+import { html, useState } from "../../shared/preact.js";
+import { describeRange, getRefreshInterval, RangePicker, resolveNow } from "../../shared/range_picker.js";
+import { explainPeriods } from "../../shared/reading_kinds.js";
 import { Table } from "../../shared/table.js";
-import { Age, mark, moment, onPhone, safeText, severityMark, valueWithUnit } from "../../shared/text.js";
+import { moment, onPhone, safeText, severityMark } from "../../shared/text.js";
 import { explainChart, formatAgo, now } from "../../shared/time.js";
 import { parseRange } from "../../shared/time_range.js";
 import { buildUrl, useUrlParams } from "../../shared/url.js";
-import { isBeyond } from "../../shared/value_tiles.js";
+import { Reading } from "./reading.js";
 
 /** @import { Column } from "../../shared/table.js" */
-/** @import { Span, TimeRange } from "../../shared/time_range.js" */
+/** @import { TimeRange } from "../../shared/time_range.js" */
+/** @import { AlarmSpan } from "./reading.js" */
 /** @typedef {Api.Device["values"][number]} NamedValue */
-/** @typedef {Api.Alarm & Span} AlarmSpan */
 
 const DEFAULT_LENGTH_S = 3600;
+const KINDS = ["counter", "state"];
 const CHARTS_MAX = 30;
 const LINKED_LINES_MAX = 12;
 const OTHER_TABLES = html`Its data may be in other tables; look for it with <a href="ask.html">SQL</a>.`;
@@ -51,10 +52,14 @@ const ALARM_COLUMNS = [
 
 /**
  * Return the last hour, or the hour before the last value if the device has been offline for longer.
+ * A state lasts until now, however old its last message is.
  * @param {Api.Device} device
  * @returns {TimeRange}
  */
-function getDefaultRange({ values, seen_at: seenAt }) {
+function getDefaultRange({ values, seen_at: seenAt, register }) {
+  if (values.length && values.every(({ name }) => register?.[`${name}.kind`] === "state")) {
+    return { last: DEFAULT_LENGTH_S };
+  }
   const times = values.length ? values.map((item) => item.at ?? 0) : [seenAt ?? 0];
   const newest = Math.ceil(Math.max(0, ...times));
   const isOffline = newest > DEFAULT_LENGTH_S && now() - newest > DEFAULT_LENGTH_S;
@@ -91,36 +96,36 @@ async function loadHistory(device, range) {
 }
 
 /**
- * The last value and the chart of a reading, which has no stream, or of a stream's column.
- * @param {{ column: Api.StreamColumn, grid: Api.Grid, alarms: AlarmSpan[] }} props
+ * Return whether a reading, which has no stream, or a stream's column is registered as a counter or a state.
+ * @param {Api.Device} device
+ * @param {{ stream?: string, name: string }} column
  */
-function Reading({ column, grid, alarms }) {
-  const { stream, name, unit, low, high, last } = column;
-  const title = stream ? `${stream}.${name}` : name;
-  const isAboutColumn = (/** @type {AlarmSpan} */ alarm) => alarm.reading === name && (alarm.stream ?? "") === stream;
-  const own = alarms.filter((alarm) => !alarm.reading || isAboutColumn(alarm));
-  const bounds = own.filter(isAboutColumn).map((alarm) => alarm.bound);
-  const limits = [...new Set([low, high, ...bounds])].filter((limit) => limit != null);
-  limits.sort((a, b) => a - b);
+function hasKind({ register = {} }, { stream, name }) {
+  const kind = (stream && register[`${stream}.${name}.kind`]) || register[`${name}.kind`];
+  return KINDS.includes(kind);
+}
 
-  const data = useMemo(() => {
-    const lines = [lineFromBuckets(column, grid.from, 0)];
-    return { lines, from: grid.from, to: grid.to, limits, includesLimits: true, alarms: own };
-  }, [grid, alarms, String(limits)]);
-  const isOutside = isBeyond(last.value, column);
-  const lastValue = valueWithUnit(last.value, unit, limits);
-  const limitTexts = limits.map((limit) => formatValue(limit)).join(" and ");
-  return html`
-    <div class="reading">
-      <div>
-        <h3>${safeText(title)}</h3>
-        <p class="now ${isOutside ? "bad" : ""}">${isOutside && mark("bad")}${lastValue}</p>
-        <${Age} at=${last.at} />
-        ${limits.length > 0 && html`<p class="soft small">${limits.length > 1 ? "Limits" : "Limit"}: ${limitTexts}</p>`}
-      </div>
-      <${Plot} label="${title} over time" data=${data} onZoom=${zoomTo} />
-    </div>
-  `;
+/**
+ * They have a request of their own, because they take longer than the other readings.
+ * @param {{ device: Api.Device, range: TimeRange, alarms: AlarmSpan[] }} props
+ */
+function CountersAndStates({ device, range, alarms }) {
+  /** @type {() => Promise<Api.CountersAndStates>} */
+  const load = () => get("kinds", { device: device.device, ...resolveNow(range) });
+  const dependencies = [JSON.stringify([range, device.register])];
+  const { data, error, reload } = useRequest(load, dependencies, { refreshS: getRefreshInterval(range) });
+  if (!data) {
+    return html`<${ErrorNotice} error=${error} reload=${reload} />`;
+  }
+
+  // A reading may have a last number and a last text.
+  const newestFirst = [...device.values].sort((a, b) => (b.at ?? 0) - (a.at ?? 0));
+  const charts = [...data.counters, ...data.states].map((item) => {
+    const last = newestFirst.find(({ name }) => !item.stream && name === item.name);
+    return html`<${Reading} key="${item.stream}.${item.name}" column=${{ ...item, last }} grid=${data} alarms=${alarms} />`;
+  });
+  const notes = [explainPeriods(data), data.more > 0 && `${countOf(data.more, "more reading")} not shown.`];
+  return html`${charts}<p class="soft small">${notes.filter(Boolean).join(" ")}</p>`;
 }
 
 /** @param {string} text */
@@ -157,7 +162,8 @@ function StreamColumns({ device, range, alarms }) {
   if (!data.columns.length && !device.values.length) {
     return html`<p class="soft">No numbers in this time range. ${OTHER_TABLES}</p>`;
   }
-  const charts = data.columns.map(
+  const measurements = data.columns.filter((column) => !hasKind(device, column));
+  const charts = measurements.map(
     (column) =>
       html`<${Reading} key="${column.stream}.${column.name}" column=${column} grid=${data} alarms=${alarms} />`,
   );
@@ -170,10 +176,12 @@ function StreamColumns({ device, range, alarms }) {
 /** @param {{ device: Api.Device, range: TimeRange, series: Api.Series, alarms: AlarmSpan[] }} props */
 function History({ device, range, series, alarms }) {
   const hasBuckets = (/** @type {NamedValue} */ item) => series.readings.some(({ name }) => name === item.name);
-  const numbers = device.values.filter(
+  const hasKinds = Object.values(device.register ?? {}).some((value) => KINDS.includes(value));
+  const measurements = device.values.filter((item) => !hasKind(device, item));
+  const numbers = measurements.filter(
     (item) => typeof item.value === "number" || (item.value === null && hasBuckets(item)),
   );
-  const texts = device.values.filter((item) => !numbers.includes(item));
+  const texts = measurements.filter((item) => !numbers.includes(item));
   const lines = numbers.slice(0, LINKED_LINES_MAX).flatMap(({ name }) => [
     ["d", device.device],
     ["r", name],
@@ -191,6 +199,7 @@ function History({ device, range, series, alarms }) {
     </p>
   `;
   return html`
+    ${hasKinds && html`<${CountersAndStates} device=${device} range=${range} alarms=${alarms} />`}
     ${charts}
     <${StreamColumns} device=${device} range=${range} alarms=${alarms} />
     ${charts.length > 0 && note}

@@ -21,14 +21,32 @@ function buildCommand(device, pairs) {
   return `edgewater devices set ${quoteForShell(device)} ${settings.join(" ")}`;
 }
 
+/**
+ * It has only a default value, so that a refresh of the page keeps what is being typed.
+ * @param {{ name: string, value: string, isEditor: boolean }} props
+ */
+function ValueInput({ name, value, isEditor }) {
+  const isKind = name.endsWith(".kind") && name !== "label.kind";
+  if (!isKind) {
+    return html`<input name=${name} aria-label=${name} defaultValue=${value} readonly=${!isEditor} />`;
+  }
+  const options = ["", "counter", "state"].map(
+    (kind) => html`<option value=${kind} defaultSelected=${kind === value}>${kind || "measurement"}</option>`,
+  );
+  return html`<select name=${name} aria-label=${name} disabled=${!isEditor}>${options}</select>`;
+}
+
 /** @param {{ device: Api.Device, onSaved: () => void }} props */
 export function RegistryForm({ device: { device, register = {}, values }, onSaved }) {
   const isEditor = useIsEditor();
   const [error, setError] = useState(/** @type {Error | undefined} */ (undefined));
   const numbers = values.filter((item) => typeof item.value === "number").slice(0, UNITS_OFFERED);
-  const keys = [
-    ...new Set(["name", "site", "owner", ...Object.keys(register), ...numbers.map(({ name }) => `${name}.unit`)]),
-  ];
+  const units = numbers.map(({ name }) => `${name}.unit`);
+  const texts = values.filter((item) => typeof item.value === "string").slice(0, UNITS_OFFERED);
+  const kinds = [...numbers, ...texts].map(({ name }) => `${name}.kind`);
+  // Sorting puts the settings of each reading together.
+  const others = [...Object.keys(register), ...units, ...kinds].sort();
+  const keys = [...new Set(["name", "site", "owner", ...others])];
 
   const save = handleSubmit(async (fields, form) => {
     const changed = keys.filter((key) => fields[key] !== (register[key] ?? ""));
@@ -53,12 +71,11 @@ export function RegistryForm({ device: { device, register = {}, values }, onSave
     }
   });
 
-  // The inputs have only default values, so that a refresh of the page keeps what is being typed.
   const rows = keys.map(
     (key) => html`
       <div key=${key}>
         <dt>${safeText(key)}</dt>
-        <dd><input name=${key} aria-label=${key} defaultValue=${register[key] ?? ""} readonly=${!isEditor} /></dd>
+        <dd><${ValueInput} name=${key} value=${register[key] ?? ""} isEditor=${isEditor} /></dd>
       </div>
     `,
   );

@@ -16,7 +16,7 @@ from tests.repository.sources import ROOT
 SAMPLE = Path(ROOT, "tests/compatibility/golden/dashboards/version-1.json")
 
 
-@pytest.mark.parametrize("version", [1, 2, 3])
+@pytest.mark.parametrize("version", [1, 2, 3, 4])
 def test_sample_of_each_version_is_read_and_written_unchanged(version: int) -> None:
     sample = SAMPLE.with_name(f"version-{version}.json").read_bytes()
     assert json.loads(msgspec.json.encode(decode_dashboard(sample))) == json.loads(sample)
@@ -25,7 +25,7 @@ def test_sample_of_each_version_is_read_and_written_unchanged(version: int) -> N
 @pytest.mark.parametrize(
     ("change", "message"),
     [
-        ({"version": 4, "theme": "dark"}, "has version 4, and this release reads up to 3; upgrade"),
+        ({"version": 5, "theme": "dark"}, "has version 5, and this release reads up to 4; upgrade"),
         ({"version": 0}, "version"),
         ({"name": " "}, "needs a name"),
         ({"last_s": 0}, "last_s"),
@@ -38,6 +38,7 @@ def test_sample_of_each_version_is_read_and_written_unchanged(version: int) -> N
         ({"panels": [{"kind": "map"}]}, r"panels\[0\].kind"),
         ({"panels": [{"kind": "gauge", "reading": "a", "min": 5, "max": 5}]}, "min must be below its max"),
         ({"panels": [{"kind": "chart", "readings": []}]}, r"panels\[0\].readings"),
+        ({"panels": [{"kind": "chart", "readings": ["a"], "every": "week"}]}, r"panels\[0\].every"),
         ({"panels": [{"kind": "alarms", "width": 13}]}, r"panels\[0\].width"),
         ({"panels": [{"kind": "alarms", "sql": "FROM wide"}]}, "unknown field `sql`"),
         ({"panels": [{"kind": "alarms"}] * 25}, "length <= 24"),

@@ -1,8 +1,11 @@
 // The panel with a chart of readings, and the plots with a legend that SQL panels use too.
 
-import { getValueAt, lineFromBuckets } from "../../../shared/lines.js";
+import { CounterUse } from "../../../shared/counter_use.js";
+import { findPeriod, getValueAt, lineFromBuckets } from "../../../shared/lines.js";
 import { Plot, swatch } from "../../../shared/plot.js";
 import { html, useMemo, useState } from "../../../shared/preact.js";
+import { explainPeriods, lineFromCounter, lineFromStates } from "../../../shared/reading_kinds.js";
+import { StateTimeline, styleHistories } from "../../../shared/state_timeline.js";
 import { Age, mark, safeText, valueWithUnit } from "../../../shared/text.js";
 import { formatDateAndTime } from "../../../shared/time.js";
 import { isBeyond } from "../../../shared/value_tiles.js";
@@ -12,7 +15,8 @@ import { Body, emptyNote } from "./body.js";
 /** @import { PlotData } from "../../../shared/plot_options.js" */
 /** @import { Span } from "../../../shared/time_range.js" */
 /** @typedef {{ low?: number | null, high?: number | null }} Limits */
-/** @typedef {Line & Limits & { label: string, unit: string, measuredUntil: number | null }} LabelledLine */
+/** @typedef {{ label: string, unit: string, measuredUntil: number | null, counter?: Api.Counter }} Legend */
+/** @typedef {Line & Limits & Legend} LabelledLine */
 /** @typedef {Omit<PlotData, "lines"> & { caption: string, lines: LabelledLine[] }} LabelledPlot */
 
 /**
@@ -20,16 +24,30 @@ import { Body, emptyNote } from "./body.js";
  * @param {{ line: LabelledLine, limits?: number[], cursorAt: number | null }} props
  */
 function LegendItem({ line, limits, cursorAt }) {
-  const value = cursorAt == null ? (line.mean.at(-1) ?? null) : getValueAt(line, cursorAt);
+  const lastValue = line.periods ? line.periods.at(-1)?.value : line.mean.at(-1);
+  const value = cursorAt == null ? (lastValue ?? null) : getValueAt(line, cursorAt);
   const isOutside = isBeyond(value, line);
+  const text = line.periods && value == null ? "unknown" : valueWithUnit(value, line.unit, limits);
+  const figure = line.counter
+    ? html`<${CounterUse} counter=${line.counter} unit=${line.unit} cursorAt=${cursorAt} />`
+    : html`<span class="ink">${isOutside && mark("bad")}${text}</span>`;
   return html`
     <li class=${isOutside ? "outside" : ""}>
       ${swatch(line.style)}${safeText(line.label || "(no name)")}
-      <span class="ink">${isOutside && mark("bad")}${valueWithUnit(value, line.unit, limits)}</span>
+      ${figure}
       ${isOutside && html`<span class="unseen">out of limits</span>`}
       ${cursorAt == null && html`<${Age} at=${line.measuredUntil} />`}
     </li>
   `;
+}
+
+/**
+ * @param {LabelledPlot[]} plots Those with bars come last.
+ * @param {number} cursorAt
+ */
+function describeCursor(plots, cursorAt) {
+  const bar = findPeriod(plots[0].lines[0].counter?.bars ?? [], cursorAt);
+  return bar ? `${formatDateAndTime(bar.from)} to ${formatDateAndTime(bar.to)}` : formatDateAndTime(cursorAt);
 }
 
 /** @param {{ plots: LabelledPlot[], onZoom?: ((span: Span) => void) | null }} props */
@@ -37,7 +55,7 @@ export function Plots({ plots, onZoom }) {
   const [cursorAt, setCursorAt] = useState(/** @type {number | null} */ (null));
   const charts = plots.map(
     (plot) => html`
-      ${plots.length > 1 && plot.caption && html`<p class="caption">${safeText(plot.caption)}</p>`}
+      ${(plots.length > 1 || plot.lines[0].counter) && plot.caption && html`<p class="caption">${safeText(plot.caption)}</p>`}
       <${Plot} label="${plot.caption || "Values"} over time" data=${plot} onZoom=${onZoom} onCursor=${setCursorAt} />
     `,
   );
@@ -46,14 +64,14 @@ export function Plots({ plots, onZoom }) {
   );
   return html`
     ${charts}
-    ${cursorAt != null && html`<p class="cursor-time">${formatDateAndTime(cursorAt)}</p>`}
+    ${cursorAt != null && html`<p class="cursor-time">${describeCursor(plots, cursorAt)}</p>`}
     <ul class="legend rows">${items}</ul>
   `;
 }
 
 /**
  * Return the limits that all of the lines have in common.
- * @param {Api.Reading[]} readings
+ * @param {Limits[]} readings
  */
 function findCommonLimits(readings) {
   const [{ low, high }] = readings;
@@ -64,28 +82,76 @@ function findCommonLimits(readings) {
   return common.filter((limit) => limit != null);
 }
 
+/** @param {Api.ChartResult} result */
+function listReadings({ lines, states = [], counters = [] }) {
+  return [...lines, ...states, ...counters];
+}
+
 /**
- * Readings with different units get a plot each, because they cannot share an axis.
+ * Return as much of a reading's device and name as tells it from the others.
+ * @param {Api.Reading} reading
+ * @param {Api.Reading[]} readings
+ */
+function labelReading({ label, name }, readings) {
+  const hasManyDevices = new Set(readings.map((other) => other.device)).size > 1;
+  const hasManyNames = new Set(readings.map((other) => other.name)).size > 1;
+  return [(hasManyDevices || !hasManyNames) && label, hasManyNames && name].filter(Boolean).join(" ");
+}
+
+/**
+ * @param {Api.ChartResult} result
+ * @returns {LabelledLine[]}
+ */
+function buildLines(result) {
+  const readings = listReadings(result);
+  const drawn = readings.filter((reading) => !("steps" in reading) || reading.is_numeric);
+  return drawn.map((reading, style) => {
+    const legend = { label: labelReading(reading, readings), unit: reading.unit };
+    const limits = { low: reading.low, high: reading.high };
+    if ("bars" in reading) {
+      const endsEarly = reading.last_at != null && reading.last_at < result.to;
+      const measuredUntil = endsEarly ? reading.last_at : null;
+      return { ...lineFromCounter(reading, style), ...legend, counter: reading, measuredUntil };
+    }
+    if ("steps" in reading) {
+      return { ...lineFromStates(reading, style), ...legend, ...limits, measuredUntil: result.to };
+    }
+    const measuredUntil = reading.at[reading.at.length - 1] + result.step;
+    return { ...lineFromBuckets(reading, result.from, style), ...legend, ...limits, measuredUntil };
+  });
+}
+
+/**
+ * Readings with different units get a plot each, because they cannot share an axis. So does the use of counters.
  * @param {Api.ChartResult} result
  * @returns {LabelledPlot[]}
  */
-function buildPlots({ lines, from, to, step }) {
-  const hasManyDevices = new Set(lines.map(({ device }) => device)).size > 1;
-  const hasManyNames = new Set(lines.map(({ name }) => name)).size > 1;
-  const getLabel = (/** @type {Api.Reading} */ { label, name }) =>
-    [(hasManyDevices || !hasManyNames) && label, hasManyNames && name].filter(Boolean).join(" ");
-  return [...new Set(lines.map(({ unit }) => unit))].map((unit) => {
-    const members = lines.filter((line) => line.unit === unit);
-    const labelled = members.map((line) => ({
-      ...lineFromBuckets(line, from, lines.indexOf(line)),
-      label: getLabel(line),
-      unit,
-      low: line.low,
-      high: line.high,
-      measuredUntil: line.at[line.at.length - 1] + step,
-    }));
-    return { caption: unit, limits: findCommonLimits(members), lines: labelled, from, to };
+function buildPlots(result) {
+  const lines = buildLines(result);
+  const getCaption = (/** @type {LabelledLine} */ { unit, counter }) =>
+    counter ? `${unit || "Use"} per ${counter.every}` : unit;
+  return [...new Set(lines.map(getCaption))].map((caption) => {
+    const members = lines.filter((line) => getCaption(line) === caption);
+    return { caption, limits: findCommonLimits(members), lines: members, from: result.from, to: result.to };
   });
+}
+
+/**
+ * Texts have no place on an axis, so such states get a timeline each.
+ * @param {{ result: Api.ChartResult }} props
+ */
+function TextStates({ result }) {
+  const histories = result.states?.filter((history) => !history.is_numeric) ?? [];
+  const styles = styleHistories(histories);
+  const rows = histories.map(
+    (history) => html`
+      <li>
+        <p class="caption">${safeText(labelReading(history, listReadings(result)))}</p>
+        <${StateTimeline} history=${history} grid=${result} styles=${styles} />
+      </li>
+    `,
+  );
+  return rows.length > 0 && html`<ul class="text-states rows">${rows}</ul>`;
 }
 
 /**
@@ -97,15 +163,19 @@ function buildPlots({ lines, from, to, step }) {
  */
 export function ChartPanel({ panel, result, answer, onZoom }) {
   const plots = useMemo(() => buildPlots(result), [result]);
-  const { lines, more, urgent, note } = result;
+  const { more, urgent, note } = result;
+  const lines = listReadings(result);
   // With several readings of one device, the legend has only the readings' names.
   const first = lines.at(0);
   const isOfOneDevice = lines.length > 1 && lines.every(({ device }) => device === first?.device);
   const deviceNote =
     first && isOfOneDevice && first.device !== answer?.device && !panel.title.includes(first.label) && first.label;
+  const notes = [note, explainPeriods(result), deviceNote];
   return html`
-    <${Body} source=${result} leftOut=${more} urgent=${urgent} shown=${lines.length} notes=${[note, deviceNote]}>
-      ${plots.length ? html`<${Plots} plots=${plots} onZoom=${onZoom} />` : emptyNote("No values in this time range")}
+    <${Body} source=${result} leftOut=${more} urgent=${urgent} shown=${lines.length} notes=${notes}>
+      ${plots.length > 0 && html`<${Plots} plots=${plots} onZoom=${onZoom} />`}
+      <${TextStates} result=${result} />
+      ${!lines.length && emptyNote("No values in this time range")}
     <//>
   `;
 }

@@ -2,6 +2,8 @@
 
 import { formatDuration } from "../../../shared/numbers.js";
 import { html } from "../../../shared/preact.js";
+import { assignStyles, isOffState, isUnavailable, nameHeldState } from "../../../shared/reading_kinds.js";
+import { StateTimeline } from "../../../shared/state_timeline.js";
 import { Age, deviceLink, safeText } from "../../../shared/text.js";
 import { formatDateAndTime } from "../../../shared/time.js";
 import { describeAlarm } from "../../../shared/value_tiles.js";
@@ -10,21 +12,7 @@ import { buildSegments, nameState } from "./timeline.js";
 
 /** @import { Segment } from "./timeline.js" */
 
-const COLOURS = 6;
 const LISTED_STATES_MAX = 12;
-const OFF_STATES = ["off", "false"];
-
-/**
- * Return the style of each state. In alphabetical order, a state keeps its colour while the range moves.
- * @param {string[]} states
- */
-function assignStyles(states) {
-  const names = [...new Set(states)].sort();
-  const lit = names.filter((name) => !OFF_STATES.includes(name.toLowerCase()));
-  const getColour = (/** @type {string} */ name) =>
-    lit.includes(name) ? `line-${(lit.indexOf(name) % COLOURS) + 1}` : "edge";
-  return new Map(names.map((name) => [name, { color: `var(--${getColour(name)})` }]));
-}
 
 /** @param {Segment} segment */
 function describeSegment({ from, to, state, kind }) {
@@ -54,24 +42,49 @@ function getBuckets({ timeline = [], value, at }, { from, step }) {
   return !timeline.length && at != null && at < from ? [{ at: from - step, state: value, is_mixed: false }] : timeline;
 }
 
+/**
+ * Return the states that need a colour. In a history, being unavailable is no state.
+ * @param {Api.CurrentValue} item
+ */
+function listStates({ value, timeline = [], history }) {
+  if (!history) {
+    return [value, ...timeline.map(({ state }) => state)];
+  }
+  const states = history.durations.map(([state]) => state);
+  return value == null || isUnavailable(value) ? states : [String(value), ...states];
+}
+
+/** @param {Api.CurrentValue} item */
+function isOnOrOff(item) {
+  /** @type {unknown[]} */
+  const positions = item.history ? ["0", "1"] : [0, 1];
+  return listStates(item).every((state) => positions.includes(state));
+}
+
 /** @param {{ result: Api.ValuesResult }} props */
 export function StatePanel({ result }) {
   const { values, more, urgent, note } = result;
-  const allValues = values.flatMap((item) => [item.value, ...(item.timeline ?? []).map(({ state }) => state)]);
-  const isSwitch = allValues.every((value) => value === 0 || value === 1);
-  const styles = assignStyles(allValues.map((value) => nameState(value, isSwitch)));
+  const isSwitch = values.every(isOnOrOff);
+  const getName = (/** @type {Api.CurrentValue} */ item, /** @type {number | string | null} */ state) =>
+    item.history ? nameHeldState(state?.toString() ?? null, isSwitch) : nameState(state, isSwitch);
+  const styles = assignStyles(values.flatMap((item) => listStates(item).map((state) => getName(item, state))));
   const known = { ...result, to: Math.min(result.to, result.at) };
-  const timelines = values.map((item) => buildSegments(getBuckets(item, result), known, isSwitch));
+  const timelines = values.map((item) =>
+    item.history ? [] : buildSegments(getBuckets(item, result), known, isSwitch),
+  );
   const kinds = new Set(timelines.flat().map(({ kind }) => kind));
 
   const rows = values.map((item, index) => {
-    const state = nameState(item.value, isSwitch);
-    const isOff = OFF_STATES.includes(state.toLowerCase());
+    const state = item.value == null ? nameState(null, isSwitch) : getName(item, item.value);
+    const isOff = isOffState(state) || !styles.has(state);
+    const timeline = item.history
+      ? html`<${StateTimeline} history=${item.history} grid=${result} styles=${styles} isSwitch=${isSwitch} />`
+      : html`<${Timeline} segments=${timelines[index]} grid=${result} styles=${styles} />`;
     return html`
       <li key=${item.device}>
         <p><span class="lamp ${isOff ? "off" : ""}" style=${styles.get(state)} /><strong>${safeText(state)}</strong></p>
         <p class="about">${deviceLink(item.device, item.label)}<${Age} at=${item.at} />${describeAlarm(item)}</p>
-        <${Timeline} segments=${timelines[index]} grid=${result} styles=${styles} />
+        ${timeline}
       </li>
     `;
   });
@@ -81,7 +94,7 @@ export function StatePanel({ result }) {
   const content = html`
     <ul class="state-rows rows">${rows}</ul>
     <ul class="legend">
-      ${keys}
+      ${values.some((item) => !item.history) && keys}
       ${kinds.has("mixed") && html`<li><span class="swatch mixed" />changing</li>`}
       ${kinds.has("held") && html`<li>pale: no report</li>`}
       <li class="end">${formatDateAndTime(result.from)} to ${formatDateAndTime(result.to)}</li>

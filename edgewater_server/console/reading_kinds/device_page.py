@@ -1,0 +1,74 @@
+"""Query the counters and states of one device for its page. There are at most READINGS_MAX of them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any, NamedTuple
+
+from edgewater_server.console.device_history import READINGS_MAX, choose_step, query_last_values, round_range
+from edgewater_server.console.stream_columns import describe_column
+from lake.devices.reading_settings import ReadingKind, get_reading_kind
+from lake.internal_snapshot import InternalSnapshot
+
+from .counters import choose_bar_width, query_use
+from .macro_input import Series
+from .periods import Period
+from .states import query_states
+
+__all__ = ["query_counters_and_states"]
+
+STEPS_MAX = 400
+
+
+class _Registered(NamedTuple):
+    stream: str
+    name: str
+    kind: ReadingKind
+
+
+def query_counters_and_states(
+    snapshot: InternalSnapshot,
+    device: str,
+    streams: Iterable[str],
+    registry_values: Mapping[str, str],
+    span: tuple[float, float],
+    now_s: float,
+) -> dict[str, Any]:
+    """Return the `counters` and `states` among a device's readings and columns, each with its `stream` and `name`.
+
+    Raise RejectError if the time range is invalid.
+    """
+    start, end = round_range(*span)
+    period = Period.until_now(start, end, now_s)
+    step = choose_step(end - start, STEPS_MAX)
+    registered = _list_with_kinds(snapshot, device, streams, registry_values)
+    shown = registered[:READINGS_MAX]
+
+    def select(stream: str, kind: ReadingKind) -> Series:
+        return Series([(device, item.name) for item in shown if (item.stream, item.kind) == (stream, kind)], stream)
+
+    counters = []
+    states = []
+    for stream in dict.fromkeys(item.stream for item in shown):
+        uses = query_use(snapshot, select(stream, ReadingKind.COUNTER), period, choose_bar_width(end - start))
+        counters += [describe_column(registry_values, stream, name) | use for (_, name), use in uses.items()]
+
+        histories = query_states(snapshot, select(stream, ReadingKind.STATE), period, step)
+        states += [describe_column(registry_values, stream, name) | item for (_, name), item in histories.items()]
+
+    more = len(registered) - len(shown)
+    return {"from": start, "to": end, "step": step, "counters": counters, "states": states, "more": more}
+
+
+def _list_with_kinds(
+    snapshot: InternalSnapshot, device: str, streams: Iterable[str], registry_values: Mapping[str, str]
+) -> list[_Registered]:
+    columns = sorted({("", item["name"]) for item in query_last_values(snapshot, device)})
+    for stream in streams:
+        columns += [(stream, column.name) for column in snapshot.columns(stream)]
+
+    registered = []
+    for stream, name in columns:
+        if kind := get_reading_kind(registry_values, stream, name):
+            registered.append(_Registered(stream, name, kind))
+    return registered

@@ -1,0 +1,27 @@
+// The panel with what a counter has counted in the time range, on each device.
+
+import { html } from "../../../shared/preact.js";
+import { describeGaps, qualifyTotal } from "../../../shared/reading_kinds.js";
+import { Age, deviceLink, mark } from "../../../shared/text.js";
+import { describeAlarm, Figure } from "../../../shared/value_tiles.js";
+import { DeviceList } from "./value.js";
+
+/** @param {{ result: Api.ValuesResult }} props */
+export function TotalPanel({ result }) {
+  const renderItem = (/** @type {Api.CurrentValue & { use: Api.Use }} */ item) => {
+    const gaps = describeGaps(item.use);
+    const endsEarly = item.at != null && item.at < result.to;
+    return html`
+      <li key=${item.device}>
+        <${Figure} value=${item.use.total ?? "unknown"} unit=${item.unit} qualifier=${qualifyTotal(item.use)} />
+        <p class="about">
+          ${deviceLink(item.device, item.label)}
+          ${endsEarly && html`<${Age} at=${item.at} />`}
+          ${gaps && html`<span class="warn">${mark("warn")}${gaps}</span>`}
+          ${describeAlarm(item)}
+        </p>
+      </li>
+    `;
+  };
+  return html`<${DeviceList} result=${result} listClass="values" renderItem=${renderItem} />`;
+}

@@ -1,0 +1,93 @@
+// Draws the lines whose values belong to periods: a counter's bars and a state's steps. uPlot's own bars are equally
+// wide, which months and the cut periods at a range's ends are not.
+
+/** @import { Line, Period } from "./lines.js" */
+/** @import { Chart } from "./plot_options.js" */
+/** @typedef {{ colour: string, isDashed: boolean, unknownColour: string, pixel: number }} Pen */
+
+const BAR_SHARE = 0.84;
+const PALE_ALPHA = 0.4;
+
+/** @param {Period} period */
+function hasUnknownTime({ quality }) {
+  return quality === "unknown" || quality === "partial";
+}
+
+/**
+ * @param {Chart} chart
+ * @param {Period[]} periods
+ * @param {Pen} pen
+ * @param {{ index: number, count: number }} place The bars of several lines stand side by side.
+ */
+export function drawBars(chart, periods, pen, place) {
+  const { ctx, bbox } = chart;
+  const base = chart.valToPos(0, "y", true);
+  for (const period of periods) {
+    const start = chart.valToPos(period.from, "x", true);
+    const room = chart.valToPos(period.to, "x", true) - start;
+    const width = (room * BAR_SHARE) / place.count;
+    const left = start + (room * (1 - BAR_SHARE)) / 2 + place.index * width;
+    if (hasUnknownTime(period)) {
+      ctx.fillStyle = pen.unknownColour;
+      ctx.fillRect(left, bbox.top, width, bbox.height);
+    }
+    if (period.value == null) {
+      continue;
+    }
+
+    // A use of 0 leaves a thin line, which tells it from an unknown one.
+    const height = base - chart.valToPos(period.value, "y", true);
+    ctx.fillStyle = pen.colour;
+    ctx.globalAlpha = period.quality === "estimated" ? PALE_ALPHA : 1;
+    ctx.fillRect(left, base, width, Math.abs(height) < pen.pixel ? -pen.pixel : -height);
+    ctx.globalAlpha = 1;
+  }
+}
+
+/**
+ * Where the value changed within a period, a band goes from its lowest to its highest.
+ * @param {Chart} chart
+ * @param {Period[]} periods
+ * @param {Pen} pen
+ */
+export function drawSteps(chart, periods, pen) {
+  const { ctx, bbox } = chart;
+  const getY = (/** @type {number} */ value) => chart.valToPos(value, "y", true);
+  const path = new Path2D();
+  for (const [index, period] of periods.entries()) {
+    const left = Math.round(chart.valToPos(period.from, "x", true));
+    const right = Math.round(chart.valToPos(period.to, "x", true));
+    if (hasUnknownTime(period)) {
+      ctx.fillStyle = pen.unknownColour;
+      ctx.fillRect(left, bbox.top, right - left, bbox.height);
+    }
+    if (period.value == null) {
+      continue;
+    }
+
+    const { value, min = value, max = value } = period;
+    ctx.fillStyle = `${pen.colour}48`;
+    ctx.fillRect(left, getY(max), right - left, getY(min) - getY(max));
+    if (periods[index - 1]?.value == null) {
+      path.moveTo(left, getY(value));
+    }
+    path.lineTo(left, getY(value));
+    path.lineTo(right, getY(value));
+  }
+
+  ctx.strokeStyle = pen.colour;
+  ctx.lineWidth = 1.5 * pen.pixel;
+  ctx.setLineDash(pen.isDashed ? [6, 4] : []);
+  ctx.stroke(path);
+}
+
+/**
+ * Return the values that the axis must have room for, besides the line's means.
+ * @param {Line} line
+ */
+export function listExtremes({ shape, periods = [] }) {
+  if (shape === "bars") {
+    return [0];
+  }
+  return periods.flatMap(({ min, max }) => [min, max]).filter((value) => value != null);
+}

@@ -1,0 +1,164 @@
+// Counters and states as plain data: their lines, their timelines, and the words for what is not known.
+
+import { formatDuration, formatValue } from "./numbers.js";
+import { configuredZone, zone } from "./time.js";
+
+/** @import { Line } from "./lines.js" */
+
+const COLOURS = 6;
+const OFF_STATES = ["off", "false"];
+
+/**
+ * @param {Api.Counter} counter
+ * @param {number} style
+ * @returns {Line}
+ */
+export function lineFromCounter({ bars }, style) {
+  const known = bars.filter(({ use }) => use != null);
+  return {
+    at: known.map(({ from, to }) => (from + to) / 2),
+    mean: known.map(({ use }) => use ?? 0),
+    style,
+    shape: "bars",
+    periods: bars.map(({ use, ...bar }) => ({ ...bar, value: use })),
+  };
+}
+
+/**
+ * @param {Api.StateHistory} history It must be numeric.
+ * @param {number} style
+ * @returns {Line}
+ */
+export function lineFromStates({ steps }, style) {
+  const known = steps.filter(({ mean }) => mean != null);
+  return {
+    at: known.map(({ from, to }) => (from + to) / 2),
+    mean: known.map(({ mean }) => mean ?? 0),
+    style,
+    shape: "steps",
+    periods: steps.map((step) => ({ ...step, value: step.mean ?? null, quality: rateStep(step) })),
+  };
+}
+
+/** @param {Api.StateStep} step */
+function rateStep(step) {
+  if (!step.durations.length) {
+    return "unknown";
+  }
+  return getUnknownTime(step) ? "partial" : "measured";
+}
+
+/** @param {Api.StateStep} step */
+export function getUnknownTime({ from, to, durations }) {
+  const knownS = durations.reduce((sum, [, seconds]) => sum + seconds, 0);
+  return Math.max(0, Math.round(to - from - knownS));
+}
+
+/**
+ * Join the neighbouring steps that have the same state throughout, or none.
+ * @param {Api.StateStep[]} steps
+ */
+export function joinSteps(steps) {
+  const isUniform = (/** @type {Api.StateStep} */ step) =>
+    !step.durations.length || (step.durations.length === 1 && !getUnknownTime(step));
+
+  /** @type {Api.StateStep[]} */
+  const joined = [];
+  for (const step of steps) {
+    const last = joined.at(-1);
+    if (last && isUniform(last) && isUniform(step) && last.durations[0]?.[0] === step.durations[0]?.[0]) {
+      last.to = step.to;
+      last.durations = last.durations.map(([state]) => [state, last.to - last.from]);
+    } else {
+      joined.push({ ...step });
+    }
+  }
+  return joined;
+}
+
+/**
+ * Return the word that goes before a total which is not exact.
+ * @param {Api.Use} use
+ */
+export function qualifyTotal({ total, unknown_s: unknownS, is_estimated: isEstimated }) {
+  if (total == null) {
+    return "";
+  }
+  if (isEstimated) {
+    return "about";
+  }
+  return unknownS ? "at least" : "";
+}
+
+/** @param {Api.Use} use */
+export function describeGaps({ total, unknown_s: unknownS }) {
+  return total != null && unknownS > 0 ? `${formatDuration(unknownS)} unknown` : "";
+}
+
+/** @param {{ counters?: Api.Counter[], states?: Api.StateHistory[] }} result */
+export function explainPeriods({ counters = [], states = [] }) {
+  const qualities = new Set(counters.flatMap(({ bars }) => bars.map(({ quality }) => quality)));
+  const hasUnknownSteps = states.some((history) => history.is_numeric && history.unknown_s > 0);
+  const hasDays = counters.some(({ every }) => every === "day" || every === "month");
+  const sentences = [
+    hasDays && !configuredZone && zone !== "UTC" && "Days are in UTC, because the project has no time zone.",
+    qualities.has("estimated") && "Pale: spread evenly between two readings.",
+    (qualities.has("unknown") || qualities.has("partial") || hasUnknownSteps) && "Grey: unknown, or known in part.",
+  ];
+  return sentences.filter(Boolean).join(" ");
+}
+
+/**
+ * Format the time in a state. Downtime is counted in hours and minutes, however long it is.
+ * @param {number} seconds
+ */
+export function formatTimeInState(seconds) {
+  const minutes = Math.round(seconds / 60);
+  if (minutes < 60) {
+    return formatDuration(seconds);
+  }
+  const hours = `${formatValue(Math.floor(minutes / 60))} h`;
+  return minutes % 60 ? `${hours} ${minutes % 60} min` : hours;
+}
+
+/**
+ * @param {string | null} state A state of a history, where null stands for all the rare ones.
+ * @param {boolean} isSwitch Whether all states are 0 or 1.
+ */
+export function nameHeldState(state, isSwitch) {
+  if (state == null) {
+    return "(others)";
+  }
+  if (isSwitch && (state === "0" || state === "1")) {
+    return state === "1" ? "on" : "off";
+  }
+  return state || "(empty)";
+}
+
+/** @param {unknown} value */
+export function isUnavailable(value) {
+  return typeof value === "string" && ["unavailable", "unknown"].includes(value.toLowerCase());
+}
+
+/** @param {string} state */
+export function isOffState(state) {
+  return OFF_STATES.includes(state.toLowerCase());
+}
+
+/**
+ * Return the style of each state. In alphabetical order, a state keeps its colour while the range moves.
+ * @param {string[]} states
+ */
+export function assignStyles(states) {
+  const names = [...new Set(states)].sort();
+  const lit = names.filter((name) => !isOffState(name));
+  const getColour = (/** @type {string} */ name) => {
+    const index = lit.indexOf(name);
+    if (index < 0) {
+      return "var(--edge)";
+    }
+    const colour = `var(--line-${(index % COLOURS) + 1})`;
+    return index < COLOURS ? colour : `color-mix(in srgb, ${colour} 55%, var(--page))`;
+  };
+  return new Map(names.map((name) => [name, { color: getColour(name) }]));
+}
