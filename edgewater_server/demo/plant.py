@@ -42,7 +42,7 @@ _FILES = {
     "bakery.py": "a job with a stored table and a stateful step",
     "edgewater.toml": "the files to run, and the alarm rules",
     "dashboard.json": "the dashboard, which is read again at each start",
-    "devices.csv": "names, units and limits; `edgewater devices import devices.csv` applies a change",
+    "devices.csv": "names, units, kinds and limits; `edgewater devices import devices.csv` applies a change",
 }
 _OVENS = {"oven-1": 1, "oven-2": 2, "oven-3": 3}
 _HISTORY = Path("history.csv")
@@ -103,12 +103,18 @@ def _write_history(until_s: float) -> None:
     # The user's copy of the file may have been edited, and no longer have this function.
     simulate = runpy.run_path(str(_TEMPLATES / "oven.py"))["simulate"]
     last_s = int(until_s) // _HISTORY_STEP_S * _HISTORY_STEP_S - _HISTORY_STEP_S
+    modes: dict[str, str] = {}
     with _HISTORY.open("w", newline="", encoding="utf-8") as file:
-        writer = csv.DictWriter(file, ["time", "device", "temperature", "power"])
+        writer = csv.DictWriter(file, ["time", "device", "temperature", "power", "meter", "mode"])
         writer.writeheader()
         for at_s in range(last_s - _HISTORY_S, last_s + 1, _HISTORY_STEP_S):
             at = datetime.fromtimestamp(at_s, UTC).isoformat()
-            writer.writerows({"time": at, "device": device, **simulate(oven, at_s)} for device, oven in _OVENS.items())
+            for device, oven in _OVENS.items():
+                values = simulate(oven, at_s)
+                mode = values.pop("mode")
+                if mode != modes.get(device):
+                    values["mode"] = modes[device] = mode
+                writer.writerow({"time": at, "device": device, **values})
 
 
 def _run_command(stack: Stack, *arguments: str) -> None:

@@ -6,12 +6,19 @@ import json
 import os
 import re
 import signal
+import time
 from contextlib import contextmanager
 
 import pytest
+from msgspec.structs import replace
 
 import lake
 from edgewater.settings.project import read_project_files
+from edgewater_server.console.dashboards.document import StatePanel, TotalPanel, decode_dashboard
+from edgewater_server.console.dashboards.fleet import FleetReader
+from edgewater_server.console.dashboards.panels import query_dashboard
+from edgewater_server.console.dashboards.view import View
+from edgewater_server.status.reader import open_stack_lake
 from tests.support.forked import ForkedProcess, run
 from tests.support.git import stage_everything
 from tests.support.processes import edgewater
@@ -50,6 +57,23 @@ def list_devices(folder, sql):
     return [row["device"] for row in query(folder, f"SELECT device {sql} ORDER BY device")]
 
 
+def check_meters_and_modes(folder):
+    until(lambda: list_devices(folder, "FROM latest WHERE text = 'FAULT'") == ["oven-3"], what="the fault")
+    dashboard = decode_dashboard((folder / "dashboard.json").read_bytes())
+    chosen = tuple(panel for panel in dashboard.panels if isinstance(panel, StatePanel | TotalPanel))
+    with open_stack_lake(folder / "edgewater-data") as commits:
+        snapshot = commits.snapshot()
+        fleet = FleetReader().read(snapshot)
+        answer = query_dashboard(snapshot, fleet, replace(dashboard, panels=chosen), View(86_400), time.time())
+
+    panels = {panel["kind"]: panel for panel in answer["panels"]}
+    totals = {item["device"]: item["use"]["total"] for item in panels["total"]["values"]}
+    assert totals == pytest.approx({"oven-1": 166.8, "oven-2": 181.8, "oven-3": 196.8}, abs=2)
+    modes = {item["device"]: dict(item["history"]["durations"]) for item in panels["state"]["values"]}
+    hours = {mode: seconds / 3600 for mode, seconds in modes["oven-1"].items()}
+    assert hours == pytest.approx({"heating": 3.5, "baking": 11.5, "cooling": 9}, abs=0.1)
+
+
 def test_plant_shows_a_fleet_history_jobs_an_alarm_and_a_dashboard_and_keeps_edits(tmp_path) -> None:
     folder = tmp_path / "edgewater-plant"
     history = "SELECT count(*) AS rows, max(ts) - min(ts) AS span FROM readings WHERE function = 'import'"
@@ -57,7 +81,7 @@ def test_plant_shows_a_fleet_history_jobs_an_alarm_and_a_dashboard_and_keeps_edi
         assert "sensors are simulated" in output
         port, dashboard = re.search(r"http://127\.0\.0\.1:(\d+)/dashboard\.html\?id=(\w+)", output).groups()
         assert call(int(port), "GET", f"/dashboard.html?id={dashboard}").status == 200
-        until(lambda: query(folder, history)[0]["rows"] == 3 * 2 * 1441, what="the history")
+        until(lambda: query(folder, history)[0]["rows"] == 3 * 3 * 1441, what="the history")
         assert query(folder, history)[0]["span"].days == 1
         alarms = folder / "alarms.jsonl"
         until(lambda: alarms.exists() and alarms.read_text().endswith("\n"), what="the alarm")
@@ -68,6 +92,7 @@ def test_plant_shows_a_fleet_history_jobs_an_alarm_and_a_dashboard_and_keeps_edi
         until(lambda: list_devices(folder, "FROM batches GROUP BY ALL HAVING count(*) >= 5") == OVENS, what="batches")
         energy = "FROM energy GROUP BY ALL HAVING sum(kwh) BETWEEN 150 AND 250"
         until(lambda: list_devices(folder, energy) == OVENS, what="the energy")
+        check_meters_and_modes(folder)
         status = run(edgewater("status", "--dir", folder / "edgewater-data")).stdout
         headings = re.findall(r"^(DEVICE|FUNCTION|JOB|alarms:|PROCESS) ", status, re.MULTILINE)
         assert headings == ["DEVICE", "FUNCTION", "JOB", "alarms:", "PROCESS"], status
@@ -85,7 +110,7 @@ def test_plant_shows_a_fleet_history_jobs_an_alarm_and_a_dashboard_and_keeps_edi
         (stored,) = query(folder, "SELECT document FROM edgewater_dashboards")
         assert "My batches" in stored["document"]
         assert '"door"' in function.read_text()
-        assert query(folder, history)[0]["rows"] == 3 * 2 * 1441
+        assert query(folder, history)[0]["rows"] == 3 * 3 * 1441
     assert [entry.path.name for entry in read_project_files(folder / "edgewater.toml")] == ["oven.py", "bakery.py"]
     expected = [".gitignore", "bakery.py", "dashboard.json", "devices.csv", "edgewater.toml", "oven.py"]
     assert stage_everything(folder) == expected
