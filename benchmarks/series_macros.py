@@ -42,6 +42,12 @@ COLUMNS = {
 }
 WINDOWS = ("'1 hour'", "'1 day', timezone := 'Europe/Berlin'", "'1 day', 'linear', timezone := 'Europe/Berlin'")
 DAY = "'1 hour', since := '2025-12-30 00:00Z', until := '2025-12-31 00:00Z'"
+COUNTERS = {
+    "rising": "(SELECT * REPLACE (seq::DOUBLE AS value) FROM readings)",
+    "reset_daily": "(SELECT * REPLACE ((seq % 288)::DOUBLE AS value) FROM readings)",
+    "reset_hourly": "(SELECT * REPLACE ((seq % 12)::DOUBLE AS value) FROM readings)",
+    "last_day": "(FROM readings WHERE ts >= '2025-12-31 00:00Z')",
+}
 MEASURE = """
 import json, sys, time
 import lake
@@ -66,7 +72,8 @@ def write_lake(directory: Path, months: int) -> Path:
 
 def compare(macro: str, arguments: str, sides: Sequence[tuple[Path, Path]], runs: int) -> None:
     """Print the CPU time of a call on two sides, each of which is the packages' folder and a lake."""
-    sql = f"SELECT sum({COLUMNS[macro]}) AS total FROM {macro}({arguments})"  # noqa: S608 - constants
+    rows, _, options = arguments.partition(",")
+    sql = f"SELECT sum({COLUMNS[macro]}) AS total FROM {macro}({COUNTERS.get(rows, rows)},{options})"  # noqa: S608 - constants
     times_s: list[list[float]] = [[], []]
     for _ in range(runs):
         totals = []
@@ -101,6 +108,9 @@ def main() -> None:
         for macro in ("resample", "time_weighted_avg"):
             for window in WINDOWS:
                 compare(macro, f"readings, {window}", versions, runs)
+        for counter in COUNTERS:
+            for window in WINDOWS[:2]:
+                compare("counter_increase", f"{counter}, {window}", versions, runs)
 
         ages = [(ROOT, write_lake(Path(folder, "old"), old_months)), (ROOT, young)]
         print()
