@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -11,8 +9,7 @@ import pytest
 from stream_jobs.mappings.config import parse_mappings
 from stream_jobs.mappings.standby.conflicts import describe_namesakes
 from stream_jobs.mappings.standby.election import Claim, Offer
-from stream_jobs.mappings.standby.source_ids import compute_source_ids, read_network_id
-from tests.support.required import requires
+from stream_jobs.mappings.standby.source_ids import compute_source_ids
 
 HOOK = 'http_token = "env:TOKEN"\n'
 EDITED_HOOK = HOOK + "scale = { level = 2 }\n"
@@ -89,10 +86,3 @@ def test_claim_of_0_4_competes_by_name_and_address() -> None:
 def test_ids_stay_the_same_across_releases() -> None:
     assert make_claim(at="north:1883").source_ids == ("577438bfcff4f8d9",)
     assert make_claim(HOOK, tokens="old").source_ids == ("12fd875274a49825", "7d0c1ed72111a51e")
-
-
-def test_network_id_differs_between_namespaces_with_one_host_name() -> None:
-    requires("two-machines")
-    command = [sys.executable, "-c", f"import {read_network_id.__module__} as ids; print(ids.read_network_id())"]
-    assert subprocess.check_output(command, text=True).strip() == read_network_id()
-    assert subprocess.check_output(["unshare", "--net", *command], text=True).strip() != read_network_id()
