@@ -35,7 +35,10 @@ PAGES = {
 """The title and the module of each page, by the name in its address."""
 _STYLES = (
     "vendor/uplot/uPlot.min.css",
-    *(f"styles/{name}.css" for name in ("tokens", "base", "layout", "pages", "phone", "dashboard", "wall")),
+    *(
+        f"styles/{name}.css"
+        for name in ("tokens", "base", "layout", "components", "pages", "phone", "dashboard", "wall")
+    ),
 )
 _LIBRARIES = (
     "vendor/preact/preact.umd.js",
@@ -87,10 +90,11 @@ class ConsolePages:
         first, *imported = self._list_modules(f"pages/{module}")
         # The addresses are relative, because a proxy may serve the console below a sub-path.
         base = f".{ASSETS_PREFIX}{self._version}/"
+        styles = [path for path in _STYLES if name != "dashboard" or path != "styles/pages.css"]
         tags = [
             f'<link rel="icon" href="{base}icon.svg">',
             f'<script src="{base}start.js"></script>',
-            *(f'<link rel="stylesheet" href="{base}{path}">' for path in _STYLES),
+            *(f'<link rel="stylesheet" href="{base}{path}">' for path in styles),
             *(f'<script src="{base}{path}" defer></script>' for path in _LIBRARIES),
             *(f'<link rel="modulepreload" href="{base}{path}">' for path in imported),
         ]
