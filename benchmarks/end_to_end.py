@@ -30,7 +30,7 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from benchmarks.mqtt_broker import throughput
+from benchmarks.mqtt_broker import BATCH_TOPIC_PREFIX, Broker, Route
 from benchmarks.support.chain import KINDS, Chain, available, chain
 from benchmarks.support.measure import Meter, median, row
 from edgewater.protocol.columns import dictionary_column, float_column, timestamp_column
@@ -154,6 +154,14 @@ def append_all(servers: str, made: list[tuple[str, bytes]]) -> float:
     return took_s
 
 
+def measure_broker(broker: Broker, size: int, seconds: float) -> float:
+    """Return how many messages of this size the broker passes on in a second."""
+    topic = f"{BATCH_TOPIC_PREFIX}device"
+    with broker.connect("device") as publisher, broker.connect("bridge") as subscriber:
+        subscriber.subscribe(topic)
+        return Route(broker, topic, publisher, subscriber).measure(size, 50, seconds)[1]
+
+
 def limits_of(kind: str, seconds: float, batches: int) -> dict[str, Any]:
     """Readings a second that broker, log and worker take alone."""
     made = list(messages(batches))
@@ -162,7 +170,7 @@ def limits_of(kind: str, seconds: float, batches: int) -> dict[str, Any]:
         chain(kind, Path(name), services_only=True) as running,
     ):
         size = sum(len(message) for _, message in made) // len(made)
-        broker = throughput(running.mqtt.port, running.mqtt.pid, size, seconds, 50)[0] * ROWS
+        broker = measure_broker(Broker(running.mqtt, Path(name), None), size, seconds) * ROWS
         log = batches * ROWS / append_all(running.log.bootstrap_servers, made)
         running.start_worker()
         first = running.wait_landed(1, 60)

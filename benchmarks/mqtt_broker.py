@@ -46,7 +46,6 @@ from tests.support.data.certificates import Authority
 from tests.support.services.mosquitto import Mosquitto
 from tests.support.services.released import released_environment, released_program
 from tests.support.services.servers import EmbeddedMqtt
-from tests.support.wait import DEADLINE_S
 
 HOST = "127.0.0.1"
 BRIDGE = "service:bridge"
@@ -82,8 +81,8 @@ def packet(first: int, body: bytes) -> bytes:
 class Client:
     """A connected MQTT 3.1.1 client. With `journal_key` it is a mapping, which speaks MQTT 5 and only receives."""
 
-    def __init__(self, port: int, name: str, tls: ssl.SSLContext | None, journal_key: str = "") -> None:
-        self.socket = socket.create_connection((HOST, port), DEADLINE_S)
+    def __init__(self, port: int, name: str, tls: ssl.SSLContext | None = None, journal_key: str = "") -> None:
+        self.socket = socket.create_connection((HOST, port))
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if tls:
             self.socket = tls.wrap_socket(self.socket, server_hostname=HOST)
