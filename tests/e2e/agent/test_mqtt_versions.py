@@ -241,9 +241,9 @@ def test_oversized_message_disconnects_the_agent_and_mqtt_5_names_the_limit(tmp_
     requires("mosquitto")
     with Mosquitto(tmp_path / "m") as broker, closing(Agent(broker.url, version)) as agent:
         assert isinstance(agent.event(), Connected)
-        agent.connection.publish(batch_topic("pump"), bytes(2 << 20))
+        agent.connection.publish(batch_topic("pump"), bytes(5 << 20))
         event = agent.event()
         assert isinstance(event, Disconnected)
         if version == "5":
             assert "max_packet_size" in event.reason
-            assert str(2 << 20)[:4] in event.reason
+            assert str(5 << 20)[:4] in event.reason
