@@ -11,7 +11,15 @@
  * @property {Period[]} [periods]
  */
 
-/** @typedef {{ from: number, to: number, value: number | null, quality: Api.Quality, min?: number, max?: number }} Period */
+/**
+ * @typedef {object} Period
+ * @property {number} from
+ * @property {number} to
+ * @property {number | null} value
+ * @property {Api.Quality} quality
+ * @property {number} [min]
+ * @property {number} [max]
+ */
 
 const GAP_INTERVALS = 3;
 

@@ -13,7 +13,8 @@ import { formatDateAndTime } from "../../shared/time.js";
 import { isBeyond } from "../../shared/value_tiles.js";
 
 /** @typedef {Api.Alarm & import("../../shared/time_range.js").Span} AlarmSpan */
-/** @typedef {Api.ColumnDetails & { last?: Api.LatestValue } & (Api.Buckets | Api.Counter | Api.StateHistory)} Charted */
+/** @typedef {Api.Buckets | Api.Counter | Api.StateHistory} ChartData */
+/** @typedef {Api.ColumnDetails & { last?: Api.LatestValue } & ChartData} Charted */
 
 /**
  * @param {Charted} column

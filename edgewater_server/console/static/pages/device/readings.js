@@ -122,7 +122,8 @@ function CountersAndStates({ device, range, alarms }) {
   const newestFirst = [...device.values].sort((a, b) => (b.at ?? 0) - (a.at ?? 0));
   const charts = [...data.counters, ...data.states].map((item) => {
     const last = newestFirst.find(({ name }) => !item.stream && name === item.name);
-    return html`<${Reading} key="${item.stream}.${item.name}" column=${{ ...item, last }} grid=${data} alarms=${alarms} />`;
+    const column = { ...item, last };
+    return html`<${Reading} key="${item.stream}.${item.name}" column=${column} grid=${data} alarms=${alarms} />`;
   });
   const notes = [explainPeriods(data), data.more > 0 && `${countOf(data.more, "more reading")} not shown.`];
   return html`${charts}<p class="soft small">${notes.filter(Boolean).join(" ")}</p>`;

@@ -55,7 +55,11 @@ export function Plots({ plots, onZoom }) {
   const [cursorAt, setCursorAt] = useState(/** @type {number | null} */ (null));
   const charts = plots.map(
     (plot) => html`
-      ${(plots.length > 1 || plot.lines[0].counter) && plot.caption && html`<p class="caption">${safeText(plot.caption)}</p>`}
+      ${
+        (plots.length > 1 || plot.lines[0].counter) &&
+        plot.caption &&
+        html`<p class="caption">${safeText(plot.caption)}</p>`
+      }
       <${Plot} label="${plot.caption || "Values"} over time" data=${plot} onZoom=${onZoom} onCursor=${setCursorAt} />
     `,
   );
