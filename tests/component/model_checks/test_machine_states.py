@@ -138,7 +138,7 @@ def test_stored_jobs_and_the_recipe_give_the_truth(plant, retention_days, tmp_pa
     register_job(plant.lake, job)
 
     expiring = ("readings", "readings_text") if retention_days else ()
-    plant.run_jobs(dict.fromkeys(expiring, retention_days * 86400))
+    plant.run_jobs(dict.fromkeys(expiring, (retention_days or 0) * 86400))
     for table in expiring:
         assert plant.query(f"FROM {table} WHERE ts < '{plant.start + DAY}'") == []
 
