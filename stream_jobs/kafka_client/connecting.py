@@ -15,7 +15,7 @@ from edgewater.errors import RetryError, StopError
 from stream_jobs.kafka_connection import KafkaConnection
 
 from .kafka_python import KafkaConnectionManager, KafkaNetClient, NetworkSelector, kafka_errors, translate_error
-from .kafka_python_internals import deliver_last_response
+from .kafka_python_internals import close_socket, deliver_last_response
 from .reachability import fetch_sasl_mechanisms, probe_advertised_nodes, probe_servers, server_uses_tls
 
 __all__ = ["BOOTSTRAP_TIMEOUT_MS", "RECONNECT_BACKOFF_MAX_MS", "as_connection", "create_client"]
@@ -62,6 +62,23 @@ class _NotifyingConnectionManager(KafkaConnectionManager):  # type: ignore[misc]
         if isinstance(result, _LOGIN_ERRORS):
             self._login_error = result
 
+    def close_sockets(self) -> None:
+        for connection in self._last.values():
+            close_socket(connection)
+
+
+class _ClosingNetClient(KafkaNetClient):  # type: ignore[misc]
+    """A network client that leaves no socket open, even if it is closed in the middle of a request."""
+
+    def __init__(self, net: Any, manager: _NotifyingConnectionManager, **configs: Any) -> None:
+        super().__init__(net=net, manager=manager, **configs)
+        self._close_sockets = manager.close_sockets
+
+    def close(self, node_id: Any = None) -> None:
+        super().close(node_id)
+        if node_id is None:
+            self._close_sockets()
+
 
 def as_connection(connection: KafkaConnection | str) -> KafkaConnection:
     """Return `connection`. A string is the address of a Kafka without TLS and SASL."""
@@ -89,7 +106,7 @@ def create_client(
     def create_net_client(**kwargs: Any) -> Any:
         net = NetworkSelector(**kwargs)
         managers.append(_NotifyingConnectionManager(net, on_connection, **kwargs))
-        net_clients.append(KafkaNetClient(net=net, manager=managers[-1], **kwargs))
+        net_clients.append(_ClosingNetClient(net, managers[-1], **kwargs))
         return net_clients[-1]
 
     probe_servers(connection, context)

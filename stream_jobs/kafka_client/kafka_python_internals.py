@@ -18,6 +18,7 @@ import msgspec
 __all__ = [
     "AppendCallback",
     "append_to_open_batch",
+    "close_socket",
     "continue_join",
     "deliver_last_response",
     "force_close",
@@ -115,6 +116,15 @@ def force_close(producer: Any) -> None:
     """
     producer._sender.force_close()
     producer._sender.join(1.0)
+
+
+def close_socket(connection: Any) -> None:
+    """Close the socket of a connection whose client has stopped its event loop.
+
+    kafka-python 3.0.12 leaves it open if a request was still waiting to be sent. By then, `abort()` does nothing.
+    """
+    if connection.transport is not None and connection.transport._sock is not None:
+        connection.transport._sock.close()
 
 
 def deliver_last_response(connection: Any) -> None:

@@ -57,7 +57,7 @@ KAFKA_PYTHON_NAMES = {
     "kafka.consumer.fetcher:Fetcher.PartitionRecords": {"_unpack_records", "next_fetch_offset"},
     "kafka.coordinator.base:BaseCoordinator": {"rejoining", "request_rejoin"},
     "kafka.net.transport:KafkaSSLTransport": {"_sock_recv"},
-    "kafka.net.transport:KafkaTCPTransport": {"_sock_recv"},
+    "kafka.net.transport:KafkaTCPTransport": {"_sock", "_sock_recv"},
     "kafka.producer.future:FutureRecordMetadata": {"rebind"},
     "kafka.producer.producer_batch:ProducerBatch": {"_record_futures", "produce_future", "records"},
     "kafka.producer.record_accumulator:RecordAccumulator": {"_batches", "_tp_lock", "config"},

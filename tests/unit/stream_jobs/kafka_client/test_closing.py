@@ -8,6 +8,7 @@ from functools import partial
 from typing import Any
 
 import pytest
+from kafka.net.selector import NetworkSelector
 
 from edgewater.protocol.topics import LOG_BATCHES, LOG_SHARDS
 from stream_jobs.kafka_client import GroupMembership, LogClient, LogProducer, MemberSettings, ensure_topics
@@ -70,3 +71,20 @@ def test_closed_client_leaves_no_thread_and_no_connection(log: LogThread, connec
     client.close()
     until(lambda: log.connections.open <= others, what="its connections to end")
     until(lambda: set(threading.enumerate()) <= threads, what="its threads to end")
+
+
+def test_client_that_is_closed_with_an_unsent_request_leaves_no_connection(log, monkeypatch):
+    others = set(log.connections.open)
+    reader = TopicReader(log.bootstrap_servers, LOG_BATCHES, "r", client_id="r", timeout_s=DEADLINE_S)
+    reader.assign({0: reader.offset_range(0)[1]})
+    is_unsent = threading.Event()
+
+    def wait_as_if_the_socket_were_full(selector, *_args, **_kwargs):
+        is_unsent.set()
+        return selector.sleep(DEADLINE_S)
+
+    monkeypatch.setattr(NetworkSelector, "wait_write", wait_as_if_the_socket_were_full)
+    until(lambda: reader.read(0.01) or is_unsent.is_set(), what="a request")
+    reader.close()
+
+    until(lambda: log.connections.open <= others, what="its connections to end")
