@@ -4,9 +4,10 @@ A fall is a restart unless the readings around it contradict that. These terms a
 
 - A *change* is a span in which the value changes. A night of zeros is two changes, however many readings it has.
 - A *dip* runs from a fall until the earlier level is back. A *spike* runs from a rise to the fall that undoes it.
+- A *detour* is a few glitches in a row. It leaves a level that an earlier reading confirms, and returns just above it.
 - The *pace* is the median rate of the ordinary rises nearby, and the *top pace* is the highest.
 
-A dip or spike is *bridged* if a restart would need a leap far above those paces: its net rise is spread over its time.
+Each of them is *bridged* if a restart would need a leap far above those paces: its net rise is spread over its time.
 An impossible leap that is not bridged is *unknown*.
 
 Guarantees: a verdict on the time from a to b uses only the readings from b - max_gap to a + max_gap. So a result
@@ -41,6 +42,10 @@ def _is_same_series(first: str, second: str) -> str:
     return f"{first}.device IS NOT DISTINCT FROM {second}.device AND {first}.name IS NOT DISTINCT FROM {second}.name"
 
 
+def _is_just_above(value: str, level: str) -> str:
+    return f"{value} BETWEEN {level} AND {level} * 1.01"
+
+
 _CHANGES = f"""
     SELECT *, row_number() OVER series AS number,
         end_us - {_REACH_US} AS earliest_us, start_us + {_REACH_US} AS latest_us,
@@ -49,7 +54,8 @@ _CHANGES = f"""
         lag(rate) OVER series AS previous_rate, lead(rate) OVER series AS following_rate,
         lag(is_fall) OVER series AS follows_fall, lag(value, 2) OVER series AS second_previous_value,
         lead(next_value, 2) OVER series AS second_following_value,
-        lead(next_value, 3) OVER series AS third_following_value
+        lead(next_value, 3) OVER series AS third_following_value,
+        lead(next_value, 4) OVER series AS fourth_following_value
     FROM (
         SELECT device, name, span_number, value, next_value, rise, is_fall,
             epoch_us(ts) AS start_us, epoch_us(next_ts) AS end_us, rise / (end_us - start_us) AS rate
@@ -57,15 +63,19 @@ _CHANGES = f"""
     WINDOW series AS (PARTITION BY device, name ORDER BY span_number)"""
 
 # After a plain restart, a counter is far below its level, and climbs back in steps. That needs no further look.
+# A detour can also begin with a rise, which then stands in for the fall.
 _FALLS = f"""
     SELECT *, unnest(generate_series(number - {NEIGHBORS}, number + {NEIGHBORS})) AS neighbor
     FROM (
         SELECT *, next_value >= value / 2 OR following_value >= value * 0.75
                 OR (second_following_value >= value AND following_value < value / 2)
                 OR (third_following_value >= value AND second_following_value < value / 2) AS may_dip,
-            next_value > 0 AND least(previous_value, second_previous_value) <= next_value AS may_spike
-        FROM counter_changes WHERE is_fall)
-    WHERE may_dip OR may_spike"""
+            next_value > 0 AND least(previous_value, second_previous_value) <= next_value AS may_spike,
+            value > 0 AND ({_is_just_above("second_following_value", "value")}
+                OR {_is_just_above("third_following_value", "value")}
+                OR {_is_just_above("fourth_following_value", "value")}) AS may_detour
+        FROM counter_changes WHERE is_fall OR rise > value)
+    WHERE (is_fall AND (may_dip OR may_spike)) OR may_detour"""
 
 
 def _describe_glitch(first: str, last: str) -> str:
@@ -84,9 +94,17 @@ def _describe_glitch(first: str, last: str) -> str:
 _EXPLANATIONS = f"""
     SELECT fall.device, fall.name,
         min({_describe_glitch("fall", "near")})
-            FILTER (may_dip AND near.number > fall.number AND near.next_value >= fall.value) AS dip,
+            FILTER (fall.is_fall AND may_dip AND near.number > fall.number AND near.next_value >= fall.value) AS dip,
         min({_describe_glitch("near", "fall")})
-            FILTER (may_spike AND near.number < fall.number AND near.value <= fall.next_value) AS spike
+            FILTER (fall.is_fall AND may_spike AND near.number < fall.number AND near.value <= fall.next_value)
+            AS spike,
+        min({_describe_glitch("fall", "near")})
+            FILTER (may_detour AND near.number > fall.number AND {_is_just_above("near.next_value", "fall.value")})
+            AS detour,
+        max(near.start_us)
+            FILTER (fall.number - near.number BETWEEN 1 AND 3 AND {_is_just_above("fall.value", "near.value")})
+            AS confirmed_us,
+        any_value({_is_just_above("fall.value", "fall.previous_value")}) AS was_steady
     FROM ({_FALLS}) fall
         JOIN counter_changes near ON {_is_same_series("near", "fall")} AND near.number = neighbor
     GROUP BY fall.device, fall.name, fall.number"""
@@ -115,12 +133,17 @@ _MAY_LEAP = f"""
     OR (rise > value AND (value > {_WEEK_US} * {_ADJACENT_RATE}
         OR (following_value < next_value AND {_is_in_reach("following_end_us", "fall")})))"""
 
+# On an idle meter, one spike confirms the next, but the hours between two spikes are no detour.
 _SUSPECTS = f"""
     SELECT device, name, 'dip' AS kind, unnest(dip) FROM counter_explanations
     WHERE NOT ({_is_shorter("spike", "<", "dip")})
     UNION ALL
     SELECT device, name, 'spike', unnest(spike) FROM counter_explanations
     WHERE NOT ({_is_shorter("dip", "<=", "spike")}) AND spike.level > 0
+    UNION ALL
+    SELECT device, name, 'detour', unnest(detour) FROM counter_explanations
+    WHERE detour.length > 2 AND confirmed_us >= detour.earliest_us
+        AND (was_steady OR detour.end_us - confirmed_us <= {_SHORT_US})
     UNION ALL
     SELECT device, name, if({_MAY_BE_RESTART}, 'restart', 'rise'), unnest({_describe_glitch("fall", "fall")})
     FROM counter_changes fall WHERE {_MAY_LEAP}"""
@@ -130,6 +153,7 @@ _IS_INSIDE = "near.span_number BETWEEN first_span AND last_span"
 # A rise that may end another dip or begin another spike says nothing about the pace.
 _IS_ORDINARY = f"""
     NOT {_IS_INSIDE} AND next_value > value AND rise <= 10000 * value
+    AND NOT (value > 100 AND rise > value AND {_is_just_above("level + net", "value")})
     AND NOT ({_is_in_reach("previous_start_us", "suspect")} AND previous_value > value)
     AND NOT ({_is_in_reach("following_end_us", "suspect")} AND following_value < next_value
         AND (following_value >= value OR (value > 100 AND rise > value) OR rise > 1000 * value))"""
@@ -164,7 +188,8 @@ _OUTRUNS_ALL_RISES = f"""
     AND CASE WHEN {_IS_SHORT} THEN net <= leap / 2
         WHEN kind = 'dip' AND leap / leap_rate <= {_SHORT_US} THEN net <= level / 4
         ELSE net <= level / 50 AND ordinary_rises >= 4 * falls END"""
-_IS_BRIDGED = f"kind IN ('dip', 'spike') AND leap >= level / 2 AND (({_RETURNS_EXACTLY}) OR ({_OUTRUNS_ALL_RISES}))"
+_RETURNS = "kind IN ('dip', 'spike', 'detour')"
+_IS_BRIDGED = f"{_RETURNS} AND leap >= level / 2 AND (({_RETURNS_EXACTLY}) OR ({_OUTRUNS_ALL_RISES}))"
 
 # A machine can use more in an hour than in a month on standby, so a plain rise needs stronger evidence than a restart.
 _IS_IMPOSSIBLE_RISE = f"""
@@ -185,7 +210,7 @@ _VERDICTS = f"""
     SELECT device, name, span_number, arg_max_null(bridge_rate, (length, -first_number, kind)) AS bridge_rate
     FROM (
         SELECT *, unnest(generate_series(first_span, last_span)) AS span_number,
-            if(kind IN ('dip', 'spike'), net / duration_us, NULL) AS bridge_rate
+            if({_RETURNS}, net / duration_us, NULL) AS bridge_rate
         FROM ({_EVIDENCE}) WHERE ({_IS_BRIDGED}) OR ({_IS_UNKNOWN}))
     GROUP BY ALL"""
 

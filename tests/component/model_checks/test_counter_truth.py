@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import itertools
+import random
 from collections import Counter
 from datetime import UTC, datetime, timedelta
 
@@ -74,7 +76,7 @@ def test_days_of_meters_with_one_kind_of_glitch_are_all_right(data_lake, seed, s
 
 
 def test_nearly_all_days_of_meters_with_every_kind_of_glitch_are_right_and_none_gets_worse(data_lake, seed):
-    """A daily counter's first hours and two different glitches in a row can be ambiguous."""
+    """A daily counter's first hours can be ambiguous."""
     histories = store(data_lake, MANY_KINDS_OF_GLITCH, seed)
 
     before = find_wrong_days(data_lake, histories, ", glitches := false")
@@ -83,6 +85,30 @@ def test_nearly_all_days_of_meters_with_every_kind_of_glitch_are_right_and_none_
     print(f"of {14 * len(histories)} days, {len(before)} are wrong by the old rule and {len(after)} now: {after}")
     assert len(after) <= len(before) / 20
     assert after.keys() <= before.keys()
+
+
+@pytest.mark.parametrize("load", ["house", "sun", "wallbox"])
+def test_days_are_right_with_any_four_glitches_in_a_row_or_a_long_one(data_lake, load):
+    distortions = {
+        "zero": lambda _: 0.0,
+        "stale": lambda level: level * 0.91,
+        "spike": lambda level: level + 65_535,
+        "right": lambda level: level,
+    }
+    patterns = [*itertools.product(distortions, repeat=4), *([kind] * 12 for kind in distortions)]
+    histories = {}
+    for pattern in patterns:
+        device = " ".join(pattern)
+        history = histories[device] = simulate_meter(Meter(load), device, 0, days=2)
+        first = random.Random(device).randrange(100, 170)
+        for row, kind in zip(history.rows[first:], pattern, strict=False):
+            row["value"] = distortions[kind](row["value"])
+    data_lake.commit({"samples": to_table(histories.values())})
+
+    # A right reading between two glitches can be taken for the glitch, which costs less than one step's use.
+    for (device, _), error in find_wrong_days(data_lake, histories).items():
+        assert "right" in device.split()[1:3]
+        assert abs(error) < max(histories[device].used.values())
 
 
 @pytest.mark.parametrize("options", ["", ", max_gap := '1 hour'"])
@@ -119,6 +145,7 @@ EXAMPLES = [
     ([48200, 48201, 99999, 99999, 48204, 48205], (5, 0, 5)),
     ([48200, 48200, 0, 48200], (0, 0, 3)),
     ([48200, 48201, 0, 44000, 48204, 48205], (5, 0, 5)),
+    ([48200, 48201, 99999, 0, 44000, 48205], (5, 0, 5)),
     ([48200, 48201, 0, 48203], (3, 0, 3)),
     ([48200, 48201, 99999, 48203], (3, 0, 3)),
     ([48200, 48201, -1, 48203], (3, 0, 3)),
