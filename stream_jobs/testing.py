@@ -63,7 +63,7 @@ class DeadLetter:
     Attributes:
         step: The name of the step.
         reason: The reason that the dead letter would have in the lake.
-        rows: The batch, as a pyarrow Table. For a stateful step, this is the single row that failed.
+        rows: The batch, as a pyarrow Table. For a stateful or stored step, this is the single row that failed.
     """
 
     step: str
@@ -119,12 +119,13 @@ class _AppendedTables:
 class _Run:
     """The input of some jobs so far. Batch steps run at once, and everything else when the output is asked for."""
 
-    def __init__(self, jobs: Sequence[Job], loaded: Mapping[str, Any]) -> None:
+    def __init__(self, jobs: Sequence[Job], loaded: Mapping[str, Any], call_rows_max: int | None = None) -> None:
         self.needs_lake = any(job.queries or job.stateful_steps for job in jobs)
         self.loaded = dict(loaded)
         self.step_tables = _AppendedTables()
         self.failed_batches: list[DeadLetter] = []
         self._jobs = jobs
+        self._call_rows_max = call_rows_max
         self._stream_tables = _AppendedTables()
         self._converter = ColumnConverter()
         self._now = datetime.fromtimestamp(0, UTC)
@@ -153,7 +154,8 @@ class _Run:
             tables = _TablesByName(self.step_tables.rows)
             letters = [*self.failed_batches]
             if self.needs_lake:
-                result = recompute_tables(self._jobs, self._stream_tables.rows | self.loaded | tables, self._now)
+                inputs = self._stream_tables.rows | self.loaded | tables
+                result = recompute_tables(self._jobs, inputs, self._now, self._call_rows_max)
                 tables.update(result.tables)
                 letters += [DeadLetter(*failure) for failure in result.failures]
             self._output = tables, letters
@@ -188,8 +190,8 @@ class JobKit:
     """Run a job without any service, for tests.
 
     The kit runs the same steps as a worker and checks their results against the tables' schemas as the lake does.
-    Queries and `key=` steps are computed by the real engine, in a temporary lake, when `tables` or `dead_letters` is
-    read. A final table shows every window as it will be once it has closed.
+    Queries, stored steps and `key=` steps are computed by the real engine, in a temporary lake, when `tables` or
+    `dead_letters` is read. A final table shows every window as it will be once it has closed.
 
     Args:
         job: A `Job`, or the path of a job file.
@@ -230,7 +232,7 @@ class JobKit:
         """The output of the jobs so far, as pyarrow Tables by name. A table without rows is empty.
 
         Raises:
-            RejectError: A query fails on the rows that were fed.
+            RejectError: A query fails on the rows that were fed, or a stored step fails for all of 32 or more.
             StopError: A job is refused because of the tables that were fed or loaded.
         """
         return self._run.compute_output()[0]
@@ -287,7 +289,8 @@ class JobKit:
 
         The rows are fed in two batches, for every possible split, and the results are compared with those of a single
         batch. If the job has only queries and stateful steps, the two batches are also fed in reverse order, to
-        simulate late data. Rows that were fed to this kit earlier play no part, but loaded tables do.
+        simulate late data. Stored steps are also given one row in each call. Rows that were fed to this kit earlier
+        play no part, but loaded tables do.
 
         Args:
             stream: The name of the stream that the rows belong to.
@@ -300,6 +303,11 @@ class JobKit:
         table = self._fill_defaults(stream, rows)
         whole = self._start_run(stream, [table])
         expected = whole.describe_output()
+        if any(step.is_batch for job in self._jobs for step in job.stateful_steps):
+            # A stored step reads the lake, where it would find the two batches joined again.
+            actual = self._start_run(stream, [table], call_rows_max=1).describe_output()
+            assert actual == expected, f"with one row in each call, the tables are {actual}; expected {expected}"
+
         for split_at in range(1, table.num_rows):
             parts = [table.slice(0, split_at), table.slice(split_at)]
             run = self._start_run(stream, parts)
@@ -315,8 +323,8 @@ class JobKit:
                     f"with the rows before {split_at} late the tables are {late}, in one piece {expected}"
                 )
 
-    def _start_run(self, stream: str, parts: Sequence[Any]) -> _Run:
-        run = _Run(self._jobs, self._run.loaded)
+    def _start_run(self, stream: str, parts: Sequence[Any], call_rows_max: int | None = None) -> _Run:
+        run = _Run(self._jobs, self._run.loaded, call_rows_max)
         for part in parts:
             if part.num_rows:
                 run.feed(stream, part)

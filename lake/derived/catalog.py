@@ -32,7 +32,7 @@ KIND_NAMES = {
     "batch": "the table of a step",
     "stored": "a stored query",
     "final": "a final query",
-    "keyed": "the table of a key= step",
+    "keyed": "the table of a stored or key= step",
     "paused": "a paused table",
 }
 CATALOG_POSITION = f"{JOB_CATALOG}/writer"

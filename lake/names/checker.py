@@ -158,7 +158,7 @@ class _Catalog:
         if kind in _STREAM_KINDS and name in {*self._snapshot.tables} - self._get_names(Kind.STREAM_TABLE):
             return "is a table that no device sends to"
         if kind is Kind.STREAM and name in self._get_names(Kind.TABLE) and name not in self._snapshot.tables:
-            return "is a view, which only a step with key= can read"
+            return "is a view, which only a step with key= or stored=True can read"
         if kind is Kind.READING and name in self._texts.names:
             return "has only text values (they are in readings_text)"
         if kind is Kind.TEXT_READING and name in self._numbers.names:

@@ -159,7 +159,7 @@ def _describe_job(job: Job, snapshot: InternalSnapshot | None = None) -> list[st
     if job.stateful_steps:
         stateful_rows = [("step", "stream", "tables", "state", "line")]
         for definition in job.stateful_steps:
-            state = f"{_describe_state(definition)} by {', '.join(definition.key)}"
+            state = _describe_state(definition)
             line = _find_line(definition.function)
             stateful_rows.append((definition.name, definition.stream, ", ".join(definition.tables), state, line))
         lines += [f"  {line}" for line in align_columns(stateful_rows)]
@@ -173,9 +173,14 @@ def _describe_job(job: Job, snapshot: InternalSnapshot | None = None) -> list[st
 
 
 def _describe_state(step: StatefulStep) -> str:
+    if step.is_batch:
+        return "none (stored=True)"
+
+    key = ", ".join(step.key)
     if step.codec is not None:
-        return f"{type(step.state).__name__} with a codec"
-    return ", ".join(map(str, step.state)) or "nothing"
+        return f"{type(step.state).__name__} with a codec by {key}"
+    fields = ", ".join(map(str, step.state)) or "nothing"
+    return f"{fields} by {key}"
 
 
 def _find_line(function: object) -> str:
@@ -195,7 +200,8 @@ def _describe_plans(job: Job, snapshot: InternalSnapshot | None) -> list[str]:
 
     rows = [("table", "kind", "refresh", "queries see")]
     for step in job.stateful_steps:
-        rows += [(table, "keyed", describe_step_refresh(step.key), QUERIES_SEE) for table in step.tables]
+        refresh = describe_step_refresh(step.key, is_batch=step.is_batch)
+        rows += [(table, "keyed", refresh, QUERIES_SEE) for table in step.tables]
     notes = []
     for name, checked in check_queries(job, snapshot).items():
         query = job.queries[name]

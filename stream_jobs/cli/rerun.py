@@ -35,8 +35,8 @@ def add_rerun_command(commands: Any, directory: str) -> None:
         "rerun",
         help="backfill: reprocess past rows with a changed job",
         formatter_class=argparse.RawDescriptionHelpFormatter,
-        description="Run the job's stateful steps over all rows in the lake, and replace their previous results "
-        "and dead letters. "
+        description="Run the job's stateful and stored steps over all rows in the lake, and replace their previous "
+        "results and dead letters. "
         "Tables that are defined by SQL queries need no backfill.",
         epilog="examples:\n  edgewater jobs rerun hot.py --diff\n  edgewater jobs rerun hot.py --from 2026-01-01\n",
     )
@@ -63,8 +63,8 @@ def _run_backfill(arguments: argparse.Namespace) -> int:
     job = load_job(arguments.file, read_project_timezone(find_settings_file(None, arguments.dir)))
     if not job.stateful_steps:
         raise StopError(
-            f"job {job.name} has no step with key=: SQL tables already include past rows, and stateless steps "
-            "cannot be backfilled"
+            f"job {job.name} has no step with key= or stored=True: SQL tables already include past rows, and other "
+            "steps cannot be backfilled; give such a step stored=True and a new table"
         )
     since = parse_since(arguments.since, datetime.now(UTC), "--from") if arguments.since else None
     with open_commits(locate_lake(arguments.dir) or arguments.dir) as lake:

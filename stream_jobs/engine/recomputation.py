@@ -49,10 +49,13 @@ def check_jobs(jobs: Sequence[Job]) -> None:
         pass
 
 
-def recompute_tables(jobs: Sequence[Job], inputs: Mapping[str, pa.Table], now: datetime) -> Recomputation:
+def recompute_tables(
+    jobs: Sequence[Job], inputs: Mapping[str, pa.Table], now: datetime, call_rows_max: int | None = None
+) -> Recomputation:
     """Return what the jobs derive from the tables `inputs`. Tables that wait for a missing input are left out.
 
-    `now` is the watermark of stateful steps. Final tables get all their windows.
+    `now` is the watermark of stateful steps. Final tables get all their windows. `call_rows_max` limits the rows that
+    a stored step gets in one call.
 
     Raises:
         StopError: A job is refused.
@@ -61,7 +64,8 @@ def recompute_tables(jobs: Sequence[Job], inputs: Mapping[str, pa.Table], now: d
     result = Recomputation()
     with _create_lake(jobs, inputs) as lake:
         clock = ManualClock(datetime_to_us(now))
-        engines = [StepEngine(lake, clock, LocalRunner(job), lambda _: now) for job in jobs if job.stateful_steps]
+        runners = [LocalRunner(job, call_rows_max=call_rows_max) for job in jobs if job.stateful_steps]
+        engines = [StepEngine(lake, clock, runner, lambda _: now) for runner in runners]
         steps = [engine.step for engine in engines]
         # Windows close only after the tables that they read are complete.
         _run_until_idle(clock, [*steps, SqlEngine(lake, clock, self_check=False).step])

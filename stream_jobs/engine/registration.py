@@ -181,7 +181,9 @@ class _Registration:
             for table in step.tables:
                 yield define(name=table, kind="batch", reads=(step.stream.lower(),))
         for keyed in self._job.stateful_steps:
-            options = {"step": keyed.tables[0], "key": [*keyed.key]}
+            options: dict[str, object] = {"step": keyed.tables[0], "key": [*keyed.key]}
+            if keyed.is_batch:
+                options["batch"] = True  # The retention of an earlier release would not wait for a new kind.
             for table in keyed.tables:
                 yield define(name=table, kind="keyed", reads=(keyed.stream.lower(),), options=options)
         for name, query in self._job.queries.items():
@@ -398,7 +400,7 @@ def _check_dependencies(catalog: list[CatalogEntry], changed: list[CatalogEntry]
                 raise RejectError(
                     f"a step of job {step.job_name} reads the stream {table.name}, but {table.name} is "
                     f"{KIND_NAMES[table.kind]} of job {table.job_name}, and a step without key= gets only what devices "
-                    "send; read the table with job.sql() or with a key= step"
+                    "send; add stored=True to the step, or read the table with job.sql()"
                 )
     reads = {entry.name: entry.reads for entry in catalog if entry.kind != "batch"}
     for entry in changed:

@@ -161,7 +161,7 @@ class Job:
         self.steps: list[Step] = []
         self.queries: dict[str, JobQuery] = {}
         self.stateful_steps: list[StatefulStep] = []
-        """Stateful steps read their rows from the lake, not from the message log."""
+        """The steps with `key=` or `stored=True`. They read their rows from the lake, not from the message log."""
         self._steps_by_stream: dict[str, list[Step]] = {}
         for stream, columns in self.streams.items():
             check_stream_columns(check_stream(stream), columns)
@@ -184,6 +184,7 @@ class Job:
         on_idle: StepFunction | None = None,
         codec: Codec | None = None,
         wait: str | timedelta | None = None,
+        stored: bool = False,
     ) -> Callable[[F], F]:
         """Return a decorator that registers a function as a step. The function is unchanged and names the step.
 
@@ -192,16 +193,20 @@ class Job:
         boundaries of micro-batches vary and differ after a crash, so the results must not depend on them: return rows,
         or partial aggregates that are merged when read.
 
+        With `stored=True`, such a step reads the lake instead of the message log. Its table then covers all history,
+        follows late, corrected and erased rows, and can be rerun. Each result must keep the time and the `device` of
+        its row, and depend on no other row.
+
         With `key`, the step is stateful: `def step(row, state)` gets one row at a time as a dict, in time order, and
         the mutable state of that row's key. When a row arrives late, the later results of its key are recomputed.
 
-        A step of either kind returns or yields the rows to append: a pyarrow, pandas or Polars table, a dict or
+        A step of any kind returns or yields the rows to append: a pyarrow, pandas or Polars table, a dict or
         dataclass for one row, a list of those, or None. With several tables, it returns a dict of rows by table name.
 
-        If a step raises an exception, the batch (for a stateful step, the row) becomes a dead letter.
+        If a step raises an exception, the batch (for a stateful or stored step, the row) becomes a dead letter.
 
         Args:
-            stream: The stream to read. With `key`, it can also be a table or a view that has a time column.
+            stream: The stream to read. With `key` or `stored`, it can also be a table or a view that has a time column.
             table: The table to append to.
             tables: Several tables to append to, instead of `table`.
             key: The column or columns by which state is kept.
@@ -215,10 +220,12 @@ class Job:
                 then be or contain any object. It is converted only for checkpoints.
             wait: How long to repeat a call that fails because a service is down, such as "1 hour". That covers
                 connection errors, timeouts and the HTTP statuses 429, 502, 503 and 504. Only a running job waits.
+            stored: Make the table of a step without `key` a derived table. The function must have no side effects.
 
         Raises:
             RejectError: A name or duration is invalid, no table is given, a table or step name is taken, `state` is
-                given without `key`, the function has the wrong signature, or the job has too many steps.
+                given without `key` or `stored` with it, the function has the wrong signature, or the job has too many
+                steps.
 
         Example:
             >>> from edgewater.testing import JobKit
@@ -254,6 +261,11 @@ class Job:
                 )
 
         keys = (key,) if isinstance(key, str) else tuple(key)
+        if stored and (keys or any(option is not None for option in (state, forget, idle, on_idle, codec))):
+            raise RejectError(
+                f"job {self.name}: stored=True is for a step that gets batches and has no key or state; remove it, "
+                "because the table of a step with key= covers all history anyway"
+            )
         _check_state_options(self.name, keys, state, idle, on_idle, codec)
         if (
             keys
@@ -281,8 +293,12 @@ class Job:
                         name, stream, targets, function, keys, initial, forget_s, idle_us, on_idle, codec, outage_wait
                     )
                 )
-                return function
-            self._add_step(Step(name, stream, targets, function, outage_wait))
+            elif stored:
+                self.stateful_steps.append(
+                    StatefulStep(name, stream, targets, function, ("device",), {}, wait=outage_wait, is_batch=True)
+                )
+            else:
+                self._add_step(Step(name, stream, targets, function, outage_wait))
             return function
 
         return register

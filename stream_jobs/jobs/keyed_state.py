@@ -41,12 +41,15 @@ class StatefulStep:
 
     `key` names the key columns, and `state` is the initial state of a key. A key's state is reset after `forget_s`
     seconds without a row. `on_idle` is called `idle_us` after a key's last row. `codec` dumps and loads a state.
+
+    With `is_batch` it is a stored step (`stored=True`): its key is the device, its state is empty, and its function
+    gets only a table with the rows of many keys.
     """
 
     name: str
     stream: str
     tables: tuple[str, ...]
-    function: Callable[[Row, Any], Any]
+    function: Callable[..., Any]
     key: tuple[str, ...]
     state: Any
     forget_s: float | None = None
@@ -54,6 +57,7 @@ class StatefulStep:
     on_idle: Callable[[Row, Any], Any] | None = None
     codec: Codec | None = None
     wait: OutageWait | None = None
+    is_batch: bool = False
     fields: StateFields | None = field(init=False, default=None, compare=False)
     """The fields of the state, if it is a dict. With a codec, they only load what was stored before it was added."""
 

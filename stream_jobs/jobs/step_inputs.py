@@ -16,7 +16,7 @@ def describe_steps_without_rows(job: Job, tables: Collection[str] = ()) -> list[
     """Return a sentence for each step without `key=` that reads `wide` or one of `tables`."""
     return [
         f"step {step.name} of job {job.name} gets no rows, because {step.stream} is a table or view, and a step "
-        'without key= gets only what devices send; add key="device" and take (row, state), or use job.sql()'
+        "without key= gets only what devices send; add stored=True to the step, or use job.sql()"
         for step in job.steps
         if step.stream.lower() in tables or (step.stream == WIDE and WIDE not in job.streams)
     ]

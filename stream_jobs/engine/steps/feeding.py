@@ -153,7 +153,8 @@ class Feeder:
                 if (head := heads.get(work.run.key)) is not None:
                     work.run.state = head.state
             content = encode_rows(_select_rows(rows, batch))
-            reply = self._runner.run(RunRequest(source.step.id, content, [work.run for work in batch]))
+            request = RunRequest(source.step.id, content, [work.run for work in batch], source.time_column)
+            reply = self._runner.run(request)
             _add_reply(part, reply)
             yield from zip(batch, reply.keys, strict=True)
 

@@ -14,6 +14,7 @@ from stream_jobs.jobs.keyed_state import Row
 from stream_jobs.jobs.outages import allow_waiting
 from stream_jobs.jobs.row_dicts import iter_row_dicts
 
+from .batch_calls import BatchCalls
 from .protocol import JobDescription, KeyOutcome, KeyRun, RunReply, RunRequest, StepDescription, decode_rows
 from .result_tables import encode_results
 from .row_loop import RowLoop
@@ -27,7 +28,14 @@ def describe_job(job: Job) -> JobDescription:
     """Return the stateful steps of `job`."""
     steps = [
         StepDescription(
-            step.name, step.stream.lower(), step.tables, step.key, step.idle_us, step.codec is not None, step.forget_us
+            step.name,
+            step.stream.lower(),
+            step.tables,
+            step.key,
+            step.idle_us,
+            step.codec is not None,
+            step.forget_us,
+            step.is_batch,
         )
         for step in job.stateful_steps
     ]
@@ -45,27 +53,38 @@ class LocalRunner:
     """A `StepRunner` for `job`. Between requests it keeps only the live objects of steps with a codec.
 
     Steps with `wait=` wait only if there is a `should_stop`. Once it returns True, a waiting request raises RetryError.
+    `call_rows_max` limits the rows that a stored step gets in one call.
     """
 
-    def __init__(self, job: Job, should_stop: Callable[[], bool] | None = None) -> None:
+    def __init__(
+        self, job: Job, should_stop: Callable[[], bool] | None = None, call_rows_max: int | None = None
+    ) -> None:
         self._should_stop = should_stop
         self._description = describe_job(job)
         self._steps = {step.tables[0]: step for step in job.stateful_steps}
+        self._batch_calls = {
+            step.tables[0]: BatchCalls(step, call_rows_max) for step in job.stateful_steps if step.is_batch
+        }
         self._live: dict[tuple[str, str], Any] = {}
 
     def describe(self) -> JobDescription:
         return self._description
 
     def run(self, request: RunRequest) -> RunReply:
+        batch_calls = self._batch_calls.get(request.step)
+        try:
+            with nullcontext() if self._should_stop is None else allow_waiting(self._should_stop):
+                return self._run_rows(request) if batch_calls is None else batch_calls.run(request)
+        except RejectError as error:
+            return RunReply(error=str(error))
+
+    def _run_rows(self, request: RunRequest) -> RunReply:
         step = self._steps[request.step]
         table = decode_rows(request.rows)
         rows = chain.from_iterable(map(iter_row_dicts, table.to_batches(_BATCH_ROWS)))
         loop = RowLoop(step, table.schema)
-        try:
-            with nullcontext() if self._should_stop is None else allow_waiting(self._should_stop):
-                outcomes = [self._run_key(loop, run, [*islice(rows, len(run.times))]) for run in request.keys]
-        except RejectError as error:
-            return RunReply(error=str(error))
+        outcomes = [self._run_key(loop, run, [*islice(rows, len(run.times))]) for run in request.keys]
+
         results = {name: encode_results(name, step.key, loop.outputs, loop.failures) for name in step.tables}
         return RunReply(
             outcomes, {name: parts for name, parts in results.items() if parts}, loop.failures, loop.warning

@@ -34,6 +34,7 @@ class StepDescription(msgspec.Struct, frozen=True):
     idle_us: int | None = None
     has_codec: bool = False
     forget_us: int | None = None
+    is_batch: bool = False
 
     @property
     def id(self) -> str:
@@ -73,11 +74,12 @@ class KeyRun(msgspec.Struct, array_like=True, gc=False):
 
 
 class RunRequest(msgspec.Struct):
-    """`rows` has the rows of each of `keys` in turn. `step` is a step's id."""
+    """`rows` has the rows of each of `keys` in turn. `step` is a step's id, and `time_column` orders its input."""
 
     step: str
     rows: bytes
     keys: list[KeyRun]
+    time_column: str = "ts"
 
 
 class KeyOutcome(msgspec.Struct, array_like=True, gc=False):

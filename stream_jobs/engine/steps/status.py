@@ -23,7 +23,9 @@ QUERIES_SEE = "results within seconds"
 REPORTED_SPANS_MAX = 4
 
 
-def describe_step_refresh(key: Sequence[str]) -> str:
+def describe_step_refresh(key: Sequence[str], *, is_batch: bool) -> str:
+    if is_batch:
+        return "in batches; a late row replays its device with the current code and model"
     return f"row by row for each {' and '.join(key)}; a late row replays its key"
 
 
@@ -52,10 +54,11 @@ def read_step_status(snapshot: InternalSnapshot, entry: CatalogEntry) -> TableSt
     The lake records progress only at checkpoints, so a table that is said to be behind may have all its results.
     """
     name = entry.options["step"]
-    step = StepDescription(name, entry.reads[0], (name,), tuple(entry.options["key"]))
+    is_batch = entry.options.get("batch", False)
+    step = StepDescription(name, entry.reads[0], (name,), tuple(entry.options["key"]), is_batch=is_batch)
     slots = [snapshot.progress.read_progress(name, slot) or Progress() for slot in range(SLOTS)]
     progress = replace(combine_progress(slots), refreshed_us=min(item.refreshed_us for item in slots))
-    refresh = describe_step_refresh(step.key)
+    refresh = describe_step_refresh(step.key, is_batch=is_batch)
     try:
         plan = plan_step_input(snapshot, step)
         check_step_input(step, plan, read_retentions(snapshot.progress, plan.tables))

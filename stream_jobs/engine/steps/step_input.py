@@ -1,6 +1,7 @@
 """Read the input of a stateful step: any stream, table or view that has an incremental plan.
 
-A key is named by the JSON array of its values. The same SQL names the key of an input row and of a result.
+A key is named by the JSON array of its values. The same SQL names the key of an input row and of a result. If the input
+of a stored step has no `device`, all its rows have the key [null].
 """
 
 from __future__ import annotations
@@ -122,18 +123,26 @@ class StepInput:
         schema = self._schemas.get(self.plan) or self.slicer.run(f"{self.slicer.select(())} LIMIT 0").schema
         self._schemas.clear()
         self._schemas[self.plan] = schema
-        if unknown := [name for name in self.step.key if name not in schema.names]:
+        unknown = [name for name in self.step.key if name not in schema.names]
+        if unknown and not self.step.is_batch:
             raise RejectError(
                 f"{self.step.input} has no column {unknown[0]} for a key; it has {', '.join(schema.names)}"
             )
         return schema
+
+    @property
+    def time_column(self) -> str:
+        """The name of the column that orders the rows, in the letter case of `schema`."""
+        time = self.plan.time or ""
+        return next((name for name in self.schema.names if name.lower() == time.lower()), time)
 
     def select(self, region: Region) -> str:
         """Return a SELECT of the rows in `region`, with the additional columns KEY, TIME and HASH."""
         return self._select_with(region, f'{finish_hash(hash_columns(self.schema.names))} AS "{HASH}"')
 
     def _select_with(self, region: Region, *columns: str) -> str:
-        key = self._name_key([*map(quote_identifier, self.step.key)])
+        names = self.schema.names
+        key = self._name_key([quote_identifier(name) if name in names else "NULL" for name in self.step.key])
         column = quote_identifier(self.plan.time or "")
         time = f"epoch_us({column}::TIMESTAMPTZ)"
         if self.plan.has_local_dates:
@@ -258,7 +267,8 @@ class StepInput:
 
     def list_key_types(self) -> list[tuple[str, str]]:
         """Return the name of each key column, and the SQL type in which results store it."""
-        fields = pa.schema([self.schema.field(name) for name in self.step.key])
+        types = {field.name: field.type for field in self.schema}
+        fields = pa.schema([(name, types.get(name, pa.string())) for name in self.step.key])
         return [(column.name, SQL_TYPES[column.type]) for column in find_storable_columns(fields, self.step.input)]
 
     def name_result_key(self, columns: Sequence[str]) -> str:

@@ -1,0 +1,109 @@
+"""Give the rows of many keys to the function of a stored step in one call.
+
+A call that fails is repeated on each half of its rows, until the rows that it fails for are found. A function that
+fails for everything stops its step instead, because a typo must not turn the whole history into dead letters.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from functools import partial
+from itertools import accumulate, chain
+
+import pyarrow as pa
+
+from edgewater.errors import RejectError
+from stream_jobs.jobs.keyed_state import StatefulStep
+from stream_jobs.jobs.row_dicts import iter_row_dicts
+from stream_jobs.jobs.state_fields import INITIAL_STATE
+from stream_jobs.jobs.step_results import collect_tables
+from stream_jobs.jobs.step_watchdog import call_with_watchdog
+
+from .batch_results import Batch, label_results
+from .failures import describe_failed_row
+from .protocol import Failure, KeyOutcome, KeyRun, RunReply, RunRequest, decode_rows, encode_rows
+
+__all__ = ["SAMPLE_ROWS", "BatchCalls"]
+
+SAMPLE_ROWS = 32
+"""A step stops only if it fails for this many single rows. The rows of a smaller request become dead letters."""
+
+
+class BatchCalls:
+    """Runs the requests for one stored step. A call of its function gets at most `rows_max` rows, if that is given."""
+
+    def __init__(self, step: StatefulStep, rows_max: int | None = None) -> None:
+        self._step = step
+        self._rows_max = rows_max
+        self._good_row: Batch | None = None
+        """A row for which the function has worked. It tells a series of bad rows from a broken function."""
+
+    def run(self, request: RunRequest) -> RunReply:
+        """Raise RejectError if the function fails for every row that is tried."""
+        times = pa.array(chain.from_iterable(run.times for run in request.keys), pa.timestamp("us", tz="UTC"))
+        batch = Batch(decode_rows(request.rows), times, request.time_column)
+        key_ends = [*accumulate(len(run.times) for run in request.keys)]
+        reply = RunReply([KeyOutcome([INITIAL_STATE] * (len(run.cuts) + 1)) for run in request.keys])
+
+        pending = [(0, len(times))]
+        while pending:
+            start, count = pending.pop()
+            halves = [(start + count // 2, count - count // 2), (start, count // 2)]
+            if self._rows_max is not None and count > self._rows_max:
+                pending += halves
+                continue
+
+            try:
+                results = self._call(batch.slice(start, count))
+            except RejectError as error:
+                if count == len(times):
+                    self._check_not_broken(batch, error)
+                if count > 1:
+                    pending += halves
+                else:
+                    run = request.keys[bisect_right(key_ends, start)]
+                    reply.failures.append(_describe_failure(batch.copy_row(start), run, error))
+            else:
+                for table, rows in results.items():
+                    reply.results.setdefault(table, []).append(encode_rows(rows))
+        return reply
+
+    def _call(self, batch: Batch) -> dict[str, pa.Table]:
+        """Return the results by table. Raise RejectError if the function fails or returns something invalid."""
+        step = self._step
+        attempt = partial(call_with_watchdog, self._collect_results, batch.rows)
+        try:
+            returned = attempt() if step.wait is None else step.wait.call(attempt)
+            results = {table: label_results(rows, batch, step.key) for table, rows in returned.items()}
+        except (Exception, SystemExit) as error:
+            raise step.describe_error(error) from error
+
+        self._good_row = batch.copy_row(0)
+        return results
+
+    def _collect_results(self, rows: pa.Table) -> dict[str, pa.Table]:
+        result = self._step.function(rows)
+        return {} if result is None else collect_tables(result, self._step.tables, rows)
+
+    def _check_not_broken(self, batch: Batch, error: RejectError) -> None:
+        count = batch.rows.num_rows
+        if count < SAMPLE_ROWS:
+            return
+
+        sample = [] if self._good_row is None else [self._good_row]
+        sample += [batch.slice((count - 1) * number // (SAMPLE_ROWS - 1), 1) for number in range(SAMPLE_ROWS)]
+        if not any(map(self._succeeds, sample)):
+            reason = str(error).removeprefix(f"step {self._step.name}: ")
+            raise RejectError(f"step {self._step.name} fails for every row that was tried, so its rows wait: {reason}")
+
+    def _succeeds(self, batch: Batch) -> bool:
+        try:
+            self._call(batch)
+        except RejectError:
+            return False
+        return True
+
+
+def _describe_failure(single: Batch, run: KeyRun, error: RejectError) -> Failure:
+    (row,) = chain.from_iterable(map(iter_row_dicts, single.rows.to_batches()))
+    return describe_failed_row(row, error, run.key, single.times[0].value)
