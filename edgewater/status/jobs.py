@@ -57,6 +57,7 @@ class StepsEntry(TypedDict, total=False):
     """The stateful steps of one job. Its worker adds these fields to its own."""
 
     waiting_for: str
+    stalled: str
     rows_landed: Count
     dead_letters: Count
     keys: Count

@@ -24,6 +24,8 @@ from edgewater.errors import RetryError, redact_url
 from edgewater.system.backoff import Backoff
 from edgewater.text.units import format_duration
 
+from .work_size import function_time
+
 __all__ = ["OutageWait", "allow_waiting", "describe_waiting_steps", "is_outage"]
 
 _log = logging.getLogger("edgewater.worker")
@@ -133,6 +135,7 @@ class OutageWait:
 
         deadline_s = started_s + self.limit_s
         backoff = Backoff(_RETRY_FIRST_S, _RETRY_MAX_S)
+        earlier_function_s = function_time.seconds
         try:
             while True:
                 try:
@@ -141,6 +144,7 @@ class OutageWait:
                     if not is_outage(error):
                         self._failed_calls = 0
                         raise
+                    function_time.seconds = earlier_function_s  # A timeout says nothing about the cost of the rows.
                     if self._should_give_up(deadline_s):
                         raise
                     self._report_waiting(error, deadline_s)

@@ -20,6 +20,8 @@ from typing import Any, NamedTuple
 from edgewater.errors import RejectError
 from edgewater.text.units import format_duration
 
+from .work_size import function_time
+
 __all__ = ["call_with_watchdog", "describe_blocked_call", "start_step_watchdog"]
 
 _POLL_INTERVAL_S = 0.25
@@ -49,9 +51,10 @@ def call_with_watchdog(function: Callable[..., Any], *arguments: Any, progress: 
     """
     thread = threading.get_ident()
     _progress_readers[thread] = progress
+    started_s = time.monotonic()
     try:
         try:
-            _call_started_s[thread] = time.monotonic()
+            _call_started_s[thread] = started_s
             return function(*arguments)
         finally:
             with _lock:
@@ -63,6 +66,8 @@ def call_with_watchdog(function: Callable[..., Any], *arguments: Any, progress: 
         _interrupted_s.pop(thread, None)  # The interrupt may have arrived inside the `finally` block.
         # The traceback shows where the function was when it was interrupted.
         raise RejectError(_interrupt_reasons[thread]).with_traceback(interrupt.__traceback__) from None
+    finally:
+        function_time.seconds += time.monotonic() - started_s
 
 
 def describe_blocked_call() -> str:

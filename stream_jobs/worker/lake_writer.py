@@ -37,6 +37,7 @@ from stream_jobs.kafka_client import record_crc32
 from .expired_rows import ExpiredRowMonitor
 from .freshness import FreshnessTracker
 from .loss_reports import describe_lost_batches
+from .micro_batch_size import MicroBatchSize
 from .odd_cells import OddCellMonitor
 from .open_transaction import OpenTransaction
 from .partition_restorer import PartitionRestorer
@@ -116,6 +117,7 @@ class LakeWriter:
         self.job_name = job.name
         self.counts = WorkerCounters()
         self.phases = PhaseTimer()
+        self.micro_batch_size = MicroBatchSize(job)
         self.freshness = FreshnessTracker()
         self.expired_rows = ExpiredRowMonitor(retention_s or {}, clock, alarm)
         self.odd_cells = OddCellMonitor(clock)
@@ -274,6 +276,7 @@ class LakeWriter:
             jobs_ahead=self._restorer.jobs_ahead,
             converter=self._converter,
         )
+        self.micro_batch_size.record(result.work)
 
         # The checksum is committed with the offset. A restore compares it with the log to detect a truncation.
         for partition in advanced:

@@ -360,7 +360,6 @@ class _WorkerProcess:
             )
 
         def report(fields: Mapping[str, Any]) -> None:
-            stalled = fields["stalled"] or _describe_stall()
             fields = {**fields, **names.fields(), "job": job.name}
             fields["notices"] = service.writer.odd_cells.list_notices() + views.list_notices(fields["warnings"] or ())
             if engine is not None:
@@ -370,7 +369,7 @@ class _WorkerProcess:
                 fields["upkeep"] = maintenance.fields()
                 # `edgewater import` reads this to warn about rows that are older than the retention period.
                 fields["retention_s"] = self._retention_s
-            self._status.write(WorkerStatus(**fields | {"stalled": stalled}))
+            self._status.write(WorkerStatus(**fields | {"stalled": fields["stalled"] or _describe_stall()}))
 
         views = ViewWatch(commits)
         maintenance = engine = None

@@ -11,7 +11,7 @@ records while it is `full`, so the limit can be exceeded by one message.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from enum import Enum
 
 import msgspec
@@ -136,10 +136,15 @@ class RecordBuffer:
             if record.offset >= peeked_until.get(partition, 0)
         ]
 
-    def take_micro_batch(self, bytes_max: int) -> dict[int, list[ConsumedRecord]]:
-        """Remove and return about `bytes_max` of records. They count towards the limit until `finish_micro_batch()`."""
+    def take_micro_batch(
+        self, bytes_max: int, admit: Callable[[bytes], bool] | None = None
+    ) -> dict[int, list[ConsumedRecord]]:
+        """Remove and return about `bytes_max` of records. They count towards the limit until `finish_micro_batch()`.
+
+        The micro-batch also ends before the first message for which `admit` returns False.
+        """
         batch: dict[int, list[ConsumedRecord]] = {}
-        if self.bytes <= bytes_max:
+        if self.bytes <= bytes_max and admit is None:
             batch, self._records = self._records, batch
             self._in_progress_bytes = self.bytes
             self._bytes = 0
@@ -148,9 +153,10 @@ class RecordBuffer:
         for partition in list(self._records):
             records = self._records.pop(partition)
             for index, record in enumerate(records):
-                if self._in_progress_bytes >= bytes_max:
+                if self._in_progress_bytes >= bytes_max or not (admit is None or admit(record.value)):
+                    # The partition goes to the end of the line, so that its backlog does not hold up the others.
                     self._records[partition] = records[index:]
-                    break
+                    return batch
                 size = estimate_memory_bytes(record.value)
                 self._in_progress_bytes += size
                 self._bytes -= size

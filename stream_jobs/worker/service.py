@@ -26,6 +26,7 @@ from edgewater.system.clock import Clock, SystemClock
 from stream_jobs.jobs.outages import allow_waiting
 from stream_jobs.service_alerts import ServiceAlertLog
 
+from .assignment_wait import describe_assignment_wait
 from .lake_writer import LakeWriter
 from .micro_batch_schedule import MicroBatchSchedule
 from .read_positions import ReadPositions, RecordSource
@@ -46,6 +47,10 @@ _TICK_S = 0.5
 _IDLE_TICK_S = 1.0
 _IDLE_CHECK_INTERVAL_S = 5.0
 """How often an idle worker checks whether the log has restarted or another worker has written its partitions."""
+_MICRO_BATCH_WAIT_S = 5.0
+"""How long an assignment waits for a running micro-batch before it is finished in the background."""
+_RESTORE_GRACE_S = 10.0
+"""The same for a restore that is blocked beyond `lake_timeout_s`. Faust would cancel it 30 s after that timeout."""
 
 
 class WorkerService:
@@ -93,7 +98,9 @@ class WorkerService:
         self._is_abandoned = False
         """Whether a micro-batch has advanced the partitions without being written. Only a restore undoes that."""
         self._late_restore: tuple[int, asyncio.Task[dict[int, int]]] | None = None
-        """The restore that waits for the end of an outage, with its generation."""
+        """The restore that waits for the end of an outage or of a micro-batch, with its generation."""
+        self._revoked_s: float | None = None
+        """When the partitions were given up, until the next assignment has been restored."""
         self._fenced_count = 0
         self._assigned_once = False
         self._stopping = False
@@ -111,6 +118,8 @@ class WorkerService:
 
     def on_revoked(self) -> None:
         """Drop buffered records and abort pending lake operations, since other workers may now own the partitions."""
+        if self._revoked_s is None:
+            self._revoked_s = self._clock.monotonic_s()
         self._generation += 1
         self._positions.reset({})
         self._pending_handovers.clear()
@@ -121,13 +130,21 @@ class WorkerService:
         """Restore the assigned partitions, and return the offsets to read from.
 
         Raise StopError if the lake or the log does not respond within `lake_timeout_s`. While the lake is known to be
-        unreachable, return no offsets and restore later, so that the worker stays in its group.
+        unreachable, or a slow step is running, return no offsets and restore later, so that the worker stays in its
+        group.
         """
         self.on_revoked()
         generation = self._generation
-        restore = asyncio.create_task(self._restore_assignment(numbers, generation))
+        assigned_s = self._clock.monotonic_s()
+        started = asyncio.Event()
+        restore = asyncio.create_task(self._restore_assignment(numbers, generation, started))
+
+        def is_late() -> bool:
+            limit_s = self._settings.lake_timeout_s + _RESTORE_GRACE_S if started.is_set() else _MICRO_BATCH_WAIT_S
+            return self._clock.monotonic_s() > assigned_s + limit_s
+
         try:
-            while not self._describe_outage():
+            while not (self._describe_outage() or is_late()):
                 done, _ = await asyncio.wait([restore], timeout=_TICK_S)
                 if done:
                     positions = restore.result()
@@ -151,8 +168,13 @@ class WorkerService:
             if generation == self._generation:
                 await self._source.seek(positions)
 
-    async def _restore_assignment(self, numbers: Sequence[int], generation: int) -> dict[int, int]:
+    async def _restore_assignment(
+        self, numbers: Sequence[int], generation: int, started: asyncio.Event
+    ) -> dict[int, int]:
         async with self._lock:
+            if generation != self._generation:
+                return {}
+            started.set()
             deadline_s = self._clock.monotonic_s() + self._settings.lake_timeout_s
 
             def should_abort() -> bool:
@@ -171,6 +193,7 @@ class WorkerService:
             if generation != self._generation:
                 return {}
             positions = self._set_partitions(partitions)
+            self._revoked_s = None
 
         _log.info("partitions %s", ", ".join(f"{number} from {offset}" for number, offset in sorted(positions.items())))
         self._assigned_once = True
@@ -192,6 +215,11 @@ class WorkerService:
 
     async def _reload(self, reason: str) -> None:
         """Discard the in-memory state and restore the same partitions again. The caller must hold the lock."""
+        if self._revoked_s is not None:
+            # The next assignment restores its own partitions, and a new generation would discard it.
+            self._is_abandoned = True
+            return
+
         self._generation += 1
         generation = self._generation
         numbers = list(self._partitions)
@@ -300,7 +328,9 @@ class WorkerService:
 
     async def _run_micro_batch(self) -> None:
         async with self._lock:
-            buffered = self._buffer.take_micro_batch(self._settings.transaction_bytes_max)
+            admit = self.writer.micro_batch_size.start_micro_batch()
+            buffered = self._buffer.take_micro_batch(self._settings.transaction_bytes_max, admit)
+            has_backlog = admit is not None and self._buffer.pending_bytes > 0
             # At shutdown, uncommitted rows are committed whatever their age.
             is_due = self.writer.has_uncommitted if self._stopping else self.writer.is_commit_due()
             if self._is_abandoned or not (buffered or is_due):
@@ -322,7 +352,7 @@ class WorkerService:
                 if generation == self._generation:
                     self._pause_for_handovers(handovers)
                 if records or is_due:
-                    await self._thread.run(lambda: self._write_records(records, should_abort))
+                    await self._thread.run(lambda: self._write_records(records, should_abort, has_backlog))
             except FencedError as error:
                 self._fenced_count += 1
                 if generation == self._generation:
@@ -337,11 +367,17 @@ class WorkerService:
                 self._buffer.finish_micro_batch()
                 self._has_capacity.set()
                 self._schedule.on_micro_batch_done()
+                if has_backlog:
+                    self._schedule.make_due()
 
-    def _write_records(self, records: Mapping[int, Sequence[ConsumedRecord]], should_abort: Callable[[], bool]) -> None:
+    def _write_records(
+        self, records: Mapping[int, Sequence[ConsumedRecord]], should_abort: Callable[[], bool], has_backlog: bool
+    ) -> None:
         """Write a micro-batch, in the step thread. A stop does not wait for a step whose service is down."""
+        # The micro-batches of a slow step are as small as those of low traffic, but expensive to repeat.
+        may_hold = not (self._stopping or has_backlog)
         with allow_waiting(lambda: self._stopping or should_abort(), AbandonedError):
-            self.writer.write_micro_batch(self._partitions, records, should_abort, hold=not self._stopping)
+            self.writer.write_micro_batch(self._partitions, records, should_abort, hold=may_hold)
 
     def _pause_for_handovers(self, handovers: Sequence[PendingHandover]) -> None:
         for handover in handovers:
@@ -470,7 +506,7 @@ class WorkerService:
         return {
             **build_status_fields(self.writer, self._written_offsets, ends, now_s, self._describe_outage()),
             **({"state": state} if state else {}),
-            "stalled": self.idle_problem,
+            "stalled": self.idle_problem or describe_assignment_wait(self._revoked_s, now_s),
             **self._alerts.get_status_fields(),
             "fenced": self._fenced_count,
             "moving": [str(handover) for _, handover in sorted(self._pending_handovers.items())],

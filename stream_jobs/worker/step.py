@@ -31,7 +31,8 @@ from lake.devices.tombstones import Tombstones
 from stream_jobs.jobs.append_buffer import AppendBuffer, concat_chunks
 from stream_jobs.jobs.arrow_columns import DecodedBatch, StreamColumns, build_arrow_table
 from stream_jobs.jobs.column_converter import ColumnConverter
-from stream_jobs.jobs.job import Job, StepFailure, run_steps
+from stream_jobs.jobs.job import Job, StepFailure, StepsOutput, run_steps
+from stream_jobs.jobs.work_size import function_time
 
 from .child_letters import file_under_children
 from .dead_letter_rows import DEAD_LETTERS, SKIPPED, build_dead_letter_rows, build_skipped_rows
@@ -46,6 +47,7 @@ from .decoding import (
     reject_record,
 )
 from .erased_devices import drop_erased_records, drop_erased_rows, is_erased
+from .micro_batch_size import StreamWork
 from .multi_device_batches import split_by_device
 from .odd_cells import OddCells, find_odd_cells
 from .record_buffer import ConsumedRecord
@@ -105,6 +107,7 @@ class MicroBatchResult:
     odd_cells: list[OddCells] = field(default_factory=list)
     streams: set[str] = field(default_factory=set)
     """The streams of all accepted batches, including those that the job does not read."""
+    work: dict[str, StreamWork] = field(default_factory=dict)
 
 
 def process_micro_batch(
@@ -212,8 +215,7 @@ class _GroupProcessor:
         sent_rows = rows
         with self._phases.measure("arrow"):
             rows = self._convert(group, sent_rows)
-        with self._phases.measure("steps"):
-            output = run_steps(self._job, group.stream, rows, batch_rows, into=self._appends)
+        output = self._run_timed_steps(group.stream, rows, batch_rows)
         if self._job.is_default:
             if output.failures:
                 self._check_types_unchanged(group, sent_rows, rows)
@@ -283,6 +285,17 @@ class _GroupProcessor:
             self._add_dead_letter(part_failure, part, replace(record, value=message))
             rejected_rows += part.header.rows
         return rejected_rows
+
+    def _run_timed_steps(self, stream: str, rows: pa.Table, batch_rows: Sequence[int]) -> StepsOutput:
+        earlier_s = function_time.seconds
+        with self._phases.measure("steps"):
+            output = run_steps(self._job, stream, rows, batch_rows, into=self._appends)
+
+        work = self._result.work.setdefault(stream, StreamWork())
+        work.batches += len(batch_rows)
+        work.rows += rows.num_rows
+        work.seconds += function_time.seconds - earlier_s
+        return output
 
     def finish(self) -> MicroBatchResult:
         """Append the dead letters and gaps to their tables, and return the result."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
@@ -13,6 +14,7 @@ import pyarrow.compute as pc
 from edgewater.errors import RejectError
 from lake.derived import evaluation
 from lake.transaction_log.regions import AFTER_ALL, DEVICES_MAX, Region, Span, clip_region, merge_spans
+from stream_jobs.jobs.work_size import WorkSize
 
 from .history import HASH_MODULUS, Checkpoint, History, find_cuts, list_boundaries
 from .protocol import (
@@ -33,7 +35,8 @@ from .step_input import StepInput
 __all__ = ["PART_ROWS", "Feeder", "Part", "Timing"]
 
 PART_ROWS = 50_000
-"""A part has at most this many rows, unless more have the same time."""
+"""A part has at most this many rows, unless more have the same time. That of a slow function has fewer."""
+_FIRST_REQUEST_ROWS_MAX = 2000
 _REQUEST_KEYS_MAX = 10_000
 _CODEC_REQUEST_KEYS_MAX = 8
 
@@ -57,6 +60,9 @@ class Part:
     failures: list[Failure] = field(default_factory=list)
     replaced: list[tuple[str, int, int]] = field(default_factory=list)
     warning: str = ""
+    seconds: float = 0.0
+    """The time that the function took."""
+    rows_by_slot: Counter[int] = field(default_factory=Counter)
 
 
 class _Work(msgspec.Struct, gc=False):
@@ -77,6 +83,7 @@ class Feeder:
         self._runner = runner
         self._states = states
         self._cuts: list[int] = []
+        self._size = WorkSize()
 
     def feed(self, source: StepInput, keys: Mapping[str, History], timing: Timing) -> Part:
         """Process the earliest unread rows of `keys`, and call the idle function where that is due."""
@@ -96,12 +103,17 @@ class Feeder:
                 part.replaced += _list_replaced(source, work, timing.horizon, end)
             _add_checkpoints(work, outcome, hashes, timing)
             part.rows += work.stop - work.start
+            part.rows_by_slot[history.slot] += work.stop - work.start
             history.skip = 0
             if end == AFTER_ALL:
                 history.resume = None
                 history.is_stale = False
             else:
                 history.resume = end
+
+        first_times = next((work.run.times for work in works if work.run.times), [0])
+        is_indivisible = part.rows == len(first_times) and first_times[0] == first_times[-1]
+        self._size.record(part.rows, part.seconds, is_indivisible=is_indivisible)
         return part
 
     def encode_live_states(self, source: StepInput, keys: Mapping[str, History], horizon: int) -> str:
@@ -125,12 +137,13 @@ class Feeder:
         region = _find_unread_region(source, keys, starts)
         self._cuts = [cut for cut in self._cuts if region and cut > region[0].start]
         end = self._cuts[0] if self._cuts else AFTER_ALL
-        rows_max = source.slicer.limit_part_rows(PART_ROWS)
+        cut_rows = source.slicer.limit_part_rows(PART_ROWS)
+        rows_max = min(cut_rows, self._size.rows)
         rows = source.read(clip_region(region, end=end), starts, rows_max + 1)
         if rows.num_rows <= rows_max:
             return rows, end
         # With known cuts, the following parts need not scan all later rows.
-        self._cuts = self._cuts or evaluation.find_cuts(source.slicer, region, rows_max * 3 // 4 or 1)
+        self._cuts = self._cuts or evaluation.find_cuts(source.slicer, region, cut_rows * 3 // 4 or 1)
         end = pc.max(rows[TIME]).as_py()
         if pc.min(rows[TIME]).as_py() < end:
             return rows.filter(pc.less(rows[TIME], end)), end
@@ -142,13 +155,12 @@ class Feeder:
     def _run(
         self, source: StepInput, rows: pa.Table, works: list[_Work], part: Part
     ) -> Iterator[tuple[_Work, KeyOutcome]]:
+        """Yield each work with its outcome. Once the function has taken too long, leave the rest to the next part."""
         yield from ((work, KeyOutcome()) for work in works if not (work.events or work.run.is_live))
         works = [work for work in works if work.events or work.run.is_live]
-        size = _CODEC_REQUEST_KEYS_MAX if source.step.has_codec else _REQUEST_KEYS_MAX
         heads = {work.run.key: work.history.checkpoints[-1] for work in works if work.history.checkpoints}
         self._states.load_states(source.snapshot, heads)
-        for start in range(0, len(works), size):
-            batch = works[start : start + size]
+        for batch in _split_into_requests(source.step, works, self._size.rows):
             for work in batch if heads else ():
                 if (head := heads.get(work.run.key)) is not None:
                     work.run.state = head.state
@@ -157,6 +169,30 @@ class Feeder:
             reply = self._runner.run(request)
             _add_reply(part, reply)
             yield from zip(batch, reply.keys, strict=True)
+            if part.seconds > 1.5 * self._size.target_s:
+                return
+
+
+def _split_into_requests(step: StepDescription, works: list[_Work], rows_max: int) -> Iterator[list[_Work]]:
+    """Yield requests of doubling size, between which a part can end.
+
+    That is needed if many keys have rows of the same time, or if the function has suddenly become slow.
+    """
+    keys_max = _CODEC_REQUEST_KEYS_MAX if step.has_codec else _REQUEST_KEYS_MAX
+    if not step.is_batch:  # Each request would pay the fixed cost of a call again.
+        rows_max = min(rows_max, _FIRST_REQUEST_ROWS_MAX)
+
+    request: list[_Work] = []
+    total_rows = 0
+    for work in works:
+        request.append(work)
+        total_rows += len(work.events)
+        if total_rows >= rows_max or len(request) == keys_max:
+            yield request
+            request = []
+            rows_max = max(rows_max, 2 * total_rows)
+    if request:
+        yield request
 
 
 def _find_unread_region(source: StepInput, keys: Mapping[str, History], starts: Mapping[str, int]) -> Region:
@@ -242,6 +278,7 @@ def _add_reply(part: Part, reply: RunReply) -> None:
     for table, contents in reply.results.items():
         part.results.setdefault(table, []).extend(map(decode_rows, contents))
     part.failures += reply.failures
+    part.seconds += reply.seconds
     part.warning = reply.warning or part.warning
 
 

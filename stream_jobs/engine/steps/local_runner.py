@@ -13,6 +13,7 @@ from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.keyed_state import Row
 from stream_jobs.jobs.outages import allow_waiting
 from stream_jobs.jobs.row_dicts import iter_row_dicts
+from stream_jobs.jobs.work_size import function_time
 
 from .batch_calls import BatchCalls
 from .protocol import JobDescription, KeyOutcome, KeyRun, RunReply, RunRequest, StepDescription, decode_rows
@@ -72,11 +73,15 @@ class LocalRunner:
 
     def run(self, request: RunRequest) -> RunReply:
         batch_calls = self._batch_calls.get(request.step)
+        earlier_s = function_time.seconds
         try:
             with nullcontext() if self._should_stop is None else allow_waiting(self._should_stop):
-                return self._run_rows(request) if batch_calls is None else batch_calls.run(request)
+                reply = self._run_rows(request) if batch_calls is None else batch_calls.run(request)
         except RejectError as error:
             return RunReply(error=str(error))
+
+        reply.seconds = function_time.seconds - earlier_s
+        return reply
 
     def _run_rows(self, request: RunRequest) -> RunReply:
         step = self._steps[request.step]

@@ -114,6 +114,7 @@ class RunReply(msgspec.Struct):
     """The outcome of each key, and the results by table, in several parts if their types differ.
 
     `warning` says why a state could not be encoded. `error` says why the request could not be run at all.
+    `seconds` is the time that the function took.
     """
 
     keys: list[KeyOutcome] = []
@@ -121,6 +122,7 @@ class RunReply(msgspec.Struct):
     failures: list[Failure] = []
     warning: str = ""
     error: str = ""
+    seconds: float = 0.0
 
 
 class StepRunner(Protocol):

@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from edgewater.errors import EdgewaterError
-from edgewater.status.jobs import EngineStatus, RunnerEntry
+from edgewater.status.jobs import EngineStatus, RunnerEntry, StepsEntry
 from edgewater.system.clock import SystemClock
 from edgewater.system.gc_tuning import tune_garbage_collector
 from edgewater.system.service_environment import apply_log_format
@@ -64,6 +64,11 @@ class _HostedJob:
         self.steps = start_steps(lake, settings, self._runner, self._group)
         self.closer = threading.Thread(target=self._close, name="closing a job", daemon=True)
 
+    def fields(self) -> StepsEntry:
+        from .host import get_step_fields
+
+        return get_step_fields(self.steps) | {"stalled": self._group.describe_stall()}
+
     def _close(self) -> None:
         self.steps.stop()
         self.steps.join(time.monotonic() + STOP_TIMEOUT_S)
@@ -85,7 +90,7 @@ class _EngineProcess:
         from lake.commits import open_commits
         from lake.names.watch import NameWatch
 
-        from .host import SqlThreads, get_step_fields
+        from .host import SqlThreads
         from .table_watch import TableWatch
 
         handle_stop_signals(self._stopping.set)
@@ -108,7 +113,7 @@ class _EngineProcess:
                     state="waiting" if waiting_for else "running",
                     waiting_for=waiting_for,
                     slots=self._slots,
-                    jobs={address: get_step_fields(job.steps) for address, job in self._jobs.items()},
+                    jobs={address: job.fields() for address, job in self._jobs.items()},
                     tables=tables.tables,
                     notices=tables.notices,
                     **names.fields(),

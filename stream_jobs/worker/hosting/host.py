@@ -140,7 +140,10 @@ class OwnEngine:
             {"waiting_for": self._probe.describe_outage() or describe_waiting_steps()},
             get_step_fields(self._steps) if self._steps else {},
             {"waiting_for": self._sql.waiting_for if self._sql else ""},
-            {"slots": sorted(self._group.get_slots()), "stalled": describe_blocked_call()},
+            {
+                "slots": sorted(self._group.get_slots()),
+                "stalled": describe_blocked_call() or self._group.describe_stall(),
+            },
             {"tables": tables, "failing": list_table_failures(tables, self._job_id)},
             {"notices": self._watch.notices},
         )

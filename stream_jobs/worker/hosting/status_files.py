@@ -97,6 +97,7 @@ def merge_fields(*parts: Mapping[str, Any]) -> dict[str, Any]:
     return merged | {
         "state": state,
         "waiting_for": waiting_for,
+        "stalled": next((part["stalled"] for part in parts if part.get("stalled")), ""),
         "rows_landed": sum(part.get("rows_landed", 0) for part in parts),
         "dead_letters": sum(part.get("dead_letters", 0) for part in parts),
         "keys": sum(part.get("keys", 0) for part in parts),

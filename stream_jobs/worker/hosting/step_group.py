@@ -11,12 +11,14 @@ from __future__ import annotations
 import asyncio
 import logging
 import threading
+import time
 from collections.abc import Collection
 from typing import TYPE_CHECKING
 
 from edgewater.errors import EdgewaterError
 from lake.derived.progress import SLOTS
 from stream_jobs.lake_probe import LakeProbe
+from stream_jobs.worker.assignment_wait import describe_assignment_wait
 from stream_jobs.worker.event_loop import run_event_loop
 from stream_jobs.worker.log_connection import check_topics
 from stream_jobs.worker.settings import WorkerSettings
@@ -42,6 +44,7 @@ class StepGroup:
         self._job = job
         self._member: FaustMember | None = None
         self._error = ""
+        self._started_s = time.monotonic()
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, name=f"group of {job}", daemon=True)
         self._thread.start()
@@ -52,6 +55,13 @@ class StepGroup:
         if member is not None and (slots := member.slots) is not None:
             return slots
         return frozenset(range(SLOTS) if self._error else ())
+
+    def describe_stall(self) -> str:
+        """Return a problem if the group has neither assigned slots nor failed for a long time, or else ""."""
+        member = self._member
+        if self._error or (member is not None and member.slots is not None):
+            return ""
+        return describe_assignment_wait(self._started_s, time.monotonic())
 
     def close(self) -> None:
         """Leave the group, so that the other members take over without waiting for the session timeout."""

@@ -7,6 +7,7 @@ import math
 import random
 import threading
 from collections.abc import Callable, Coroutine, Iterable, Mapping
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +19,7 @@ from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.system.clock import ManualClock
 from edgewater.system.health import ProcessHealth
 from stream_jobs.jobs.default_job import job as default_job
+from stream_jobs.jobs.work_size import function_time
 from stream_jobs.worker.lake_writer import LakeWriter
 from stream_jobs.worker.record_buffer import ConsumedRecord
 from stream_jobs.worker.service import WorkerService
@@ -597,3 +599,62 @@ def test_a_blocked_step_thread_is_stuck_unless_it_waits_for_a_server_or_runs_use
         assert (found, health.find_liveness_problem(120)) == (problem, "")
 
     asyncio.run(block_the_thread())
+
+
+def test_backlog_of_a_slow_step_is_committed_in_seconds_of_work_also_after_records_that_cost_nothing() -> None:
+    job = Job("slow")
+    stored_at_calls = []
+
+    @job.step(stream="readings", table="scores")
+    def scores(rows: Any) -> Any:
+        stored_at_calls.append(world.lake.row_count("scores"))
+        function_time.seconds += 0.005 * rows.num_rows
+        return rows
+
+    world = World(job=job)
+    for _ in range(50):
+        world.log.append(0, b"not a batch" * 1000)
+    world.batches(60, rows=50)
+
+    async def scenario() -> None:
+        world.positions = await world.service.on_assigned([0])
+        await world.deliver()
+        await until_async(lambda: world.lake.row_count("scores") == 3000, "all results")
+
+    run(world, scenario)
+    sizes = [after - before for before, after in pairwise([*stored_at_calls, 3000])]
+    assert 200 <= max(sizes) <= 400
+
+
+def test_assignment_during_a_long_call_is_reported_as_stalled_and_completes_afterwards(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    job = Job("slow")
+    called, released = threading.Event(), threading.Event()
+
+    @job.step(stream="readings", table="scores")
+    def scores(rows: Any) -> Any:
+        called.set()
+        released.wait(DEADLINE_S)
+        return rows
+
+    world = World(job=job)
+    world.batches(10, rows=50)
+    monkeypatch.setattr("stream_jobs.worker.assignment_wait.REPORTED_AFTER_S", 0.0)
+
+    async def scenario() -> None:
+        world.positions = await world.service.on_assigned([0])
+        await world.deliver()
+        await until_async(called.is_set, "the call")
+
+        monkeypatch.setattr("stream_jobs.worker.service._MICRO_BATCH_WAIT_S", 0.01)
+        assert await world.service.on_assigned([0]) == {}
+        await until_async(lambda: "its share of the partitions" in world.reports[-1]["stalled"], "the problem")
+
+        released.set()
+        await until_async(lambda: world.sought, "the seek")
+        await world.deliver()
+        await until_async(lambda: world.lake.row_count("scores") == 500, "all results")
+
+    run(world, scenario)
+    assert world.reports[-1]["stalled"] == ""
