@@ -2,7 +2,8 @@
 
 A version includes the modules that the file imports from its folder. A saved version is copied and checked in a process
 of its own. If it loads, it replaces the copy that the services read. It is then on trial until they have run with it:
-if they fail instead, the previous version is restored.
+if they fail instead, the previous version is restored. A job is also checked and reloaded when a data file that it has
+loaded changes, such as a model (see `stream_jobs/jobs/job_files.py`).
 
 Guarantees: a service that restarts at any moment reads a version that passed its check, or the one `up` started with.
 Limits: files are polled every POLL_INTERVAL_S, and a check may take CHECK_TIMEOUT_S. Only import statements are
@@ -16,14 +17,15 @@ import os
 import shutil
 import subprocess
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from pathlib import Path
 
 from edgewater.cli.error_messages import make_printable
 from edgewater.errors import StopError
 from edgewater.system import last_good_files
-from edgewater.system.file_versions import file_version
+from edgewater.system.data_file_lists import read_data_file_list
+from edgewater.system.file_versions import FileVersion, file_version
 from edgewater_server.supervisor import STABLE_AFTER_S, Supervisor, exit_with_parent
 
 from .watched_files import SLOW_LOAD_S, Version, WatchedFile, write_copies
@@ -151,11 +153,15 @@ class _FileWatcher:
         file.store_first(self.good)
         self._paths = first.paths
         self._subject = str(file.path)
-        """What messages say has changed: the file, or the modules of it that were saved."""
+        """What messages say has changed: the file, or its modules and data files that were saved."""
         self._adds_programs = False
         self._is_slow_check_reported = False
         self._target = os.path.realpath(file.path)
         self._stamp: object = None
+        self._last_read: Version | None = first
+        self._last_read_stamp = file_version(file.path)
+        self._rejected_data: dict[Path, FileVersion] = {}
+        """The data files as a failed check found them. The running version may not have them."""
         self._is_unread = True
         self._check: _VersionCheck | None = None
         self._trial_services: list[str] = []
@@ -200,33 +206,44 @@ class _FileWatcher:
         if (target := os.path.realpath(self.file.path)) != self._target:
             self.file.store(self._running)  # A link now leads elsewhere, and copies are also found by that path.
             self._target = target
-        stamp = [(path, file_version(path, with_metadata=True)) for path in self._paths]
-        if stamp != self._stamp:
+
+        changed_data = self.file.find_changed_data()
+        stamp = {path: file_version(path, with_metadata=True) for path in self._paths} | changed_data
+        rejected_data = {path: file_version(path) for path in self._rejected_data}
+        if stamp != self._stamp or rejected_data != self._rejected_data:
             self._stamp = stamp
+            self._rejected_data = rejected_data
             self._is_unread = True  # An editor may still be writing, so the next poll reads it.
         elif self._is_unread:
             self._is_unread = False
             self.cancel_check()
-            self._read(now_s)
+            self._read([*changed_data], now_s)
 
-    def _read(self, now_s: float) -> None:
+    def _read(self, changed_data: list[Path], now_s: float) -> None:
+        stamp = file_version(self.file.path)
         try:
             version = self.file.read()
         except StopError as error:
             self._subject = str(self.file.path)
             self._error = str(error)
+            self._last_read = None
             self._report(f"{error}; the previous version stays active")
             return
+
+        is_saved_again = version == self._last_read and stamp != self._last_read_stamp
+        self._last_read = version
+        self._last_read_stamp = stamp
+
         if version.paths != self._paths:
             self._paths = version.paths  # The stamp changes with them, so the file is read again.
-        elif version != self._running:
-            self._start_check(version, now_s)
+        elif version != self._running or changed_data or (is_saved_again and self.file.reloads_unchanged):
+            self._start_check(version, changed_data, now_s)
         elif self._error:
             self._error = ""
             self._report(f"{self._subject} changed back to the running version")
 
-    def _start_check(self, version: Version, now_s: float) -> None:
-        self._subject = _name_changes(self.file.path, self._running, version)
+    def _start_check(self, version: Version, changed_data: list[Path], now_s: float) -> None:
+        self._subject = _name_changes(self.file.path, self._running, version, changed_data)
         self._adds_programs = bool(version.added)
         self._is_slow_check_reported = False
         if version.error:
@@ -245,6 +262,7 @@ class _FileWatcher:
 
         version = self._check.version
         self.cancel_check()
+        self._rejected_data = read_data_file_list(self._check_dir, self.file.path) if error else {}
         if error:
             self._reject(error)
             return
@@ -287,14 +305,15 @@ class _FileWatcher:
         self._report(f"{self._subject} changed but cannot be loaded: {reason}; the previous version stays active")
 
 
-def _name_changes(path: Path, running: Version, saved: Version) -> str:
-    """Return the name of the watched file at `path`, or if only its modules have changed, theirs."""
+def _name_changes(path: Path, running: Version, saved: Version, changed_data: Iterable[Path]) -> str:
+    """Return the name of the watched file at `path`, or if only its modules or data files have changed, theirs."""
     before = running.module_sources
     changed = [module for module, source in saved.module_sources.items() if source != before.get(module)]
+    changed += changed_data
     if saved.files != running.files or not changed:
         return str(path)
     names = [str(module if path.is_absolute() else os.path.relpath(module)) for module in changed]
-    return f"{', '.join(names)} (used by {path})"
+    return f"{_shorten(', '.join(names))} (used by {path})"
 
 
 def _shorten(text: str) -> str:

@@ -18,6 +18,8 @@ from edgewater.limits import MIB
 from edgewater.scripts.includes import LocalModules, read_local_modules
 from edgewater.status.agent import AgentStatus, FunctionEntry
 from edgewater.system.atomic_files import Sync, open_replacement
+from edgewater.system.data_file_lists import read_data_file_list, write_data_file_list
+from edgewater.system.file_versions import FileVersion, file_version
 from edgewater.system.last_good_files import copy_path, modules_path, version_of
 from edgewater.system.module_copies import encode_copies
 from edgewater.system.own_command import edgewater_command
@@ -148,6 +150,9 @@ def list_functions(supervisor: Supervisor, agents: Sequence[str]) -> list[Functi
 class WatchedFile(ABC):
     """A user's file, and the services that load it."""
 
+    reloads_unchanged = False
+    """Whether saving the file reloads it even if its content is the same."""
+
     def __init__(self, path: Path, supervisor: Supervisor, services: Sequence[str]) -> None:
         self.path = path
         self.services = services
@@ -165,6 +170,10 @@ class WatchedFile(ABC):
     def store_first(self, version: Version) -> None:
         """Store the version that the services start with."""
         self.store(version)
+
+    def find_changed_data(self) -> dict[Path, FileVersion]:
+        """Return the data files, such as models, that have changed since a service loaded them with this file."""
+        return {}
 
     @abstractmethod
     def check_command(self) -> Sequence[str]:
@@ -194,6 +203,16 @@ class WatchedFile(ABC):
 class JobFile(WatchedFile):
     """A job file. Its worker is restarted for each new version."""
 
+    reloads_unchanged = True  # Its model may come from a place that cannot be watched, such as a registry.
+
+    def find_changed_data(self) -> dict[Path, FileVersion]:
+        changed: dict[Path, FileVersion] = {}
+        for service in self.services:
+            for path, loaded in read_data_file_list(self._supervisor.copies_dir / service, self.path).items():
+                if (current := file_version(path)) != loaded:
+                    changed[path] = current
+        return changed
+
     def get_notice(self) -> str:
         worker = self._supervisor.services.get(self.services[0])
         if worker is None or worker.process is None or time.monotonic() - worker.started_at_s < SLOW_LOAD_S:
@@ -204,6 +223,12 @@ class JobFile(WatchedFile):
             f"{self.path} is still loading after {SLOW_LOAD_S:g} s; the job starts when it has loaded, and the other "
             "services continue; check for slow code at the top level of the file"
         )
+
+    def store(self, version: Version) -> None:
+        super().store(version)
+        for service in self.services:
+            # The worker is about to start, and then lists the files that it loads.
+            write_data_file_list(self._supervisor.copies_dir / service, self.path, {})
 
     def check_command(self) -> Sequence[str]:
         return Program("job", self.path).check_command

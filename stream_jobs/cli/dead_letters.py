@@ -11,7 +11,7 @@ import argparse
 import copy
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 from edgewater.settings.loading import load_settings
 from edgewater.settings.project import read_project_timezone
@@ -36,11 +36,6 @@ _DESCRIPTION = """\
 Use this after you have fixed a job's step or a mapping, or upgraded Edgewater. One transaction writes the rows and
 deletes the dead letter. Dead letters that still fail are kept. A step with key= is rerun, which replaces the results
 of all its keys from the earliest selected row on."""
-
-
-class _JobFile(NamedTuple):
-    path: Path
-    job: Job
 
 
 def add_commands(parser: argparse.ArgumentParser) -> None:
@@ -83,11 +78,11 @@ def _run_replay(arguments: argparse.Namespace) -> int:
     from stream_jobs.jobs.loader import load_job
 
     letter_filter = parse_selection(arguments)
-    loaded = [_JobFile(file, load_job(file, read_project_timezone(arguments.config))) for file in arguments.jobs]
+    loaded = [load_job(file, read_project_timezone(arguments.config), with_version=True) for file in arguments.jobs]
     with open_selected_commits(arguments) as commits:
         snapshot = commits.snapshot()
         # Dead letters and positions have the job's id, which is its name before any renaming.
-        files = {find_job_id(list_entries(snapshot), item.job.name) or item.job.name: item for item in loaded}
+        jobs = {find_job_id(list_entries(snapshot), job.name) or job.name: job for job in loaded}
         if arguments.ids:
             ids = dict.fromkeys(arguments.ids)
             letters = [_strip_payload(get_dead_letter(snapshot, letter_id)) for letter_id in ids]
@@ -100,20 +95,20 @@ def _run_replay(arguments: argparse.Namespace) -> int:
         for letter in filter(is_of_stateful_step, letters):
             rows_by_job.setdefault(letter["job"], []).append(letter)
         # Messages come first, because their rows may be input of the steps that are rerun.
-        outcome = _replay_messages(arguments, commits, files, messages)
+        outcome = _replay_messages(arguments, commits, jobs, messages)
         has_new_rows = outcome.written > 0
         for job_id, rows in rows_by_job.items():
-            outcome.add(_rerun_failed_rows(arguments, commits, job_id, files.get(job_id), rows))
+            outcome.add(_rerun_failed_rows(arguments, commits, job_id, jobs.get(job_id), rows))
         _print_outcome(outcome, dry_run=arguments.dry_run)
         if total > len(letters):
             print(f"(only the newest {len(letters):,} of {total:,} were selected; raise --limit, or run it again)")
         if has_new_rows:
-            _warn_about_stale_jobs(commits.list_positions(), [load_job().name, *files], messages)
+            _warn_about_stale_jobs(commits.list_positions(), [load_job().name, *jobs], messages)
     return 1 if outcome.left else 0
 
 
 def _replay_messages(
-    arguments: argparse.Namespace, commits: Commits, files: Mapping[str, _JobFile], letters: Sequence[Mapping[str, Any]]
+    arguments: argparse.Namespace, commits: Commits, loaded: Mapping[str, Job], letters: Sequence[Mapping[str, Any]]
 ) -> ReplayOutcome:
     from edgewater.settings.toml_file import TomlFile
     from lake.api import Lake
@@ -125,8 +120,8 @@ def _replay_messages(
     from stream_jobs.mappings.settings import MappingSettings
 
     jobs = [load_job()]
-    for job_id, file in files.items():
-        jobs.append(copy.copy(file.job))
+    for job_id, job in loaded.items():
+        jobs.append(copy.copy(job))
         jobs[-1].name = job_id
     has_mappings = arguments.config is not None and "mappings" in TomlFile.read(arguments.config).tables
     mappings = load_mappings(arguments.config) if has_mappings else ()
@@ -146,7 +141,7 @@ def _rerun_failed_rows(
     arguments: argparse.Namespace,
     commits: Commits,
     job_id: str,
-    file: _JobFile | None,
+    loaded: Job | None,
     letters: Sequence[Mapping[str, Any]],
 ) -> ReplayOutcome:
     """Rerun each stateful step of a job that has failed for some of `letters`."""
@@ -154,18 +149,18 @@ def _rerun_failed_rows(
     from stream_jobs.dead_letters.replay import ReplayOutcome
     from stream_jobs.dead_letters.rerun_plan import FROZEN_REASON, plan_reruns
 
-    plan = plan_reruns(commits.snapshot(merged=False), job_id, None if file is None else file.job, letters)
+    plan = plan_reruns(commits.snapshot(merged=False), job_id, loaded, letters)
     outcome = ReplayOutcome(left=plan.left)
-    if file is None or not plan.reruns:
+    if loaded is None or not plan.reruns:
         return outcome
     if not arguments.dry_run:
-        register_changed_steps(commits, file.job)
+        register_changed_steps(commits, loaded)
     for rerun in plan.reruns:
-        job = copy.copy(file.job)
+        job = copy.copy(loaded)
         job.stateful_steps = [step for step in job.stateful_steps if step.tables[0] == rerun.step]
         print(f"rerunning step {job.stateful_steps[0].name} of job {job.name}")
         journal = locate_journal(Path(arguments.dir or DIRECTORY), f"{job.name}-{rerun.step}")
-        changes = rerun_steps(commits, job, file.path, journal, rerun.since, is_preview=arguments.dry_run)
+        changes = rerun_steps(commits, job, journal, rerun.since, is_preview=arguments.dry_run)
         outcome.written += len(changes.cleared)
         outcome.left += [(letter_id, FROZEN_REASON) for letter_id in rerun.ids if letter_id in changes.frozen]
         outcome.left += [(format_step_letter_id(rerun.step, row["payload"]), row["reason"]) for row in changes.failing]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import hashlib
 import sys
 import time
 from collections import Counter
@@ -60,7 +59,7 @@ def _run_backfill(arguments: argparse.Namespace) -> int:
     from lake.location import locate_lake
     from stream_jobs.jobs.loader import load_job
 
-    job = load_job(arguments.file, read_project_timezone(find_settings_file(None, arguments.dir)))
+    job = load_job(arguments.file, read_project_timezone(find_settings_file(None, arguments.dir)), with_version=True)
     if not job.stateful_steps:
         raise StopError(
             f"job {job.name} has no step with key= or stored=True: SQL tables already include past rows, and other "
@@ -71,7 +70,7 @@ def _run_backfill(arguments: argparse.Namespace) -> int:
         if not arguments.diff:
             register_changed_steps(lake, job)
         journal = locate_journal(arguments.dir, job.name)
-        letters = rerun_steps(lake, job, arguments.file, journal, since, is_preview=arguments.diff)
+        letters = rerun_steps(lake, job, journal, since, is_preview=arguments.diff)
     if letters.cleared:
         verb = "would be cleared" if arguments.diff else "cleared"
         print(f"{count_of(len(letters.cleared), 'dead letter')} {verb}")
@@ -105,7 +104,6 @@ def register_changed_steps(lake: Commits, job: Job) -> None:
 def rerun_steps(
     lake: Commits,
     job: Job,
-    file: Path,
     journal: Path,
     since: datetime | None,
     *,
@@ -119,7 +117,7 @@ def rerun_steps(
     total = sum(
         snapshot.rows(step.stream.lower()) for step in job.stateful_steps if step.stream.lower() in snapshot.tables
     )
-    backfill = Rerun(lake, job, hashlib.sha256(file.read_bytes()).hexdigest(), journal, since)
+    backfill = Rerun(lake, job, job.version, journal, since)
     if backfill.rows:
         print(f"resuming after {count_of(backfill.rows, 'row')}")
     backfill.compute(_ProgressBar(total, backfill.rows))

@@ -158,6 +158,7 @@ class Job:
             )
         self.streams: dict[str, StreamColumns] = {**KNOWN_STREAMS, **(streams or {})}
         self.timezone = "UTC"  # The zone of new tables and views. Loading the job sets it to the project's.
+        self.version = ""  # A digest of its code and data files, if the loader was asked for one.
         self.steps: list[Step] = []
         self.queries: dict[str, JobQuery] = {}
         self.stateful_steps: list[StatefulStep] = []

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import ast
 import importlib.util
+import os
 import sys
 import traceback
 import types
@@ -20,11 +21,12 @@ from pathlib import Path
 
 from edgewater.errors import EdgewaterError, RejectError, StopError
 from edgewater.limits import MIB
-from edgewater.system.last_good_files import compile_source, importing_beside, locate
+from edgewater.system.last_good_files import VARIABLE, compile_source, importing_beside, locate
 from edgewater.text.editor_encodings import decode_edited_file
 from lake.stores.paths import check_table_name
 
 from .job import DEFAULT_JOB, Job
+from .job_files import JobFiles
 
 __all__ = ["FILE_BYTES_MAX", "load_job", "load_module"]
 
@@ -33,10 +35,13 @@ _RESERVED_MODULES = ("edge_agent", "edgewater", "lake", "pyarrow", "stream_jobs"
 _FIX_HINT = "fix the file, then start again"
 
 
-def load_job(path: Path | str = "", timezone: str | None = None, *, checks_queries: bool = True) -> Job:
+def load_job(
+    path: Path | str = "", timezone: str | None = None, *, checks_queries: bool = True, with_version: bool = False
+) -> Job:
     """Return the job in the file at `path`, or the default job if `path` is empty. `timezone` is the project's.
 
-    Raise StopError with the file and line if the job is invalid. Checking its queries loads DuckDB.
+    Raise StopError with the file and line if the job is invalid. Checking its queries loads DuckDB. `with_version`
+    sets the job's `version`, which reads its data files a second time.
     """
     if not str(path):
         from .default_job import job
@@ -48,7 +53,7 @@ def load_job(path: Path | str = "", timezone: str | None = None, *, checks_queri
         job = _build_sql_job(file, source)
         line = None
     else:
-        name, job = _find_single_job(file, source, _execute_module(file, source))
+        name, job = _load_python_job(file, source, with_version=with_version)
         line = _find_assignment_lines(source).get(name)
     location = f"{file}:{line}" if line else str(file)
     if job.name == DEFAULT_JOB:
@@ -62,6 +67,22 @@ def load_job(path: Path | str = "", timezone: str | None = None, *, checks_queri
     if checks_queries and job.queries:
         _check_queries(file, job)
     return job
+
+
+def _load_python_job(file: Path, source: bytes, *, with_version: bool) -> tuple[str, Job]:
+    """Return the job and the name of its variable. Its files are observed only for `up` or for its version."""
+    copies_folder = os.environ.get(VARIABLE)
+    if not copies_folder and not with_version:
+        return _find_single_job(file, source, _execute_module(file, source))
+
+    files = JobFiles(file, source, Path(copies_folder) if copies_folder else None)
+    with files.observe_loading():
+        module = _execute_module(file, source)
+
+    name, job = _find_single_job(file, source, module)
+    if with_version:
+        job.version = files.compute_version()
+    return name, job
 
 
 def _check_queries(file: Path, job: Job) -> None:

@@ -6,6 +6,7 @@ import errno
 import os
 import shutil
 import stat
+import subprocess
 import sys
 import traceback
 from collections.abc import Iterator
@@ -461,3 +462,44 @@ def test_copies_are_private_and_last_for_one_run_only(tmp_path: Path) -> None:
             pass
         assert [stat.S_IMODE(path.stat().st_mode) for path in (copies, *copies.iterdir())] == [0o700, 0o600]
     assert not copies.exists()
+
+
+MODEL_JOB = "from pathlib import Path\n" + JOB.replace('"{}"', 'Path(__file__).with_name("{}").read_text()')
+
+
+def test_changed_model_reloads_its_job_unless_it_cannot_be_loaded(world: World) -> None:
+    model = world.folder / "fitted.dat"
+    model.write_text("first")
+    job = world.watch("saved_job.py", MODEL_JOB.format(model.name), "job", checked=True)
+    assert world.table(job) == "first"
+
+    write_from_another_process(model, "half a fi")
+    world.wait(f"{model} (used by {job}) changed but cannot be loaded")
+    assert world.supervisor.restarted == []
+
+    write_from_another_process(model, "second")
+    world.wait(f"{model} (used by {job}) changed; reloading it")
+    assert world.table(job) == "second"
+    assert world.supervisor.restarted == ["job"]
+    assert world.files.warnings == {}
+
+
+def test_job_that_lacks_its_model_is_loaded_once_the_model_exists(world: World) -> None:
+    job = world.watch("saved_job.py", JOB.format("first"), "job", checked=True)
+    job.write_text(MODEL_JOB.format("fitted.dat"))
+    world.wait("FileNotFoundError")
+
+    (world.folder / "fitted.dat").write_text("second")
+    world.wait("saved_job.py changed; reloading it")
+
+
+def test_saving_an_unchanged_job_file_reloads_it(world: World) -> None:
+    job = world.watch("saved_job.py", JOB.format("first"), "job")
+    os.utime(job, (1, 1))
+    world.wait("saved_job.py changed; reloading it")
+    assert world.supervisor.restarted == ["job"]
+
+
+def write_from_another_process(path: Path, text: str) -> None:
+    """This process has loaded the job, and a file that a job's own process writes is not watched."""
+    subprocess.run(["tee", path], input=text, text=True, stdout=subprocess.DEVNULL, check=True)
