@@ -87,6 +87,7 @@ class Removal:
     """Files that a transaction removes from a table.
 
     Each table in `rest` has rows to keep, and becomes one new file. `deleted` contains the rows that are not kept.
+    `rest` may also have new rows, if `deleted` contains those too.
     """
 
     files: tuple[RemovedFile, ...]

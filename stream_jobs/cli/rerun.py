@@ -6,7 +6,7 @@ import argparse
 import sys
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -18,8 +18,11 @@ from edgewater.text.tables import escape_text
 from edgewater.text.units import format_duration
 
 if TYPE_CHECKING:
+    import pyarrow as pa
+
     from lake.commits import Commits
     from stream_jobs.engine.steps.rerun import LetterChanges
+    from stream_jobs.engine.steps.results import Difference
     from stream_jobs.jobs.job import Job
 
 __all__ = ["add_rerun_command", "locate_journal", "register_changed_steps", "rerun_steps"]
@@ -150,21 +153,28 @@ class _ProgressBar:
             print(f"\r[{bar}] {rows / total:4.0%} of {total:,} rows, {left}", end="", file=sys.stderr)
 
 
-def _format_diff(table: str, old: Any, new: Any) -> Iterator[str]:
-    before, after = _count_formatted_rows(old), _count_formatted_rows(new)
-    removed, added = before - after, after - before
-    if removed or added:
-        yield f"{table}: {count_of(removed.total(), 'row')} removed, {added.total():,} added"
-    for sign, rows in (("-", removed), ("+", added)):
-        yield from (f"  {sign} {escape_text(row)}" for row in sorted(rows.elements())[:_DIFF_ROWS_MAX])
-        if rows.total() > _DIFF_ROWS_MAX:
-            yield f"  {sign} and {rows.total() - _DIFF_ROWS_MAX:,} more"
+def _format_diff(table: str, differences: Iterable[Difference]) -> Iterator[str]:
+    """Yield the numbers of removed and added results, and the earliest of each."""
+    counts: Counter[str] = Counter()
+    shown: dict[str, list[str]] = {"-": [], "+": []}
+    for difference in differences:
+        for sign, rows in (("-", difference.removed), ("+", difference.added)):
+            counts[sign] += rows.num_rows
+            if rows.num_rows and len(shown[sign]) < _DIFF_ROWS_MAX:
+                shown[sign] += _format_earliest_rows(rows, _DIFF_ROWS_MAX - len(shown[sign]))
+
+    if counts.total():
+        yield f"{table}: {count_of(counts['-'], 'row')} removed, {counts['+']:,} added"
+    for sign, lines in shown.items():
+        yield from (f"  {sign} {escape_text(line)}" for line in sorted(lines))
+        if counts[sign] > len(lines):
+            yield f"  {sign} and {counts[sign] - len(lines):,} more"
 
 
-def _count_formatted_rows(rows: Any) -> Counter[str]:
-    """Count the rows by their text form, which is used to compare results: sorted columns, without nulls."""
-    return Counter(
-        ", ".join(f"{name} {value}" for name, value in sorted(row.items()) if value is not None)
-        for batch in rows.to_batches()
-        for row in batch.to_pylist()
-    )
+def _format_earliest_rows(rows: pa.Table, count: int) -> Iterator[str]:
+    from stream_jobs.engine.steps.row_labels import KEY
+    from stream_jobs.jobs.keyed_state import ROW_TS_COLUMN
+
+    for row in rows.sort_by(ROW_TS_COLUMN).slice(0, count).to_pylist():
+        row.pop(KEY, None)
+        yield ", ".join(f"{name} {value}" for name, value in sorted(row.items()) if value is not None)

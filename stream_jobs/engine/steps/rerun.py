@@ -6,7 +6,7 @@ Guarantees: progress is appended to a journal file part by part, so an interrupt
 it stopped. The new results, dead letters and checkpoints replace the old ones in one transaction. The live job then
 processes the rows that have changed since the rerun began.
 
-Limits: all results are held in memory, as Arrow tables.
+Limits: the journal has all results, uncompressed. Memory holds the checkpoints and the failed rows.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from datetime import datetime
 from functools import partial
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -51,8 +52,9 @@ from .history import UNKNOWN, History
 from .local_runner import LocalRunner
 from .pauses import update_pause
 from .protocol import Failure, StepDescription, decode_rows, encode_rows
-from .rerun_journal import JournalEntry, append_entry, read_entries
-from .results import Range, conform_results, list_result_keys, plan_results, read_results
+from .rerun_journal import JournalEntry, Place, append_entry, load_results, read_entries
+from .rerun_results import JournaledResults, TableRewrite
+from .results import Difference, Range, conform_results, list_result_keys
 from .retention import group_slots, list_horizons
 from .state_entries import StateTable, encode_history, load_histories
 from .step_engine import find_step_owner
@@ -63,7 +65,9 @@ from .verification import verify_keys
 __all__ = ["LetterChanges", "Rerun"]
 
 _ATTEMPTS_MAX = 30
-_PAUSE_US = 120_000_000
+_PAUSE_MIN_S = 120.0
+_PERIOD_ROWS = 50_000
+"""Results are compared and written for about this many input rows at a time."""
 
 
 @dataclass(slots=True)
@@ -112,12 +116,14 @@ class Rerun:
         self._job_id = find_job_id(snapshot.catalog, job.name) or job.name
         self._identity = f"{lake.lake_id} {version} {self._describe_origin(snapshot)}"
         self._shares: dict[str, dict[tuple[int, ...], _Share]] = {step.id: {} for step in self._job.steps}
-        self._results: dict[str, list[pa.Table]] = {}
+        self._results = {table: JournaledResults() for step in self._job.steps for table in step.tables}
+        self._part_ends: dict[str, Counter[int]] = {step.id: Counter() for step in self._job.steps}
+        """The rows of each step's parts, by the time at which the part ends."""
         self._failures: dict[str, list[Failure]] = {step.id: [] for step in self._job.steps}
         self._backlog: dict[str, dict[str, int]] = {step.id: {} for step in self._job.steps}
         self.rows = 0
-        for entry in read_entries(journal, self._identity):
-            self._apply(entry)
+        for entry, place in read_entries(journal, self._identity):
+            self._apply(entry, place)
 
     def compute(self, on_progress: Callable[[int], None] = lambda _: None) -> None:
         """Process the remaining rows. After each part, call `on_progress` with the total number of rows done."""
@@ -132,12 +138,12 @@ class Rerun:
             for slots in shares:
                 self._feed(source, slots, on_progress)
 
-    def iter_changes(self) -> Iterator[tuple[str, pa.Table, pa.Table]]:
-        """Yield the name of each table, the results that would be removed, and those that would replace them."""
+    def iter_changes(self) -> Iterator[tuple[str, Iterator[Difference]]]:
+        """Yield the name of each table, and what `commit()` would change in it, period by period."""
         for source in self._list_sources(self._take_snapshot()):
             ranges = self._list_ranges(source)
             for table in source.step.tables:
-                yield table, read_results(source, table, ranges), self._get_results(source, table) or pa.table({})
+                yield table, self._build_rewrite(source, table, ranges).compare(ranges)
 
     def compare_letters(self) -> LetterChanges:
         """Return what `commit()` would do to the dead letters of the steps."""
@@ -177,11 +183,13 @@ class Rerun:
         """
         backoff = Backoff(0.05, 1.0)
         for _ in range(_ATTEMPTS_MAX):
+            started_s = self._clock.monotonic_s()
             try:
                 return self._commit_once(self._take_snapshot())
             except FencedError:
                 # A busy job commits more often than this transaction can be prepared, so it is asked to wait.
-                until_us = self._clock.time_us() + _PAUSE_US
+                pause_s = max(_PAUSE_MIN_S, 2 * (self._clock.monotonic_s() - started_s))
+                until_us = self._clock.time_us() + round(pause_s * 1e6)
                 store = self._take_snapshot().progress
                 self._lake.write({}, [update_pause(store, step.id, until_us) for step in self._job.steps])
                 time.sleep(backoff.next_s())
@@ -264,7 +272,8 @@ class Rerun:
             entry = JournalEntry(self._identity, step.id, slots, progress, keys, rows=part.rows)
             entry.idle_results = [(key, start) for key, start, _ in part.replaced if start < progress.horizon]
             for table, parts in part.results.items():
-                if (rows := conform_results(self._lake, table, parts, part.failures)) is not None:
+                rows = conform_results(self._lake, table, parts, part.failures, self._results[table].empty)
+                if rows is not None and rows.num_rows:
                     entry.results[table] = encode_rows(rows)
             entry.failures = part.failures
             self._record(entry)
@@ -272,10 +281,9 @@ class Rerun:
                 on_progress(self.rows)
 
     def _record(self, entry: JournalEntry) -> None:
-        append_entry(self._journal, entry)
-        self._apply(entry)
+        self._apply(entry, append_entry(self._journal, entry))
 
-    def _apply(self, entry: JournalEntry) -> None:
+    def _apply(self, entry: JournalEntry, place: Place) -> None:
         share = self._shares[entry.step].setdefault(entry.slots, _Share(entry.progress))
         share.progress = entry.progress
         share.histories |= entry.histories
@@ -284,7 +292,11 @@ class Rerun:
         self.rows += entry.rows
         self._failures[entry.step] += entry.failures
         for table, content in entry.results.items():
-            self._results.setdefault(table, []).append(decode_rows(content))
+            self._results[table].add(decode_rows(content), partial(load_results, self._journal, place, table))
+
+        unread = [history.resume for history in entry.histories.values() if history.resume is not None]
+        if unread:
+            self._part_ends[entry.step][min(unread)] += entry.rows
 
     # Replacing
 
@@ -302,11 +314,26 @@ class Rerun:
                 ranges.append((key, max(start, backlog.get(key, self._since)), AFTER_ALL))
         return ranges
 
-    def _get_results(self, source: StepInput, table: str) -> pa.Table | None:
-        if table not in self._results:
-            return None
-        rows = pa.concat_tables(self._results[table], promote_options="permissive")
-        return self._lake.check(table, self._select_replaced(source, rows))
+    def _build_rewrite(self, source: StepInput, table: str, ranges: list[Range]) -> TableRewrite:
+        results = self._results[table]
+
+        def read(period: Span) -> Iterator[pa.Table]:
+            return (self._select_replaced(source, rows) for rows in results.read(period))
+
+        empty = None if results.empty is None else self._lake.check(table, results.empty)
+        return TableRewrite(source, table, ranges, self._list_periods(source), read, empty)
+
+    def _list_periods(self, source: StepInput) -> list[Span]:
+        """Cut time by the input's rows, because the old function may have had far more results than the new one."""
+        rows_max = source.slicer.limit_part_rows(_PERIOD_ROWS)
+        cuts = []
+        rows = 0
+        for end, part_rows in sorted(self._part_ends[source.step.id].items()):
+            rows += part_rows
+            if rows >= rows_max:
+                cuts.append(end)
+                rows = 0
+        return [Span(start, end) for start, end in pairwise([BEFORE_ALL, *cuts, AFTER_ALL])]
 
     def _build_letters(self, source: StepInput) -> pa.Table:
         letters = StepLetters(source, self._job_id).build(self._failures[source.step.id], self._clock.time_us())
@@ -332,7 +359,7 @@ class Rerun:
             if find_step_owner(snapshot, self._job.name, step) != self._job_id:
                 raise RejectError(f"the lake has another definition of step {step.name}, or none; start the job first")
             for table in step.tables:
-                changes[table] = plan_results(source, table, self._get_results(source, table), ranges)
+                changes[table] = self._build_rewrite(source, table, ranges).plan()
             letter_edits.append(StepLetters(source, self._job_id).plan(self._build_letters(source), ranges))
             state_rows.append(self._build_state_rows(snapshot, step))
             for slots, share in self._shares[step.id].items():

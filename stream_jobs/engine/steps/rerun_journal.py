@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
+import pyarrow as pa
 
+from edgewater.errors import StopError
 from edgewater.protocol.decoding_types import prepare_type
 from lake.derived.progress import Progress
 
 from .history import History
-from .protocol import Failure
+from .protocol import Failure, decode_rows
 
-__all__ = ["JournalEntry", "append_entry", "read_entries"]
+__all__ = ["JournalEntry", "Place", "append_entry", "load_results", "read_entries"]
 
 _HEADER_BYTES = 8
 
@@ -40,25 +44,51 @@ class JournalEntry(msgspec.Struct):
     failures: list[Failure] = []
 
 
-def append_entry(path: Path, entry: JournalEntry) -> None:
+class Place(NamedTuple):
+    """Where the content of an entry is in the file, and its checksum."""
+
+    offset: int
+    size: int
+    crc: int
+
+
+def append_entry(path: Path, entry: JournalEntry) -> Place:
     content = msgspec.msgpack.encode(entry)
+    crc = zlib.crc32(content)
     with path.open("ab") as file:
-        file.write(len(content).to_bytes(4) + zlib.crc32(content).to_bytes(4) + content)
+        file.write(len(content).to_bytes(4) + crc.to_bytes(4) + content)
+        return Place(file.tell() - len(content), len(content), crc)
 
 
-def read_entries(path: Path, identity: str) -> Iterator[JournalEntry]:
+def read_entries(path: Path, identity: str) -> Iterator[tuple[JournalEntry, Place]]:
     """Yield the entries up to the first that is torn or belongs to another rerun, and truncate the file there."""
     with path.open("a+b") as file:
         valid_bytes = file.seek(0)
         while header := file.read(_HEADER_BYTES):
-            content = file.read(int.from_bytes(header[:4]))
-            if not content or zlib.crc32(content).to_bytes(4) != header[4:]:
+            place = Place(file.tell(), int.from_bytes(header[:4]), int.from_bytes(header[4:]))
+            content = file.read(place.size)
+            if not content or zlib.crc32(content) != place.crc:
                 break
             if msgspec.msgpack.decode(content, type=prepare_type(_Identity)).identity != identity:
                 break
             valid_bytes = file.tell()
-            yield msgspec.msgpack.decode(content, type=prepare_type(JournalEntry))
+            yield msgspec.msgpack.decode(content, type=prepare_type(JournalEntry)), place
         file.truncate(valid_bytes)
+
+
+def load_results(path: Path, place: Place, table: str) -> pa.Table:
+    """Return the results that the entry at `place` has for `table`. Raise StopError if the entry is gone."""
+    content = b""
+    with suppress(FileNotFoundError), path.open("rb") as file:
+        file.seek(place.offset)
+        content = file.read(place.size)
+    if not content or zlib.crc32(content) != place.crc:
+        raise StopError(f"{path} has changed, perhaps by another rerun of this job; nothing was replaced, so try again")
+    return decode_rows(msgspec.msgpack.decode(content, type=prepare_type(_Results)).results[table])
+
+
+class _Results(msgspec.Struct):
+    results: dict[str, bytes]
 
 
 class _Identity(msgspec.Struct):

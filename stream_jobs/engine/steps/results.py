@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from typing import NamedTuple
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from lake.commits import Commits
 from lake.derived.replacement import Replacement
@@ -12,7 +14,7 @@ from lake.internal_snapshot import InternalSnapshot
 from lake.tables.row_regions import span_condition
 from lake.tables.sql_quoting import quote_identifier
 from lake.tables.staging import Removal
-from lake.transaction_log.regions import Span
+from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, Span
 from lake.user_transactions.predicates import parse_predicate
 from lake.user_transactions.row_deletion import plan_deletion
 from stream_jobs.jobs.keyed_state import ROW_TS_COLUMN
@@ -22,18 +24,70 @@ from .protocol import Failure
 from .row_labels import KEY
 from .step_input import StepInput, make_relation
 
-__all__ = ["Range", "conform_results", "list_result_keys", "plan_results", "read_results"]
+__all__ = [
+    "Difference",
+    "ObsoleteResults",
+    "Range",
+    "compare_results",
+    "conform_results",
+    "list_result_keys",
+    "plan_results",
+]
 
 Range = tuple[str, int, int]
 """The results of a key from a row time up to, but not including, another."""
 
 _PREDICATE_KEYS_MAX = 1000
 _ROW_US = f"epoch_us({ROW_TS_COLUMN})"
+_SURPLUS = "edgewater surplus"
 
 
-def conform_results(lake: Commits, table: str, parts: Sequence[pa.Table], failures: list[Failure]) -> pa.Table | None:
-    """Return the results as `table` stores them. Those that it rejects are found by bisection, and become failures."""
-    accepted = None
+class Difference(NamedTuple):
+    """The stored results that the new ones lack, with their KEY, and the new results that are not stored."""
+
+    removed: pa.Table
+    added: pa.Table
+
+
+class ObsoleteResults:
+    """For each key, everything from the first to the last obsolete result is deleted, and written again if it stays."""
+
+    def __init__(self) -> None:
+        self._bounds: dict[str, tuple[int, int]] = {}
+
+    def __bool__(self) -> bool:
+        return bool(self._bounds)
+
+    def add(self, difference: Difference) -> None:
+        removed = difference.removed
+        if not removed.num_rows:
+            return
+
+        times = pa.table({"key": removed[KEY], "us": removed[ROW_TS_COLUMN].cast(pa.int64())})
+        for row in times.group_by("key", use_threads=False).aggregate([("us", "min"), ("us", "max")]).to_pylist():
+            start, end = self._bounds.get(row["key"], (AFTER_ALL, BEFORE_ALL))
+            self._bounds[row["key"]] = min(start, row["us_min"]), max(end, row["us_max"] + 1)
+
+    def subtract_from(self, ranges: Sequence[Range]) -> list[Range]:
+        """Return the parts of `ranges` whose results are not deleted."""
+        parts = []
+        for key, start, end in ranges:
+            deleted_start, deleted_end = self._bounds.get(key, (end, end))
+            parts += [(key, start, min(end, deleted_start)), (key, max(start, deleted_end), end)]
+        return [(key, start, end) for key, start, end in parts if start < end]
+
+    def plan_removal(self, source: StepInput, table: str) -> Removal | None:
+        ranges = [(key, start, end) for key, (start, end) in self._bounds.items()]
+        return _plan_removal(source, table, ranges) if ranges else None
+
+
+def conform_results(
+    lake: Commits, table: str, parts: Sequence[pa.Table], failures: list[Failure], accepted: pa.Table | None = None
+) -> pa.Table | None:
+    """Return the results as `table` stores them. Those that it rejects are found by bisection, and become failures.
+
+    The results must also fit together with the rows `accepted`, which they follow.
+    """
     pending = [*reversed(parts)]
     while pending:
         rows = pending.pop()
@@ -66,37 +120,46 @@ def list_result_keys(source: StepInput, span: Span) -> set[str]:
     return keys
 
 
-def read_results(source: StepInput, table: str, ranges: Sequence[Range]) -> pa.Table:
-    """Return the stored results in `ranges`."""
-    if not ranges or not _list_result_columns(source.snapshot, table):
-        return pa.table({})
-    return _query(source, table, _select_stored(source, table, ranges), ranges=_to_table(ranges))
-
-
 def plan_results(source: StepInput, table: str, rows: pa.Table | None, ranges: Sequence[Range]) -> Replacement:
     """Return the change that adds `rows` to `table` in place of its results in `ranges`. Equal rows are left alone."""
+    difference = compare_results(source, table, rows, ranges)
+    obsolete = ObsoleteResults()
+    obsolete.add(difference)
+    if obsolete:
+        difference = compare_results(source, table, rows, obsolete.subtract_from(ranges))
+
+    appended = difference.added if difference.added.num_rows else None
+    return Replacement(appended, obsolete.plan_removal(source, table))
+
+
+def compare_results(source: StepInput, table: str, rows: pa.Table | None, ranges: Sequence[Range]) -> Difference:
+    """Compare `rows` with the stored results in `ranges`. Equal rows are matched one for one."""
     if not _has_results(source, table, ranges):
-        return Replacement(rows if rows is not None and rows.num_rows else None)
-    names = [*_list_result_columns(source.snapshot, table), *(() if rows is None else rows.column_names)]
-    both = f'SELECT *, 0 AS "is new" FROM ({_select_stored(source, table, ranges)})'  # noqa: S608 - names are quoted
-    both += "" if rows is None else ' UNION ALL BY NAME SELECT *, 1 AS "is new" FROM "edgewater rows"'
-    # For each key, everything from the first to the last obsolete result is deleted, and written again if it stays.
-    sql = f"""WITH counted AS (
-            SELECT * EXCLUDE ("is new"), sum("is new")::BIGINT AS "new copies", count(*) - "new copies" AS "old copies"
-            FROM (SELECT *, {source.name_result_key(names)} AS "{KEY}" FROM ({both})) GROUP BY ALL
-        ), bounded AS (
-            SELECT *, min({_ROW_US}) FILTER ("old copies" > "new copies") OVER by_key AS "first obsolete",
-                max({_ROW_US}) FILTER ("old copies" > "new copies") OVER by_key AS "last obsolete"
-            FROM counted WINDOW by_key AS (PARTITION BY "{KEY}")
-        )
-        SELECT *, "new copies" - if({_ROW_US} BETWEEN "first obsolete" AND "last obsolete", 0, "old copies") AS "to add"
-        FROM bounded WHERE "to add" > 0 OR {_ROW_US} = "first obsolete" ORDER BY {ROW_TS_COLUMN}"""  # noqa: S608
-    found = _query(source, table, sql, ranges=_to_table(ranges), **({} if rows is None else {"rows": rows}))
-    indexes = [index for index, copies in enumerate(found["to add"].to_pylist()) for _ in range(copies)]
-    bounds = zip(*(found[name].to_pylist() for name in (KEY, "first obsolete", "last obsolete")), strict=True)
-    obsolete = [(key, first, last + 1) for key, first, last in dict.fromkeys(bounds) if first is not None]
-    appended = found.select(rows.column_names).take(indexes) if rows is not None and indexes else None
-    return Replacement(appended, _plan_removal(source, table, obsolete))
+        return Difference(pa.table({}), pa.table({}) if rows is None else rows)
+
+    tables = {"ranges": _to_table(ranges)}
+    both = f'SELECT *, -1 AS "{_SURPLUS}" FROM ({_select_stored(source, table, ranges)})'  # noqa: S608 - names are quoted
+    if rows is not None:
+        tables["rows"] = rows
+        both += f' UNION ALL BY NAME SELECT *, 1 AS "{_SURPLUS}" FROM "edgewater rows"'  # noqa: S608 - a constant
+
+    key = source.name_result_key(_list_result_columns(source.snapshot, table))
+    sql = f"""SELECT *, {key} AS "{KEY}"
+        FROM (SELECT * EXCLUDE ("{_SURPLUS}"), sum("{_SURPLUS}")::BIGINT AS "{_SURPLUS}" FROM ({both}) GROUP BY ALL)
+        WHERE "{_SURPLUS}" <> 0 ORDER BY {ROW_TS_COLUMN}, "{KEY}" """  # noqa: S608 - names are quoted
+    distinct = _query(source, table, sql, **tables)
+
+    surplus = distinct[_SURPLUS]
+    removed = _repeat_rows(distinct.drop_columns(_SURPLUS), pc.negate(surplus))
+    added = pa.table({}) if rows is None else _repeat_rows(distinct.select(rows.column_names), surplus)
+    return Difference(removed, added)
+
+
+def _repeat_rows(rows: pa.Table, counts: pa.ChunkedArray) -> pa.Table:
+    """Return each row as often as its count says. A negative count is like 0."""
+    if not pc.any(pc.greater(counts, 1)).as_py():
+        return rows.filter(pc.equal(counts, 1))
+    return rows.take([index for index, count in enumerate(counts.to_pylist()) for _ in range(count)])
 
 
 def _has_results(source: StepInput, table: str, ranges: Sequence[Range]) -> bool:
