@@ -9,8 +9,9 @@ import pytest
 from tests.property.derived.model import run_scenario
 from tests.property.derived.sabotages import SABOTAGES
 from tests.property.derived.scenarios import generate_scenario
+from tests.property.derived.stored_step_scenarios import generate_stored_step_scenario
 from tests.property.derived.templates import BOUNDED_TEMPLATES, SERIES_TEMPLATES, TEMPLATES
-from tests.simulation.lake_transaction.sabotages import edited
+from tests.simulation.lake_transaction.sabotages import Edit, edited
 
 CI_SEEDS = 24
 BOUNDED_IN_CI = ("lag and moving sum", "full join using", "rollup")
@@ -61,6 +62,32 @@ def test_tables_of_every_template_equal_a_recomputation_for_a_reader_in_kolkata(
         except Exception as error:
             error.add_note(f"the scenario's seed is {number}")
             raise
+
+
+@pytest.mark.parametrize("number", [0, *(pytest.param(number, marks=pytest.mark.extended) for number in range(1, 12))])
+def test_stored_steps_equal_a_recomputation_despite_kills_edits_reruns_and_retention(
+    seed: int, number: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if number % 2:  # These cases treat the few rows like a long history.
+        monkeypatch.setattr("stream_jobs.engine.steps.feeding.PART_ROWS", 12)
+        monkeypatch.setattr("stream_jobs.engine.steps.rerun._PERIOD_ROWS", 1)
+
+    outcomes = run_scenario(generate_stored_step_scenario(seed + number))
+    assert min(outcomes["equal"], outcomes["killed"], outcomes["frozen"]) > 0, outcomes
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(
+    ("target", "old", "new", "error"),
+    [
+        ("batch_calls:label_results", "_find_rows(labels, batch.rows)", "[0] * len(results)", "differs"),
+        ("batch_calls:BatchCalls.run", "if count > 1", "if count > 4", "differs"),
+        ("rerun_results:TableRewrite.plan", "not obsolete and not added", "True", "outdated version"),
+    ],
+)
+def test_a_sabotage_of_stored_steps_is_noticed(target: str, old: str, new: str, error: str) -> None:
+    with edited([Edit(f"stream_jobs.engine.steps.{target}", old, new)]), pytest.raises(AssertionError, match=error):
+        run_scenario(generate_stored_step_scenario(0))
 
 
 @pytest.mark.extended

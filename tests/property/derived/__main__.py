@@ -19,6 +19,7 @@ from .model import run_scenario
 from .retention_scenarios import generate_forgetting_scenario, generate_retention_scenario
 from .sabotages import RETENTION_SABOTAGES, SABOTAGES
 from .scenarios import generate_scenario
+from .stored_step_scenarios import generate_stored_step_scenario
 
 
 def main() -> int:
@@ -30,12 +31,15 @@ def main() -> int:
     parser.add_argument("--sabotage", choices=sabotages, help="break the product, and stop at the first failure")
     parser.add_argument("--retention", action="store_true", help="use the scenarios about retention and edits")
     parser.add_argument("--forget", action="store_true", help="use the scenarios about steps with forget=")
+    parser.add_argument("--stored", action="store_true", help="use the scenarios about steps with stored=True")
     arguments = parser.parse_args()
     generate = generate_scenario
     if arguments.retention or arguments.sabotage in RETENTION_SABOTAGES:
         generate = generate_retention_scenario
     if arguments.forget:
         generate = generate_forgetting_scenario
+    if arguments.stored:
+        generate = generate_stored_step_scenario
     logging.disable(logging.WARNING)
     outcomes: Counter[str] = Counter()
     failed = []

@@ -16,6 +16,7 @@ from contextlib import ExitStack, closing, nullcontext
 from datetime import date, timedelta
 from decimal import Decimal
 from functools import singledispatchmethod
+from itertools import chain, repeat
 from pathlib import Path
 from unittest.mock import patch
 
@@ -37,6 +38,7 @@ from lake.user_transactions.transaction import Transaction
 from stream_jobs.engine.erasure import erase_device
 from stream_jobs.engine.management import delete_job, rename_job
 from stream_jobs.engine.registration import register_job
+from stream_jobs.engine.steps.rerun import Rerun
 from stream_jobs.engine.table_status import describe_tables
 from stream_jobs.jobs.job import Job
 
@@ -44,6 +46,7 @@ from . import operations as op
 from .oracle import NEVER, STREAMS, Inputs, Oracle, Row, Table, from_us, get_time, to_us
 from .retention_checks import RetentionChecks
 from .steps import INITIAL_STATE, STEPS
+from .stored_step_checks import Versions
 from .world import Killed, World
 
 _ROUNDS_MAX = 12
@@ -95,6 +98,7 @@ class Model:
         self._has_previous_release = False
         self._reshaped: set[str] = set()
         self._job_names: dict[str, str] = {}
+        self._versions: dict[str, Versions] = {}
 
     # Operations
 
@@ -195,6 +199,27 @@ class Model:
             if _list_windows(table.definition) != _list_windows(definition):
                 self._reshaped.add(definition.name)
             table.define(definition)
+            if definition.version:
+                versions = self._versions.setdefault(definition.name, Versions())
+                versions.deployed_at[definition.version] = self.world.clock.time_us()
+
+    @apply.register
+    def _(self, operation: op.Rerun) -> None:
+        journal = self.world.folder / "rerun.notes"
+        with self.world.turn() as lake:
+            rerun = Rerun(lake, self.world.jobs[operation.job], "", journal, None, self.world.clock)
+            rerun.compute()
+
+        self.apply(operation.meanwhile)
+        self.apply(op.Settle())
+        with self.world.turn():
+            rerun.commit()
+        journal.unlink()
+
+        for name, table in self.oracle.tables.items():
+            if table.job == operation.job:
+                horizon = max((start for start, _ in table.withheld_by_key.values()), default=NEVER)
+                self._versions[name].rerun_from[table.definition.version] = horizon
 
     def _may_refuse(self, definition: op.Definition, reason: str) -> bool:
         """Return True if the manual allows refusing or pausing a definition with this reason."""
@@ -288,17 +313,19 @@ class Model:
         engine = self.world.engines[step.engine]
         pending = [step.meanwhile] if step.meanwhile else []
         seen: list[tuple[Inputs, InternalSnapshot]] = []
+        kills = chain([None] * step.spared_commits, repeat(step.kill))
 
         def commit(real_commit: Callable[[], int]) -> int:
             if pending:
                 engine.lake.close()
                 self.apply(pending.pop())
-            if step.kill == "before commit":
+            kill = next(kills)
+            if kill == "before commit":
                 raise Killed
             number = real_commit()
             horizons = {name: table.horizon for name, table in self.oracle.tables.items()}
             self._follow_horizons(*seen[-1])
-            if step.kill == "after commit":
+            if kill == "after commit":
                 self._published_horizons = horizons
                 raise Killed
             return number
@@ -448,7 +475,8 @@ class Model:
         derived = {read: verified[read] for read in reads if read in verified}
         expected = self.oracle.compute(name, self.oracle.inputs, derived)
         rows = self._read(name, snapshot, is_idle)
-        _assert_equal(name, rows, expected, unknown, table.optional_before)
+        comparable = self._versions[name].check(rows) if table.definition.version else rows
+        _assert_equal(name, comparable, expected, unknown, table.optional_before)
         if is_idle and name in snapshot.tables:
             _assert_equal(f"{name} in Delta", self._read_delta(name), rows, [], NEVER)
         if table.definition.kind == "final" and not self._has_had_retention:
@@ -477,6 +505,9 @@ def _define(job: Job, table: op.Definition) -> None:
         sql, final = table.sql.replace("<<", "(").replace(">>", ")"), timedelta(seconds=table.final_s) or None
         job.sql(table.name, sql, stored=table.kind == "stored", final=final)
         return
+    if table.version:
+        _define_stored_step(job, table)
+        return
     step = STEPS[table.sql]
 
     def function(row: Row, state: object) -> object:
@@ -493,6 +524,16 @@ def _define(job: Job, table: op.Definition) -> None:
         forget=step.forget and timedelta(seconds=table.window_s * step.forget),
         codec=(pickle.dumps, pickle.loads) if step.has_codec else None,
     )(function)
+
+
+def _define_stored_step(job: Job, table: op.Definition) -> None:
+    def function(rows: pa.Table) -> Iterable[Row]:
+        for row in reversed(rows.to_pylist()):
+            for result in STEPS[table.sql].function(row, None):
+                yield {"ts": row["ts"], "device": row["device"], "version": table.version, **result}
+
+    function.__name__ = table.name
+    job.step(stream=table.source, table=table.name, stored=True)(function)
 
 
 def _identify(row: Row) -> tuple[object, ...]:

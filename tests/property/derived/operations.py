@@ -33,6 +33,7 @@ class Definition:
             For a step, the idle time.
         source: The table that a step reads.
         layout: A name for its columns and keys, if the scenario edits those. Frozen results must keep it.
+        version: The number of a stored step's function, which each edit raises.
     """
 
     name: str
@@ -45,6 +46,7 @@ class Definition:
     window_s: int = 0
     source: str = ""
     layout: str = ""
+    version: int = 0
 
 
 @dataclass(frozen=True)
@@ -154,11 +156,23 @@ class Assign:
 
 @dataclass(frozen=True)
 class Step:
-    """Give an engine one turn. `meanwhile` happens just before its first commit, and `kill` ends it at that commit."""
+    """Give an engine one turn. `meanwhile` happens just before its first commit, and `kill` ends it at that commit.
+
+    `spared_commits` puts the kill off, so that it meets a step although a query commits first.
+    """
 
     engine: int
     meanwhile: Operation | None = None
     kill: Literal["before commit", "after commit"] | None = None
+    spared_commits: int = 0
+
+
+@dataclass(frozen=True)
+class Rerun:
+    """Rerun the steps of a job. `meanwhile` happens before the commit, and the engines process it."""
+
+    job: str
+    meanwhile: Operation
 
 
 @dataclass(frozen=True)
@@ -190,6 +204,7 @@ Operation = (
     | Restart
     | Assign
     | Step
+    | Rerun
     | Settle
     | AsPreviousRelease
 )

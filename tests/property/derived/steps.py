@@ -1,4 +1,4 @@
-"""The `key=` steps of the model test, and a plain loop that runs them."""
+"""The `key=` steps and the stored step of the model test, and a plain loop that runs them."""
 
 from __future__ import annotations
 
@@ -28,6 +28,14 @@ def fold_some(row: Row, state: Any) -> list[Row]:
     if _get_number(row) == 7:
         raise ValueError("this row must leave no trace in the state")
     return [result] * (_get_number(row) % 3)
+
+
+def score(row: Row, _state: Any) -> list[Row]:
+    """What the stored step does with each row of its batch."""
+    number = _get_number(row)
+    if number == 7:
+        raise ValueError("this row must not take the rest of its batch with it")
+    return [{"score": number, "arrived": row.get("received_at")}] * ((number + 1) % 3)
 
 
 def count(_row: Row, state: Any) -> None:
@@ -67,7 +75,9 @@ FORGETTING_STEPS = {
     "forget after the idle call": Step(fold, ("device", "name"), on_idle=report, forget=2),
     "forget before the idle call": Step(fold, on_idle=report, forget=0.5),
 }
-STEPS = FIRST_STEPS | FORGETTING_STEPS | {"fold by device and name": Step(fold, ("device", "name"))}
+STEPS = (
+    FIRST_STEPS | FORGETTING_STEPS | {"fold by device and name": Step(fold, ("device", "name")), "score": Step(score)}
+)
 
 
 def run_step(step: Step, idle: timedelta, rows: Iterable[Row], now: datetime) -> list[Row]:
