@@ -7,20 +7,26 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from edgewater.errors import RejectError
 from lake.derived.plan import sum_shifts
 from lake.derived.result_types import cast_results
 from lake.derived.slicing import Slicer
+from lake.derived.sources import HAS_TIME, Source
+from lake.query.wide_view import select_readings
+from lake.tables.row_regions import span_condition
 from lake.tables.sql_quoting import quote_identifier
+from lake.transaction_log.invalidations import find_time_axis
 from lake.transaction_log.records import Column
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, Region, Span, clip_region
 
-__all__ = ["ROWS_MAX", "Evaluation", "evaluate_parts", "find_cuts"]
+__all__ = ["ROWS_MAX", "Evaluation", "estimate_stored_rows", "evaluate_parts", "find_cuts"]
 
 ROWS_MAX = 1_000_000
 """About this many input rows are evaluated for one transaction, unless a single window has more."""
 _QUERIES_MAX = 24
+_STATISTICS_PRECISION_US = 1000.0
 _BUCKET_US_MIN = 60_000_000
 
 
@@ -49,14 +55,51 @@ def find_cuts(slicer: Slicer, region: Region, rows_max: int | None) -> list[int]
     shift = sum_shifts(scan.reach or ())
     # Each part also reads the windows around it, so parts should be longer than those.
     width = max(_BUCKET_US_MIN, (shift.high - shift.low + 1) * (1 if rows_max is None else 4))
-    buckets = f"""SELECT epoch_us({quote_identifier(scan.source.time or "")}::TIMESTAMPTZ) // {width} AS bucket,
-        count(*) AS n FROM {quote_identifier(scan.source.input_name)} GROUP BY ALL"""  # noqa: S608 - names are quoted
+    buckets = _count_rows_by_bucket(scan.source, region, width)
     size = rows_max or "(sum(n) OVER () + 1) // 2"
     parts = f"SELECT bucket, (sum(n) OVER (ORDER BY bucket DESC) - n) // ({size}) AS part FROM ({buckets})"  # noqa: S608
     sql = f"SELECT min(bucket) * {width} AS cut FROM ({parts}) GROUP BY part ORDER BY cut"  # noqa: S608
     inputs = dict.fromkeys(slicer.plan.sources, ()) | {scan.source.name: region}
     cuts = slicer.run(slicer.bind(sql, inputs))["cut"].to_pylist()[1:]
     return [cut for cut in cuts if cut is not None and region[0].start < cut < region[-1].end]
+
+
+def _count_rows_by_bucket(source: Source, region: Region, width_us: int) -> str:
+    """Return a SELECT of each `bucket` of time, and the number `n` of its rows."""
+    count = "count(*)"
+    rows = quote_identifier(source.input_name)
+    if source.readings:  # An exact count of `wide` would need memory for each of its rows.
+        count = "approx_count_distinct(hash(device, ts))"
+        conditions = [f"{HAS_TIME} AND {span_condition(span, 'ts', 'device')}" for span in region]
+        rows = f"({' UNION ALL '.join(select_readings(source.readings, where) for where in conditions)})"
+
+    bucket = f"epoch_us({quote_identifier(source.time or '')}::TIMESTAMPTZ) // {width_us}"
+    return f"SELECT {bucket} AS bucket, {count} AS n FROM {rows} GROUP BY ALL"  # noqa: S608 - names are quoted
+
+
+def estimate_stored_rows(slicer: Slicer, region: Region) -> float:
+    """Estimate from the files' statistics how many rows the plan's tables have at the times of `region`."""
+    snapshot = slicer.snapshot
+    total = 0.0
+    for table in {*slicer.plan.tables} & {*snapshot.tables}:
+        files = snapshot.file_list(table)
+        time = find_time_axis(snapshot.columns(table))
+        if f"min.{time}" not in files.column_names:
+            continue
+
+        first, last = (_to_float_us(files[f"{bound}.{time}"]) for bound in ("min", "max"))
+        end = pc.add(last, _STATISTICS_PRECISION_US)
+        rows_per_us = pc.divide(files["num_records"], pc.subtract(end, first))
+        for span in region:
+            overlap_start = pc.max_element_wise(first, float(span.start))
+            overlap_end = pc.min_element_wise(end, float(span.end))
+            overlap_us = pc.max_element_wise(pc.subtract(overlap_end, overlap_start), 0.0)
+            total += pc.sum(pc.multiply(overlap_us, rows_per_us), min_count=0).as_py()
+    return total
+
+
+def _to_float_us(times: pa.ChunkedArray) -> pa.ChunkedArray:
+    return times.cast(pa.timestamp("us"), safe=False).cast(pa.int64()).cast(pa.float64(), safe=False)
 
 
 def evaluate_parts(

@@ -136,14 +136,16 @@ class Feeder:
         starts = {key: history.resume for key, history in keys.items() if history.resume is not None}
         region = _find_unread_region(source, keys, starts)
         self._cuts = [cut for cut in self._cuts if region and cut > region[0].start]
+        if not self._cuts and source.is_long(region):
+            self._cuts = _find_part_ends(source, region)
+
         end = self._cuts[0] if self._cuts else AFTER_ALL
-        cut_rows = source.slicer.limit_part_rows(PART_ROWS)
-        rows_max = min(cut_rows, self._size.rows)
+        rows_max = min(source.slicer.limit_part_rows(PART_ROWS), self._size.rows)
         rows = source.read(clip_region(region, end=end), starts, rows_max + 1)
         if rows.num_rows <= rows_max:
             return rows, end
         # With known cuts, the following parts need not scan all later rows.
-        self._cuts = self._cuts or evaluation.find_cuts(source.slicer, region, cut_rows * 3 // 4 or 1)
+        self._cuts = self._cuts or _find_part_ends(source, region)
         end = pc.max(rows[TIME]).as_py()
         if pc.min(rows[TIME]).as_py() < end:
             return rows.filter(pc.less(rows[TIME], end)), end
@@ -193,6 +195,11 @@ def _split_into_requests(step: StepDescription, works: list[_Work], rows_max: in
             rows_max = max(rows_max, 2 * total_rows)
     if request:
         yield request
+
+
+def _find_part_ends(source: StepInput, region: Region) -> list[int]:
+    rows_max = source.slicer.limit_part_rows(PART_ROWS)
+    return evaluation.find_cuts(source.slicer, region, rows_max * 3 // 4 or 1)
 
 
 def _find_unread_region(source: StepInput, keys: Mapping[str, History], starts: Mapping[str, int]) -> Region:

@@ -10,10 +10,12 @@ import hashlib
 import json
 from collections.abc import Mapping, Sequence
 from functools import cached_property
+from itertools import pairwise
 
 import pyarrow as pa
 
 from edgewater.errors import RejectError
+from lake.derived import evaluation
 from lake.derived.catalog import find_view_zone
 from lake.derived.horizons import find_refusal
 from lake.derived.plan import Plan
@@ -28,7 +30,7 @@ from lake.query.wide_view import WIDE, WideColumn
 from lake.tables.row_regions import region_condition
 from lake.tables.schema import columns_from_schema
 from lake.tables.sql_quoting import quote_identifier
-from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, Region, Span, merge_spans
+from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, Region, Span, clip_region, merge_spans
 from stream_jobs.jobs.keyed_state import ROW_KEY_COLUMN
 
 from .history import HASH_MODULUS, History
@@ -42,6 +44,7 @@ __all__ = ["StepInput", "check_step_input", "create_history", "make_relation", "
 
 _TIE_COLUMNS = ("device", "epoch", "seq", "row")
 _ROWS_AHEAD_MAX = 5000
+_QUERY_ROWS_MAX = 250_000
 _parse_json = json.JSONDecoder().raw_decode
 
 
@@ -168,6 +171,18 @@ class StepInput:
         for rows in tables.values():
             digest.update(encode_rows(rows))
         return self._reads.read(digest.digest(), lambda: self.query(sql, **tables))
+
+    def is_long(self, region: Region) -> bool:
+        """Return True if one query should not read all of `region`. A view needs memory for each row that it groups."""
+        if self.has_few_new_rows or self.step.input in self.snapshot.tables:
+            return False
+        return evaluation.estimate_stored_rows(self.slicer, region) > _QUERY_ROWS_MAX
+
+    def split(self, region: Region) -> list[Region]:
+        """Return `region` as ascending periods, each of which one query can read."""
+        cuts = evaluation.find_cuts(self.slicer, region, _QUERY_ROWS_MAX) if self.is_long(region) else []
+        periods = [clip_region(region, start, end) for start, end in pairwise([BEFORE_ALL, *cuts, AFTER_ALL])]
+        return [period for period in periods if period]
 
     def find_first_times(self, region: Region) -> dict[str, int]:
         """Return the time of the first row in `region`, by key."""

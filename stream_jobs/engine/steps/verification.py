@@ -24,6 +24,9 @@ class _Summary(NamedTuple):
     first: int | None = None
     ties: list[int] | None = None
 
+    def add(self, later: _Summary) -> _Summary:
+        return _Summary(self.rows + later.rows, (self.hash + later.hash) % HASH_MODULUS, self.first, later.ties)
+
 
 @dataclass(slots=True)
 class Verification:
@@ -47,7 +50,9 @@ def verify_keys(
         summaries, first_times = _summarize(source, changed, scanned, histories, suspects)
         _compare_checkpoints(summaries, horizon, histories, suspects, verification)
     else:  # All rows are newer than their keys' checkpoints, so none needs a hash.
-        first_times = source.find_first_times(changed)
+        first_times = {}
+        for period in source.split(changed):
+            first_times = source.find_first_times(period) | first_times
     for key, first in first_times.items():
         if (history := find_history(key)) is not None:
             history.read_from(first)
@@ -64,14 +69,18 @@ def _summarize(
         for key, items in suspects.items()
         for low, checkpoint in items
     ]
-    columns = (column.to_pylist() for column in source.summarize(changed, scanned, ranges).columns)
-    summaries = {}
-    first_times = {}
-    for key, last, rows, hash_sum, first, ties in zip(*columns, strict=True):
-        if last is None:
-            first_times[key] = first
-        else:
-            summaries[key, last] = _Summary(rows, hash_sum, first, ties)
+
+    summaries: dict[tuple[str, int], _Summary] = {}
+    first_times: dict[str, int] = {}
+    for period in source.split(scanned):
+        columns = (column.to_pylist() for column in source.summarize(changed, period, ranges).columns)
+        for key, last, rows, hash_sum, first, ties in zip(*columns, strict=True):
+            if last is None:
+                first_times.setdefault(key, first)
+            else:
+                summary = _Summary(rows, hash_sum, first, ties)
+                earlier = summaries.get((key, last))
+                summaries[key, last] = summary if earlier is None else earlier.add(summary)
     return summaries, first_times
 
 

@@ -11,8 +11,12 @@ import pytest
 from edgewater import Job
 from edgewater.errors import RejectError, StopError
 from edgewater.testing import JobKit
+from lake.query.engine import QueryLimits
+from lake.transaction_log.regions import EVERYTHING
 from stream_jobs.engine.registration import register_job
+from stream_jobs.engine.steps import step_input
 from stream_jobs.engine.steps.batch_calls import SAMPLE_ROWS
+from stream_jobs.engine.steps.local_runner import describe_job
 from stream_jobs.engine.table_status import describe_tables
 from tests.support.data.keyed_steps import FIRST, catch_up
 
@@ -48,6 +52,32 @@ def test_history_of_all_devices_comes_in_one_call_over_wide(harness):
     assert sizes == [6]
     assert harness.column(SCORES) == [11, 11, 12, 12]
     assert harness.column("SELECT DISTINCT ts = row_ts FROM scores") == [True]
+
+
+def test_long_history_of_a_view_is_read_in_periods_and_only_changed_rows_are_replayed(harness, monkeypatch):
+    monkeypatch.setattr(step_input, "_QUERY_ROWS_MAX", 20)
+    monkeypatch.setattr(step_input, "_ROWS_AHEAD_MAX", 5)
+    given = []
+
+    def note(rows):
+        given.extend(rows["device"].to_pylist())
+        return rows
+
+    harness.send(*range(60))
+    harness.send(*range(30, 60), device="b")
+    job = build_job(note, "wide")
+    engine = harness.start(job)
+    catch_up(engine)
+    source = step_input.StepInput(harness.lake.snapshot(), describe_job(job).steps[0], QueryLimits())
+    assert len(source.split(EVERYTHING)) >= 4
+
+    given.clear()
+    harness.send(0, device="b", name="u")  # With a new column, all rows are compared with the checkpoints.
+    catch_up(engine)
+
+    assert given == ["b"] * 31
+    select = "SELECT device, ts, t, u FROM {} ORDER BY ALL"
+    assert harness.query(select.format("scores")) == harness.query(select.format("wide"))
 
 
 def test_changed_function_applies_to_new_and_replayed_rows_as_the_status_says(harness):
