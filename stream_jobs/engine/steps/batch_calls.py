@@ -26,7 +26,7 @@ from .protocol import Failure, KeyOutcome, KeyRun, RunReply, RunRequest, decode_
 __all__ = ["SAMPLE_ROWS", "BatchCalls"]
 
 SAMPLE_ROWS = 32
-"""A step stops only if it fails for this many single rows. The rows of a smaller request become dead letters."""
+"""A step stops only once it has failed for this many rows, with no success in between."""
 
 
 class BatchCalls:
@@ -37,6 +37,8 @@ class BatchCalls:
         self._rows_max = rows_max
         self._good_row: Batch | None = None
         """A row for which the function has worked. It tells a series of bad rows from a broken function."""
+        self._failed_rows = 0
+        """The dead letters since the last success. Requests are small if rows trickle in or the function is slow."""
 
     def run(self, request: RunRequest) -> RunReply:
         """Raise RejectError if the function fails for every row that is tried."""
@@ -61,6 +63,7 @@ class BatchCalls:
                 if count > 1:
                     pending += halves
                 else:
+                    self._failed_rows += 1
                     run = request.keys[bisect_right(key_ends, start)]
                     reply.failures.append(_describe_failure(batch.copy_row(start), run, error))
             else:
@@ -79,6 +82,7 @@ class BatchCalls:
             raise step.describe_error(error) from error
 
         self._good_row = batch.copy_row(0)
+        self._failed_rows = 0
         return results
 
     def _collect_results(self, rows: pa.Table) -> dict[str, pa.Table]:
@@ -87,11 +91,12 @@ class BatchCalls:
 
     def _check_not_broken(self, batch: Batch, error: RejectError) -> None:
         count = batch.rows.num_rows
-        if count < SAMPLE_ROWS:
+        if self._failed_rows + count < SAMPLE_ROWS:
             return
 
+        indexes = {(count - 1) * number // (SAMPLE_ROWS - 1) for number in range(SAMPLE_ROWS)}
         sample = [] if self._good_row is None else [self._good_row]
-        sample += [batch.slice((count - 1) * number // (SAMPLE_ROWS - 1), 1) for number in range(SAMPLE_ROWS)]
+        sample += [batch.slice(index, 1) for index in indexes]
         if not any(map(self._succeeds, sample)):
             reason = str(error).removeprefix(f"step {self._step.name}: ")
             raise RejectError(f"step {self._step.name} fails for every row that was tried, so its rows wait: {reason}")

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from edgewater.cli.main import main
+from edgewater.errors import StopError
 from edgewater.protocol.time_units import datetime_to_us
 from edgewater.system.clock import ManualClock
 from lake.commits import open_commits
@@ -23,6 +24,15 @@ job = Job("sums")
 def sums(row, state):
     state["sum"] += STEP
     return RESULT
+"""
+STORED_JOB = """
+from edgewater import Job
+job = Job("scores")
+@job.step(stream="readings", table="scores", stored=True)
+def score(rows):
+    for row in rows.to_pylist():
+        day = row["row"]
+        yield from ({"ts": row["ts"], "device": row["device"], "score": score} for score in SCORES)
 """
 
 
@@ -157,3 +167,62 @@ def test_results_may_add_columns_and_incompatible_ones_become_dead_letters(world
     assert world.column("SELECT note FROM sums WHERE sum > 3 ORDER BY sum") == [None, "kept"]
     (reason,) = world.column("SELECT reason FROM dead_letters")
     assert reason.startswith("table sums does not take this result")
+
+
+def test_rerun_whose_journal_another_has_replaced_changes_nothing(world) -> None:
+    past = world.past()
+    past.compute()
+    world.past(version="2").compute()
+
+    with pytest.raises(StopError, match="another rerun of this job"):
+        past.commit()
+    assert world.column() == [1, 2, 3]
+
+
+def edit_stored_step(world: World, old_scores: str, new_scores: str, days: int = 6) -> list[str]:
+    """Run a stored step on a row for each day, edit its file, and return the arguments that name it and the lake."""
+    file = world.folder / "scores.py"
+    file.write_text(STORED_JOB.replace("SCORES", old_scores))
+    world.engine = start_steps(world.lake, load_job(file), world.clock)
+    world.send(*range(3, days))
+    world.lake.close()
+
+    file.write_text(STORED_JOB.replace("SCORES", new_scores))
+    return [str(file), "--dir", str(world.folder)]
+
+
+@pytest.mark.parametrize(
+    ("scores", "summary", "expected"),
+    [
+        ("[day + 0.5 if day in (1, 4) else day]", "2 rows removed, 2 added", [0, 1.5, 2, 3, 4.5, 5]),
+        ("[day] * (3 if day == 4 else 1)", "0 rows removed, 2 added", [0, 1, 2, 3, 4, 4, 4, 5]),
+        ("[]", "6 rows removed, 0 added", []),
+    ],
+)
+def test_stored_step_is_compared_and_replaced_period_by_period(world, capsys, monkeypatch, scores, summary, expected):
+    command = ["jobs", "rerun", *edit_stored_step(world, "[day]", scores)]
+    monkeypatch.setattr(feeding, "PART_ROWS", 3)
+    monkeypatch.setattr(rerun, "_PERIOD_ROWS", 1)
+    before = world.lake.snapshot().transaction
+
+    assert main(command) == 0
+    assert capsys.readouterr().out.startswith(f"scores: {summary}\n")
+    assert world.column("SELECT score FROM scores ORDER BY ts") == expected
+
+    changes = world.lake.snapshot().journal.find_changes("scores", before)  # Tables that read this one follow these.
+    assert any(span.start <= datetime_to_us(FIRST + timedelta(4)) < span.end for span in changes)
+
+
+def test_rerun_of_a_stored_step_that_fails_for_everything_keeps_the_results(world, capsys) -> None:
+    assert main(["jobs", "rerun", *edit_stored_step(world, "[day]", "[typo]", days=40)]) != 0
+    assert "NameError: name 'typo' is not defined" in capsys.readouterr().err
+    assert world.column("SELECT score FROM scores ORDER BY ts") == [*range(40)]
+
+
+def test_dead_letter_of_a_stored_step_is_replayed(world) -> None:
+    arguments = edit_stored_step(world, "[day // (day != 4)]", "[day]")
+    assert world.column("SELECT count(*) FROM dead_letters") == [1]
+
+    assert main(["dead-letters", "replay", "--job", "scores", "--jobs", *arguments]) == 0
+    assert world.column("SELECT score FROM scores ORDER BY ts") == [*range(6)]
+    assert world.column("SELECT count(*) FROM dead_letters") == [0]

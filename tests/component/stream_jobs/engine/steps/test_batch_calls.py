@@ -14,7 +14,7 @@ from edgewater.testing import JobKit
 from lake.query.engine import QueryLimits
 from lake.transaction_log.regions import EVERYTHING
 from stream_jobs.engine.registration import register_job
-from stream_jobs.engine.steps import step_input
+from stream_jobs.engine.steps import feeding, step_input
 from stream_jobs.engine.steps.batch_calls import SAMPLE_ROWS
 from stream_jobs.engine.steps.local_runner import describe_job
 from stream_jobs.engine.table_status import describe_tables
@@ -124,6 +124,15 @@ def test_function_that_fails_for_everything_stops_and_its_fix_gets_all_rows(harn
     catch_up(harness.start(build_job(double)))
     assert harness.column(SCORES) == [2] * 1000
     assert describe_tables(harness.lake.snapshot())[0].status.problem == ""
+
+
+def test_function_that_fails_for_everything_stops_also_if_its_batches_are_small(harness, monkeypatch):
+    monkeypatch.setattr(feeding, "PART_ROWS", 15)
+    harness.send(*range(100), value=13.0)
+    catch_up(harness.start(build_job(double)))
+
+    assert "fails for every row" in describe_tables(harness.lake.snapshot())[0].status.problem
+    assert len(harness.query("FROM dead_letters")) < SAMPLE_ROWS
 
 
 def test_backlog_of_bad_rows_from_one_device_does_not_stop_a_working_step(harness):
