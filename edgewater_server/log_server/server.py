@@ -34,18 +34,17 @@ from .handlers import BrokerContext
 from .maintenance import LogMaintenance
 from .memory_release import set_malloc_thresholds
 from .open_file_limits import check_partitions, fit_settings_to_file_limit, raise_open_file_limit
-from .settings import LogSettings
+from .settings import LogSettings, check_settings
 from .store import LogStore
 from .tls_admission import TlsAdmission
 from .tls_transport import TlsServerProtocol
 
-__all__ = ["check_settings", "get_advertised_host", "run"]
+__all__ = ["get_advertised_host", "run"]
 
 _LOG = logging.getLogger(__name__)
 STATUS_INTERVAL_S = 1.0
 SHUTDOWN_TIMEOUT_S = 5.0
 SLOW_ROUND_S = 5.0
-REQUEST_FRAME_BYTES = 1024
 LISTEN_BACKLOG = 512
 
 
@@ -61,26 +60,6 @@ def run(settings: LogSettings) -> int:
     """Serve until SIGTERM or SIGINT, and return exit status 0. Raise StopError if the log cannot start."""
     set_malloc_thresholds()
     return asyncio.run(_serve(settings))
-
-
-def check_settings(settings: LogSettings) -> None:
-    """Raise SettingsError if the settings contradict each other."""
-    if settings.message_bytes_max + REQUEST_FRAME_BYTES > settings.request_bytes_max:
-        raise SettingsError(
-            f"message_bytes_max of {settings.message_bytes_max} and {REQUEST_FRAME_BYTES} for the request around it "
-            f"exceed request_bytes_max of {settings.request_bytes_max}; raise request_bytes_max"
-        )
-    for name, budget, limit_name, size in (
-        ("incoming_bytes_max", settings.incoming_bytes_max, "request_bytes_max", settings.request_bytes_max),
-        ("unsent_bytes_max", settings.unsent_bytes_max, "fetch_bytes_max", settings.fetch_bytes_max),
-    ):
-        if budget < size:
-            raise SettingsError(
-                f"{name} of {budget} is less than {limit_name} of {size}; raise the first or lower the second"
-            )
-    if settings.session_timeout_min_ms > settings.session_timeout_max_ms:
-        message = f"session_timeout_min_ms of {settings.session_timeout_min_ms} exceeds session_timeout_max_ms"
-        raise SettingsError(f"{message} of {settings.session_timeout_max_ms}; lower it")
 
 
 def get_advertised_host(settings: LogSettings) -> str:

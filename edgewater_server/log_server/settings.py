@@ -8,10 +8,13 @@ from __future__ import annotations
 from dataclasses import dataclass
 from pathlib import Path
 
+from edgewater.errors import SettingsError
 from edgewater.limits import KIB, LOG_RECORD_BYTES_MAX, MIB
 from edgewater.settings.loading import setting
 
-__all__ = ["LogSettings"]
+__all__ = ["LogSettings", "check_settings"]
+
+REQUEST_FRAME_BYTES = 1024
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -107,3 +110,23 @@ class LogSettings:
 
 
 assert LOG_RECORD_BYTES_MAX < 1_048_588
+
+
+def check_settings(settings: LogSettings) -> None:
+    """Raise SettingsError if the settings contradict each other."""
+    if settings.message_bytes_max + REQUEST_FRAME_BYTES > settings.request_bytes_max:
+        raise SettingsError(
+            f"message_bytes_max of {settings.message_bytes_max} and {REQUEST_FRAME_BYTES} for the request around it "
+            f"exceed request_bytes_max of {settings.request_bytes_max}; raise request_bytes_max"
+        )
+    for name, budget, limit_name, size in (
+        ("incoming_bytes_max", settings.incoming_bytes_max, "request_bytes_max", settings.request_bytes_max),
+        ("unsent_bytes_max", settings.unsent_bytes_max, "fetch_bytes_max", settings.fetch_bytes_max),
+    ):
+        if budget < size:
+            raise SettingsError(
+                f"{name} of {budget} is less than {limit_name} of {size}; raise the first or lower the second"
+            )
+    if settings.session_timeout_min_ms > settings.session_timeout_max_ms:
+        message = f"session_timeout_min_ms of {settings.session_timeout_min_ms} exceeds session_timeout_max_ms"
+        raise SettingsError(f"{message} of {settings.session_timeout_max_ms}; lower it")

@@ -25,6 +25,7 @@ from edgewater.settings.sections import import_settings_class
 from edgewater.settings.toml_file import TomlFile
 from edgewater_server.console.proxy import parse_proxy_config
 from edgewater_server.gateway.call_rules import read_call_rules
+from edgewater_server.log_server.settings import check_settings as check_log_settings
 from lake.maintenance.retention_policy import parse_retention
 from lake.stores.object_store_url import is_url
 
@@ -90,8 +91,6 @@ def check_bucket(lake: str) -> None:
 
 def check_services(configuration: StackConfig) -> list[str]:
     """Check all but the mappings and alarms. Return warnings, and raise SettingsError for an invalid setting."""
-    from edgewater_server.log_server.server import check_settings as check_log_settings
-
     file = configuration.file
     warnings = []
     with errors_in_section(file, "kafka_client"):

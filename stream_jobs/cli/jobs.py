@@ -22,6 +22,7 @@ from edgewater.status.decoding import load_status
 from edgewater.system.status_file import read_status
 from edgewater.text.tables import align_columns
 from stream_jobs.cli.job_catalog import add_catalog_commands
+from stream_jobs.cli.lake_option import add_lake_option
 from stream_jobs.cli.rerun import add_rerun_command
 from stream_jobs.jobs.template import JOB_TEMPLATE, TEST_TEMPLATE
 from stream_jobs.shared_status.settings import StatusSettings
@@ -73,13 +74,7 @@ def add_jobs_commands(parser: argparse.ArgumentParser) -> None:
         "  edgewater jobs run alarms.py --bootstrap-servers 10.0.0.5:9092 --dir lake\n",
     )
     run.add_argument("file", type=Path, metavar="FILE.py", help="the job file")
-    run.add_argument(
-        "--dir",
-        type=Path,
-        default=Path(DIRECTORY_DEFAULT),
-        metavar="DIR",
-        help=f"the lake, or the directory of `edgewater up` that has it (default: {DIRECTORY_DEFAULT})",
-    )
+    add_lake_option(run, DIRECTORY_DEFAULT)
     run.add_argument("--config", type=Path, default=None, metavar="FILE.toml", help="settings file, section [worker]")
     add_options(run, _RunSettings)
     run.set_defaults(run=_run_job)

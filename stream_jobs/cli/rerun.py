@@ -16,6 +16,7 @@ from edgewater.settings.project import find_settings_file, read_project_timezone
 from edgewater.text.plurals import count_of
 from edgewater.text.tables import escape_text
 from edgewater.text.units import format_duration
+from stream_jobs.cli.lake_option import add_lake_option
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -43,13 +44,7 @@ def add_rerun_command(commands: Any, directory: str) -> None:
         epilog="examples:\n  edgewater jobs rerun hot.py --diff\n  edgewater jobs rerun hot.py --from 2026-01-01\n",
     )
     rerun.add_argument("file", type=Path, metavar="FILE.py", help="the job file")
-    rerun.add_argument(
-        "--dir",
-        type=Path,
-        default=Path(directory),
-        metavar="DIR",
-        help=f"the lake, or the directory of `edgewater up` that has it (default: {directory})",
-    )
+    add_lake_option(rerun, directory)
     rerun.add_argument("--from", dest="since", metavar="TIME", help="keep the results of rows before this time")
     rerun.add_argument("--diff", action="store_true", help="show what would change, and change nothing")
     rerun.set_defaults(run=_run_backfill)

@@ -5,10 +5,12 @@ from __future__ import annotations
 import os
 import shlex
 import subprocess
+import sys
 
 import pytest
 
 import lake
+from edgewater.cli.main import main
 from tests.support.data.lake_rows import readings
 from tests.support.data.wheels import build_wheel, offline_pip_variables
 from tests.support.laptops import PLATFORMS, find_missing_names, laptop_command
@@ -159,3 +161,31 @@ def test_command_that_needs_linux_says_so_in_one_line(laptop, tmp_path, command)
     assert line.startswith("edgewater: this command needs Linux;")
     assert "container" in line
     assert list(tmp_path.iterdir()) == []
+
+
+WITHOUT_STREAM_EXTRA = """
+import sys
+
+for name in ("aiokafka", "cbor2", "crc32c", "faust", "kafka", "line_protocol_parser"):
+    sys.modules[name] = None
+
+from edgewater.cli.main import main
+
+sys.exit(main(["check"]))
+"""
+
+
+def test_settings_are_checked_without_the_extra_stream(tmp_path) -> None:
+    (tmp_path / "edgewater.toml").write_text('[project]\n[[mappings]]\nname = "house"\npreset = "number"\n')
+    command = [sys.executable, "-P", "-c", WITHOUT_STREAM_EXTRA]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=DEADLINE_S, check=False)
+    assert "no errors" in done.stdout, done.stdout + done.stderr
+
+
+@pytest.mark.parametrize("command", ["run", "rerun"])
+def test_job_for_the_address_of_a_console_is_sent_to_the_server(command, capsys) -> None:
+    with pytest.raises(SystemExit):
+        sys.exit(main(["jobs", command, "heat.py", "--dir", "https://anna:secret@127.0.0.1:8088"]))
+    message = capsys.readouterr().err
+    assert "copy its files to the server" in message
+    assert "secret" not in message
