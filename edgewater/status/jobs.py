@@ -13,6 +13,7 @@ from .base import Count, Number, Status, Time
 from .problems import Problem
 
 __all__ = [
+    "STOPPED_JOB",
     "CatalogJobs",
     "DerivedTableEntry",
     "EngineStatus",
@@ -25,6 +26,9 @@ __all__ = [
     "TableHostStatus",
     "WorkerStatus",
 ]
+
+STOPPED_JOB = "stopped job"
+"""The kind of notice for a job whose Python steps no process runs."""
 
 _PartitionNumber = Annotated[str, msgspec.Meta(pattern=r"^[0-9]{1,9}\Z")]
 

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from .report_types import StatusReport
+from edgewater.status.jobs import STOPPED_JOB
 
-__all__ = ["WORKING", "JobSummary", "list_jobs"]
+from .report_types import StatusReport, WarningEntry
+
+__all__ = ["WORKING", "JobSummary", "is_outdated_stop", "list_jobs"]
 
 WORKING = "working"
 _BUILTIN_JOB = "readings"
@@ -24,9 +26,31 @@ class JobSummary:
 
 
 def list_jobs(report: StatusReport) -> list[JobSummary]:
-    """Return the jobs that have a worker or a derived table, by name."""
+    """Return the jobs that have a worker or a derived table or are stopped, by name."""
     names = {worker["job"] for worker in report["workers"]} | {table["job"] for table in report["tables"]}
+    names |= _list_stopped_jobs(report)
     return [_summarize(name, report) for name in sorted(names - {"", _BUILTIN_JOB})]
+
+
+def is_outdated_stop(warning: WarningEntry, report: StatusReport) -> bool:
+    """Return True if `warning` calls a job stopped although it has a process, or `up` may be starting one."""
+    if warning["kind"] != STOPPED_JOB:
+        return False
+
+    jobs = {worker["name"]: worker["job"] for worker in report["workers"]}
+    for process in report["processes"]:
+        is_supervised = process["restarts"] is not None
+        job = jobs.get(process["name"])
+        if job == warning["job"] and (process["alive"] or is_supervised):
+            return True
+        # A worker that is still loading its file has not named its job yet.
+        if not job and is_supervised and process["name"].startswith("worker-"):
+            return True
+    return False
+
+
+def _list_stopped_jobs(report: StatusReport) -> set[str]:
+    return {warning["job"] for warning in report["warnings"] if warning["kind"] == STOPPED_JOB}
 
 
 def _summarize(name: str, report: StatusReport) -> JobSummary:
@@ -37,6 +61,8 @@ def _summarize(name: str, report: StatusReport) -> JobSummary:
     lags = [worker["lag_records"] for worker in workers if worker["lag_records"] is not None]
     if states and "running" not in states:
         state = states[0]
+    elif name in _list_stopped_jobs(report):
+        state = "stopped"
     elif any(worker["failing"] for worker in workers) or any(table["problem"] for table in tables):
         state = "failing"
     else:

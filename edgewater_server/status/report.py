@@ -19,6 +19,7 @@ from edgewater.status.services import ControllerStatus, DeploymentProblem, UpSta
 from .alarm_summary import find_alarm_status, list_failing_receivers
 from .device_stats import collect_device_stats
 from .device_warnings import list_drop_warnings, list_grace_warnings, list_stuck_call_warnings
+from .job_summary import is_outdated_stop
 from .observation import StackObservation
 from .problems import describe_problem, find_service_problems, name_device_problems
 from .report_types import AlertEntry, MaintenanceStats, ProcessStatus, StackSummary, StatusReport, TableEntry
@@ -83,6 +84,7 @@ def build_status_report(now: StackObservation, before: StackObservation | None) 
         "deployment_problems": _collect_deployment_problems(now),
         "upkeep": _describe_maintenance(now),
     }
+    document["warnings"] = [warning for warning in document["warnings"] if not is_outdated_stop(warning, document)]
 
     problems = find_server_problems(now, document)
     if any(entry["alive"] for entry in processes):

@@ -20,6 +20,7 @@ from lake.internal_snapshot import InternalSnapshot
 from lake.user_transactions.commit import TableEdits, commit_pending_rows
 from lake.user_transactions.predicates import parse_predicate
 from stream_jobs.jobs.job import DEFAULT_JOB
+from stream_jobs.jobs.step_coverage import COVERAGE
 
 from .migration import has_old_state, remove_state
 
@@ -114,7 +115,8 @@ def delete_job(lake: Commits, name: str, *, data: bool = False) -> None:
             elif entry.kind == "keyed" or store.read_state(entry.name + CARRY):
                 forget_table(change, entry.name)  # Without its state, the table cannot be taken up again.
         # A position without a topic tells the trimming of the log to ignore the job and its consumer group.
-        change.states |= {(deletion.job_id, partition): b"" for partition in store.list_slots(deletion.job_id)}
+        for position in (deletion.job_id, deletion.job_id + COVERAGE):
+            change.states |= {(position, partition): b"" for partition in store.list_slots(position)}
         remove_state(change, deletion.job_id)
         if data and deletion.dead_letters:
             columns = change.snapshot.columns(DEAD_LETTERS)

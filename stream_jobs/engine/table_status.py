@@ -17,6 +17,7 @@ from lake.derived.status import TableStatus, list_notes, list_warnings, read_sto
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.wide_view import WIDE
 from lake.transaction_log.regions import BEFORE_ALL
+from stream_jobs.jobs.step_coverage import COVERAGE, Omission, decode_coverage, merge_omissions
 
 from .final_definitions import read_final_status
 from .steps.status import read_step_status
@@ -29,12 +30,13 @@ BATCH_STATUS = TableStatus("appends for each batch of the log", "the appended ro
 
 @dataclass(frozen=True, slots=True)
 class TableDescription:
-    """A table of a job, its state, why its last edit was refused, and the waits of retention for it."""
+    """A table of a job, its state, why its last edit was refused, retention's waits, and its steps' missed rows."""
 
     entry: CatalogEntry
     status: TableStatus
     refusal: str = ""
     waits: tuple[Notice, ...] = ()
+    missed_rows: tuple[str, ...] = ()
 
     @property
     def warnings(self) -> list[str]:
@@ -51,6 +53,7 @@ class TableDescription:
         """Return the description as JSON values. `horizon_us` is the time before which results do not change."""
         entry = self.entry
         status = self.status
+        notes = [*list_notes(status.progress), *self.missed_rows]
         return {
             "table": entry.name,
             "job": entry.job_name,
@@ -65,7 +68,7 @@ class TableDescription:
             "waiting_for": [*status.waiting_for],
             "problem": status.problem,
             "warnings": self.warnings + [wait["text"] for wait in self.waits if wait["level"] == "warning"],
-            "notes": list_notes(status.progress) + [wait["text"] for wait in self.waits if wait["level"] == "note"],
+            "notes": notes + [wait["text"] for wait in self.waits if wait["level"] == "note"],
         }
 
 
@@ -79,9 +82,24 @@ def describe_tables(snapshot: InternalSnapshot) -> list[TableDescription]:
             _read_status(snapshot, entry),
             snapshot.progress.read_state(entry.name + REFUSED).decode(),
             tuple(describe_waits(snapshot, entry, now_us)),
+            _describe_missed_rows(snapshot, entry) if entry.kind == "batch" else (),
         )
         for entry in entries
     ]
+
+
+def _describe_missed_rows(snapshot: InternalSnapshot, entry: CatalogEntry) -> tuple[str, ...]:
+    omissions: list[Omission] = []
+    is_catching_up = False
+    for partition in snapshot.progress.list_slots(entry.job + COVERAGE):
+        if coverage := decode_coverage(snapshot.progress.read_state(entry.job + COVERAGE, partition)):
+            omissions += [omission for omission in coverage.omissions if omission.output.table == entry.name]
+            is_catching_up |= any(output.table == entry.name for gap in coverage.pending_gaps for output in gap.outputs)
+
+    notes = [omission.describe(entry.job_name) for omission in merge_omissions(omissions)]
+    if is_catching_up:
+        notes.append("its step was added or restored, and has earlier rows to catch up on")
+    return tuple(notes)
 
 
 def _read_status(snapshot: InternalSnapshot, entry: CatalogEntry) -> TableStatus:

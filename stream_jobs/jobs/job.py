@@ -16,8 +16,8 @@ import inspect
 import re
 import time
 import traceback
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from functools import partial
 from itertools import chain
@@ -93,12 +93,14 @@ class Step:
     tables: tuple[str, ...]
     function: StepFunction
     wait: OutageWait | None = None
+    ignored_tables: frozenset[str] = frozenset()
+    """Results for these tables are dropped, because they have them already."""
 
     def run(self, rows: Rows) -> dict[str, Rows]:
         """Call the function and return its rows by table. Raise RejectError if it returns anything undeclared."""
         attempt = partial(call_with_watchdog, self._call, rows)
         tables: dict[str, Rows] = attempt() if self.wait is None else self.wait.call(attempt)
-        return tables
+        return {table: results for table, results in tables.items() if table not in self.ignored_tables}
 
     def _call(self, rows: Rows) -> dict[str, Rows]:
         result = self.function(rows)
@@ -369,8 +371,21 @@ class Job:
         match = next((step for step in self.steps if step.name == name), None)
         if match is None:
             return self if self.is_default and name == _PASSTHROUGH_STEP else None
+        return self._copy_with_steps([match])
+
+    def select_outputs(self, outputs: Collection[tuple[str, str]]) -> Job:
+        """Return a job that writes only `outputs`, which are pairs of a stateless step's name and one of its tables."""
+        steps = []
+        for step in self.steps:
+            ignored_tables = frozenset(table for table in step.tables if (step.name, table) not in outputs)
+            if not ignored_tables.issuperset(step.tables):
+                steps.append(replace(step, ignored_tables=ignored_tables))
+        return self._copy_with_steps(steps)
+
+    def _copy_with_steps(self, steps: Sequence[Step]) -> Job:
         job = Job(self.name, {stream: self.streams[stream] for stream in self.streams if stream not in KNOWN_STREAMS})
-        job._add_step(match)
+        for step in steps:
+            job._add_step(step)
         return job
 
     @property

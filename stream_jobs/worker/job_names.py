@@ -70,6 +70,8 @@ class JobNameWatch(NameWatch):
         self._fixed += list_step_inputs(job)
         self._views: dict[tuple[str, str], list[Reference]] = {}
         self._catalog: CatalogJobs | None = None
+        self.jobs_with_steps: dict[str, str] = {}
+        """For the default job, the names of the lake's jobs that have Python steps, by their ids."""
 
     def fields(self) -> dict[str, Any]:
         """Add the tables that the job writes: other settings may name them before they have rows.
@@ -83,6 +85,9 @@ class JobNameWatch(NameWatch):
         self._catalog = {"transaction": snapshot.transaction, "jobs": jobs}
         if not self._job.is_default:
             return self._fixed + self._list_step_references(snapshot)
+        step_tables = [entry for entry in snapshot.catalog if entry.kind in ("batch", "keyed")]
+        self.jobs_with_steps = {entry.job: entry.job_name for entry in step_tables}
+
         names = {entry.job: entry.job_name for entry in snapshot.catalog}
         views = [(names.get(view.job, view.job), view.query) for view in snapshot.saved_queries.values()]
         views += [(entry.job_name, entry.query) for entry in snapshot.catalog if entry.kind in ("stored", "final")]

@@ -21,6 +21,7 @@ from functools import partial
 from typing import Any, NoReturn, TypeVar
 
 from edgewater.errors import FencedError, LimitError, RejectError, RetryError, StopError
+from edgewater.protocol.dedup import PartitionDedup
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.system import tracing
 from edgewater.system.clock import Clock
@@ -49,6 +50,7 @@ from .resume_position import (
 )
 from .shard_handover import HandoverTracker, PendingHandover
 from .step import MicroBatchResult, PhaseTimer, process_micro_batch
+from .step_catch_up import StepCatchUp
 from .step_commit import LakeView, build_position_updates, commit_micro_batch, retry_until_aborted
 
 __all__ = ["LakeWriter", "WorkerCounters"]
@@ -91,7 +93,7 @@ class WorkerCounters:
 class LakeWriter:
     """Writes one job's records to the lake.
 
-    Only one thread at a time may call `restore_partitions()` and `write_micro_batch()`.
+    Only one thread at a time may call `restore_partitions()`, `write_micro_batch()` and `write_missed_records()`.
     """
 
     def __init__(
@@ -124,6 +126,7 @@ class LakeWriter:
         self.last_transaction = 0
         self.waiting_for = ""
         self.failing = FailingSteps(clock)
+        self.catch_up = StepCatchUp(job, lake, link, tables, clock)
 
         self._job = job
         self._lake = lake
@@ -134,7 +137,7 @@ class LakeWriter:
         self._tables = tables
         self._commit_delay_max_s = commit_delay_max_s
 
-        self._restorer = PartitionRestorer(job, lake, link, open_log, clock, alarm)
+        self._restorer = PartitionRestorer(job, lake, link, open_log, clock, alarm, catch_up=self.catch_up)
         self._handovers = HandoverTracker(
             lambda number: lake.read_position(job.name, number), self._restorer.get_log_client
         )
@@ -258,24 +261,7 @@ class LakeWriter:
         advanced = [partitions[number] for number in records]
         dedups = {partition.number: partition.dedup for partition in advanced}
 
-        # An erasure that commits after this read also advances the partitions' positions, which fences this batch.
-        erasures = self._retry(lambda: self._lake.read_position(*TOMBSTONES_POSITION), should_abort)
-        tombstones = decode_tombstones(erasures.state if erasures else b"")
-
-        transaction.appends.check = None if self._check is None else partial(self._conform_rows, should_abort)
-        if self._job.is_default:
-            transaction.merge_minutes()
-        transaction.appends.join_chunks()
-        result = process_micro_batch(
-            self._job,
-            dedups,
-            records,
-            self.phases,
-            transaction.appends,
-            tombstones,
-            jobs_ahead=self._restorer.jobs_ahead,
-            converter=self._converter,
-        )
+        result = self._process(self._job, dedups, records, should_abort)
         self.micro_batch_size.record(result.work)
 
         # The checksum is committed with the offset. A restore compares it with the log to detect a truncation.
@@ -291,11 +277,63 @@ class LakeWriter:
             return result
 
         self._commit(transaction, result, should_abort)
-        self._record_written(result, started_ns, transaction=self.last_transaction)
-        self.counts.transactions += 1
-        self.expired_rows.check_appends(result.appends)
-        self._publisher.submit(self.last_transaction, result.samples)
+        self._publish(result, started_ns)
         return result
+
+    def write_missed_records(
+        self, partitions: Mapping[int, AssignedPartition], should_abort: Callable[[], bool]
+    ) -> None:
+        """Give the next part of a gap to the steps that lack it, and commit the results with any uncommitted rows.
+
+        Call this while `catch_up.is_pending`. After FencedError or AbandonedError, restore the partitions again.
+        """
+        started_ns = tracing.begin()
+        restorer = self._restorer
+        read_part = partial(restorer.query_log, lambda: self.catch_up.read_part(restorer.get_log_client()))
+        part = self._retry(read_part, should_abort)
+        self._retry(lambda: restorer.check_log_not_restarted(part.number), should_abort)
+
+        result = self._process(part.job, {part.number: part.dedup}, {part.number: part.records}, should_abort)
+        part.size.record(result.work)
+        coverage = self.catch_up.advance(part)
+
+        transaction = self._open_transaction
+        transaction.add([partitions[part.number]], self._clock.monotonic_s())
+        self._commit(transaction, result, should_abort, self.catch_up.build_update(part.number, coverage))
+        self.catch_up.on_committed(part.number, coverage, self.last_transaction)
+
+        for omission in part.omissions:
+            _log.warning("%s", omission.describe(self.job_name))
+        result.samples.clear()  # The age of these rows is not latency.
+        self._publish(result, started_ns)
+
+    def _process(
+        self,
+        job: Job,
+        dedups: Mapping[int, PartitionDedup],
+        records: Mapping[int, Sequence[ConsumedRecord]],
+        should_abort: Callable[[], bool],
+    ) -> MicroBatchResult:
+        """Run the steps of `job` on `records`, and add their results to the open transaction."""
+        # An erasure that commits after this read also advances the partitions' positions, which fences this batch.
+        erasures = self._retry(lambda: self._lake.read_position(*TOMBSTONES_POSITION), should_abort)
+        tombstones = decode_tombstones(erasures.state if erasures else b"")
+
+        transaction = self._open_transaction
+        transaction.appends.check = None if self._check is None else partial(self._conform_rows, should_abort)
+        if self._job.is_default:
+            transaction.merge_minutes()
+        transaction.appends.join_chunks()
+        return process_micro_batch(
+            job,
+            dedups,
+            records,
+            self.phases,
+            transaction.appends,
+            tombstones,
+            jobs_ahead=self._restorer.jobs_ahead,
+            converter=self._converter,
+        )
 
     def _conform_rows(self, should_abort: Callable[[], bool], table: str, rows: Rows) -> Rows:
         """Apply the schema check to a step's rows. Raise LimitError if they would create one table too many."""
@@ -308,7 +346,13 @@ class LakeWriter:
         self._tables_seen.add(table)
         return conformed
 
-    def _commit(self, transaction: OpenTransaction, result: MicroBatchResult, should_abort: Callable[[], bool]) -> None:
+    def _commit(
+        self,
+        transaction: OpenTransaction,
+        result: MicroBatchResult,
+        should_abort: Callable[[], bool],
+        *other_links: Any,
+    ) -> None:
         """Commit the open transaction. The next one starts empty even if this fails."""
         self._open_transaction = OpenTransaction(self._commit_delay_max_s)
         crash_point("worker.prepare.before")
@@ -321,10 +365,18 @@ class LakeWriter:
                 phases=self.phases,
                 retry=lambda action: self._retry(action, should_abort),
                 link=self._link,
+                other_links=other_links,
             )
         except RejectError as error:
             self._raise_for_rejected_commit(error)
         self._rejections = 0
+
+    def _publish(self, result: MicroBatchResult, started_ns: int) -> None:
+        """Count the transaction that was just committed, and publish it in the background."""
+        self._record_written(result, started_ns, transaction=self.last_transaction)
+        self.counts.transactions += 1
+        self.expired_rows.check_appends(result.appends)
+        self._publisher.submit(self.last_transaction, result.samples)
 
     def _record_written(self, result: MicroBatchResult, started_ns: int, **transaction: int) -> None:
         """Update traces, counters and failures for a micro-batch that is visible to readers or soon will be."""

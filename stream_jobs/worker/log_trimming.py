@@ -3,6 +3,7 @@
 Each partition of `edgewater.batches` is retained from the lowest of these offsets:
 
 - The offset of each job of this lake. If a job has none for the partition yet, everything is retained.
+- The first record that a step of such a job still has to catch up on.
 - The committed offset of each consumer group, which covers jobs of other lakes and other programs. The group
   of a job that was deleted from this lake does not count.
 - The offset of the bridges' oldest checkpoint. If there is none, everything is retained.
@@ -30,6 +31,7 @@ from edgewater.text.plurals import count_of
 from lake.transaction_log.clock_jumps import GAP_US_MAX
 from stream_jobs.checkpoints.restore import read_checkpoints
 from stream_jobs.checkpoints.truncation_check import RecordReader, matches_log
+from stream_jobs.jobs.step_coverage import COVERAGE
 
 __all__ = [
     "INTERVAL_S",
@@ -156,16 +158,26 @@ class LogTrimmer:
         if not positions:
             return None
 
+        missed = {}
+        for job, partition in positions:
+            coverage = every_position.get((job + COVERAGE, partition))
+            if coverage is not None and coverage.offset:
+                missed[job, partition] = coverage.offset - 1
+
         log = self._open_log()
         try:
-            deleted = self._trim_partitions(log, positions, {*map(get_consumer_group, deleted_jobs)})
+            deleted = self._trim_partitions(log, positions, missed, {*map(get_consumer_group, deleted_jobs)})
         finally:
             log.close()
         self.records += deleted
         return f"deleted {count_of(deleted, 'consumed record')} from the log" if deleted else None
 
     def _trim_partitions(
-        self, log: TrimmableLog, positions: Mapping[tuple[str, int], ConsumedPosition], ignored_groups: set[str]
+        self,
+        log: TrimmableLog,
+        positions: Mapping[tuple[str, int], ConsumedPosition],
+        missed: Mapping[tuple[str, int], int],
+        ignored_groups: set[str],
     ) -> int:
         topic_id = log.topic_id(LOG_BATCHES)
         groups = log.committed_offsets(LOG_BATCHES)
@@ -186,7 +198,8 @@ class LogTrimmer:
             written = {}
             for (job, number), position in positions.items():
                 is_valid = number == partition and _matches_log(log, partition, topic_id, position)
-                written[job, number] = position.offset if is_valid else 0
+                first_needed = min(position.offset, missed.get((job, number), position.offset))
+                written[job, number] = first_needed if is_valid else 0
             checkpoint = _find_oldest_checkpoint(log, partition, topic_id)
             bound = find_retention_bound(partition, written, committed, checkpoint, first_recent)
             self._bounds[partition] = bound

@@ -27,6 +27,7 @@ from .resume_position import (
     rebuild_lost_state,
     restore_assigned_partition,
 )
+from .step_catch_up import StepCatchUp
 from .step_commit import LakeView
 from .upgrade_offsets import build_upgrade_updates, find_jobs_ahead, list_old_positions
 
@@ -48,6 +49,8 @@ class PartitionRestorer:
         open_log: Callable[[], LogView],
         clock: Clock,
         alarm: Callable[[str], None],
+        *,
+        catch_up: StepCatchUp,
     ) -> None:
         self.jobs_ahead: dict[int, dict[str, int]] = {}
         """For the default job, the result of `find_jobs_ahead()` for each partition that has one."""
@@ -56,6 +59,7 @@ class PartitionRestorer:
         self._link = link
         self._open_log = open_log
         self._alarm = alarm
+        self._catch_up = catch_up
         self._gaps = UnknownGapRecorder(lake, link, clock, alarm)
 
         self._log_client: LogView | None = None
@@ -88,6 +92,7 @@ class PartitionRestorer:
                 self._find_jobs_ahead(partitions)
             else:
                 self._store_upgrade_offsets(partitions)
+                self._catch_up.restore(self.get_log_client(), partitions, self._first_table or ())
             crash_point("worker.take_up.after")
             return partitions
         except (RetryError, FencedError) as error:

@@ -49,6 +49,7 @@ if TYPE_CHECKING:
 
     from .faust_source import FaustSource
     from .hosting.host import OwnEngine
+    from .maintenance_thread import MaintenanceThread
     from .record_buffer import ConsumedRecord
     from .service import WorkerService
 
@@ -325,9 +326,8 @@ class _WorkerProcess:
         from .hosting.launcher import EngineLauncher
         from .job_names import JobNameWatch
         from .lake_writer import LakeWriter
-        from .log_trimming import LogTrimmer
-        from .maintenance_thread import MaintenanceThread
         from .service import WorkerService
+        from .stopped_jobs import StoppedJobWatch
         from .threshold_watch import ThresholdWatch
         from .view_watch import ViewWatch
 
@@ -340,10 +340,6 @@ class _WorkerProcess:
 
         def open_log() -> LogClient:
             return connect_to_log(settings)
-
-        def list_current_positions() -> dict[tuple[str, int], PositionState]:
-            commits.catch_up()  # Trimming must know of a job that has just started on another machine.
-            return commits.list_positions()
 
         def make_writer(clock: Clock, alarm: Callable[[str], None]) -> LakeWriter:
             return LakeWriter(
@@ -362,6 +358,7 @@ class _WorkerProcess:
         def report(fields: Mapping[str, Any]) -> None:
             fields = {**fields, **names.fields(), "job": job.name}
             fields["notices"] = service.writer.odd_cells.list_notices() + views.list_notices(fields["warnings"] or ())
+            fields["notices"] += service.writer.catch_up.list_notices(job.name) + stopped_jobs.notices
             if engine is not None:
                 fields = merge_fields(fields, engine.fields())
             if maintenance is not None:
@@ -384,31 +381,17 @@ class _WorkerProcess:
         names = JobNameWatch(commits, job, self._retention_s, lambda: service.writer.counts.streams)
         names.start()
         self._closers.append(names.close)
+        stopped_jobs = StoppedJobWatch(lambda: names.jobs_with_steps, settings.run_dir, open_log)
         sink = _ErrorRecordingSink(service)
         source.attach(sink)
 
         if settings.maintenance:
-            trimmer = LogTrimmer(
-                open_log,
-                list_current_positions,
-                settings.log_retention_s,
-                SystemClock(),
-                commits.coordinator.find_trusted_time,
-            )
-            maintenance = MaintenanceThread(
-                lambda: self._create_maintenance(commits),
-                settings.maintenance_share,
-                SystemClock(),
-                service.raise_alert,
-                settings.maintenance_bytes_per_s,
-                trimmer if settings.trim_log else None,
-            )
-            maintenance.start()
-            self._closers.append(maintenance.close)
+            maintenance = self._start_maintenance(commits, service.raise_alert)
 
         if job.is_default:
             views.start()
-            self._closers.append(views.close)
+            stopped_jobs.start()
+            self._closers += [views.close, stopped_jobs.close]
             launcher = EngineLauncher(settings, commits, lambda: source.slots)
             self._closers.insert(0, launcher.stop)
             self._last_closers.append(launcher.close)
@@ -422,6 +405,34 @@ class _WorkerProcess:
         job = copy.copy(self._job)
         job.name = self._job_id
         return job
+
+    def _start_maintenance(self, commits: Commits, raise_alert: Callable[[str], None]) -> MaintenanceThread:
+        from .log_trimming import LogTrimmer
+        from .maintenance_thread import MaintenanceThread
+
+        def list_current_positions() -> dict[tuple[str, int], PositionState]:
+            commits.catch_up()  # Trimming must know of a job that has just started on another machine.
+            return commits.list_positions()
+
+        settings = self._settings
+        trimmer = LogTrimmer(
+            lambda: connect_to_log(settings),
+            list_current_positions,
+            settings.log_retention_s,
+            SystemClock(),
+            commits.coordinator.find_trusted_time,
+        )
+        maintenance = MaintenanceThread(
+            lambda: self._create_maintenance(commits),
+            settings.maintenance_share,
+            SystemClock(),
+            raise_alert,
+            settings.maintenance_bytes_per_s,
+            trimmer if settings.trim_log else None,
+        )
+        maintenance.start()
+        self._closers.append(maintenance.close)
+        return maintenance
 
     def _create_maintenance(self, commits: Commits) -> Maintenance:
         from lake.maintenance.scheduler import Maintenance  # Loading it must not delay the worker's start.

@@ -333,7 +333,7 @@ class WorkerService:
             has_backlog = admit is not None and self._buffer.pending_bytes > 0
             # At shutdown, uncommitted rows are committed whatever their age.
             is_due = self.writer.has_uncommitted if self._stopping else self.writer.is_commit_due()
-            if self._is_abandoned or not (buffered or is_due):
+            if self._is_abandoned or not (buffered or is_due or self._should_catch_up):
                 self._buffer.finish_micro_batch()
                 self._schedule.on_micro_batch_done()
                 return
@@ -353,6 +353,8 @@ class WorkerService:
                     self._pause_for_handovers(handovers)
                 if records or is_due:
                     await self._thread.run(lambda: self._write_records(records, should_abort, has_backlog))
+                if self._should_catch_up:
+                    await self._thread.run(lambda: self._write_missed_records(should_abort))
             except FencedError as error:
                 self._fenced_count += 1
                 if generation == self._generation:
@@ -367,7 +369,7 @@ class WorkerService:
                 self._buffer.finish_micro_batch()
                 self._has_capacity.set()
                 self._schedule.on_micro_batch_done()
-                if has_backlog:
+                if has_backlog or self._should_catch_up:
                     self._schedule.make_due()
 
     def _write_records(
@@ -378,6 +380,14 @@ class WorkerService:
         may_hold = not (self._stopping or has_backlog)
         with allow_waiting(lambda: self._stopping or should_abort(), AbandonedError):
             self.writer.write_micro_batch(self._partitions, records, should_abort, hold=may_hold)
+
+    @property
+    def _should_catch_up(self) -> bool:
+        return self.writer.catch_up.is_pending and self._revoked_s is None and not self._stopping
+
+    def _write_missed_records(self, should_abort: Callable[[], bool]) -> None:
+        with allow_waiting(lambda: self._stopping or should_abort(), AbandonedError):
+            self.writer.write_missed_records(self._partitions, should_abort)
 
     def _pause_for_handovers(self, handovers: Sequence[PendingHandover]) -> None:
         for handover in handovers:
@@ -455,7 +465,7 @@ class WorkerService:
             await self._finish_late_restore()
             await self._check_rewound()
             await self._resume_after_handovers()
-            if self.writer.is_commit_due():
+            if self.writer.is_commit_due() or self._should_catch_up:
                 self._schedule.make_due()
             # Publish even when idle: this worker may hold the lease while another worker's transactions are pending.
             self.writer.publish_pending()

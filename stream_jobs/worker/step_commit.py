@@ -117,15 +117,16 @@ def commit_micro_batch(
     phases: PhaseTimer,
     retry: Callable[[Callable[[], Any]], Any],
     link: Callable[..., Any],
+    other_links: Sequence[Any] = (),
 ) -> int:
-    """Commit `appends` and the partitions' new positions in one transaction, and return its number.
+    """Commit `appends` and the partitions' new positions, with `other_links`, and return the transaction's number.
 
     `link` builds a position update from keyword arguments. Each partition is updated to continue from the new
     transaction. The timed phase "decide" writes the commit record, which decides the two-phase commit.
     """
     advanced = list(partitions)
     with phases.measure("state"):
-        links = build_position_updates(advanced, job, link)
+        links = [*build_position_updates(advanced, job, link), *other_links]
     with phases.measure("parquet"):
         prepared = retry(lambda: lake.prepare(appends, links))
 
@@ -135,7 +136,7 @@ def commit_micro_batch(
     crash_point("worker.decide.after")
 
     # Remember what the lake now has, from which `_encode_dedup_state()` chooses between a delta and a full state.
-    for partition, update in zip(advanced, links, strict=True):
+    for partition, update in zip(advanced, links, strict=False):
         partition.transaction = transaction
         if not getattr(update, "is_change", False):
             partition.full_state_bytes = len(update.state)

@@ -18,6 +18,7 @@ __all__ = [
     "STOP_TIMEOUT_S",
     "can_share_engine",
     "get_engine_name",
+    "list_running_jobs",
     "list_table_failures",
     "merge_fields",
     "read_catalogs",
@@ -51,6 +52,11 @@ def read_engine_statuses(run_dir: str) -> list[EngineStatus]:
 def read_catalogs(run_dir: str) -> list[CatalogJobs]:
     """Return which jobs the lake has, according to each live worker that knows."""
     return [worker.catalog for worker in _read_live_statuses(run_dir, _WORKER, WorkerStatus) if worker.catalog]
+
+
+def list_running_jobs(run_dir: str) -> set[str]:
+    """Return the names of the jobs that have a live process."""
+    return {worker.job for worker in _read_live_statuses(run_dir, _WORKER, WorkerStatus)}
 
 
 def read_runner_offers(run_dir: str) -> list[tuple[str, RunnerEntry]]:

@@ -85,3 +85,23 @@ def test_supervised_process_of_a_deleted_job_says_so_and_jobs_run_exits(
         assert process.returncode == 0
         until(lambda: "job house has been deleted" in supervised.status()["waiting_for"], what="the status")
     assert "remove its file from `edgewater up`" in capsys.readouterr().out
+
+
+def test_added_step_catches_up_in_an_idle_log_and_its_ended_job_is_reported(chain: Chain, tmp_path: Path) -> None:
+    file = tmp_path / "copies.py"
+    first = BATCH_JOB.format("plant")
+    added = first[first.index("@job") :].replace("copies", "more").replace("def copy", "def more")
+    open_commits(chain.lake, create=True).close()
+    chain.produce(random.Random(1), 60)
+    expected = expected_rows(chain.ledger)
+
+    for source, table in ((first, "copies"), (first + added, "more")):
+        file.write_text(source)
+        with chain.worker("copier", file):
+            until(lambda table=table: count_rows(chain, table) >= len(expected), what=f"the rows of {table}")
+    for table in ("copies", "more"):
+        rows = chain.query(f"SELECT device, epoch, seq, row, value FROM {table} ORDER BY ALL")
+        assert [tuple(row.values()) for row in rows] == expected
+
+    with chain.worker() as worker:
+        until(lambda: "job plant is stopped" in str(worker.status()), what="the warning")

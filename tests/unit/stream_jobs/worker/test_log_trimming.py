@@ -105,6 +105,14 @@ def trimming(log: _Log, written: dict[tuple[str, int], Any], kept_s: float) -> t
     return LogTrimmer(lambda: log, lambda: written, kept_s, clock), clock
 
 
+@pytest.mark.parametrize(("marker", "start"), [(0, 799), (301, 299)])
+def test_log_keeps_the_records_that_a_step_catches_up_on(marker: int, start: int) -> None:
+    log = _Log(900, [850])
+    trimmer, _ = trimming(log, {("plant", 0): chain(800), ("plant/coverage", 0): chain(marker, "")}, 1.0)
+    trimmer.trim_if_due()
+    assert log.start == start
+
+
 class TestLowest:
     @given(jobs=st.lists(offsets, min_size=1, max_size=4), groups=st.lists(offsets, max_size=3), age=offsets,
            checkpoint=st.none() | offsets)  # fmt: skip
