@@ -261,6 +261,8 @@ class LogClient:
                 if isinstance(error.__cause__, kafka_errors.OffsetOutOfRangeError):
                     self._raise_if_changed(key, position, end)
                 raise
+            if records:
+                self._consumer_position = None  # The caller may stop before the last of these records.
             if records and records[0].offset > position:
                 self._raise_if_changed(key, position, end, only_deleted=True)
             for record in records:
