@@ -23,6 +23,7 @@ BENCHMARKS = [
     ("small_devices.py", [], "each is there once"),
     ("many_bridges.py", [], "each reading is in the lake once"),
     ("stateful_steps.py", [], "each key and each result is there"),
+    ("stored_steps.py", [], "each row has its score"),
     ("many_steps.py", [], "each step has counted each row"),
     ("stateful_kafka.py", [], "each message has its result"),
     ("derived_tables.py", [], "each table equals its query"),
