@@ -14,7 +14,7 @@ import { joinWith, moment, onPhone, safeLines, safeText, soft } from "../shared/
 
 const USUAL_LAG_BATCHES = 100;
 const DEFAULT_JOB = "readings";
-const KINDS = { view: "view", batch: "step", keyed: "key= step", stored: "stored", final: "final" };
+const KINDS = { view: "view", batch: "step", keyed: "stored or key= step", stored: "stored", final: "final" };
 
 /** @param {Api.JobTable} table */
 function getProblemKind({ problem }) {
