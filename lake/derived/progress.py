@@ -40,6 +40,7 @@ __all__ = [
     "RETENTION",
     "SLOTS",
     "WAITS",
+    "Backfill",
     "Progress",
     "ProgressStore",
     "Retention",
@@ -58,6 +59,14 @@ DEFINITION = "its definition"
 """The key of `Progress.applied_from` for an edited query. No table can have this name."""
 
 T = TypeVar("T")
+
+
+class Backfill(msgspec.Struct, frozen=True):
+    """How many input rows of its backlog a step has processed, and an estimate of the time that the rest takes."""
+
+    done: int
+    total: int
+    left_s: int | None = None
 
 
 class Progress(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -87,6 +96,7 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         check_failure: What the self-check found wrong with the plan whose fingerprint is `distrusted`. That plan is
             replaced by a full refresh.
         order_dependent: The fingerprint of a plan whose results the self-check found to depend on the order of rows.
+        backfill: How far a step is in a long backlog. It is only displayed.
     """
 
     definition: str = ""
@@ -113,6 +123,7 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     check_failure: str = ""
     distrusted: str = ""
     order_dependent: str = ""
+    backfill: Backfill | None = None
 
 
 class Retention(msgspec.Struct, frozen=True, omit_defaults=True):

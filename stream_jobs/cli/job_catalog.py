@@ -32,7 +32,8 @@ def add_catalog_commands(commands: Any) -> None:
             _run_list,
             "list the tables of all jobs, with their refresh, lag and errors",
             "  edgewater jobs list\n  edgewater jobs list --json\n",
-            "`lag` is the time since the stored rows were last up to date. Results before `horizon` do not change.",
+            "`lag` is the time since the stored rows were last up to date, or how far the backfill of a step is. "
+            "Results before `horizon` do not change.",
         )
     )
     rename = add_command(
@@ -78,12 +79,7 @@ def _run_list(arguments: argparse.Namespace) -> None:
     rows = [("job", "table", "kind", "lag", "horizon", "refresh")]
     notes = []
     for table in tables:
-        if table["lag_s"] is None:
-            lag = "-"
-        elif table["is_behind"]:
-            lag = format_duration(table["lag_s"])
-        else:
-            lag = "none"
+        lag = _describe_lag(table)
         horizon = "-" if table["horizon_us"] is None else format_time(table["horizon_us"])
         rows.append((table["job"], table["table"], table["kind"], lag, horizon, escape_text(table["refresh"])))
         waiting = [f"waiting for {', '.join(table['waiting_for'])}"] if table["waiting_for"] else []
@@ -93,6 +89,15 @@ def _run_list(arguments: argparse.Namespace) -> None:
     notes += [f"job {job} has not run since the upgrade, but holds the log" for job in sorted(others)]
     for line in [*(align_columns(rows) if tables else ["no job has tables in this lake"]), *map(escape_text, notes)]:
         print(line)
+
+
+def _describe_lag(table: dict[str, Any]) -> str:
+    if backfill := table["backfill"]:
+        share = f"{100 * backfill['done'] // backfill['total']}% of {count_of(backfill['total'], 'row')}"
+        return share if backfill["left_s"] is None else f"{share}, {format_duration(backfill['left_s'])} left"
+    if table["lag_s"] is None:
+        return "-"
+    return format_duration(table["lag_s"]) if table["is_behind"] else "none"
 
 
 def _run_rename(arguments: argparse.Namespace) -> None:

@@ -111,10 +111,7 @@ def rerun_steps(
     from lake.derived.status import describe_partial_change
     from stream_jobs.engine.steps.rerun import Rerun
 
-    snapshot = lake.snapshot()
-    total = sum(
-        snapshot.rows(step.stream.lower()) for step in job.stateful_steps if step.stream.lower() in snapshot.tables
-    )
+    total = _count_input_rows(lake, job) if sys.stderr.isatty() else 0
     backfill = Rerun(lake, job, job.version, journal, since)
     if backfill.rows:
         print(f"resuming after {count_of(backfill.rows, 'row')}")
@@ -129,6 +126,16 @@ def rerun_steps(
         print(f"replaced in transaction {backfill.commit()}")
     journal.unlink()
     return letters
+
+
+def _count_input_rows(lake: Commits, job: Job) -> int:
+    from lake.query.engine import QueryLimits
+    from stream_jobs.engine.steps.backfill import count_rerun_rows
+    from stream_jobs.engine.steps.local_runner import describe_job
+    from stream_jobs.engine.steps.step_input import StepInput
+
+    snapshot = lake.snapshot(merged=False)
+    return sum(count_rerun_rows(StepInput(snapshot, step, QueryLimits())) for step in describe_job(job).steps)
 
 
 class _ProgressBar:

@@ -6,6 +6,8 @@ import time
 from dataclasses import dataclass, replace
 from typing import Any
 
+import msgspec
+
 from edgewater.system.notices import Notice
 from lake.derived.catalog import CatalogEntry
 from lake.derived.catalog_listing import list_entries
@@ -64,6 +66,7 @@ class TableDescription:
             "queries_see": status.queries_see,
             "is_behind": status.is_behind,
             "lag_s": self.find_lag_s(now_us),
+            "backfill": msgspec.to_builtins(status.progress.backfill),
             "horizon_us": None if status.progress.horizon == BEFORE_ALL else status.progress.horizon,
             "waiting_for": [*status.waiting_for],
             "problem": status.problem,

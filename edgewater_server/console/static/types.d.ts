@@ -471,6 +471,12 @@ declare namespace Api {
     waiting_for: string[];
     is_behind: boolean;
     lag_s: number | null;
+    backfill: Backfill | null;
+  }
+  interface Backfill {
+    done: number;
+    total: number;
+    left_s: number | null;
   }
   interface DeadLetterGroup {
     reason: string;

@@ -32,7 +32,7 @@ from .row_labels import HASH, KEY, TIME
 from .state_entries import StateTable
 from .step_input import StepInput
 
-__all__ = ["PART_ROWS", "Feeder", "Part", "Timing"]
+__all__ = ["PART_ROWS", "Feeder", "Part", "Timing", "find_unread_region"]
 
 PART_ROWS = 50_000
 """A part has at most this many rows, unless more have the same time. That of a slow function has fewer."""
@@ -134,7 +134,7 @@ class Feeder:
     def _read_part(self, source: StepInput, keys: Mapping[str, History]) -> tuple[pa.Table, int]:
         """Return the next rows, and the time before which they are complete."""
         starts = {key: history.resume for key, history in keys.items() if history.resume is not None}
-        region = _find_unread_region(source, keys, starts)
+        region = find_unread_region(source, keys, starts)
         self._cuts = [cut for cut in self._cuts if region and cut > region[0].start]
         if not self._cuts and source.is_long(region):
             self._cuts = _find_part_ends(source, region)
@@ -202,7 +202,7 @@ def _find_part_ends(source: StepInput, region: Region) -> list[int]:
     return evaluation.find_cuts(source.slicer, region, rows_max * 3 // 4 or 1)
 
 
-def _find_unread_region(source: StepInput, keys: Mapping[str, History], starts: Mapping[str, int]) -> Region:
+def find_unread_region(source: StepInput, keys: Mapping[str, History], starts: Mapping[str, int]) -> Region:
     by_device: dict[str | None, int] = {}
     is_by_device = source.is_by_device
     for key, start in starts.items():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Sequence
 
 from msgspec.structs import replace
@@ -9,7 +10,7 @@ from msgspec.structs import replace
 from edgewater.errors import RejectError
 from lake.derived.catalog import CatalogEntry
 from lake.derived.horizons import read_retentions
-from lake.derived.progress import SLOTS, Progress
+from lake.derived.progress import SLOTS, Backfill, Progress
 from lake.derived.status import TableStatus
 from lake.internal_snapshot import InternalSnapshot
 from lake.transaction_log.regions import merge_spans
@@ -21,6 +22,7 @@ __all__ = ["QUERIES_SEE", "REPORTED_SPANS_MAX", "combine_progress", "describe_st
 
 QUERIES_SEE = "results within seconds"
 REPORTED_SPANS_MAX = 4
+_ESTIMATE_AGE_MAX_US = 120_000_000
 
 
 def describe_step_refresh(key: Sequence[str], *, is_batch: bool) -> str:
@@ -48,6 +50,21 @@ def combine_progress(items: Sequence[Progress]) -> Progress:
     )
 
 
+def _combine_backfills(slots: Sequence[Progress], now_us: int) -> Backfill | None:
+    """Return the sum of the slots' counts, or None if no rows are left. A stopped backfill has no time estimate."""
+    counted = [(slot.backfill, slot) for slot in slots if slot.backfill]
+    unfinished = [(counts, slot) for counts, slot in counted if counts.done < counts.total]
+    if not unfinished:
+        return None
+
+    is_stopped = any(slot.error or now_us > slot.refreshed_us + _ESTIMATE_AGE_MAX_US for _, slot in unfinished)
+    return Backfill(
+        done=sum(counts.done for counts, _ in counted),
+        total=sum(counts.total for counts, _ in counted),
+        left_s=None if is_stopped else max(counts.left_s or 0 for counts, _ in unfinished),
+    )
+
+
 def read_step_status(snapshot: InternalSnapshot, entry: CatalogEntry) -> TableStatus:
     """Return the state of a table of a `key=` step.
 
@@ -57,7 +74,11 @@ def read_step_status(snapshot: InternalSnapshot, entry: CatalogEntry) -> TableSt
     is_batch = entry.options.get("batch", False)
     step = StepDescription(name, entry.reads[0], (name,), tuple(entry.options["key"]), is_batch=is_batch)
     slots = [snapshot.progress.read_progress(name, slot) or Progress() for slot in range(SLOTS)]
-    progress = replace(combine_progress(slots), refreshed_us=min(item.refreshed_us for item in slots))
+    progress = replace(
+        combine_progress(slots),
+        refreshed_us=min(item.refreshed_us for item in slots),
+        backfill=_combine_backfills(slots, time.time_ns() // 1000),
+    )
     refresh = describe_step_refresh(step.key, is_batch=is_batch)
     try:
         plan = plan_step_input(snapshot, step)
@@ -67,5 +88,6 @@ def read_step_status(snapshot: InternalSnapshot, entry: CatalogEntry) -> TableSt
     is_behind = any(item.invalid or not item.definition for item in slots) or any(
         snapshot.journal.find_changes(table, progress.processed) for table in plan.tables
     )
+    is_behind |= progress.backfill is not None
     queries_see = "the last results" if progress.error else QUERIES_SEE
     return TableStatus(refresh, queries_see, progress, is_behind, tuple(plan.missing), progress.error)

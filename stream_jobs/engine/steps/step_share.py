@@ -34,6 +34,7 @@ from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, EVERYTHING, Regi
 from stream_jobs.jobs.keyed_state import ROW_TS_COLUMN
 from stream_jobs.jobs.state_store import StateEntries
 
+from .backfill import BackfillCounter
 from .ended_keys import find_ended_keys
 from .feeding import Feeder, Part, Timing
 from .history import UNKNOWN, History
@@ -89,6 +90,7 @@ class StepShare:
         self._unsaved = {key for key, history in self.histories.items() if not history.checkpoints}
         self._unsaved_bytes = 0
         """The size of the states of a step with a codec that are encoded, but not stored."""
+        self._backfill = BackfillCounter(clock, self._stored)
         self._idle_keys = IdleKeys(self.histories, step.idle_us)
         self._seen_files: tuple[str, ...] | None = None
         """The files with uncommitted rows in the last pass. None before the first one."""
@@ -120,6 +122,7 @@ class StepShare:
         timing = Timing(self._progress.horizon, horizons, now_us, watermark_us)
         report = PassReport(self._feed(source, keys, timing) if keys else Part())
         changes = self._plan_changes(source, report)
+        counted_slots = self._count_backfill(source, report.part)
 
         if horizons:
             self._move_horizon(source, horizons[0])
@@ -131,10 +134,11 @@ class StepShare:
         freed = self._free_ended_keys()
 
         is_urgent = bool(freed) or _extract_facts(before) != _extract_facts(self._progress)
-        if is_urgent or self._is_checkpoint_due(has_results=bool(changes)):
+        if is_urgent or self._is_checkpoint_due(has_results=bool(changes), is_backfill=bool(counted_slots)):
             report.part.warning = self.save(source, changes, freed) or report.part.warning
-        elif changes or marks:
-            self._commit_results(source.snapshot, changes, marks, {history.slot for history in keys.values()})
+        elif changes or marks or counted_slots:
+            fed_slots = {history.slot for history in keys.values()}
+            self._commit_results(source.snapshot, changes, marks, fed_slots | counted_slots)
         else:
             return report
         report.has_committed = True
@@ -151,6 +155,11 @@ class StepShare:
         if part.rows:
             self._fed_s = self._clock.monotonic_s()
         return part
+
+    def _count_backfill(self, source: StepInput, part: Part) -> set[int]:
+        """Return the slots whose stored counts are out of date."""
+        self._backfill.update(source, part.rows_by_slot, {key: self.histories[key] for key in self._pending})
+        return {slot for slot, stored in self._stored.items() if stored.backfill != self._backfill.by_slot.get(slot)}
 
     @property
     def has_unsaved_progress(self) -> bool:
@@ -378,7 +387,7 @@ class StepShare:
                 changes[DEAD_LETTERS] = change
         return changes
 
-    def _is_checkpoint_due(self, *, has_results: bool) -> bool:
+    def _is_checkpoint_due(self, *, has_results: bool, is_backfill: bool) -> bool:
         now_s = self._clock.monotonic_s()
         earned = (now_s - self._credited_s) * CHECKPOINT_BYTES_PER_DAY / 86_400 * len(self._stored) / SLOTS
         self._credit_bytes = min(self._credit_bytes + earned, _BURST_BYTES)
@@ -388,7 +397,7 @@ class StepShare:
         if self._unsaved_bytes > _UNSAVED_BYTES_MAX:
             return True
         is_wanted = (has_results and not self._step.has_codec) or now_s >= self._saved_s + CHECKPOINT_INTERVAL_S
-        return is_wanted and self._credit_bytes > 0
+        return (is_wanted or is_backfill) and self._credit_bytes > 0
 
     def _count_unsaved_bytes(self) -> int:
         checkpoints = (item for key in self._unsaved for item in self.histories[key].checkpoints)
@@ -418,6 +427,7 @@ class StepShare:
         if states := Replacement(rows, self._states.plan_removal(snapshot, freed)):
             changes = {**changes, JOB_MEMORY: states}
 
+        progress = {slot: replace(item, backfill=self._backfill.by_slot.get(slot)) for slot, item in progress.items()}
         links = [snapshot.progress.update_progress(self._step.id, item, slot) for slot, item in progress.items()]
         self._transactions |= dict.fromkeys(progress, commit_replacements(self._lake, changes, links))
         self._stored |= progress

@@ -21,6 +21,15 @@ function getProblemKind({ problem }) {
   return problem.startsWith("paused") ? "paused" : "failing";
 }
 
+/** @param {Api.Backfill} backfill */
+function describeBackfill({ done, total, left_s: leftS }) {
+  return html`
+    <div>${Math.floor((100 * done) / total)}% of ${countOf(total, "row")}</div>
+    <progress value=${done / total} aria-label="Backfill" />
+    <div class="soft">${leftS == null ? "no recent progress" : `${formatDuration(leftS)} left`}</div>
+  `;
+}
+
 /** @param {Api.JobTable} table */
 function describeLag(table) {
   if (table.problem) {
@@ -28,6 +37,9 @@ function describeLag(table) {
   }
   if (table.waiting_for.length) {
     return ["waiting for ", safeText(table.waiting_for.join(", "))];
+  }
+  if (table.backfill) {
+    return describeBackfill(table.backfill);
   }
   if (!table.is_behind) {
     return table.lag_s == null ? "" : "up to date";

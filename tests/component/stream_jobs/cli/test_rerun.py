@@ -15,7 +15,7 @@ from lake.commits import open_commits
 from stream_jobs.engine.steps import feeding, rerun
 from stream_jobs.engine.steps.rerun import Rerun
 from stream_jobs.jobs.loader import load_job
-from tests.support.data.keyed_steps import FIRST, catch_up, expire, start_steps, table_of
+from tests.support.data.keyed_steps import FIRST, StepHarness, catch_up, expire, start_steps, table_of
 
 JOB = """
 from edgewater import Job
@@ -226,3 +226,16 @@ def test_dead_letter_of_a_stored_step_is_replayed(world) -> None:
     assert main(["dead-letters", "replay", "--job", "scores", "--jobs", *arguments]) == 0
     assert world.column("SELECT score FROM scores ORDER BY ts") == [*range(6)]
     assert world.column("SELECT count(*) FROM dead_letters") == [0]
+
+
+def test_progress_bar_over_wide_has_the_total_from_the_start(tmp_path, monkeypatch, capsys) -> None:
+    file = tmp_path / "sums.py"
+    file.write_text(JOB.replace("STEP", "1").replace("RESULT", "state").replace('"readings"', '"wide"'))
+    harness = StepHarness(tmp_path)
+    with harness.lake:
+        for name in ("t", "u"):
+            harness.send(*range(400), name=name)
+
+    monkeypatch.setattr("sys.stderr.isatty", lambda: True)
+    assert main(["jobs", "rerun", str(file), "--dir", str(tmp_path)]) == 0
+    assert "25% of 400 rows" in capsys.readouterr().err
