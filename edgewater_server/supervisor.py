@@ -370,11 +370,12 @@ class Supervisor:
         service = self.services[name]
         return self._stop_services([service], timeout_s)[0]
 
-    def remove(self, name: str) -> None:
-        """Stop a child and forget it, so that the status does not report it as ended. Its log stays."""
-        self.stop(name)
-        del self.services[name]
-        remove_status(self.run_dir / f"{name}.json")
+    def remove(self, *names: str) -> None:
+        """Stop children and forget them, so that the status does not report them as ended. Their logs stay."""
+        self._stop_services([self.services[name] for name in names])
+        for name in names:
+            del self.services[name]
+            remove_status(self.run_dir / f"{name}.json")
 
     def restart(self, name: str, *, by_signal: bool = False) -> None:
         """Stop a child gracefully and start it again. With `by_signal`, a ready child gets SIGUSR1 instead."""

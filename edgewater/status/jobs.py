@@ -136,6 +136,8 @@ class WorkerStatus(TableHostStatus):
     kind = "worker"
 
     job: str = ""
+    processes: Count = 1
+    """How many processes the job wants `up` to run."""
     partitions: dict[_PartitionNumber, PartitionEntry] = msgspec.field(default_factory=dict)
     moving: Sequence[str] = ()
     rows_landed: Count = 0

@@ -1,6 +1,6 @@
 """Start the user's function and job files under `edgewater up`, and follow the list of them in `[project]`.
 
-Each job file has a worker of its own. All function files share an agent, which restarts when their list changes.
+Each job file has its own workers. All function files share an agent, which restarts when their list changes.
 
 Guarantees: removing a job from the list only stops its worker. Its tables, state and place in the log are kept.
 Limits: `up` waits SLOW_LOAD_S for its job files to load. It then reports them and goes on.
@@ -19,13 +19,13 @@ from edgewater.status.agent import AgentStatus
 
 from .auto_reload import AutoReloader
 from .file_detection import detect_file_kinds
+from .job_processes import JobProcesses
 from .loaded_items import wait_for_functions
 from .stack import START_TIMEOUT_S, Stack
 from .up_options import UpOptions, name_job_workers
 from .watched_files import (
     SLOW_LOAD_S,
     FunctionFile,
-    JobFile,
     Program,
     Version,
     WatchedFile,
@@ -189,13 +189,19 @@ class Programs:
 
     # Services
 
+    def poll(self) -> None:
+        """Start the further processes of the jobs that have just loaded."""
+        for file in self._files.values():
+            if isinstance(file, JobProcesses):
+                file.start_others()
+
     def _add(self, program: Program, version: Version | None = None) -> None:
         """Watch the program's file. Start it if it is a job; functions start with their agents."""
         file: WatchedFile
         if program.kind == "job":
             names = name_job_workers((program.path,) * (len(self._files) + 1))
             worker = next(name for name in names if name not in self.job_workers)
-            file = JobFile(program.path, self._supervisor, [worker])
+            file = JobProcesses(program.path, self._stack, worker)
         else:
             file = FunctionFile(program.path, self._supervisor, self._agent_names)
         self._reloader.watch(file, version)
@@ -206,7 +212,8 @@ class Programs:
     def _remove(self, program: Program) -> None:
         file = self._files.pop(program)
         self._removed[program] = self._reloader.unwatch(file)
-        if program.kind == "job":
+        if isinstance(file, JobProcesses):
+            file.stop_others()
             self._supervisor.remove(file.services[0])
             self._report(
                 f"stopped job file {program.path}; the job and its results are kept (see `edgewater jobs list`)"

@@ -342,6 +342,7 @@ class UpCommand:
             raise_lost_interrupt()
             self._stack.supervisor.check()
             self._reloader.poll()
+            self._programs.poll()
             self._poll_address()
             time.sleep(_POLL_INTERVAL_S)
 

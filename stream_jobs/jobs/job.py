@@ -77,6 +77,7 @@ _PASSTHROUGH_STEP = "land"
 
 STEPS_MAX = 100
 QUERIES_MAX = 100
+PROCESSES_MAX = 16
 REASON_CHARACTERS_MAX = 4000
 _STEP_FAILURE_PATTERN = re.compile(r"step (\S+)(?:: | raised\n)")
 
@@ -134,9 +135,11 @@ class Job:
             `bool`, `string`, `dictionary`, `bytes`, `float32_array` and `float64_array`. Batches of a declared stream
             are validated before a step sees them. An undeclared stream arrives with the columns that were sent, and a
             step runs once for each set of columns.
+        processes: How many processes `edgewater up` starts for the job's steps, so that they use several cores. The
+            work is divided by device, or by a key that has no device. Each process loads the job file.
 
     Raises:
-        RejectError: A name or a schema is invalid, or `streams` declares a built-in stream such as `readings`.
+        RejectError: An argument is invalid, or `streams` declares a built-in stream such as `readings`.
 
     Example:
         >>> import pyarrow.compute as pc
@@ -152,8 +155,12 @@ class Job:
         [{'device': 'device-1', 'value': 95.5}]
     """
 
-    def __init__(self, name: str, streams: Mapping[str, StreamColumns] | None = None) -> None:
+    def __init__(self, name: str, streams: Mapping[str, StreamColumns] | None = None, *, processes: int = 1) -> None:
         self.name = check_stream(name)
+        if type(processes) is not int or not 1 <= processes <= PROCESSES_MAX:
+            raise RejectError(f"job {name} has processes={processes!r}; give an integer from 1 to {PROCESSES_MAX}")
+        self.processes = processes
+
         for stream in {*KNOWN_STREAMS} & {*(streams or {})}:
             raise RejectError(
                 f"stream {stream} has the columns {', '.join(KNOWN_STREAMS[stream])} everywhere; do not declare it"

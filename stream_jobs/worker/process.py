@@ -89,6 +89,8 @@ def run_worker(
     if not job.is_default and settings.name == WorkerSettings.name:
         settings = dataclasses.replace(settings, name=f"{WorkerSettings.name}-{job.name}")
     begins(job, settings)
+    if job.processes > 1 and not (settings.shared_engine and (job.steps or job.stateful_steps)):
+        _log.warning("processes= of job %s has no effect: it applies to Python steps under `edgewater up`", job.name)
 
     if not job.is_default and (job.steps or job.stateful_steps):
         start_step_watchdog(settings.step_timeout_s, settings.step_memory_bytes_max)
@@ -120,6 +122,7 @@ def _run_without_consumer(settings: WorkerSettings, job: Job, *, stays: bool) ->
             return
     if job.reads_from_lake or (stays and settings.run_dir):
         fields = {"state": "running", "job": job.name, "rows_landed": 0, "declared_tables": list_declared_tables(job)}
+        fields["processes"] = job.processes if job.stateful_steps else 1
         become_light_process(
             settings,
             fields | {"queries": 0 if job.stateful_steps else len(job.queries)},
@@ -356,7 +359,7 @@ class _WorkerProcess:
             )
 
         def report(fields: Mapping[str, Any]) -> None:
-            fields = {**fields, **names.fields(), "job": job.name}
+            fields = {**fields, **names.fields(), "job": job.name, "processes": job.processes}
             fields["notices"] = service.writer.odd_cells.list_notices() + views.list_notices(fields["warnings"] or ())
             fields["notices"] += service.writer.catch_up.list_notices(job.name) + stopped_jobs.notices
             if engine is not None:

@@ -25,6 +25,7 @@ BENCHMARKS = [
     ("stateful_steps.py", [], "each key and each result is there"),
     ("stored_steps.py", [], "each row has its score"),
     ("many_steps.py", [], "each step has counted each row"),
+    ("slow_steps.py", [], "each row has one result"),
     ("stateful_kafka.py", [], "each message has its result"),
     ("derived_tables.py", [], "each table equals its query"),
     ("gateway.py", [], "each answer is the function's"),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import threading
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -16,7 +17,7 @@ from stream_jobs.kafka_client import LogClient
 from stream_jobs.worker.hosting.step_group import StepGroup
 from stream_jobs.worker.settings import WorkerSettings
 from tests.support.services.worker_chain import SESSION_TIMEOUT_S, Chain
-from tests.support.wait import until
+from tests.support.wait import DEADLINE_S, until
 
 ALL_SLOTS = frozenset(range(SLOTS))
 
@@ -59,3 +60,14 @@ def test_members_take_all_slots_without_a_log_and_divide_them_when_it_returns(ch
         until(lambda: first.get_slots() == second.get_slots() == ALL_SLOTS, what="all slots for both")
         chain.log.start()
         until(lambda: len(first.get_slots()) == len(second.get_slots()) == SLOTS // 2, what="half of the slots each")
+
+
+def test_member_is_stalled_until_its_first_assignment(chain: Chain, monkeypatch: pytest.MonkeyPatch) -> None:
+    released = threading.Event()
+    monkeypatch.setattr("stream_jobs.worker.hosting.step_group.check_topics", lambda _: released.wait(DEADLINE_S))
+    monkeypatch.setattr("stream_jobs.worker.assignment_wait.REPORTED_AFTER_S", 0.0)
+    with join(chain) as member:
+        assert "for its share of the partitions" in member.describe_stall()
+        released.set()
+        until(member.get_slots, what="the assignment")
+        assert member.describe_stall() == ""

@@ -10,6 +10,7 @@ import pytest
 
 from edgewater.status.agent import AgentStatus
 from edgewater.status.base import Status
+from edgewater.status.jobs import WorkerStatus
 from edgewater.system.last_good_files import copy_path
 from edgewater_server.stack.settings_file import SettingsFile
 from edgewater_server.stack.stack import StackAddresses
@@ -30,6 +31,7 @@ class Project:
         self.list_files()
         self.out = io.StringIO()
         self.functions = [make_function_entry()]
+        self.workers: dict[str, WorkerStatus] = {}
         self.spawned: list[str] = []
         options = apply_project(UpOptions(config=Path("edgewater.toml"), device="pi", http_port=0))
         self.up = UpCommand(options, self.out)
@@ -40,7 +42,7 @@ class Project:
         self.runs_well = False
 
     def _get_status(self, name: str, _status_type: type) -> Status | None:
-        return AgentStatus(functions=self.functions) if name == "agent-pi" else None
+        return AgentStatus(functions=self.functions) if name == "agent-pi" else self.workers.get(name)
 
     def list_files(self, *names: str, more: str = "") -> None:
         Path("edgewater.toml").write_text(f"[project]\nfiles = {list(names)}\n{more}")
@@ -93,6 +95,29 @@ def test_first_and_last_files_start_and_stop_services_that_cannot_end_up(project
     status_file.write_text("{}")
     project.run()
     assert (project.running, status_file.exists(), project.up._reloader.warnings) == ({}, False, {})
+
+
+def test_further_processes_follow_the_first_through_an_edit_and_a_removal(project: Project) -> None:
+    def report(processes: int) -> list[str]:
+        project.workers["worker-means"] = WorkerStatus(processes=processes)
+        project.up._programs.poll()
+        return [*project.running]
+
+    project.workers["worker"] = WorkerStatus(partitions={"0": {}, "1": {}, "2": {}})
+    project.run("means.sql")
+    assert report(8) == ["worker-means", "worker-means+2", "worker-means+3"]
+    assert "has processes=8, but runs in 3" in project.up._reloader.warnings["means.sql"]
+
+    Path("means.sql").write_text("SELECT 22")
+    project.wait("means.sql changed; reloading it")
+    assert [*project.running] == ["worker-means"]
+    Path("means.sql").write_text("not checked yet")
+    assert report(2) == ["worker-means", "worker-means+2"]
+    assert copy_path(project.supervisor.copies_dir / "worker-means+2", Path("means.sql")).read_text() == "SELECT 22"
+    assert project.up._reloader.warnings == {}
+
+    project.run()
+    assert report(2) == []
 
 
 def test_list_with_a_missing_file_changes_nothing_until_that_file_is_written(project: Project) -> None:

@@ -111,3 +111,9 @@ def test_job_rejects_invalid_steps_tables_and_streams() -> None:
         job.step(stream="events", table="a/b")
     with pytest.raises(RejectError, match="not allowed"):
         Job("../j")
+
+
+@pytest.mark.parametrize("processes", [0, 17, "2", 2.0, True, None])
+def test_invalid_number_of_processes_is_rejected(processes) -> None:
+    with pytest.raises(RejectError, match="give an integer from 1 to 16"):
+        Job("scores", processes=processes)

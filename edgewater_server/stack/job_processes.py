@@ -1,0 +1,78 @@
+"""Run the further processes of a job that has `processes=`, which divide its work through its consumer groups.
+
+`up` does not load job files, so the job's first worker reports the number in its status.
+
+Guarantees: two versions of a job file never run together. The other processes stop before the first is restarted for a
+new version, and start once it has loaded that version.
+"""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+from edgewater.status.jobs import WorkerStatus
+
+from .stack import Stack
+from .watched_files import JobFile
+
+__all__ = ["JobProcesses"]
+
+
+class JobProcesses(JobFile):
+    """A job file whose first process is the service `worker`. The others are `<worker>+2` and so on."""
+
+    def __init__(self, path: Path, stack: Stack, worker: str) -> None:
+        super().__init__(path, stack.supervisor, [worker])
+        self._stack = stack
+        self._others: list[str] | None = None
+        """None until the first worker has reported how many there are."""
+        self._notice = ""
+
+    def start_others(self) -> None:
+        """Start the other processes as soon as their number is known. Call this regularly."""
+        first = self.services[0]
+        if self._others is not None or first not in self._supervisor.services:
+            return
+        if (status := self._supervisor.status(first, WorkerStatus)) is None:
+            return
+
+        self._notice = ""
+        count = status.processes
+        if count > 1:
+            count = min(count, self._count_partitions() or count)
+        if count < status.processes:
+            self._notice = (
+                f"{self.path} has processes={status.processes}, but runs in {count}, one for each partition of the "
+                "log; lower the number, or add partitions with `edgewater shards` and restart `up`"
+            )
+
+        others = [f"{first}+{number}" for number in range(2, count + 1)]
+        copies_dir = self._supervisor.copies_dir
+        try:
+            for name in others:
+                shutil.copytree(copies_dir / first, copies_dir / name, dirs_exist_ok=True)
+        except OSError as error:
+            self._notice = f"{self.path} runs in one process until it can be copied for the others: {error}"
+            return
+
+        self._others = others
+        for name in others:
+            self._stack.start_job(name, self.path)
+
+    def stop_others(self) -> None:
+        self._supervisor.remove(*self._others or ())
+        self._others = None
+        self._notice = ""
+
+    def reload(self) -> None:
+        self.stop_others()
+        super().reload()
+
+    def get_notice(self) -> str:
+        return super().get_notice() or self._notice
+
+    def _count_partitions(self) -> int:
+        """Return 0 if the number is unknown. Workers on other machines may have partitions of an external log."""
+        status = None if self._stack.configuration.external_log else self._supervisor.status("worker", WorkerStatus)
+        return 0 if status is None else len(status.partitions)
