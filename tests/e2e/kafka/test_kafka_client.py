@@ -178,6 +178,12 @@ def test_producer_fails_each_packed_record_once_when_the_log_is_down(embedded_lo
     assert send.call_count < 5
 
 
+def test_read_that_was_left_unfinished_can_be_repeated(client: LogClient, producer: LogProducer) -> None:
+    offsets = [producer.append_now(LOG_BATCHES, 1, None, b"x") for _ in range(3)]
+    assert next(client.read(LOG_BATCHES, 1, offsets[0], offsets[-1] + 1)).offset == offsets[0]
+    assert [record.offset for record in client.read(LOG_BATCHES, 1, offsets[0], offsets[-1] + 1)] == offsets
+
+
 @pytest.mark.extended
 def test_reading_deleted_records_or_past_the_end_raises_log_changed_error(
     client: LogClient, producer: LogProducer
