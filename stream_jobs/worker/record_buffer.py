@@ -24,6 +24,8 @@ __all__ = ["ConsumedRecord", "OfferResult", "RecordBuffer"]
 _RECORD_OVERHEAD_BYTES = 200
 """The memory that a record needs besides its message. Counting it also bounds a flood of tiny messages."""
 
+_AdmitMessage = Callable[[bytes], bool]
+
 
 class ConsumedRecord(msgspec.Struct, frozen=True, gc=False):
     """One record of the message log. `append_time_ms` is set by the log's clock."""
@@ -136,9 +138,7 @@ class RecordBuffer:
             if record.offset >= peeked_until.get(partition, 0)
         ]
 
-    def take_micro_batch(
-        self, bytes_max: int, admit: Callable[[bytes], bool] | None = None
-    ) -> dict[int, list[ConsumedRecord]]:
+    def take_micro_batch(self, bytes_max: int, admit: _AdmitMessage | None = None) -> dict[int, list[ConsumedRecord]]:
         """Remove and return about `bytes_max` of records. They count towards the limit until `finish_micro_batch()`.
 
         The micro-batch also ends before the first message for which `admit` returns False.
