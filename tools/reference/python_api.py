@@ -48,7 +48,14 @@ decorators, `readings` and `Message`. A device has those, `config`, `FunctionKit
 `ConflictError` need the extra `lake`, and `Job` and `JobKit` need `stream`.
 """
 _LIST_SECTIONS = ("Args:", "Attributes:", "Raises:")
-_FOR_WORKERS = ("Job.is_default", "Job.reads_from_lake", "Job.reads_stream", "Job.get_steps", "Job.isolate_step")
+_FOR_WORKERS = (
+    "Job.is_default",
+    "Job.reads_from_lake",
+    "Job.reads_stream",
+    "Job.get_steps",
+    "Job.isolate_step",
+    "Job.select_outputs",
+)
 """Members that Edgewater's own services call, and that are of no use in a job file."""
 _SIGNATURE_WIDTH = 100
 
