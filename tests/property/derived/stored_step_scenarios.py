@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from . import operations as op
 from .scenarios import DEVICES, Generator
 from .templates import FIRST_LINKS
@@ -18,7 +20,9 @@ class _StoredStepGenerator(Generator):
     def generate(self) -> list[op.Operation]:
         self._jobs["first"] = [("t2", self._first, "")]
         self._has_retention = True
-        operations = [*self._load_history(), self._deploy("first"), self._edit_steps(), self._kill(), op.Settle()]
+        operations = [*self._load_history(), self._deploy("first"), self._edit_steps()]
+        kill = self._kill()  # One of the engines has the query as well, so it commits often enough to be killed.
+        operations += [kill, replace(kill, engine=1 - kill.engine), op.Settle()]
 
         episodes = [
             lambda: [self._send_late(), self._assign(), self._kill()],

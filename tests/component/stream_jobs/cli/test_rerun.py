@@ -239,3 +239,12 @@ def test_progress_bar_over_wide_has_the_total_from_the_start(tmp_path, monkeypat
     monkeypatch.setattr("sys.stderr.isatty", lambda: True)
     assert main(["jobs", "rerun", str(file), "--dir", str(tmp_path)]) == 0
     assert "25% of 400 rows" in capsys.readouterr().err
+
+
+def test_rerun_creates_the_table_and_a_later_part_of_another_type_is_a_dead_letter(world, monkeypatch) -> None:
+    arguments = edit_stored_step(world, "[]", "[day if day < 4 else 'many']")
+    monkeypatch.setattr(feeding, "PART_ROWS", 1)
+
+    assert main(["jobs", "rerun", *arguments]) == 0
+    assert world.column("SELECT score FROM scores ORDER BY ts") == [0, 1, 2, 3]
+    assert world.column("SELECT count(*) FROM dead_letters") == [2]

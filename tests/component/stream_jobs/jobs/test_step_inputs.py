@@ -21,7 +21,7 @@ job = Job("power")
 def multiply(rows):
     return rows
 """
-REMEDY = 'step multiply of job power gets no rows, because .* is a table or view.*add key="device"'
+REMEDY = "step multiply of job power gets no rows, because .* is a table or view.*add stored=True"
 
 
 def write_job(folder: Path, stream: str) -> Path:

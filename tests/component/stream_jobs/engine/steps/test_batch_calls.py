@@ -16,7 +16,8 @@ from lake.transaction_log.regions import EVERYTHING
 from stream_jobs.engine.registration import register_job
 from stream_jobs.engine.steps import feeding, step_input
 from stream_jobs.engine.steps.batch_calls import SAMPLE_ROWS
-from stream_jobs.engine.steps.local_runner import describe_job
+from stream_jobs.engine.steps.local_runner import LocalRunner, describe_job
+from stream_jobs.engine.steps.step_engine import StepEngine
 from stream_jobs.engine.table_status import describe_tables
 from tests.support.data.keyed_steps import FIRST, catch_up
 
@@ -133,6 +134,24 @@ def test_function_that_fails_for_everything_stops_also_if_its_batches_are_small(
 
     assert "fails for every row" in describe_tables(harness.lake.snapshot())[0].status.problem
     assert len(harness.query("FROM dead_letters")) < SAMPLE_ROWS
+
+
+def test_step_with_wait_gets_its_whole_batch_again_after_an_outage(harness):
+    sizes = []
+
+    def call_service(rows):
+        sizes.append(rows.num_rows)
+        if len(sizes) == 1:
+            raise ConnectionError("the service is down")
+        return double(rows)
+
+    job = build_job(call_service, table="scores", wait="1 hour")
+    harness.send(0, 1)
+    register_job(harness.lake, job)
+    catch_up(StepEngine(harness.lake, harness.clock, LocalRunner(job, should_stop=lambda: False)))
+
+    assert sizes == [2, 2]
+    assert harness.column(SCORES) == [2, 2]
 
 
 def test_backlog_of_bad_rows_from_one_device_does_not_stop_a_working_step(harness):
