@@ -9,6 +9,7 @@ from datetime import datetime, timedelta
 from operator import itemgetter
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -130,6 +131,9 @@ def test_sessions_match_a_loop_despite_deletes_power_losses_kills_and_rebalances
     )(add)  # fmt: skip
     monkeypatch.setattr(feeding, "PART_ROWS", chance.choice([4, 1000]))
     monkeypatch.setattr(step_share, "_BURST_BYTES", chance.choice([1, 1_000_000]))
+    if case % 4 in (1, 2):  # A function so slow that each part ends after its first key.
+        monkeypatch.setattr(feeding, "_FIRST_REQUEST_ROWS_MAX", 1)
+        monkeypatch.setattr(feeding, "WorkSize", lambda: Mock(rows=1000, target_s=0.0))
     now, owned = 0, [range(SLOTS), range(0)]
 
     def start(slots: range) -> StepEngine:

@@ -289,7 +289,8 @@ class Worker:
         assert self.service is not None
         positions = await self.service.on_assigned(numbers)
         if self.numbers is numbers:
-            self.source.positions = dict(positions)
+            # Faust also fetches the partitions whose restore is finished later, from offsets of its own.
+            self.source.positions = dict.fromkeys(numbers, 0) | positions
 
     async def _deliver(self, records: list[ConsumedRecord]) -> None:
         assert self.service is not None
