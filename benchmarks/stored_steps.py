@@ -20,7 +20,6 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
-import joblib
 import numpy as np
 import pandas as pd
 import pyarrow as pa
@@ -38,12 +37,16 @@ FEATURES = ["flow", "power", "pressure", "temperature"]
 FILE_ROWS = 250_000
 TIMEOUT_S = 3600.0
 
+MODEL = """
+import pandas as pd
+from sklearn.ensemble import IsolationForest
+
+MODEL = IsolationForest(random_state=0).fit(pd.read_parquet("samples.parquet"))
+"""
 JOB = """
-import joblib
 from edgewater import Job
 
 job = Job("scores")
-MODEL = joblib.load("model.joblib")
 
 @job.step(stream="wide", table="scores", stored=True)
 def score(rows):
@@ -51,12 +54,11 @@ def score(rows):
     return frame[["ts", "device"]].assign(score=MODEL.decision_function(frame[MODEL.feature_names_in_]))
 """
 SCRIPT = """
-import edgewater, joblib
+import edgewater
 
-model = joblib.load("model.joblib")
 with edgewater.open("data") as lake:
     frame = lake.query("FROM wide").df()
-frame[["ts", "device"]].assign(score=model.decision_function(frame[model.feature_names_in_])).to_parquet("out.parquet")
+frame[["ts", "device"]].assign(score=MODEL.decision_function(frame[MODEL.feature_names_in_])).to_parquet("out.parquet")
 """
 BACKFILL = """
 from edgewater.system.clock import SystemClock
@@ -115,10 +117,10 @@ def write_history(folder: Path, rows: int) -> None:
 
 
 def fit_model(folder: Path, seed: int) -> IsolationForest:
-    samples = np.random.default_rng(seed).normal(size=(1000, len(FEATURES)))
-    model = IsolationForest(random_state=seed).fit(pd.DataFrame(samples, columns=FEATURES))
-    joblib.dump(model, folder / "model.joblib")
-    return model
+    """Return a new model, and save the samples from which the measured programs fit the same one."""
+    samples = pd.DataFrame(np.random.default_rng(seed).normal(size=(1000, len(FEATURES))), columns=FEATURES)
+    samples.to_parquet(folder / "samples.parquet")
+    return IsolationForest(random_state=0).fit(samples)
 
 
 def measure(folder: Path, program: str) -> Cost:
@@ -144,11 +146,11 @@ def measure_all(rows: int, *, has_script: bool) -> dict[str, Cost]:
     with tempfile.TemporaryDirectory(prefix="edgewater-bench-") as name:
         folder = Path(name)
         write_history(folder, rows)
-        (folder / "scores.py").write_text(JOB)
+        (folder / "scores.py").write_text(MODEL + JOB)
 
         model = fit_model(folder, seed=1)
         if has_script:
-            costs["plain script"] = measure(folder, SCRIPT)
+            costs["plain script"] = measure(folder, MODEL + SCRIPT)
         costs["backfill"] = measure(folder, BACKFILL)
         check_scores(folder, model, rows)
 
