@@ -18,7 +18,7 @@ from collections.abc import Callable
 from edgewater.errors import StopError
 from edgewater.import_guard import import_own_package
 from edgewater.system.service_environment import apply_log_format, start_health_server
-from edgewater.system.stop_signals import exit_on_sigterm
+from edgewater.system.stop_signals import accept_interrupt, exit_on_sigterm, record_ctrl_c
 from edgewater.text.escaping import escape_lines, log_to_stderr
 from edgewater.text.suggestions import find_closest_name
 
@@ -181,9 +181,11 @@ def run(words: list[str]) -> int:
     _configure_logging(debug)
     label_stdout_errors()
     try:
-        status = _run_command(name, [*rest, "--help"] if global_options.help else rest, debug)
-        _flush()
+        with record_ctrl_c():
+            status = _run_command(name, [*rest, "--help"] if global_options.help else rest, debug)
+            _flush()
     except KeyboardInterrupt:
+        accept_interrupt()
         return _EXIT_INTERRUPTED
     except Exception as error:  # noqa: BLE001 - every error becomes one message; --debug adds the traceback
         return _report_failure(error, debug)

@@ -26,6 +26,7 @@ from edgewater.protocol.names import sanitize_device_name
 from edgewater.status.agent import AgentStatus
 from edgewater.status.decoding import load_status
 from edgewater.status.jobs import WorkerStatus
+from edgewater.system.stop_signals import accept_interrupt
 from edgewater_server.stack.data_folder import ignore_data_in_git
 from edgewater_server.stack.stack import Stack
 from lake.query.terminal_plots import render_column_chart
@@ -71,6 +72,7 @@ class Demo:
             with self._stack:
                 return self._measure_and_verify()
         except KeyboardInterrupt:
+            accept_interrupt()
             print("\nInterrupted; all processes of the demo have stopped.", file=sys.stderr)
             return _EXIT_INTERRUPTED
 
@@ -108,6 +110,7 @@ class Demo:
         except KeyboardInterrupt:
             if self.seconds is not None:
                 raise
+            accept_interrupt()
 
     def _count_lake_rows(self) -> int:
         if not Path(self._stack.lake, IDENTITY).exists():

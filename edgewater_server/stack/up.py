@@ -36,7 +36,7 @@ from edgewater.system.health import find_peer_problem, process_health
 from edgewater.system.last_good_files import copy_path
 from edgewater.system.service_environment import wants_json_logs
 from edgewater.system.status_file import StatusFile
-from edgewater.system.stop_signals import SigtermInterrupt, interrupt_on_stop_signals
+from edgewater.system.stop_signals import SigtermInterrupt, accept_interrupt, interrupt_on_stop_signals
 from edgewater.text.escaping import escape_lines
 from edgewater_server.mqtt_broker.settings import MqttSettings
 from edgewater_server.stack import console_service
@@ -132,7 +132,7 @@ class UpCommand:
 
         `set_up` is called with the running stack and the console's address. It returns a text to replace the banner.
         """
-        raise_lost_interrupt = interrupt_on_stop_signals()
+        interrupt_on_stop_signals()
         process_health.add_readiness_check(self._find_ingestion_problem)
         started_at_s = time.monotonic()
         try:
@@ -140,7 +140,6 @@ class UpCommand:
                 self._status = StatusFile(self._stack.supervisor.run_dir, "up")
                 self._on_check()
                 addresses = self._start()
-                raise_lost_interrupt()
                 self._stack.supervisor.require_only(_INGESTION)
                 self._state = "running"
                 self._write_status()
@@ -149,13 +148,15 @@ class UpCommand:
                 else:
                     self._print(set_up(self._stack, self._get_console_url()))
                 try:
-                    self._watch(raise_lost_interrupt)
+                    self._watch()
                 except KeyboardInterrupt:
+                    accept_interrupt()
                     self._state = "stopping"
                     self._write_status()
                     self._print("\nstopping")
             self._print("stopped")
         except KeyboardInterrupt as interrupt:
+            accept_interrupt()
             stopped = self._state == "stopping"
             self._print("stopped immediately" if stopped else "\ninterrupted during startup; stopped")
             return 0 if stopped or isinstance(interrupt, SigtermInterrupt) else _INTERRUPTED
@@ -337,9 +338,8 @@ class UpCommand:
 
     # Running
 
-    def _watch(self, raise_lost_interrupt: Callable[[], None]) -> None:
+    def _watch(self) -> None:
         while True:
-            raise_lost_interrupt()
             self._stack.supervisor.check()
             self._reloader.poll()
             self._programs.poll()

@@ -13,6 +13,8 @@ from contextlib import contextmanager
 from types import FrameType, TracebackType
 from typing import Protocol, Self
 
+from edgewater.system.stop_signals import is_ctrl_c_an_interrupt
+
 __all__ = ["Interruptible", "QueryDeadline", "defer_ctrl_c"]
 
 _POLL_INTERVAL_S = 0.02
@@ -24,28 +26,20 @@ class Interruptible(Protocol):
     def interrupt(self) -> None: ...
 
 
-def _may_handle_sigint() -> bool:
-    """Return False outside the main thread, and in a program that handles SIGINT in its own way."""
-    return (
-        threading.current_thread() is threading.main_thread()
-        and signal.getsignal(signal.SIGINT) is signal.default_int_handler
-    )
-
-
 @contextmanager
 def defer_ctrl_c() -> Iterator[None]:
     """Raise KeyboardInterrupt after the block instead of inside it, for short work that might swallow it."""
-    if not _may_handle_sigint():
+    if not is_ctrl_c_an_interrupt():
         yield
         return
     received: list[int] = []
-    signal.signal(signal.SIGINT, lambda number, _: received.append(number))
+    previous = signal.signal(signal.SIGINT, lambda number, _: received.append(number))
     try:
         yield
     finally:
-        signal.signal(signal.SIGINT, signal.default_int_handler)
+        signal.signal(signal.SIGINT, previous)
         if received:
-            raise KeyboardInterrupt
+            signal.raise_signal(signal.SIGINT)
 
 
 class QueryDeadline:
@@ -67,7 +61,8 @@ class QueryDeadline:
         self._woken = threading.Event()
         self._finished = threading.Event()
         self._thread: threading.Thread | None = None
-        self._handles_sigint = _may_handle_sigint()
+        self._handles_sigint = is_ctrl_c_an_interrupt()
+        self._previous_handler = signal.getsignal(signal.SIGINT)
 
     @property
     def is_cancelled(self) -> bool:
@@ -95,12 +90,16 @@ class QueryDeadline:
         if self._thread is not None:
             self._thread.join()
         if self._handles_sigint:
-            signal.signal(signal.SIGINT, signal.default_int_handler)
+            signal.signal(signal.SIGINT, self._previous_handler)
 
     def _on_sigint(self, number: int, frame: FrameType | None) -> None:
-        self.interrupted_by_user = True
-        self._woken.set()
-        signal.default_int_handler(number, frame)
+        assert callable(self._previous_handler), "it raises KeyboardInterrupt"
+        try:
+            self._previous_handler(number, frame)
+        except KeyboardInterrupt:
+            self.interrupted_by_user = True
+            self._woken.set()
+            raise
 
     def _watch(self) -> None:
         self.timed_out = not self._wait()

@@ -29,6 +29,7 @@ from edgewater_server.stack.up import UpCommand
 method = getattr(UpCommand, sys.argv[1])
 
 def swallow_signal(self):
+    setattr(UpCommand, sys.argv[1], method)
     with contextlib.suppress(KeyboardInterrupt):
         signal.raise_signal(signal.SIGTERM)
     return method(self)

@@ -278,9 +278,9 @@ def test_status_file_says_running_once_the_banner_is_printed(tmp_path: Path, mon
     """`edgewater import` relies on that state."""
     up = UpCommand(UpOptions(directory=tmp_path), io.StringIO())
     states: list[object] = []
-    monkeypatch.setattr("edgewater_server.stack.up.interrupt_on_stop_signals", lambda: lambda: None)
+    monkeypatch.setattr("edgewater_server.stack.up.interrupt_on_stop_signals", lambda: None)
     monkeypatch.setattr(up, "_start", lambda: StackAddresses("mqtt://h", 1, "h:9", "lake"))
-    monkeypatch.setattr(up, "_watch", lambda _: states.append((read_status(tmp_path / "run", "up") or {}).get("state")))
+    monkeypatch.setattr(up, "_watch", lambda: states.append((read_status(tmp_path / "run", "up") or {}).get("state")))
     assert up.run() == 0
     assert states == ["running"]
 
