@@ -9,6 +9,8 @@ from __future__ import annotations
 import time
 from pathlib import Path
 
+from edgewater.system.clock import SystemClock
+
 from .sync_check import ClockEvidence
 
 __all__ = ["LinuxClocks", "read_boot_id"]
@@ -19,9 +21,6 @@ _SYNCHRONISED = "run/systemd/timesync/synchronized"
 _RTC_PATH = "sys/class/rtc/rtc0/since_epoch"
 _BOOT_ID_PATH = "proc/sys/kernel/random/boot_id"
 _BOOT_CHARACTERS = 8
-_TIME_ERROR = 5
-_TIMEX_BYTES = 256
-"""`struct timex` has 208 bytes on 64-bit systems. A zeroed struct makes the call read-only."""
 _EXACT_NS = 100_000
 _SAMPLES_MAX = 50
 
@@ -36,14 +35,6 @@ def _read_or_empty(path: Path) -> str:
 def read_boot_id(root: Path = Path("/")) -> str:
     """Return a short string that is different for each boot of the machine."""
     return _read_or_empty(root / _BOOT_ID_PATH).replace("-", "")[:_BOOT_CHARACTERS] or "unknown"
-
-
-def _is_kernel_synchronized() -> bool:
-    """Query adjtimex(2). It returns TIME_ERROR for an unsynchronized clock, and -1 if a container forbids the call."""
-    import ctypes  # This costs 1 MB, so it is imported only when needed.
-
-    clock_state: int = ctypes.CDLL(None).adjtimex(ctypes.create_string_buffer(_TIMEX_BYTES))
-    return clock_state not in (_TIME_ERROR, -1)
 
 
 class LinuxClocks:
@@ -78,5 +69,5 @@ class LinuxClocks:
         """Return the evidence on whether the clock is set."""
         battery = _read_or_empty(self._root / _RTC_PATH)
         service = any((self._root / path).exists() for path in _TIME_SERVICE_PATHS)
-        synchronised = service and ((self._root / _SYNCHRONISED).exists() or _is_kernel_synchronized())
+        synchronised = service and ((self._root / _SYNCHRONISED).exists() or SystemClock().is_synchronized())
         return ClockEvidence(service, synchronised, int(battery) * 1_000_000 if battery.isdecimal() else None, stepped)

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from datetime import UTC, datetime, timedelta
 from typing import Protocol
 
 __all__ = ["Clock", "ManualClock", "SystemClock", "format_utc_minute", "read_utc"]
+
+_TIME_ERROR = 5
+_TIMEX_BYTES = 256
+"""`struct timex` has 208 bytes on 64-bit systems. A zeroed struct makes the call read-only."""
 
 
 def format_utc_minute(seconds: float) -> str:
@@ -26,6 +31,10 @@ class Clock(Protocol):
         """Return seconds since an arbitrary start. The value never decreases."""
         ...
 
+    def is_synchronized(self) -> bool:
+        """Return True if a time service vouches for the wall clock at this moment."""
+        ...
+
 
 def read_utc(clock: Clock) -> datetime:
     """Return the clock's wall time."""
@@ -41,6 +50,16 @@ class SystemClock:
     def monotonic_s(self) -> float:
         return time.monotonic()
 
+    def is_synchronized(self) -> bool:
+        """Query adjtimex(2). It returns TIME_ERROR for an unsynchronized clock, and -1 if the call is forbidden."""
+        if sys.platform != "linux":
+            return False
+
+        import ctypes  # This costs 1 MB, so it is imported only when needed.
+
+        clock_state: int = ctypes.CDLL(None).adjtimex(ctypes.create_string_buffer(_TIMEX_BYTES))
+        return clock_state not in (_TIME_ERROR, -1)
+
 
 class ManualClock:
     """A clock that tests and the simulation move by hand."""
@@ -48,12 +67,16 @@ class ManualClock:
     def __init__(self, time_us: int = 1_700_000_000_000_000) -> None:
         self._time_us = time_us
         self._monotonic_s = 0.0
+        self.synchronized = False
 
     def time_us(self) -> int:
         return self._time_us
 
     def monotonic_s(self) -> float:
         return self._monotonic_s
+
+    def is_synchronized(self) -> bool:
+        return self.synchronized
 
     def advance(self, seconds: float) -> None:
         """Move both clocks forward."""

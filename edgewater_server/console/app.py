@@ -79,6 +79,7 @@ from .status_poller import POLL_INTERVAL_S, StatusPoller
 
 if TYPE_CHECKING:
     from lake import Lake
+    from lake.commits import Commits
     from lake.internal_snapshot import InternalSnapshot
 
 __all__ = ["ConsoleApp"]
@@ -104,6 +105,7 @@ class ConsoleApp:
         self._devices = DeviceListCache(watch.directory)
         self._imports = ImportManager(watch.directory)
         self._lake: Lake | None = None
+        self._commits: Commits | None = None
         self._lock = threading.Lock()
         routes = [
             Route("/settings.js", self._get_page_settings),
@@ -172,7 +174,8 @@ class ConsoleApp:
                     location = get_lake_location(directory, observe_stack(directory))
                 except StopError:
                     location = locate_lake(directory) or str(directory)
-                self._lake = Lake(open_commits(location))
+                self._commits = open_commits(location)
+                self._lake = Lake(self._commits)
             return self._lake
 
     def _get_local_snapshot(self) -> InternalSnapshot:
@@ -349,7 +352,9 @@ class ConsoleApp:
         jobs = [] if document is None else list_jobs(document)
         snapshot = self.get_snapshot()
         now_us = int(datetime.now(UTC).timestamp() * 1e6)
-        tables = [table.to_json(now_us) for table in describe_tables(snapshot)]
+        assert self._commits is not None, "the snapshot has opened the lake"
+        clock = self._commits.coordinator.assess_clock(now_us)
+        tables = [table.to_json(now_us) for table in describe_tables(snapshot, clock)]
         return JSONResponse({"jobs": jobs, "tables": tables, "letters": group_dead_letters(snapshot)})
 
     def _get_dead_letter(self, request: Request) -> Response:

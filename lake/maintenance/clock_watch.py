@@ -42,12 +42,14 @@ def describe_jumps(lake: Commits, history: ClockHistory, *, has_retention: bool)
         return [Notice(level="warning", kind="clock", name="lake", text=text)]
 
     remaining = format_duration((PROBATION_US - jump.waited_us) / 1e6)
-    text = (
-        f"the clock jumped, or nothing ran, {times}; retention, log trimming and final results leave out that time "
-        f"for another {remaining}. {remedy}"
-    )
-    catalog = lake.snapshot(held=False, merged=False).catalog
-    is_waiting = has_retention or any(entry.kind in ("final", "keyed") for entry in catalog)
+    waiting = "retention and log trimming"
+    is_waiting = has_retention
+    if not lake.clock.is_synchronized():
+        waiting = "retention, log trimming and final results"
+        catalog = lake.snapshot(held=False, merged=False).catalog
+        is_waiting |= any(entry.kind in ("final", "keyed") for entry in catalog)
+
+    text = f"the clock jumped, or nothing ran, {times}; {waiting} leave out that time for another {remaining}. {remedy}"
     return [Notice(level="warning" if is_waiting else "note", kind="clock", name="lake", text=text)]
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import contextlib
-import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -71,8 +70,10 @@ def _run_list(arguments: argparse.Namespace) -> None:
     from stream_jobs.engine.table_status import describe_tables
     from stream_jobs.jobs.job import DEFAULT_JOB
 
-    snapshot = open_selected_commits(arguments).snapshot(merged=False)
-    tables = [table.to_json(time.time_ns() // 1000) for table in describe_tables(snapshot)]
+    commits = open_selected_commits(arguments)
+    snapshot = commits.snapshot(merged=False)
+    now_us = commits.clock.time_us()
+    tables = [table.to_json(now_us) for table in describe_tables(snapshot, commits.coordinator.assess_clock(now_us))]
     if arguments.json:
         print_json(tables)
         return

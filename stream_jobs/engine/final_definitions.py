@@ -29,13 +29,14 @@ from lake.tables.row_regions import time_literal
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.regions import BEFORE_ALL
 
-from .final_plans import FinalPlan, has_arrival_times, plan_final_query
+from .final_plans import FinalPlan, evaluate_in_zone, has_arrival_times, plan_final_query
 
 __all__ = [
     "adopt_final",
     "describe_final",
     "final_options",
     "find_final_refusal",
+    "find_first_open",
     "get_final_s",
     "late_view",
     "plan_final_table",
@@ -49,6 +50,12 @@ def plan_final_table(snapshot: InternalSnapshot, entry: CatalogEntry) -> FinalPl
     """Return the plan of a final table over the tables and views of `snapshot`. Raise RejectError if it has none."""
     describe = partial(describe_source, snapshot, reader=entry.name, query=entry.query)
     return plan_final_query(entry.name, entry.query, list_views(snapshot), describe, entry.timezone)
+
+
+def find_first_open(final: FinalPlan, final_s: float, watermark_us: int) -> int:
+    """Return the first window that is still open at the watermark."""
+    window = final.window.first_open(time_literal(watermark_us), final_s)
+    return int(evaluate_in_zone(f"epoch_us({window})", final.plan.timezone))
 
 
 def find_final_refusal(

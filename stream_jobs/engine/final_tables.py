@@ -27,12 +27,12 @@ from lake.derived.progress import REFRESH, Progress, Retention
 from lake.derived.replacement import Replacement, commit_replacements
 from lake.derived.stored_tables import ERROR_CHARACTERS_MAX, PAUSE_S_MAX, EngineContext
 from lake.internal_snapshot import InternalSnapshot
-from lake.tables.row_regions import format_time, time_literal
+from lake.tables.row_regions import format_time
 from lake.transaction_log.clock_jumps import GAP_US_MAX, SKEW_US_MAX
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, Span, clip_region, merge_spans
 
-from .final_definitions import find_final_refusal, get_final_s, plan_final_table
-from .final_plans import FinalPlan, evaluate_in_zone
+from .final_definitions import find_final_refusal, find_first_open, get_final_s, plan_final_table
+from .final_plans import FinalPlan
 from .final_slicing import FinalSlicer
 
 __all__ = ["IDLE_INTERVAL_S", "QUERIES_MAX", "RETRY_INTERVAL_S", "FinalTable"]
@@ -97,7 +97,7 @@ class FinalTable:
         if self._lower_future_horizon(snapshot, stored, final, retentions, now_us):
             return True
 
-        end = self._find_first_open(final, watermark_us)
+        end = find_first_open(final, self._final_s, watermark_us)
         if self._empty_until[1] > end:  # The clock was set back.
             self._empty_until = (-1, BEFORE_ALL)
         progress = _skip_written_windows(self._resume(snapshot, stored, final, retentions))
@@ -109,7 +109,8 @@ class FinalTable:
         inputs = self._context.lake.snapshot() if reads_derived else snapshot
         slicer = FinalSlicer(inputs, self._entry.name, final, self._final_s, progress, retentions, self._context.limits)
         if slicer.is_overtaken:
-            doubtful = Span(progress.horizon, slicer.find_last_dependent(self._context.read_trusted_time()))
+            present_us = max(watermark_us, self._context.read_trusted_time())
+            doubtful = Span(progress.horizon, slicer.find_last_dependent(present_us))
             progress = replace(progress, incomplete=merge_spans((*progress.incomplete, doubtful), _REPORTED_SPANS_MAX))
         rows, horizon = self._compute(slicer, progress.horizon, end)
         progress = replace(
@@ -152,7 +153,7 @@ class FinalTable:
             raise RejectError(f"paused: it is written up to {format_time(stored.horizon)}; is the clock behind?")
 
         # The windows that have rows by now may have been written with only some of them.
-        current = slicer.find_used_windows(self._find_first_open(final, now_us), soon)
+        current = slicer.find_used_windows(find_first_open(final, self._final_s, now_us), soon)
         horizon = present if current is None else max(present, current.end)
         incomplete = [*clip_region(stored.incomplete, end=horizon), *filter(None, [current])]
         progress = replace(
@@ -179,10 +180,6 @@ class FinalTable:
         incomplete = merge_spans((*stored.incomplete, Span(horizon, lost)), _REPORTED_SPANS_MAX)
         return replace(stored, horizon=horizon, incomplete=incomplete)
 
-    def _find_first_open(self, final: FinalPlan, watermark_us: int) -> int:
-        window = final.window.first_open(time_literal(watermark_us), self._final_s)
-        return int(evaluate_in_zone(f"epoch_us({window})", final.plan.timezone))
-
     def _compute(self, slicer: FinalSlicer, start: int, end: int) -> tuple[pa.Table, int]:
         """Return the results of the oldest windows from `start` up to `end`, and the window at which they stop."""
         self._cuts = [cut for cut in self._cuts if start < cut < end] or slicer.find_size_cuts(start, end)
@@ -201,7 +198,8 @@ class FinalTable:
         """Return True if `progress` must be committed although there are no new results."""
         ages_s = [item.age_s / _IDLE_COMMITS_PER_AGE for item in retentions.values() if item.age_s]
         is_due = abs(self._context.clock.time_us() - stored.refreshed_us) >= min([IDLE_INTERVAL_S, *ages_s]) * 1e6
-        return is_due or replace(progress, horizon=stored.horizon) != stored
+        has_passed_jump = progress.horizon - stored.horizon >= GAP_US_MAX  # `jobs list` shows a wait until then.
+        return is_due or has_passed_jump or replace(progress, horizon=stored.horizon) != stored
 
     def _commit(
         self,

@@ -18,16 +18,22 @@ from lake.derived.sources import describe_source
 from lake.derived.status import TableStatus, list_notes, list_warnings, read_stored_status
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.wide_view import WIDE
+from lake.transaction_log.clock_jumps import ClockHistory
 from lake.transaction_log.regions import BEFORE_ALL
 from stream_jobs.jobs.step_coverage import COVERAGE, Omission, decode_coverage, merge_omissions
 
-from .final_definitions import read_final_status
+from .final_definitions import find_first_open, get_final_s, plan_final_table, read_final_status
+from .final_tables import IDLE_INTERVAL_S
 from .steps.status import read_step_status
 
 __all__ = ["BATCH_STATUS", "VIEW_STATUS", "TableDescription", "describe_tables"]
 
 VIEW_STATUS = TableStatus("on every read", "current rows", Progress())
 BATCH_STATUS = TableStatus("appends for each batch of the log", "the appended rows", Progress())
+_CLOCK_WAIT = (
+    "its windows wait, because the clock jumped or nothing ran for days. They close once a worker runs with a "
+    "synchronized clock; without a time service, check the clock and run: edgewater lake maintain --confirm-clock"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,14 +45,19 @@ class TableDescription:
     refusal: str = ""
     waits: tuple[Notice, ...] = ()
     missed_rows: tuple[str, ...] = ()
+    clock_wait_s: float | None = None
+    """For how long a jump of the clock has held back the next window of a final table, if it does."""
 
     @property
     def warnings(self) -> list[str]:
         refused = [f"its edit is refused, and the previous definition runs: {self.refusal}"] if self.refusal else []
-        return [*refused, *list_warnings(self.status.progress)]
+        waiting = [] if self.clock_wait_s is None else [_CLOCK_WAIT]
+        return [*refused, *waiting, *list_warnings(self.status.progress)]
 
     def find_lag_s(self, now_us: int) -> float | None:
         """Return for how long the stored rows have been behind: 0 if they are not, and None if that is unknown."""
+        if self.clock_wait_s is not None:
+            return self.clock_wait_s
         if self.entry.kind == "batch" or (self.status.is_behind and not self.status.progress.refreshed_us):
             return None
         return max(0.0, (now_us - self.status.progress.refreshed_us) / 1e6) if self.status.is_behind else 0.0
@@ -75,11 +86,14 @@ class TableDescription:
         }
 
 
-def describe_tables(snapshot: InternalSnapshot) -> list[TableDescription]:
-    """Return every table of every job, sorted by job and table. No rows are read, and plans are cached."""
+def describe_tables(snapshot: InternalSnapshot, clock: ClockHistory | None = None) -> list[TableDescription]:
+    """Return every table of every job, sorted by job and table. No rows are read, and plans are cached.
+
+    With `clock`, final tables that wait after a jump are behind.
+    """
     entries = sorted(list_entries(snapshot), key=lambda entry: (entry.job_name, entry.name))
     now_us = time.time_ns() // 1000
-    return [
+    tables = [
         TableDescription(
             entry,
             _read_status(snapshot, entry),
@@ -89,6 +103,27 @@ def describe_tables(snapshot: InternalSnapshot) -> list[TableDescription]:
         )
         for entry in entries
     ]
+    if clock is None or clock.trusted_us == clock.latest_us:
+        return tables
+    return [_add_clock_wait(snapshot, table, clock.latest_us) for table in tables]
+
+
+def _add_clock_wait(snapshot: InternalSnapshot, table: TableDescription, now_us: int) -> TableDescription:
+    """Mark a final table whose next window is overdue. Only its horizon shows whether the worker believes its clock."""
+    status = table.status
+    horizon = status.progress.horizon
+    if table.entry.kind != "final" or status.problem or status.waiting_for or horizon == BEFORE_ALL:
+        return table
+
+    final = plan_final_table(snapshot, table.entry)
+    final_s = get_final_s(table.entry)
+    slack_us = round(2 * IDLE_INTERVAL_S * 1e6)  # An idle table seldom commits its horizon.
+    reachable = max([horizon, *(span.end for span in status.progress.invalid)])
+    if reachable >= find_first_open(final, final_s, now_us - slack_us):
+        return table
+
+    overdue_s = (now_us - horizon - final.window.length_us) / 1e6 - final_s
+    return replace(table, status=replace(status, is_behind=True), clock_wait_s=max(0.0, overdue_s))
 
 
 def _describe_missed_rows(snapshot: InternalSnapshot, entry: CatalogEntry) -> tuple[str, ...]:

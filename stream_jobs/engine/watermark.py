@@ -1,7 +1,8 @@
 """Compute the watermark: the time up to which the lake has every record of the message log, even when it is idle.
 
 The tracker notes the time and the end offsets of the log's partitions. Once the lake has consumed up to those offsets,
-it has everything that was received before that time. A jump of the clock is left out, so that it closes no window.
+it has everything that was received before that time. A jump of the clock is left out, so that it closes no window,
+unless the clock is synchronized.
 
 Limits: the clocks of the message log and of this machine must differ by at most CLOCK_SKEW_MAX.
 """
@@ -56,13 +57,21 @@ class WatermarkTracker:
         if any(consumed.get((DEFAULT_JOB, partition), 0) < end for partition, end in enumerate(ends)):
             return None
         self._candidate = None
-        return us_to_datetime(self._lake.coordinator.find_trusted_time(datetime_to_us(watermark)))
+        return us_to_datetime(self._leave_out_jumps(datetime_to_us(watermark)))
 
     def close(self) -> None:
         """Close the connection to the log. The next call opens another."""
         log, self._log = self._log, None
         if log is not None:
             log.close()
+
+    def _leave_out_jumps(self, time_us: int) -> int:
+        trusted_us = self._lake.coordinator.find_trusted_time(time_us)
+        if trusted_us == time_us or not self._clock.is_synchronized():
+            return trusted_us
+
+        # The time service may have set the clock back just now, and does not vouch for the earlier reading.
+        return time_us if time_us <= self._clock.time_us() else trusted_us
 
     def _fetch_end_offsets(self) -> list[int]:
         log = self._log = self._log or self._open_log()

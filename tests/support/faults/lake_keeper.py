@@ -58,6 +58,9 @@ class ClockAhead:
     def monotonic_s(self) -> float:
         return self._clock.monotonic_s()
 
+    def is_synchronized(self) -> bool:
+        return False
+
 
 def append(data_lake: lake.Lake, count: int) -> None:
     """Commit `count` transactions for job `readings`, each with ROWS readings and their aggregates."""

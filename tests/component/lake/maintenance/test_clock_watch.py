@@ -11,6 +11,7 @@ from unittest.mock import Mock, patch
 import pytest
 from msgspec.structs import replace
 
+from edgewater.cli.main import main
 from edgewater.errors import RejectError
 from edgewater.system.clock import read_utc
 from lake.commits import open_commits
@@ -132,6 +133,59 @@ class TestJump:
         assert not [*tmp_path.glob("tables/readings/*.parquet")]
         with pytest.raises(RejectError, match="not kept"):
             harness.lake.snapshot(before)
+
+    @pytest.mark.parametrize("totals", [[1], [1, 2]], ids=["idle", "open window"])
+    def test_final_table_shows_its_wait_until_the_clock_is_synchronized(self, harness, capsys, totals) -> None:
+        def list_jobs() -> str:
+            with patch("stream_jobs.cli.job_catalog.open_selected_commits", return_value=harness.lake):
+                assert main(["jobs", "list"]) == 0
+            return capsys.readouterr().out
+
+        register_job(harness.lake, build_job(kind="final", hourly=HOURLY))
+        harness.send_now(1)
+        harness.clock.advance(2 * HOUR_S)
+        harness.close_windows()
+        for value in totals[1:]:
+            harness.send_now(value)
+
+        harness.restart(7 * DAY_S + 2 * HOUR_S)
+        harness.close_windows()
+        assert harness.column(HOURLY_TOTALS) == [1]
+        assert " 7 d " in list_jobs()
+        assert "hourly: its windows wait" in list_jobs()
+
+        harness.clock.synchronized = True
+        harness.close_windows()
+        assert harness.column(HOURLY_TOTALS) == totals
+        assert " none " in list_jobs()
+        assert "wait" not in list_jobs()
+
+        harness.ages = {}
+        assert [notice[:5] for notice in harness.expire()] == ["note:"]
+
+        harness.clock.synchronized = False
+        harness.close_windows()
+        assert harness.column(HOURLY_TOTALS) == totals
+
+    def test_retention_waits_although_the_clock_is_synchronized(self, harness) -> None:
+        harness.send_days(99)
+        harness.clock.synchronized = True
+        harness.restart(YEAR_S)
+
+        (notice,) = harness.expire()
+        assert "retention and log trimming leave out" in notice
+        assert harness.count("readings") == 1
+
+    def test_watermark_ignores_a_reading_from_before_the_clock_was_corrected(self, harness) -> None:
+        def synchronize() -> bool:
+            harness.clock.jump(-YEAR_S)
+            return True
+
+        harness.send_now()
+        harness.clock.jump(YEAR_S)
+        tracker = WatermarkTracker(harness.lake, lambda: Mock(partition_count=lambda _: 0), harness.clock)
+        with patch.object(harness.clock, "is_synchronized", synchronize):
+            assert tracker.get_watermark(harness.lake.snapshot()) <= read_utc(harness.clock)
 
     def test_final_window_stays_open(self, harness) -> None:
         register_job(harness.lake, build_job(kind="final", hourly=HOURLY))
