@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from edgewater.errors import StopError
+from edgewater.errors import RetryError, StopError
 from edgewater.status.services import UpStatus
 from edgewater.system.durable_folders import make_folder, sync_folder
 from edgewater.system.status_file import StatusFile
@@ -64,7 +64,7 @@ def migrate(options: UpOptions, report: Callable[[str], None]) -> None:
         ignore_data_in_git(stack.directory)
         try:
             _move_parts(stack, options.jobs, report)
-        except OSError as error:
+        except (OSError, RetryError) as error:
             raise StopError(f"the move is not complete: {error}; fix that and run the command again") from error
 
 

@@ -160,7 +160,8 @@ def commit(
             if error.reason in ("files", "minutes"):
                 # The next attempt, here or in the user's program, needs a snapshot that contains the other transaction.
                 # Publish it here, because its writer may have died.
-                _wait_until_published(lake, lake.progress().transaction, time.monotonic() + PUBLISH_TIMEOUT_S)
+                with suppress(RetryError):  # The next attempt then meets the same conflict.
+                    publish_all(lake)
                 if not again or attempt == ATTEMPTS_MAX or time.monotonic() > deadline_s:
                     if error.reason == "minutes":
                         raise ConflictError(_SWITCH_CONFLICT, (MINUTES,), ()) from None
@@ -177,11 +178,13 @@ def commit(
 def commit_and_publish(lake: Commits, prepared: PreparedTransaction) -> int:
     """Commit, wait until the transaction is visible, and return its number. Raise AbortedError if it is rejected."""
     number = _commit_with_retries(lake, prepared)
-    if not _wait_until_published(lake, number, time.monotonic() + PUBLISH_TIMEOUT_S):
+    try:
+        _wait_until_published(lake, number, time.monotonic() + PUBLISH_TIMEOUT_S)
+    except RetryError as error:
         raise StopError(
             f"transaction {number} is committed, but was not visible within {PUBLISH_TIMEOUT_S:g} s; do not "
-            "run it again; `edgewater lake doctor` shows what is blocking it"
-        )
+            f"run it again; `edgewater lake doctor` shows what is blocking it ({error})"
+        ) from error
     return number
 
 
@@ -263,15 +266,18 @@ def _abort_or_resolve(lake: Commits, prepared: PreparedTransaction) -> int | Non
         ) from error
 
 
-def _wait_until_published(lake: Commits, number: int, deadline_s: float) -> bool:
-    """Return True if transaction `number` becomes visible before the monotonic time `deadline_s`."""
+def _wait_until_published(lake: Commits, number: int, deadline_s: float) -> None:
+    """Wait until transaction `number` is visible. After the monotonic time `deadline_s`, raise the last RetryError."""
     wait_s = 0.002
     while True:
-        with suppress(RetryError):  # Retried until the deadline.
+        try:
             if lake.publish() >= number:
-                return True
+                return
+            failure = RetryError(f"transaction {number} is not visible yet, because another process has to publish it")
+        except RetryError as error:
+            failure = error
         if time.monotonic() > deadline_s:
-            return False
+            raise failure
         time.sleep(wait_s)
         wait_s = min(wait_s * 1.5, 0.1)
 
@@ -288,8 +294,7 @@ def commit_pending_rows(lake: Commits) -> None:
 def publish_all(lake: Commits) -> None:
     """Wait until all commits are published. Raise RetryError if that fails for now."""
     number = lake.progress().transaction
-    if not _wait_until_published(lake, number, time.monotonic() + PUBLISH_TIMEOUT_S):
-        raise RetryError(f"transaction {number} is not visible yet; try again")
+    _wait_until_published(lake, number, time.monotonic() + PUBLISH_TIMEOUT_S)
 
 
 def _build_conflict_error(lake: Commits, decision: Decision, since: int, tries: int) -> ConflictError:

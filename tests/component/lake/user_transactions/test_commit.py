@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -16,6 +17,7 @@ from lake.tables.staging import PreparedTransaction
 from lake.transaction_log.coordinator import AbortedError
 from lake.transaction_log.records import Abort
 from lake.user_transactions import row_deletion
+from lake.user_transactions.commit import commit_pending_rows
 from lake.user_transactions.predicates import parse_predicate
 from tests.support.data.lake_pairs import all_rows, in_block, on_disk, pairs
 
@@ -157,6 +159,15 @@ def test_invisible_or_unknown_commit_raises_stop_error(here: lake.Lake, monkeypa
     message = r"transaction \d+ is committed, but was not visible within 0.05 s; do not run it"
     with pytest.raises(StopError, match=message):
         in_block(here, lambda t: t.append("a", pairs((7, "x"))))
+
+
+def test_failure_to_publish_names_its_cause(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("lake.user_transactions.commit.PUBLISH_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(here._commits, "publish", Mock(side_effect=RetryError("No space left on device")))
+    with pytest.raises(StopError, match=r"do not run it again.*No space left"):
+        in_block(here, lambda t: t.append("a", pairs((7, "x"))))
+    with pytest.raises(RetryError, match="No space left"):
+        commit_pending_rows(here._commits)
 
 
 def test_transaction_aborted_by_maintenance_is_staged_again(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
