@@ -31,6 +31,7 @@ any rows that arrived after {time} are missing, unless your Kafka still has them
 known, and `edgewater lake status` lists the gaps
 changes since the backup of {time} are undone; repeat those that you made:
 - revocations and retirements (`ca revoke`, `devices remove`): until then, those devices and logins are let in again
+- replacements (`devices replace`): until then, the old hardware is let in again under the device's name
 - erasures (`devices erase`): the rows are back
 - edits of the device registry (`devices set`)
 - users and passwords (`console password`, `console revoke`, `enroll NAME --password`): the old ones are valid again"""
