@@ -22,6 +22,7 @@ from edgewater.system.git_ignore import IGNORE_FILE
 from edgewater.system.restored_sessions import write_restored_epochs
 from edgewater_server.controller.store import mark_restored
 from edgewater_server.stack.data_folder import ignore_data_in_git, list_spool_epochs
+from edgewater_server.stack.last_run import LastRun
 from edgewater_server.status.data_directory import RESTORING, DirectoryLock
 from lake.commits import open_commits
 from lake.devices.unknown_gaps import DRAINED, FOLLOWED_LOG, GapCause, build_unknown_gap
@@ -65,6 +66,7 @@ def restore(backup: Path, directory: Path, lake: str, warn: Callable[[str], None
                 mark_restored(staging / CONTROLLER_FOLDER)
             if storage is not None:
                 upload_lake(backup, manifest.files, storage)
+                LastRun(staging).keep(moved_lake=lake)
             _record_gap(lake or str(staging / "lake"), manifest)
             _move_up(staging, directory)
     except OSError as error:

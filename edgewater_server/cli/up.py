@@ -58,6 +58,9 @@ def add_up_command(parser: argparse.ArgumentParser) -> None:
             metavar="PORT",
             help=f"default: the port of the last run, else {default_port} if it is free, else any free port",
         )
+    parser.add_argument(
+        "--new-lake", action="store_true", help="begin with empty tables if the lake is gone; this deletes nothing"
+    )
     parser.set_defaults(run=_run)
 
 
@@ -105,5 +108,6 @@ def _run(arguments: argparse.Namespace) -> int:
         host=arguments.host,
         mqtt_port=arguments.mqtt_port,
         http_port=arguments.http_port,
+        new_lake=arguments.new_lake,
     )
     return UpCommand(options).run()

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import sys
 from pathlib import Path
@@ -12,7 +13,7 @@ from pathlib import Path
 from edgewater.errors import EdgewaterError
 from edgewater.settings.loading import load_settings
 from edgewater.text.doctor_findings import Finding
-from lake.identity import open_storage, read_identity
+from lake.identity import has_transactions, open_storage, read_identity
 from lake.stores.object_store_url import StoreAddress, is_url
 from stream_jobs.worker.settings import WorkerSettings
 
@@ -26,14 +27,20 @@ _START_RETRY_S = 20.0
 def check_lake(file: Path | None) -> list[Finding]:
     """Return one finding if the settings `file` or the environment puts the lake in an object store."""
     location = load_settings(WorkerSettings, "worker", file=file).lake
-    return [_check_bucket(location, _DOCTOR_RETRY_S)] if is_url(location) else []
+    return [_check_bucket(location)] if is_url(location) else []
 
 
-def _check_bucket(location: str, retry_s: float) -> Finding:
+def _probe_bucket(location: str, retry_s: float) -> bool:
+    """Try reading and writing, and return whether there is a lake."""
+    storage = open_storage(location, retry_s)
+    identity = read_identity(storage)
+    storage.make_folders()
+    return identity is not None or has_transactions(storage)
+
+
+def _check_bucket(location: str) -> Finding:
     try:
-        storage = open_storage(location, retry_s)
-        exists = read_identity(storage) is not None
-        storage.make_folders()
+        exists = _probe_bucket(location, _DOCTOR_RETRY_S)
     except EdgewaterError as error:
         return Finding("lake", "FAIL", str(error))
     address = StoreAddress.parse(location, os.environ)
@@ -42,5 +49,7 @@ def _check_bucket(location: str, retry_s: float) -> Finding:
 
 
 if __name__ == "__main__":
-    if (finding := _check_bucket(sys.argv[1], _START_RETRY_S)).status != "ok":
-        print(finding.evidence)
+    try:
+        print(json.dumps({"exists": _probe_bucket(sys.argv[1], _START_RETRY_S)}))
+    except EdgewaterError as failure:
+        print(json.dumps({"problem": str(failure)}))

@@ -22,6 +22,7 @@ from edgewater_server.stack.stack import START_TIMEOUT_S, Stack
 from edgewater_server.stack.up_options import name_job_workers
 from lake.commits import Commits, open_commits
 from lake.devices.unknown_gaps import DRAINED, FOLLOWED_LOG
+from lake.stores.object_store_url import is_url
 from lake.user_transactions.commit import commit_pending_rows
 from stream_jobs.jobs.job import DEFAULT_JOB
 from stream_jobs.kafka_client import LogClient
@@ -38,7 +39,8 @@ class MovingStack(Stack):
 
     def check_targets(self) -> None:
         """Raise StopError if the new bucket or Kafka cannot be used."""
-        check_bucket(self.lake)
+        if is_url(self.lake):
+            check_bucket(self.lake)
         if self.configuration.external_log:
             self._check_external_log()
 

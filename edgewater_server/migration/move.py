@@ -22,6 +22,7 @@ from edgewater_server.backup.manifest import format_problems, list_contents
 from edgewater_server.backup.restore import upload_lake
 from edgewater_server.stack.configuration import StackConfig
 from edgewater_server.stack.data_folder import BEFORE_MIGRATION, ignore_data_in_git
+from edgewater_server.stack.last_run import LastRun
 from edgewater_server.stack.migration_check import (
     find_leftover_lake,
     find_leftover_log,
@@ -57,13 +58,17 @@ def migrate(options: UpOptions, report: Callable[[str], None]) -> None:
             "or both (docs/migrate.md)"
         )
 
+    last_run = LastRun(stack.directory)
     with stack:
+        last_run.keep()
         # Other commands find the lake by this status, unless the folder still has its own.
         location = stack.lake if is_url(stack.lake) else str(Path(stack.lake).absolute())
         StatusFile(stack.supervisor.run_dir, "up").write(UpStatus(state="stopped", lake=location))
         ignore_data_in_git(stack.directory)
         try:
             _move_parts(stack, options.jobs, report)
+            if has_lake(stack.lake):
+                last_run.keep(moved_lake=stack.lake)
         except (OSError, RetryError) as error:
             raise StopError(f"the move is not complete: {error}; fix that and run the command again") from error
 

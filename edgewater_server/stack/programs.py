@@ -151,7 +151,7 @@ class Programs:
 
     def apply(self, settings: Version) -> list[str]:
         """Run the programs that `settings` lists instead of the present ones. Return the services that this starts."""
-        previous_functions = self._list_function_files()
+        previous_functions = self.list_function_files()
         functions = list_functions(self._supervisor, self.agents)
         self._earlier_failures = {function["name"] for function in functions if not function["version"]}
         self._listed = settings.programs
@@ -167,7 +167,7 @@ class Programs:
                 if program not in self._files:
                     self._add(program, settings.added.get(program) or self._removed.get(program))
                     self._report(f"starting {program.kind} file {program.path}")
-            if self._list_function_files() != previous_functions:
+            if self.list_function_files() != previous_functions:
                 self._restarted_agents = self._start_agents()
         except (StopError, OSError) as error:
             self._start_error = str(error)
@@ -221,12 +221,12 @@ class Programs:
         else:
             self._report(f"stopped function file {program.path}")
 
-    def _list_function_files(self) -> list[Path]:
+    def list_function_files(self) -> list[Path]:
         return [program.path for program in self._listed if program.kind == "function"]
 
     def _start_agents(self) -> list[str]:
         """Replace the agents by ones that run the listed functions, and return their names."""
-        functions = self._list_function_files()
+        functions = self.list_function_files()
         for name in self.agents:
             self._supervisor.remove(name)
         if not functions and not self._plan.has_builtins:

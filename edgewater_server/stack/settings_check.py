@@ -6,6 +6,7 @@ because it imports the Python files of the user's alarm receivers.
 
 from __future__ import annotations
 
+import json
 import re
 import subprocess
 import sys
@@ -27,7 +28,6 @@ from edgewater_server.console.proxy import parse_proxy_config
 from edgewater_server.gateway.call_rules import read_call_rules
 from edgewater_server.log_server.settings import check_settings as check_log_settings
 from lake.maintenance.retention_policy import parse_retention
-from lake.stores.object_store_url import is_url
 
 from .configuration import StackConfig
 
@@ -78,15 +78,17 @@ def load_sections(file: Path | None) -> dict[str, Any]:
     return settings
 
 
-def check_bucket(lake: str) -> None:
-    """Raise StopError if `lake` is in an object store that cannot be used. Its services would only keep restarting."""
-    if is_url(lake):
-        command = [sys.executable, "-P", "-m", "edgewater_server.doctor.lake_connection", lake]
-        checked = subprocess.run(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True, check=False)
-        if problem := checked.stdout.strip():
-            raise StopError(problem)
-        if checked.returncode:
-            raise StopError(f"the check of the lake {lake} ended with status {checked.returncode}; see its error above")
+def check_bucket(url: str) -> bool:
+    """Return whether `url` has a lake. Raise StopError if its store is unusable, since services would only restart."""
+    command = [sys.executable, "-P", "-m", "edgewater_server.doctor.lake_connection", url]
+    checked = subprocess.run(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True, check=False)
+    if checked.returncode:
+        raise StopError(f"the check of the lake {url} ended with status {checked.returncode}; see its error above")
+
+    result = json.loads(checked.stdout)
+    if "problem" in result:
+        raise StopError(result["problem"])
+    return bool(result["exists"])
 
 
 def check_services(configuration: StackConfig) -> list[str]:

@@ -4,8 +4,8 @@ It locks the directory and starts the broker, log, bridge and worker, then a wor
 service and the agent. It prints the endpoints, and from then on prints events such as restarts, alerts and failing
 functions. A later run on the same directory resumes where this one stopped.
 
-Guarantees: `up` itself stores only the ports, checksums and the file copies of `auto_reload.py`. Any service may be
-killed at any time, and so may `up`; the kernel then signals its children to stop.
+Guarantees: `up` itself stores only the ports, checksums, what it runs and the file copies of `auto_reload.py`. Any
+service may be killed at any time, and so may `up`; the kernel then signals its children to stop.
 
 Limits: see `loaded_items.py` for the time to load function files, `programs.py` for job files, and
 `supervisor.py` for the restart limits.
@@ -43,11 +43,14 @@ from edgewater_server.stack import console_service
 from edgewater_server.stack.controller_service import start_controller, wait_for_controller
 from edgewater_server.stack.gateway_service import start_gateway
 from edgewater_server.status.service_logs import format_log_line
+from lake.location import find_lake_of
+from lake.stores.object_store_url import is_url
 from lake.stores.paths import TABLES
 
 from .auto_reload import AutoReloader
 from .configuration import StackConfig
 from .data_folder import get_device_name, ignore_data_in_git, remember_device_name
+from .last_run import LastRun, list_parts
 from .live_alerts import LiveAlerts
 from .loaded_items import list_loaded_items
 from .log_forwarding import LogForwarder
@@ -115,6 +118,9 @@ class UpCommand:
         self._stack = Stack(
             options.directory, configuration=self._configuration, on_event=self._log_event, on_check=self._on_check
         )
+        self._last_run = LastRun(options.directory)
+        self._reported_lake = self._last_run.lake or self._stack.lake
+        """Other commands find the lake by the status, so a start that is refused must not change it."""
         self._port_chooser = PortChooser(self._stack.ports)
         self._reloader = AutoReloader(self._stack.supervisor, self._log_event)
         agents = AgentPlan(
@@ -138,6 +144,7 @@ class UpCommand:
         try:
             with self._stack:
                 self._status = StatusFile(self._stack.supervisor.run_dir, "up")
+                self._last_run.keep()
                 self._on_check()
                 addresses = self._start()
                 self._stack.supervisor.require_only(_INGESTION)
@@ -245,8 +252,7 @@ class UpCommand:
             local_port = stack.ports.reserve_configured("127.0.0.1", self._mqtt.local_port or 0)
         if self._remote_access is not None:
             port, local_port = self._remote_access.choose_broker_ports(stack, requested_port, saved_ports)
-        check_bucket(stack.lake)
-        check_migrated(stack)
+        self._check_lake()
         self._console_port = console_service.start_console(stack, saved_ports, self._host, self._print)
         addresses = stack.start(
             host=self._host,
@@ -280,6 +286,17 @@ class UpCommand:
         stack.wait_for_log_client("worker")
         wait_for_controller(stack.supervisor)
         return addresses
+
+    def _check_lake(self) -> None:
+        """Raise StopError if the lake cannot be used, or if a start would leave tables or rows behind."""
+        lake = self._stack.lake
+        exists = check_bucket(lake) if is_url(lake) else find_lake_of(Path(lake)) is not None
+        check_migrated(self._stack)
+        if not exists and not self.options.new_lake:
+            self._last_run.refuse_new_lake(lake)
+
+        self._reported_lake = lake
+        self._write_status()
 
     def _start_jobs_mapping_and_alarms(self) -> None:
         stack = self._stack
@@ -380,6 +397,11 @@ class UpCommand:
         return "; ".join(filter(None, (find_peer_problem(name, supervisor.status(name, Status)) for name in names)))
 
     def _write_status(self) -> None:
+        if self._state == "running":
+            parts = list_parts(self._stack.supervisor.services, self._programs.list_function_files())
+            self._last_run.update(self._stack.lake, parts)
+
+        lake = self._reported_lake
         addresses = self._stack.addresses
         file_warnings = {**self._configuration.unused_files(self.options.directory), **self._reloader.warnings}
         status = UpStatus(
@@ -387,7 +409,8 @@ class UpCommand:
             failure=self._failure,
             damage=self._stack.damage,
             directory=str(self.options.directory.absolute()),
-            lake=self._stack.lake if "://" in self._stack.lake else str(Path(self._stack.lake).absolute()),
+            lake=lake if is_url(lake) else str(Path(lake).absolute()),
+            notices=self._last_run.notices,
             mqtt_url="" if addresses is None else addresses.mqtt_url,
             bootstrap_servers="" if addresses is None else addresses.bootstrap_servers,
             http_urls=self._get_http_urls(),

@@ -34,6 +34,8 @@ class UpOptions:
     host: str = ""
     mqtt_port: int | None = None
     http_port: int | None = None
+    new_lake: bool = False
+    """Whether an empty lake may be created although the last run had one."""
 
 
 def apply_project(options: UpOptions) -> UpOptions:

@@ -130,7 +130,11 @@ def test_guide_keeps_history_devices_jobs_alarms_and_dashboards(kafka: Kafka, pl
 
     fleet.run(*BACKUP)
     assert not list(fleet.workspace.glob("backups/*/before-migration"))
+    assert "the last run used" not in plant.up.output
     assert plant.up.interrupt() == 0
+
+    without_sections = fleet.write("before.toml", "")
+    assert f"the last run used {BUCKET}" in fleet.run("up", "--config", without_sections, "--mqtt-port", "0", status=1)
 
 
 @pytest.mark.extended
