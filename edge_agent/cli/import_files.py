@@ -8,7 +8,7 @@ import shlex
 import sys
 import time
 import unicodedata
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -31,8 +31,7 @@ from edgewater.text.escaping import escape_lines, escape_text
 from edgewater.text.plurals import count_of, format_days
 
 if TYPE_CHECKING:
-    from edge_agent.file_import.imports.device_names import PreviewNames
-    from edge_agent.file_import.imports.import_history import PlannedImport
+    from edge_agent.file_import.imports.import_history import ImportRequest, PlannedImport
     from edge_agent.file_import.imports.import_run import ImportCounts
     from edge_agent.file_import.imports.import_store import ImportRecord
     from edgewater.file_formats import FileOptions, Plan, Question, RowSource
@@ -249,42 +248,71 @@ class _FileCommand:
         """Process the file at position `index` of the list. Raise StopError if it cannot be read."""
         raise NotImplementedError
 
+    def plan_import(
+        self, path: Path, plan: Callable[[ImportRequest], PlannedImport | Question], *, again: bool
+    ) -> PlannedImport:
+        """Call `plan` until the user has answered all its questions."""
+        from edge_agent.file_import.imports.import_history import ImportRequest, plan_query
+        from edgewater.file_formats import Question
+
+        if self.arguments.sql is not None:
+            return plan_query(self.arguments.sql, open_query(self.arguments.sql), self.arguments.gateway)
+        options = self.answers.options()
+        source = open_file_source(self.arguments, path, options)
+        device = self.arguments.device
+        while True:
+            request = ImportRequest(
+                path=path,
+                device=device or default_device_name(path),
+                named=bool(device),
+                gateway=self.arguments.gateway,
+                options=options,
+                project_zone=read_project_timezone(self.arguments.config) or "UTC",
+                again=again,
+                source=source,
+            )
+            result = plan(request)
+            if not isinstance(result, Question):
+                return result
+            options = self.answers.resolve(path, result, options)
+
 
 class _PreviewCommand(_FileCommand):
     """Prints how each file would be read (`--preview`)."""
 
     def __init__(self, arguments: argparse.Namespace) -> None:
-        from edge_agent.file_import.imports.device_names import PreviewNames
-        from edgewater.system.import_folders import STORE_NAME
+        from edge_agent.file_import.imports.preview_store import PreviewStore
 
         super().__init__(arguments)
-        target = find_import_target(arguments, asks_cluster=False)
-        self._names = PreviewNames(target.state / STORE_NAME, arguments.gateway)
+        self._store = PreviewStore(find_import_target(arguments, asks_cluster=False).state)
+
+    def process_files(self, files: Sequence[Path]) -> int:
+        try:
+            return super().process_files(files)
+        finally:
+            self._store.close()
 
     def process_file(self, path: Path, index: int) -> None:
-        from edge_agent.file_import.imports.import_history import plan_query
-        from edgewater.file_formats import Question, describe_plan, plan_file, plan_to_arguments
+        from edge_agent.file_import.imports.import_history import find_or_plan_import
+        from edgewater.file_formats import describe_plan, plan_to_arguments
 
-        if self.arguments.sql is not None:
-            query = open_query(self.arguments.sql)
-            print(_format_source_preview(query, plan_query(self.arguments.sql, query).record.plan, ""), flush=True)
+        planned = self.plan_import(path, partial(find_or_plan_import, self._store), again=self.arguments.again)
+        plan = planned.record.plan
+        device = ""
+        if self.arguments.sql is None:
+            device = planned.record.device
+            print(("\n" if index else "") + escape_text(str(path)), flush=True)
+        if planned.source:
+            print(_format_source_preview(planned.source, plan, device), flush=True)
             return
-        options = self.answers.options()
-        source = open_file_source(self.arguments, path, options)
-        zone = read_project_timezone(self.arguments.config) or "UTC"
-        plan_with = source.plan if source else partial(plan_file, path, default_zone=zone)
-        while isinstance(plan := plan_with(options), Question):
-            options = self.answers.resolve(path, plan, options)
-        print(("\n" if index else "") + escape_text(str(path)), flush=True)
-        gateway = self.arguments.gateway
-        device = self.arguments.device or self._names.resolve(default_device_name(path))
-        if source:
-            print(_format_source_preview(source, plan, device), flush=True)
-            return
+
         print(escape_lines(describe_plan(plan)))
-        for line in _format_preview_rows(plan, path, device, self._names):
+        gateway = self.arguments.gateway
+        resolve_name = partial(self._store.resolve_child, gateway) if gateway else self._store.resolve_device
+        for line in _format_preview_rows(plan, path, device, resolve_name):
             print(escape_text(line))
-        words = ["edgewater", "import", str(path), *plan_to_arguments(plan, options)]
+
+        words = ["edgewater", "import", str(path), *plan_to_arguments(plan, planned.record.options)]
         if plan.device_index is None:
             words += ["--device", device]
         if gateway:
@@ -305,7 +333,7 @@ def _format_source_preview(source: RowSource, plan: Plan, device: str) -> str:
     return "\n".join(map(escape_text, lines))
 
 
-def _format_preview_rows(plan: Plan, path: Path, device: str, device_names: PreviewNames) -> list[str]:
+def _format_preview_rows(plan: Plan, path: Path, device: str, resolve_name: Callable[[str], str]) -> list[str]:
     """Format the first rows of the file with one column per reading, as in the `wide` view."""
     from edgewater.file_formats import read_batches
     from edgewater.file_formats.planning.plan_description import format_timestamp
@@ -314,7 +342,7 @@ def _format_preview_rows(plan: Plan, path: Path, device: str, device_names: Prev
     rows: list[tuple[str, int, dict[str, str]]] = []
     for batch in read_batches(plan, path):
         for part in (*batch.numbers, *batch.texts):
-            row_device = device if part.device is None else device_names.resolve(part.device)
+            row_device = device if part.device is None else resolve_name(part.device)
             for ts_us, code, value in zip(part.ts_us, part.codes, part.values, strict=True):
                 name = part.names[code]
                 row = next(
@@ -398,36 +426,11 @@ class _ImportCommand(_FileCommand):
             )
         return status
 
-    def _plan(self, path: Path) -> PlannedImport:
-        from edge_agent.file_import.imports.import_history import ImportRequest, plan_query
-        from edgewater.file_formats import Question
-
-        if self.arguments.sql is not None:
-            return plan_query(self.arguments.sql, open_query(self.arguments.sql), self.arguments.gateway)
-        options = self.answers.options()
-        source = open_file_source(self.arguments, path, options)
-        device = self.arguments.device
-        while True:
-            request = ImportRequest(
-                path=path,
-                device=device or default_device_name(path),
-                named=bool(device),
-                gateway=self.arguments.gateway,
-                options=options,
-                project_zone=read_project_timezone(self.arguments.config) or "UTC",
-                again=self._again,
-                source=source,
-            )
-            result = self._importer.plan(request)
-            if not isinstance(result, Question):
-                return result
-            options = self.answers.resolve(path, result, options)
-
     def process_file(self, path: Path, index: int) -> None:
         from edgewater.file_formats import Question
         from edgewater.file_formats.planning.plan_description import describe_assumptions
 
-        result = self._plan(path)
+        result = self.plan_import(path, self._importer.plan, again=self._again)
         file = result.record
         if file.finished:
             unsent = "; an interrupted run left rows to send" if self._importer.had_backlog else ""

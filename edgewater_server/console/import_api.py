@@ -71,7 +71,7 @@ class ImportManager:
         except BaseException:
             self._remove(identifier)
             raise
-        file.start_preview()
+        file.start_preview(self._directory)
 
     def set_options(self, identifier: str, body: bytes) -> None:
         """Apply `{"device": ..., "options": {...}}`, and run the preview again unless it is still valid."""
@@ -84,7 +84,7 @@ class ImportManager:
         is_preview_current = file.state == "read" and requested.options == file.wanted.options
         file.wanted = requested
         if not is_preview_current:
-            file.start_preview()
+            file.start_preview(self._directory)
 
     def start_import(self, identifier: str, body: bytes) -> None:
         """Import the file with the options of its last preview, and the answer `{"overlap": ...}` if there is one."""

@@ -1,7 +1,7 @@
 """An uploaded file, its import options, and the subprocess that previews or imports it.
 
-`import_preview.py` produces the preview. The import runs `edgewater import` itself, so the result is the same as on the
-command line.
+`edge_agent/cli/console_preview.py` produces the preview. The import runs `edgewater import` itself, so the result is
+the same as on the command line.
 
 Guarantees: as for that command, an interrupted import resumes when the same file is uploaded again.
 """
@@ -83,10 +83,11 @@ class UploadedFile:
     used_s: float = field(default_factory=time.monotonic)
     _process: subprocess.Popen[str] | None = None
 
-    def start_preview(self) -> None:
+    def start_preview(self, directory: Path) -> None:
         """Start the preview process. Raise StopError if it cannot be started."""
         options = msgspec.json.encode(self.wanted.options).decode()
-        command = (sys.executable, "-P", "-m", "edgewater_server.console.import_preview", self.name, options)
+        arguments = (self.name, options, str(directory.absolute()), self.wanted.device)
+        command = (sys.executable, "-P", "-m", "edge_agent.cli.console_preview", *arguments)
         self._start("reading", command, self._collect_preview)
 
     def start_import(self, directory: Path, options: ImportOptions) -> None:

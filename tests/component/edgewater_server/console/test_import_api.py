@@ -11,13 +11,13 @@ from typing import Any
 import pytest
 from starlette.testclient import TestClient
 
-from edge_agent.cli.import_files import default_device_name
+from edge_agent.cli.console_preview import build_preview
 from edgewater.file_formats import FileOptions
 from edgewater_server.console import import_api, uploads
 from edgewater_server.console.app import ConsoleApp
-from edgewater_server.console.import_preview import build_preview, derive_device_name
 from edgewater_server.console.status_poller import StatusPoller
 from edgewater_server.console.uploads import UploadFolders
+from tests.support.fakes.import_harness import MemoryImportHarness
 from tests.support.wait import until
 
 CELLAR = """\
@@ -74,7 +74,7 @@ def test_preview_shows_raw_and_imported_values_and_unreadable_lines(page: TestCl
 def test_preview_of_line_protocol_lists_its_readings_and_unreadable_lines(tmp_path: Path) -> None:
     path = tmp_path / "dump.lp"
     path.write_bytes(b"air,room=lab temp=20.5 1767225600000000000\nair,room=K\xfcche temp=1 1767225600000000000\n")
-    preview = build_preview(path, FileOptions())
+    preview = build_preview(path, FileOptions(), tmp_path)
     assert [(column["name"], column["lands"]) for column in preview["columns"]] == [("air.lab.temp", 20.5)]
     assert (preview["device"], preview["first_at"]) == ("dump", 1767225600)
     assert preview["unreadable"]["lines"][0]["text"].startswith("air,room=K\\udcfcche")
@@ -159,10 +159,21 @@ def test_least_recently_used_and_idle_uploads_are_deleted(
     until(lambda: not list((tmp_path / "uploads").rglob("*.csv")), what="nothing left")
 
 
-@pytest.mark.parametrize("name", ["a.csv", "a.b.csv.gz", "a.ZIP", "a.xlsx", ".csv", "a"])
-def test_default_device_name_matches_the_import_command(name: str) -> None:
-    """The console may not import the agent's code, so it has its own copy of this rule."""
-    assert derive_device_name(Path(name)) == default_device_name(Path(name))
+def test_preview_has_the_zone_and_device_of_the_earlier_import(page: TestClient, tmp_path: Path) -> None:
+    harness = MemoryImportHarness(tmp_path)
+    for value, name in enumerate(["Linje Å.csv", "Linje Ö.csv"]):
+        content = b"time,power\n2024-03-13 08:00,%d\n" % value
+        (tmp_path / name).write_bytes(content)
+        harness.run_import(tmp_path / name, device="", project_zone="Asia/Tokyo")
+        (tmp_path / name).unlink()
+
+    found = wait_until_idle(page, upload_file(page, name, content + b"2024-03-13 09:00,5\n"))["found"]
+    assert found["zone"] == "Asia/Tokyo"
+    assert (found["device"], "power", found["first_at"] * 1e6, 1) in harness.rows()
+
+    (tmp_path / "lines.csv").write_text("time,line,power\n2024-03-14 08:00,Linje Ö,7\n")
+    columns = build_preview(tmp_path / "lines.csv", FileOptions(device_column="line"), tmp_path)["columns"]
+    assert columns[1]["lands"] == found["device"]
 
 
 def test_uploads_of_a_killed_console_are_deleted_but_not_those_in_use(tmp_path: Path) -> None:
@@ -185,8 +196,8 @@ def test_answers_to_several_checks_add_up_and_the_preview_says_what_is_left_out(
     path.write_text("Boiler house\n\ntime,room,t\n" + rows)
     options = FileOptions()
     for _ in range(2):
-        answer = build_preview(path, options)["question"]["answers"][-1]
+        answer = build_preview(path, options, tmp_path)["question"]["answers"][-1]
         assert answer["several"]
         options = FileOptions(**{answer["field"]: tuple(answer["value"].split("\n"))})  # as import.js does
     assert options.accept == ("series", "extremes")
-    assert "left out: 1 line above the table, from 'Boiler house'" in build_preview(path, options)["notes"]
+    assert "left out: 1 line above the table, from 'Boiler house'" in build_preview(path, options, tmp_path)["notes"]

@@ -1,4 +1,4 @@
-"""A preview names the devices as the import does."""
+"""A preview names the devices and reads the times as the import does."""
 
 from __future__ import annotations
 
@@ -40,3 +40,22 @@ def test_preview_continues_the_names_of_a_running_import(tmp_path: Path, capsys:
         earlier = store.resolve_device("Linje Ö")
         devices = preview_devices(tmp_path, capsys)
         assert devices == {7: earlier, 5: store.resolve_device("Linje Å")}
+
+
+@pytest.mark.parametrize("option", ["project_zone", "timezone"])
+def test_preview_keeps_the_zone_of_an_earlier_import(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], option: str
+) -> None:
+    path = tmp_path / "tank.csv"
+    path.write_text("time,level\n2024-03-13 10:00,5\n")
+    MemoryImportHarness(tmp_path).run_import(path, device="", **{option: "Asia/Tokyo"})
+    path.write_text(path.read_text() + "2024-03-13 11:00,6\n")
+
+    assert main(["import", str(path), "--preview", "--dir", str(tmp_path)]) == 0
+    assert "2024-03-13 02:00:00" in capsys.readouterr().out
+
+
+def test_preview_works_with_a_damaged_store(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    (tmp_path / "data" / "import").mkdir(parents=True)
+    (tmp_path / "data" / "import" / "imports.sqlite").write_bytes(b"noise" * 1000)
+    assert len(preview_devices(tmp_path, capsys)) == 2

@@ -1,9 +1,9 @@
-"""Preview how an uploaded file would be imported: its columns, or a question that the user must answer first.
+"""Preview a file that was uploaded to the console: its columns, or a question that the user must answer first.
 
-    python -m edgewater_server.console.import_preview kitchen.csv '{"timezone": "Europe/Berlin"}'    # writes JSON
+    python -m edge_agent.cli.console_preview kitchen.csv '{"timezone": "Europe/Berlin"}' edgewater-data [DEVICE]
 
-The preview reads the whole file, so it runs in its own process. The console stays responsive, and a bad file can crash
-only this process.
+The preview reads the whole file, so it runs in its own process, which writes JSON. The console stays responsive, and a
+bad file can crash only this process.
 
 Limits: COLUMNS_SHOWN columns and CHARACTERS_SHOWN per cell. The search for unreadable lines stops after CHECK_S.
 """
@@ -12,12 +12,17 @@ from __future__ import annotations
 
 import sys
 import time
+from contextlib import closing
 from itertools import islice
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
+from edge_agent.cli.import_files import default_device_name
+from edge_agent.cli.server_features import open_line_protocol
+from edge_agent.file_import.imports.import_history import ImportRequest, find_or_plan_import
+from edge_agent.file_import.imports.preview_store import PreviewStore
 from edgewater.errors import EdgewaterError
 from edgewater.file_formats import (
     FileBatch,
@@ -28,17 +33,15 @@ from edgewater.file_formats import (
     Question,
     RejectedRow,
     is_line_protocol_file,
-    plan_file,
 )
 from edgewater.file_formats.planning.ambiguity import Answer, apply_answer
 from edgewater.file_formats.planning.source_summary import summarize_source
 from edgewater.file_formats.reading.blocks import Block, blocks
 from edgewater.file_formats.reading.reader import read_batches, reading_name
 from edgewater.protocol.decoding_types import prepare_type
-from edgewater.protocol.names import sanitize_device_name
 from edgewater.settings.project import read_project_timezone
 
-__all__ = ["build_preview", "derive_device_name"]
+__all__ = ["build_preview"]
 
 COLUMNS_SHOWN = 200
 CHARACTERS_SHOWN = 200
@@ -46,26 +49,49 @@ SAMPLE_ROWS_MAX = 200
 LINES_SHOWN = 5
 CHECK_S = 5.0
 _MAPPING_NOTE = "for the devices and names of live rows, import it on the command line with --mapping NAME"
-_COMPRESSED_SUFFIXES = {".gz", ".bz2", ".xz", ".zip"}
 
 
-def build_preview(path: Path, options: FileOptions) -> dict[str, Any]:
-    """Return a `question`, or the `columns` with their first values. Raise StopError if the file is unreadable."""
-    source = _open_line_protocol(path, options) if is_line_protocol_file(path, options) else None
-    zone = read_project_timezone(None) or "UTC"  # The console passes it on in the environment.
-    plan = source.plan(options) if source else plan_file(path, options, default_zone=zone)
-    if isinstance(plan, Question):
-        answers = [_describe_answer(answer, options) for answer in plan.answers]
-        return {"question": {"subject": plan.subject.removeprefix(f"{path}: "), "answers": answers}}
-    if source:
-        return _describe_line_protocol(source, plan, path)
+def build_preview(path: Path, options: FileOptions, directory: Path, device: str = "") -> dict[str, Any]:
+    """Return a `question`, or the `columns` with their first values. Raise StopError if the file is unreadable.
+
+    The earlier imports of the stack in `directory` count as they do for the import.
+    """
+    request = ImportRequest(
+        path=path,
+        device=device or default_device_name(path),
+        named=bool(device),
+        options=options,
+        project_zone=read_project_timezone(None) or "UTC",  # The console passes it on in the environment.
+        source=open_line_protocol(path, options.device_column) if is_line_protocol_file(path, options) else None,
+    )
+    with closing(PreviewStore(directory / "import")) as store:
+        planned = find_or_plan_import(store, request)
+        if isinstance(planned, Question):
+            answers = [_describe_answer(answer, options) for answer in planned.answers]
+            return {"question": {"subject": planned.subject.removeprefix(f"{path}: "), "answers": answers}}
+
+        record = planned.record
+        # The page shows this name again when the user clears their own.
+        default_device = store.resolve_device(default_device_name(path)) if device else record.device
+        if request.source:
+            preview = _describe_line_protocol(request.source, record.plan)
+        else:
+            preview = _describe_table(record.plan, path, record.options, store)
+    return {**preview, "device": default_device if record.plan.device_index is None else None}
+
+
+def _describe_table(plan: Plan, path: Path, options: FileOptions, store: PreviewStore) -> dict[str, Any]:
+    columns = _describe_columns(plan, path)
+    for column in columns:
+        if column["meaning"] == "device" and column["lands"]:
+            column["lands"] = store.resolve_device(column["lands"])
+
     return {
-        "columns": _describe_columns(plan, path),
+        "columns": columns,
         "more_columns": max(0, len(plan.header) - COLUMNS_SHOWN),
         "rows": plan.row_count,
         "first_at": plan.first_us / 1e6,
         "last_at": plan.last_us / 1e6,
-        "device": None if plan.device_index is not None else sanitize_device_name(derive_device_name(path)),
         "zone": plan.time.zone,
         "zone_is_open": bool(options.timezone) or any(note.endswith("(--timezone)") for note in plan.notes),
         "notes": [_truncate(note) for note in plan.notes if not note.endswith("(--timezone)")]
@@ -74,13 +100,7 @@ def build_preview(path: Path, options: FileOptions) -> dict[str, Any]:
     }
 
 
-def _open_line_protocol(path: Path, options: FileOptions) -> FileSource:
-    from stream_jobs.mappings.history.mapped_file import open_line_protocol  # Tables need none of the mappings.
-
-    return open_line_protocol(path, options.device_column)
-
-
-def _describe_line_protocol(source: FileSource, plan: Plan, path: Path) -> dict[str, Any]:
+def _describe_line_protocol(source: FileSource, plan: Plan) -> dict[str, Any]:
     """Return the preview of a file without columns, whose readings take their place."""
     summary = summarize_source(source, plan)
     columns = [
@@ -93,7 +113,6 @@ def _describe_line_protocol(source: FileSource, plan: Plan, path: Path) -> dict[
         "rows": summary.rows,
         "first_at": summary.first_us / 1e6,
         "last_at": summary.last_us / 1e6,
-        "device": None if plan.device_index is not None else sanitize_device_name(derive_device_name(path)),
         "zone": "UTC",
         "zone_is_open": False,
         "notes": [*map(_truncate, (*plan.notes, *source.list_notes())), _MAPPING_NOTE],
@@ -117,11 +136,6 @@ def _describe_answer(answer: Answer, options: FileOptions) -> dict[str, Any]:
     if several and value:
         value = "\n".join(getattr(apply_answer(options, answer.field, value), answer.field))
     return {**msgspec.to_builtins(answer), "value": value, "several": several}
-
-
-def derive_device_name(path: Path) -> str:
-    """Return the default device name for a file without a device column, as `edgewater import` derives it."""
-    return (Path(path.stem) if path.suffix.lower() in _COMPRESSED_SUFFIXES else path).stem
 
 
 def _describe_columns(plan: Plan, path: Path) -> list[dict[str, Any]]:
@@ -175,7 +189,7 @@ def _get_imported_value(meaning: str, index: int, plan: Plan, block: Block, batc
     if meaning == "time":
         return next((part.ts_us[0] / 1e6 for part in parts if part.ts_us), None)
     if meaning == "device":
-        return sanitize_device_name(cell)
+        return cell
     if meaning in ("reading", "value"):
         reading = next(reading for reading in plan.columns if reading.index == index)
         name = reading_name(plan, reading, [block.columns[part][0] for part in plan.name_indexes])
@@ -205,9 +219,10 @@ def _truncate(text: str) -> str:
     return text if len(text) <= CHARACTERS_SHOWN else text[:CHARACTERS_SHOWN] + "…"
 
 
-def _main(name: str, options: str) -> None:
+def _main(name: str, options: str, directory: str, device: str = "") -> None:
     try:
-        preview = build_preview(Path(name), msgspec.json.decode(options, type=prepare_type(FileOptions)))
+        file_options = msgspec.json.decode(options, type=prepare_type(FileOptions))
+        preview = build_preview(Path(name), file_options, Path(directory), device)
     except EdgewaterError as error:
         preview = {"error": str(error)}
     sys.stdout.buffer.write(msgspec.json.encode(preview))
