@@ -15,6 +15,7 @@ from pathlib import Path
 import msgspec
 
 from edgewater.errors import StopError
+from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.status.decoding import load_status
 from edgewater.status.services import UpStatus
@@ -131,7 +132,7 @@ def _normalize(lake: str, directory: Path) -> str:
 def _read_record(directory: Path) -> _Record | None:
     try:
         return msgspec.convert(json.loads((directory / _RECORD_FILE).read_bytes()), type=prepare_type(_Record))
-    except (OSError, ValueError, msgspec.ValidationError):
+    except (OSError, ValueError, *DECODE_ERRORS):
         return None
 
 

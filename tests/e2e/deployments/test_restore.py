@@ -41,7 +41,7 @@ def test_device_keeps_newer_changes_until_they_are_repeated_or_overwritten(tmp_p
         (backup,) = backups_in(tmp_path / "copies")
         output = fleet.run("restore", backup)
         assert time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(read_manifest(backup).at)) in output
-        for word in ("revocations", "erasures", "registry", "passwords", "secrets", "--overwrite"):
+        for word in ("revocations", "replacements", "erasures", "registry", "passwords", "secrets", "--overwrite"):
             assert word in output
         assert (fleet.data_dir / "controller" / "restored").exists()
         up.start()
