@@ -462,8 +462,16 @@ class Agent:
         deployment_problem = "" if self._deployments is None else self._deployments.problem
         run_problem = "" if self._single_run is None else self._single_run.problem
         restart_problem = "" if self._watchdog is None else self._watchdog.problem
+        dead_threads = [notice["text"] for notice in self._status.threads.list_notices()]
         self.sender.health_reporter.other_problem = join_problems(
-            (certificate_problem, deployment_problem, run_problem, self._supervisor.problem, restart_problem)
+            (
+                certificate_problem,
+                deployment_problem,
+                run_problem,
+                self._supervisor.problem,
+                restart_problem,
+                *dead_threads,
+            )
         )
         self._report_stuck_calls()
         self._status.write(self._build_status(state))

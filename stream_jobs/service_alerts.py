@@ -1,8 +1,8 @@
 """Keep the service alerts that a service writes to its status file: problems that an operator should look at.
 
-`edgewater_server/status/service_alerts.py` reads them. Their JSON keys say "alarm", because releases stored them so.
+Their JSON keys say "alarm", because releases stored them so.
 
-Limits: all alerts are counted, but only the last ALERTS_MAX are kept. They are lost when the process exits.
+Limits: all alerts are counted, but only the last ALERTS_MAX are kept. Only a `DataLoss` outlasts the process.
 """
 
 from __future__ import annotations
@@ -10,13 +10,24 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Sequence
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Self
 
-from edgewater.status.base import Alert
+from edgewater.status.base import Alert, Loss
 
-__all__ = ["ServiceAlertLog"]
+__all__ = ["DataLoss", "ServiceAlertLog"]
 
 ALERTS_MAX = 20
+
+
+class DataLoss(str):  # noqa: SLOT000 - it has an attribute
+    """The text of an alert that reports lost data. The latest one of each `place` is also a condition."""
+
+    place: str
+
+    def __new__(cls, text: str, place: str = "log") -> Self:
+        loss = super().__new__(cls, text)
+        loss.place = place
+        return loss
 
 
 class _Alert(NamedTuple):
@@ -30,11 +41,14 @@ class ServiceAlertLog:
     def __init__(self) -> None:
         self.count = 0
         self.latest: deque[_Alert] = deque(maxlen=ALERTS_MAX)
+        self._losses: dict[str, Loss] = {}
 
     def record(self, text: str, at_s: float) -> None:
         """Keep an alert that the caller has reported in its own way. `at_s` is a Unix time."""
         self.count += 1
-        self.latest.append(_Alert(at_s, text))
+        self.latest.append(_Alert(at_s, str(text)))
+        if isinstance(text, DataLoss):
+            self._losses[text.place] = Loss(at=at_s, text=str(text))
 
     def raise_alert(self, text: str, at_s: float, logger: logging.Logger) -> None:
         """Log an alert with the service's logger, and keep it."""
@@ -45,4 +59,4 @@ class ServiceAlertLog:
         """`conditions` are problems that still hold. They are shown as warnings for as long as they are passed."""
         alerts = list(self.latest)  # Another thread may add one during a loop over the deque itself.
         entries = [Alert(at=alert.at_s, text=alert.text) for alert in alerts]
-        return {"alarm_count": self.count, "alarms": [*conditions, *entries]}
+        return {"alarm_count": self.count, "alarms": [*conditions, *entries], "losses": self._losses.copy()}

@@ -24,7 +24,6 @@ from edgewater.protocol.decoding_types import prepare_type
 __all__ = [
     "INTERVAL_MAX_S",
     "PROBLEM_CHARACTERS_MAX",
-    "RECENT_DROP_S",
     "HealthReport",
     "decode_report",
     "encode_report",
@@ -38,8 +37,6 @@ _VERSION = 1
 MESSAGE_BYTES_MAX = 4 * 1024
 PROBLEM_CHARACTERS_MAX = 300
 INTERVAL_MAX_S = 7 * 86_400
-RECENT_DROP_S = 60.0
-"""A device counts as dropping rows for this long after a report in which `rows_dropped` has grown."""
 
 _SEPARATOR = " | "
 _BEFORE_FUNCTION = re.compile(r" \| (?=functions? )")

@@ -8,7 +8,7 @@ from typing import Any, NotRequired, TypedDict
 from edgewater.text.plurals import count_of
 
 from .base import Count, Status
-from .problems import Problem
+from .conditions import Condition
 
 __all__ = ["AgentStatus", "DeploymentEntry", "DeploymentsEntry", "FunctionEntry"]
 
@@ -96,7 +96,7 @@ class AgentStatus(Status):
             return f"no bridge answers at {self.connected}"
         return super().describe_blocker()
 
-    def find_problems(self, part: str) -> Iterator[Problem]:
+    def find_problems(self, part: str) -> Iterator[Condition]:
         yield from super().find_problems(part)
 
         for function in self.functions:
@@ -104,7 +104,7 @@ class AgentStatus(Status):
                 continue
 
             failures = f"{function['failed']:,} of {count_of(function['calls'], 'call')} failed"
-            yield Problem(
+            yield Condition(
                 part,
                 f"function {function['name']}",
                 f"fails: {function['last_error']}",

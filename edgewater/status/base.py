@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import zlib
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Annotated, Any, ClassVar, NotRequired, Self, TypedDict
 
 import msgspec
 
-from edgewater.system.notices import Notice
+from edgewater.settings.unmatched_names import WARNINGS_MAX, UnmatchedName
+from edgewater.system.notices import NOTICES_MAX, Notice
 
-from .problems import Problem
+from .conditions import Condition, Level, make_warning
 
-__all__ = ["COUNT_MAX", "Alert", "Count", "Number", "Status", "Time", "UnmatchedNameEntry"]
+__all__ = ["COUNT_MAX", "Alert", "Count", "Loss", "Number", "Status", "Time", "UnmatchedNameEntry"]
 
 # JSON can hold NaN, infinity and huge integers. Within these bounds a number can be computed with and displayed.
 COUNT_MAX = 10**18
@@ -23,10 +25,18 @@ Time = Annotated[float, msgspec.Meta(ge=-1e10, le=1e11)]
 
 _WRITTEN_AS_NULL = ("last_drop", "warnings")
 """Earlier releases go by which keys are present, so a field that is None is left out, except for these."""
+_UNMARKED_ALERT_KINDS = ("damage", "dead letters", "maintenance")
+"""Earlier releases write these alerts as plain warnings."""
+_LASTING_ALERTS_MAX = 5
 
 
 class Alert(TypedDict):
     at: NotRequired[Time]
+    text: str
+
+
+class Loss(TypedDict):
+    at: Time
     text: str
 
 
@@ -45,14 +55,16 @@ class UnmatchedNameEntry(TypedDict):
 class Status(msgspec.Struct):
     """A service's status. Every field has a default, because another release may not write it.
 
-    `StatusFile` fills in `name`, `pid`, `started_at`, `at`, `sharing_problem` and `problem_starts`.
+    `StatusFile` fills in `name`, `pid`, `started_at`, `at`, `sharing_problem` and `problem_starts`. It also adds
+    failed threads to `notices`, and the `losses` of earlier processes.
 
     Attributes:
         ready: Whether the service can work. If it is None, that follows from `waiting_for`.
         alarms: The latest service alerts. A plain string is a condition that still holds.
+        losses: The latest loss of data at each place where the service has recently found one.
         warnings: The settings that match nothing, or None until the first check is complete.
         declared_tables: The tables that the service writes. Settings may name them before they have rows.
-        problem_starts: When each current problem started, by its `local_key`.
+        problem_starts: When each current condition started, by its `local_key`.
         unreadable: Why the reader has had to leave out all or part of the status.
     """
 
@@ -69,6 +81,7 @@ class Status(msgspec.Struct):
     damage: Sequence[str] = ()
     alarms: Sequence[Alert | str] = ()
     alarm_count: Count | None = None
+    losses: dict[str, Loss] = msgspec.field(default_factory=dict)
     notices: Sequence[Notice] = ()
     warnings: Sequence[UnmatchedNameEntry] | None = ()
     declared_tables: Sequence[str] = ()
@@ -82,6 +95,7 @@ class Status(msgspec.Struct):
         for key, value in msgspec.structs.asdict(self).items():
             if value is not None or key in _WRITTEN_AS_NULL:
                 document[key] = list(value) if isinstance(value, tuple) else value
+        document["notices"] = [_encode_notice(notice) for notice in self.notices]
         return document
 
     def describe_blocker(self) -> str:
@@ -92,20 +106,53 @@ class Status(msgspec.Struct):
         """Return the state of the connections that the service needs in order to be ready, or ""."""
         return ""
 
-    def find_problems(self, part: str) -> Iterator[Problem]:
+    def find_problems(self, part: str) -> Iterator[Condition]:
         """Yield the problems that the fields show, for a service called `part`. Each kind adds its own."""
         if blocker := self.describe_blocker():
-            yield Problem(part, part, f"does not work: {blocker}", cause="blocked")
+            yield Condition(part, part, f"does not work: {blocker}", cause="blocked")
 
-    def find_damage(self, part: str) -> Iterator[Problem]:
+    def find_damage(self, part: str) -> Iterator[Condition]:
         """Yield the problems of the service's files. Unlike the others, these outlast its process."""
         for message in self.damage:
             checksum = zlib.crc32(message.encode(errors="replace"))
-            yield Problem(part, part, f"reports that {message}", cause=f"damage-{checksum:08x}")
+            yield Condition(part, part, f"reports that {message}", cause=f"damage-{checksum:08x}", at_once=True)
 
-    def add_start(self, problem: Problem) -> Problem:
-        """Return one of this status's problems with the start that its writer has recorded."""
-        return msgspec.structs.replace(problem, since=self.problem_starts.get(problem.local_key))
+    def find_warnings(self, part: str) -> Iterator[Condition]:
+        """Yield the conditions of all levels below "problem". Each kind adds its own."""
+        for place, loss in self.losses.items():
+            text = f"{part}: {loss['text']}"
+            yield make_warning(part, "loss", place, text, "alert", since=loss["at"], version=text, is_single_loss=True)
+
+        if lasting := [text for at_s, text in self.list_alerts() if at_s is None and text not in self.damage]:
+            text = f"{part}: {'; '.join(lasting[:_LASTING_ALERTS_MAX])}"
+            yield make_warning(part, "alert", "", text, "alert", version=str(len(lasting)))
+
+        counts = Counter[Level]()
+        for notice in self.notices:
+            level = _get_level(notice)
+            counts[level] += 1
+            if counts[level] <= NOTICES_MAX:
+                yield make_warning(
+                    part, notice["kind"], notice["name"], notice["text"], level, job=notice.get("job", "")
+                )
+
+        for entry in (self.warnings or ())[:WARNINGS_MAX]:
+            name = UnmatchedName(**entry)
+            yield make_warning(
+                part, name.kind, name.name, str(name), setting=name.setting, nearest=name.nearest, job=name.job
+            )
+
+        if self.sharing_problem:
+            text = f"other machines cannot see the status of {part}: {self.sharing_problem}"
+            yield make_warning(part, "service", part, text, setting="status")
+
+    def list_alerts(self) -> list[tuple[float | None, str]]:
+        """Return the time and the text of each service alert, oldest first. One without a time still holds."""
+        return [(None, alert) if isinstance(alert, str) else (alert.get("at"), alert["text"]) for alert in self.alarms]
+
+    def add_start(self, condition: Condition) -> Condition:
+        """Return one of this status's conditions with the start that its writer has recorded."""
+        return msgspec.structs.replace(condition, since=self.problem_starts.get(condition.local_key, condition.since))
 
     def shift(self, offset_s: float) -> Self:
         """Return the status with its times converted to a clock that is `offset_s` ahead."""
@@ -119,5 +166,14 @@ class Status(msgspec.Struct):
             at=self.at + offset_s,
             started_at=None if self.started_at is None else self.started_at + offset_s,
             alarms=alerts,
+            losses={place: loss | {"at": loss["at"] + offset_s} for place, loss in self.losses.items()},
             problem_starts={key: start + offset_s for key, start in self.problem_starts.items()},
         )
+
+
+def _encode_notice(notice: Notice) -> Notice:
+    return notice | {"level": "warning", "is_alert": True} if notice["level"] == "alert" else notice
+
+
+def _get_level(notice: Notice) -> Level:
+    return "alert" if notice.get("is_alert") or notice["kind"] in _UNMARKED_ALERT_KINDS else notice["level"]

@@ -7,10 +7,11 @@ from typing import Any, NotRequired, Self, TypedDict
 
 import msgspec
 
+from edgewater.settings.unmatched_names import WARNINGS_MAX
 from edgewater.text.plurals import count_of
 
 from .base import Count, Status, Time
-from .problems import Problem
+from .conditions import Condition, make_warning
 
 __all__ = [
     "DropEntry",
@@ -84,19 +85,22 @@ class MqttStatus(Status):
     refused_clients: Sequence[RefusedClientEntry] = ()
     journal_problems: Sequence[JournalProblemEntry] = ()
 
-    def find_problems(self, part: str) -> Iterator[Problem]:
+    def find_problems(self, part: str) -> Iterator[Condition]:
         yield from super().find_problems(part)
 
         if self.last_drop is not None and self.at - self.last_drop["at"] < _RECENT_DROP_S:
             text = f"drops messages: {self.last_drop['text']}"
-            yield Problem(part, part, text, cause="drops", count=count_of(self.dropped, "time"))
+            yield Condition(part, part, text, cause="drops", count=count_of(self.dropped, "time"))
 
         for entry in self.journal_problems:
-            yield Problem(part, part, entry["text"], cause=entry["cause"], name=entry["mapping"], at_once=True)
+            is_loss = entry["cause"] in ("journal-full", "journal-damaged")
+            yield Condition(
+                part, part, entry["text"], entry["cause"], name=entry["mapping"], at_once=True, is_single_loss=is_loss
+            )
 
         clients = [client for client in self.refused_clients if not is_warning(client)]
         for client in clients[:_REFUSED_NAMED_MAX]:
-            yield Problem(
+            yield Condition(
                 part,
                 part,
                 describe_refusal(client),
@@ -108,7 +112,14 @@ class MqttStatus(Status):
             )
         if (unnamed := len(clients) - _REFUSED_NAMED_MAX) > 0:
             text = f"refuses at least {count_of(unnamed, 'more client')}; its log names them"
-            yield Problem(part, part, text, cause="refuses-more", mild=True)
+            yield Condition(part, part, text, cause="refuses-more", mild=True)
+
+    def find_warnings(self, part: str) -> Iterator[Condition]:
+        yield from super().find_warnings(part)
+
+        for client in [*filter(is_warning, self.refused_clients)][:WARNINGS_MAX]:
+            text = f"{part} {describe_refusal(client)} ({count_of(client['count'], 'time')})"
+            yield make_warning(part, "client", client["address"], text, cause=client["device"] or "warning")
 
     def shift(self, offset_s: float) -> Self:
         last_drop = None if self.last_drop is None else {**self.last_drop, "at": self.last_drop["at"] + offset_s}

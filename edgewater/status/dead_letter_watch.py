@@ -44,7 +44,7 @@ class DeadLetterWatch:
 
             if len(source.rises_s) == _RISES_MIN:
                 text = f"{name} keeps rejecting messages ({count:,} dead letters); see `edgewater dead-letters list`"
-                warnings.append(Notice(level="warning", kind=DEAD_LETTERS, name=name, text=text))
+                warnings.append(Notice(level="alert", kind=DEAD_LETTERS, name=name, text=text))
         return warnings
 
 

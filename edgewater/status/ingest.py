@@ -5,8 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import NotRequired, Required, TypedDict
 
+from edgewater.errors import quote_value
+from edgewater.settings.unmatched_names import WARNINGS_MAX
+from edgewater.text.units import format_duration
+
 from .base import Count, Number, Status, Time
-from .problems import Problem
+from .conditions import Condition, make_warning
 
 __all__ = [
     "BridgeStatus",
@@ -57,7 +61,7 @@ class SourceStatus(Status):
         states = f"MQTT: {self.mqtt}; log: {self.log}"
         return f"{states}; {self.log_error}" if self.log_error else states
 
-    def find_problems(self, part: str) -> Iterator[Problem]:
+    def find_problems(self, part: str) -> Iterator[Condition]:
         if self.describe_blocker():
             yield from super().find_problems(part)
             return
@@ -65,7 +69,7 @@ class SourceStatus(Status):
         for broker in self.brokers:
             if broker["state"] != "connected":
                 subject = f"{part}: MQTT broker {broker['broker']}"
-                yield Problem(part, subject, f"is {broker['state']}", cause=f"broker-{broker['broker']}")
+                yield Condition(part, subject, f"is {broker['state']}", cause=f"broker-{broker['broker']}")
 
 
 class BridgeStatus(SourceStatus):
@@ -167,14 +171,14 @@ class MappingStatus(SourceStatus):
                 return not (own_ids and source_ids and own_ids.isdisjoint(source_ids))
         return False
 
-    def find_problems(self, part: str) -> Iterator[Problem]:
+    def find_problems(self, part: str) -> Iterator[Condition]:
         yield from super().find_problems(part)
         if self.broken_links:
             text = f"gets no answer from {', '.join(self.broken_links)}; it leaves its mappings to a partner that does"
-            yield Problem(part, part, text, cause="links")
+            yield Condition(part, part, text, cause="links")
         if self.config_error:
             text = f"cannot load the saved mappings: {self.config_error}; their last good version is in use"
-            yield Problem(part, part, text, cause="config")
+            yield Condition(part, part, text, cause="config")
 
 
 class DeviceEntry(TypedDict, total=False):
@@ -229,3 +233,12 @@ class DevicesStatus(Status):
     longest_send_interval_s: Number = 0.0
     wrong_clocks: Sequence[WrongClockEntry] = ()
     devices: Sequence[DeviceEntry] = ()
+
+    def find_warnings(self, part: str) -> Iterator[Condition]:
+        yield from super().find_warnings(part)
+
+        for entry in self.wrong_clocks[:WARNINGS_MAX]:
+            device, offset_s = entry["device"], entry["offset_s"]
+            offset = f"{format_duration(abs(offset_s))} {'ahead of' if offset_s > 0 else 'behind'}"
+            text = f"the clock of device {quote_value(device)} is {offset} the server's; check its time and time zone"
+            yield make_warning(part.removesuffix(f"-{self.kind}"), "device", device, text, setting="clock")

@@ -10,7 +10,7 @@ import msgspec
 from edgewater.text.plurals import count_of
 
 from .base import Count, Number, Status, Time
-from .problems import Problem
+from .conditions import Condition, make_warning
 
 __all__ = [
     "STOPPED_JOB",
@@ -112,14 +112,24 @@ class TableHostStatus(Status):
     slots: Sequence[int] | None = None
     tables: Sequence[DerivedTableEntry] = ()
 
-    def find_problems(self, part: str) -> Iterator[Problem]:
+    def find_problems(self, part: str) -> Iterator[Condition]:
         yield from super().find_problems(part)
 
         for table in self.tables:
             if problem := table["problem"]:
                 subject = f"table {table['table']} of job {table['job']}"
                 text = f"is {problem}" if problem.startswith("paused") else f"fails: {problem}"
-                yield Problem(part, subject, text, cause="fails", kind="table", name=table["table"], at_once=True)
+                yield Condition(part, subject, text, cause="fails", kind="table", name=table["table"], at_once=True)
+
+    def find_warnings(self, part: str) -> Iterator[Condition]:
+        yield from super().find_warnings(part)
+
+        # These are not problems, since an incomplete range stays for good.
+        for table in self.tables:
+            if table["notes"]:
+                name, job = table["table"], table["job"]
+                text = f"table {name} of job {job}: {table['notes']}"
+                yield make_warning(part, "results", name, text, setting=f"job {job}", job=job)
 
 
 class EngineStatus(TableHostStatus):
@@ -164,12 +174,12 @@ class WorkerStatus(TableHostStatus):
     catalog: CatalogJobs | None = None
     runner: RunnerEntry | None = None
 
-    def find_problems(self, part: str) -> Iterator[Problem]:
+    def find_problems(self, part: str) -> Iterator[Condition]:
         yield from super().find_problems(part)
 
         for failure in self.failing:
             dead_letters = failure["batches"]
-            yield Problem(
+            yield Condition(
                 part,
                 f"step {failure['step']} of job {self.job or part}",
                 f"fails: {failure['last_error']}",

@@ -9,7 +9,7 @@ from typing import Any, NotRequired, TypedDict
 import msgspec
 
 from .base import Count, Number, Status, Time
-from .problems import Problem
+from .conditions import Condition, make_warning
 
 __all__ = [
     "AlarmsStatus",
@@ -51,7 +51,7 @@ class RowRates(TypedDict):
 
 
 class HistoryEntry(TypedDict):
-    """The contents of an `OverviewHistory`."""
+    """The contents of an `OverviewHistory`. `since` is empty, but earlier releases require it."""
 
     rates: list[RowRates]
     since: dict[str, Time | None]
@@ -69,6 +69,12 @@ class UpStatus(Status):
     saved_files: Sequence[SavedFileEntry] = ()
     history: HistoryEntry | None = None
     services: Sequence[SupervisedService] = ()
+
+    def find_warnings(self, part: str) -> Iterator[Condition]:
+        yield from super().find_warnings(part)
+
+        for entry in self.saved_files:
+            yield make_warning(part, "file", entry["path"], entry["warning"], cause="not-in-effect")
 
 
 class OpenAlarm(TypedDict):
@@ -98,9 +104,11 @@ class AlarmsStatus(Status):
         matches = map(_RECEIVER_FAILURE.fullmatch, self.failing_receivers)
         return [(match["name"], match["reason"]) for match in matches if match]
 
-    def find_problems(self, part: str) -> Iterator[Problem]:
+    def find_problems(self, part: str) -> Iterator[Condition]:
         for name, reason in self.list_receiver_failures():
-            yield Problem(part, f"receiver [to.{name}]", f"fails: {reason}", cause="fails", kind="receiver", name=name)
+            yield Condition(
+                part, f"receiver [to.{name}]", f"fails: {reason}", cause="fails", kind="receiver", name=name
+            )
 
         # `waiting_for` repeats the failing receivers, and may be cut. The service has a problem only if there is more.
         if not "; ".join(self.failing_receivers).startswith(self.waiting_for):
@@ -125,14 +133,14 @@ class ControllerStatus(Status):
     sent_file_bytes: Count = 0
     deployment_problems: Sequence[DeploymentProblem] = ()
 
-    def find_problems(self, part: str) -> Iterator[Problem]:
+    def find_problems(self, part: str) -> Iterator[Condition]:
         yield from super().find_problems(part)
 
         for entry in self.deployment_problems:
             name = entry["deployment"]
             is_about_devices = entry["kind"] == "devices"
             subject = f"deployment {name}" if is_about_devices else f"the rollout of {name}"
-            yield Problem(
+            yield Condition(
                 part, subject, entry["text"], cause=entry["kind"], kind="deployment", name=name, mild=is_about_devices
             )
 

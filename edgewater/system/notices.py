@@ -1,4 +1,4 @@
-"""The warnings and notes that a service lists under the key `notices` of its status."""
+"""The conditions that a service lists under the key `notices` of its status."""
 
 from __future__ import annotations
 
@@ -7,21 +7,23 @@ from typing import Literal, NotRequired, TypedDict
 __all__ = ["NOTICES_MAX", "Notice"]
 
 NOTICES_MAX = 50
-"""Readers show at most this many warnings of one service, and as many notes."""
+"""Readers show at most this many notices of each level for one service."""
 
 
 class Notice(TypedDict):
-    """A condition that holds now. Neither level changes an exit status or a health probe.
+    """A condition that holds now. No level changes an exit status or a health probe.
 
     Attributes:
-        level: A warning keeps the stack from being called well. A note needs no action, and is only shown.
+        level: See `edgewater.status.conditions.Level`. Choose "alert" if data is lost or at risk.
         kind: The kind of thing that it is about, such as "retention".
         name: The name of that thing. Notices with the same level, kind and name are shown once.
         text: A sentence that stands alone.
+        is_alert: Marks an alert in a status file, where its level is "warning" because earlier releases know no other.
     """
 
-    level: Literal["warning", "note"]
+    level: Literal["alert", "warning", "note"]
     kind: str
     name: str
     text: str
     job: NotRequired[str]
+    is_alert: NotRequired[bool]

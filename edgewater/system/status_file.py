@@ -29,8 +29,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
 from edgewater.errors import LimitError
+from edgewater.status.loss_record import LossRecord
 from edgewater.system.atomic_files import Sync, open_replacement
 from edgewater.system.health import process_health
+from edgewater.system.thread_failures import ThreadWatch
 
 if TYPE_CHECKING:
     from edgewater.status.base import Status
@@ -96,22 +98,32 @@ class StatusFile:
         if self.path is not None:
             self.path.parent.mkdir(parents=True, exist_ok=True)
             self._file = _link_to_shared_memory(self.path)
+        self.threads = ThreadWatch(name)
+        self._losses = LossRecord(None if self.path is None else self.path.with_suffix(".losses"), self._started_at)
 
     def keep_next(self) -> None:
         """Save the next status to disk without waiting for the interval, as before a shutdown."""
         self._saved_at_s = float("-inf")
 
     def stamp(self, status: Status) -> Status:
-        """Return a copy of `status` with this process's identity, the time, and the start of each problem."""
+        """Return a copy of `status` with this process's identity, the time, and the start of each condition."""
         stamped = copy.copy(status)
         stamped.name = self._name
         stamped.pid = os.getpid()
         stamped.started_at = self._started_at
         stamped.at = time.time()
+        if self._is_service:
+            stamped.notices = [*self.threads.list_notices(), *status.notices]
+            stamped.losses = self._losses.update(status.losses, stamped.at)
+            if _sink is not None and _sink.problem:
+                stamped.sharing_problem = _sink.problem
 
-        problems = [*stamped.find_problems(self._name), *stamped.find_damage(self._name)]
-        keys = [problem.local_key for problem in problems[:_PROBLEM_STARTS_MAX]]
-        stamped.problem_starts = {key: self._problem_starts.get(key, stamped.at) for key in keys}
+        name = self._name
+        conditions = [*stamped.find_problems(name), *stamped.find_damage(name), *stamped.find_warnings(name)]
+        stamped.problem_starts = {
+            condition.local_key: self._problem_starts.get(condition.local_key, condition.since or stamped.at)
+            for condition in conditions[:_PROBLEM_STARTS_MAX]
+        }
         return stamped
 
     def write(self, status: Status, *, is_heartbeat: bool = True) -> None:
@@ -124,8 +136,6 @@ class StatusFile:
         sink = _sink if self._is_service else None
         if self.path is None and sink is None:
             return
-        if sink is not None and sink.problem:
-            status.sharing_problem = sink.problem
 
         data = json.dumps(status.to_document(), separators=(",", ":")).encode()
         if sink is not None and len(data) <= self._bytes_max:

@@ -3,7 +3,8 @@
 A problem counts from the time when this service first saw it, in steady time. It has cleared when it has been absent
 for the rule's `ends_after`, while its service or device was able to report it. The `reading` of its alarm is its key.
 
-Problems of a device and its children that begin together share one alarm, which ends with the last of them.
+Problems of a device and its children that begin together share one alarm, which ends with the last of them. So do
+damaged files. A single loss of data is raised at once.
 
 Guarantees: nothing is raised that a `silent` rule or a built-in alarm tells the same receivers. Problems of receivers
 are left to the built-in alarms, so that a message cannot keep its own cause alive.
@@ -20,7 +21,7 @@ import msgspec
 
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.names import get_gateway
-from edgewater.status.problems import Problem
+from edgewater.status.conditions import Condition
 from edgewater.text.plurals import count_of
 from lake.devices.expectation import may_be_silent
 from stream_jobs.jobs.state_store import TOMBSTONE, StateEntries
@@ -63,6 +64,13 @@ class _Tracked(msgspec.Struct):
         """The device or its gateway, or "" for a problem of the server."""
         return get_gateway(self.device) or self.device
 
+    @property
+    def group(self) -> str:
+        """The name that problems have in common if they may share an alarm."""
+        if self.key.endswith(":dropped"):
+            return self.key  # Its alarm lasts an hour, and would hide the device's next problems.
+        return "damage:" if self.key.startswith("damage:") else self.family or self.key
+
 
 class _Stack:
     """The status of one evaluation, with the indexes that the rules need."""
@@ -80,7 +88,7 @@ class _Stack:
             if gateway := get_gateway(name):
                 self._children[gateway].append(name)
 
-        self.problems: dict[str, Problem] = {}
+        self.problems: dict[str, Condition] = {}
         for problem in self._listing.problems:
             # While nothing can be heard, every device looks silent.
             if problem.kind not in _BUILT_IN_KINDS and not (problem.cause == "silent" and self._disconnected):
@@ -100,7 +108,7 @@ class _Stack:
         rules = (rule for rule in self._silence_rules if not rule.reading)
         return any(rule.watches(name, self._device_details(name)) for rule in rules for name in names)
 
-    def list_informed(self, problem: Problem) -> set[str]:
+    def list_informed(self, problem: Condition) -> set[str]:
         """Return the receivers to which the built-in alarm about disconnected services reports this problem."""
         is_disconnection = problem.cause in ("not-running", "blocked") or problem.cause.startswith("broker-")
         is_reported = problem.kind == "service" and is_disconnection and problem.part in self._disconnected
@@ -200,7 +208,7 @@ class ProblemEvaluator:
         raised = self._raise_due(rule, followed.values(), stack) if rule.is_active_at(self._timeline.now) else []
         return [*alarms.values(), *ended, *raised]
 
-    def _start_tracking(self, rule: AlarmRule, problem: Problem) -> _Tracked:
+    def _start_tracking(self, rule: AlarmRule, problem: Condition) -> _Tracked:
         now_s = self._timeline.steady.timestamp()
         since = self._timeline.now if problem.since is None else datetime.fromtimestamp(problem.since, UTC)
         is_silence = problem.cause == "silent"
@@ -235,13 +243,14 @@ class ProblemEvaluator:
         families = defaultdict[str, list[_Tracked]](list)
         # A device's own problem leads an alarm, because it is the likely cause of its children's.
         for tracked in sorted(followed, key=lambda item: (item.device != item.family, item.key)):
-            families[tracked.family or tracked.key].append(tracked)
+            families[tracked.group].append(tracked)
 
         now_s = self._timeline.steady.timestamp()
         raised = []
         for family in families.values():
             for tracked in family:
-                is_due = tracked.key in stack.problems and now_s - tracked.noticed_s >= rule.hold_s
+                problem = stack.problems.get(tracked.key)
+                is_due = problem is not None and (problem.is_single_loss or now_s - tracked.noticed_s >= rule.hold_s)
                 if is_due and tracked.alarm is None and (occurrence := _raise(rule, tracked, family, stack)):
                     raised.append(occurrence)
         return raised
@@ -301,10 +310,10 @@ def _get_alarm_key(rule: str, alarm: tuple[str, str]) -> AlarmKey:
     return rule, device, "", reading
 
 
-def _describe_problems(problems: list[Problem]) -> str:
+def _describe_problems(problems: list[Condition]) -> str:
     """Describe the problems of one alarm."""
     if len(problems) == 1:
-        return str(problems[0]).strip()
+        return str(problems[0])
 
     silent = [problem for problem in problems if problem.cause == "silent"]
     others = [problem for problem in problems if problem.cause != "silent"]

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
-from edgewater_server.status.report_types import ProblemEntry, StatusReport, WarningEntry
+from edgewater_server.status.report_types import ConditionEntry, StatusReport
 
 __all__ = ["METRICS", "DiskUsage", "format_metrics"]
 
@@ -129,13 +129,13 @@ def _iter_health_samples(document: StatusReport, *, devices: bool) -> Iterator[S
     yield "edgewater_problems", {}, len(document["problems"])
     yield "edgewater_warnings", {}, len(document["warnings"])
     yield "edgewater_alarms_open", {}, document["alarms_open"]
-    for problem in document["problem_details"]:
-        yield "edgewater_problem", _build_health_labels(problem, devices=devices), 1
-    for warning in document["warnings"]:
-        yield "edgewater_warning", _build_health_labels(warning, devices=devices), 1
+    for condition in document["conditions"]:
+        if condition["level"] != "note":
+            metric = "edgewater_problem" if condition["level"] == "problem" else "edgewater_warning"
+            yield metric, _build_health_labels(condition, devices=devices), 1
 
 
-def _build_health_labels(entry: ProblemEntry | WarningEntry, *, devices: bool) -> dict[str, str]:
+def _build_health_labels(entry: ConditionEntry, *, devices: bool) -> dict[str, str]:
     name = entry["name"]
     if entry["kind"] == "service":
         name = _get_part_label(name, devices=devices)

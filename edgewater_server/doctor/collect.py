@@ -185,7 +185,7 @@ def collect_security_evidence(
             device["device"] for device in devices if now_s - (device.get("seen_at") or now_s) > _DAY_S
         ),
         retention=None if worker is None else worker.settings.get("retention", ""),
-        retention_unmatched=tuple(warning["name"] for warning in warnings if warning["setting"] == RETENTION_SETTING),
+        retention_unmatched=tuple(warning.name for warning in warnings if warning.setting == RETENTION_SETTING),
     )
 
 

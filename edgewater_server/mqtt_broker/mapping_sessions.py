@@ -24,6 +24,7 @@ import msgspec
 from edgewater.status.brokers import JournalProblemEntry
 from edgewater.text.plurals import count_of
 from stream_jobs.mappings.stack_journal import JournalAccess
+from stream_jobs.service_alerts import DataLoss
 
 from .connection import ClientConnection
 from .denied_publishes import DenialTracker
@@ -143,7 +144,8 @@ class MappingSessions:
         journal.close()
         if journal.records:
             count = count_of(len(journal.records), "message")
-            self._denials.raise_alert(f"mapping {name} was removed, so its journal with {count} is deleted")
+            text = f"mapping {name} was removed, so its journal with {count} is deleted"
+            self._denials.raise_alert(DataLoss(text, f"mapping {name}"))
         try:
             journal.path.unlink(missing_ok=True)
         except OSError as error:

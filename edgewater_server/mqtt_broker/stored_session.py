@@ -17,6 +17,7 @@ from typing import Protocol
 
 import msgspec
 
+from edgewater.status.conditions import LOSS_REPORT_S
 from edgewater.system.clock import format_utc_minute
 from edgewater.text.plurals import count_of
 from stream_jobs.mqtt_client.packets import encode_arrival
@@ -31,8 +32,6 @@ from .wire.incoming import Message, Subscription
 from .wire.outgoing import encode_publish
 
 __all__ = ["StoredSession"]
-
-LOSS_REPORT_S = 3600.0
 
 
 class MappingConnection(OutputStream, Protocol):

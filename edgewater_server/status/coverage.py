@@ -9,9 +9,9 @@ from edgewater.errors import SettingsError
 from edgewater.limits import SHARDS
 from edgewater.protocol.topics import LOG_STATUS
 from edgewater.status.base import Status
+from edgewater.status.conditions import Condition
 from edgewater.status.ingest import BridgeStatus, MappingEntry, MappingStatus
 from edgewater.status.jobs import EngineStatus, WorkerStatus
-from edgewater.status.problems import Problem
 from edgewater.status.services import AlarmsStatus
 from stream_jobs.shard_sets import parse_shards
 
@@ -23,15 +23,15 @@ _DEFAULT_JOB = "readings"
 _ADVICE = f"start one, or see in its log why it cannot publish to {LOG_STATUS}"
 
 
-def find_missing_services(observation: StackObservation) -> list[Problem]:
+def find_missing_services(observation: StackObservation) -> list[Condition]:
     """Return a problem for each kind of service without which rows do not reach the lake."""
     problems = []
     if shards := count_missing_shards(observation):
         problems.append(
-            Problem("bridge", "no bridge", f"serves {shards} of the {SHARDS} shards: {_ADVICE}", cause="missing")
+            Condition("bridge", "no bridge", f"serves {shards} of the {SHARDS} shards: {_ADVICE}", cause="missing")
         )
     if not any(worker.job == _DEFAULT_JOB for worker in observation.select_alive(WorkerStatus).values()):
-        problems.append(Problem("worker", "no worker", f"writes to the lake: {_ADVICE}", cause="missing"))
+        problems.append(Condition("worker", "no worker", f"writes to the lake: {_ADVICE}", cause="missing"))
     return problems
 
 

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from edgewater.status.conditions import Condition
 from edgewater.status.jobs import STOPPED_JOB
 
-from .report_types import StatusReport, WarningEntry
+from .report_types import StatusReport
 
 __all__ = ["WORKING", "JobSummary", "is_outdated_stop", "list_jobs"]
 
@@ -32,16 +33,16 @@ def list_jobs(report: StatusReport) -> list[JobSummary]:
     return [_summarize(name, report) for name in sorted(names - {"", _BUILTIN_JOB})]
 
 
-def is_outdated_stop(warning: WarningEntry, report: StatusReport) -> bool:
+def is_outdated_stop(warning: Condition, report: StatusReport) -> bool:
     """Return True if `warning` calls a job stopped although it has a process, or `up` may be starting one."""
-    if warning["kind"] != STOPPED_JOB:
+    if warning.kind != STOPPED_JOB:
         return False
 
     jobs = {worker["name"]: worker["job"] for worker in report["workers"]}
     for process in report["processes"]:
         is_supervised = process["restarts"] is not None
         job = jobs.get(process["name"])
-        if job == warning["job"] and (process["alive"] or is_supervised):
+        if job == warning.job and (process["alive"] or is_supervised):
             return True
         # A worker that is still loading its file has not named its job yet.
         if not job and is_supervised and process["name"].startswith("worker-"):

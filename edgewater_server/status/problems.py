@@ -8,44 +8,26 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from edgewater.status.problems import Problem
+from edgewater.status.conditions import Condition
 from edgewater.text.plurals import count_of
 from edgewater.text.units import format_duration
 
 from .observation import StackObservation
-from .report_types import DeviceStats, ProblemEntry, StatusReport
+from .report_types import DeviceStats, StatusReport
 
-__all__ = ["describe_problem", "find_device_problems", "find_problems", "find_service_problems", "name_device_problems"]
+__all__ = ["find_device_problems", "find_service_problems", "name_device_problems"]
 
 NAMED_MAX = 5
 _KIND_RANKS = {"function": 1, "step": 2, "table": 3, "deployment": 4}
 """The order of the list. The problems of the services themselves come first."""
 
 
-def describe_problem(problem: Problem) -> ProblemEntry:
-    return {
-        "key": problem.key,
-        "part": problem.part,
-        "kind": problem.kind,
-        "name": problem.part if problem.kind == "service" else problem.name,
-        "device": problem.device,
-        "mild": problem.mild,
-        "since": problem.since,
-        "text": str(problem),
-    }
-
-
-def find_problems(observation: StackObservation, document: StatusReport) -> list[Problem]:
-    """Return the problems that the services report, and then those of devices. `document` is of `observation`."""
-    return [*find_service_problems(observation, document), *name_device_problems(document)]
-
-
-def find_service_problems(observation: StackObservation, document: StatusReport) -> list[Problem]:
+def find_service_problems(observation: StackObservation, document: StatusReport) -> list[Condition]:
     problems = _drop_repetitions([*_find_reported_problems(observation, document)], document)
     return sorted(problems, key=lambda problem: _KIND_RANKS.get(problem.kind, 0))
 
 
-def _find_reported_problems(observation: StackObservation, document: StatusReport) -> Iterator[Problem]:
+def _find_reported_problems(observation: StackObservation, document: StatusReport) -> Iterator[Condition]:
     for process in document["processes"]:
         name = process["name"]
         if (status := observation.files.get(name)) is None:
@@ -60,13 +42,13 @@ def _find_reported_problems(observation: StackObservation, document: StatusRepor
                 yield status.add_start(problem)
 
 
-def _drop_repetitions(problems: list[Problem], document: StatusReport) -> list[Problem]:
+def _drop_repetitions(problems: list[Condition], document: StatusReport) -> list[Condition]:
     """List a failure once, although every engine describes a table, and the job's worker reports it too."""
     tables = {table["table"]: table for table in document["tables"]}
     table_texts = {f"fails: table {name}: {table['problem']}" for name, table in tables.items()}
     step_errors = {failure["last_error"] for worker in document["workers"] for failure in worker["failing"]}
 
-    def is_repetition(problem: Problem) -> bool:
+    def is_repetition(problem: Condition) -> bool:
         if problem.kind == "table":
             table = tables[problem.name]
             return table["part"] != problem.part or table["problem"] in step_errors
@@ -75,14 +57,14 @@ def _drop_repetitions(problems: list[Problem], document: StatusReport) -> list[P
     return [problem for problem in problems if not is_repetition(problem)]
 
 
-def _make_device_problem(device: DeviceStats, text: str, cause: str, since: float | None) -> Problem:
+def _make_device_problem(device: DeviceStats, text: str, cause: str, since: float | None) -> Condition:
     name = device["device"]
-    return Problem(
+    return Condition(
         device["part"], f"device {name}", text, cause, kind="device", name=name, since=since, device=name, mild=True
     )
 
 
-def find_device_problems(devices: Iterable[DeviceStats], document: StatusReport) -> Iterator[Problem]:
+def find_device_problems(devices: Iterable[DeviceStats], document: StatusReport) -> Iterator[Condition]:
     """Yield one problem for each of `devices` that has any. A local agent reports its functions as a service."""
     local_devices = {function["device"] for function in document["functions"]}
     for device in devices:
@@ -95,7 +77,7 @@ def find_device_problems(devices: Iterable[DeviceStats], document: StatusReport)
             yield _make_device_problem(device, text, "reported", device["problem_at"])
 
 
-def name_device_problems(document: StatusReport) -> Iterator[Problem]:
+def name_device_problems(document: StatusReport) -> Iterator[Condition]:
     """Yield the problems of the first NAMED_MAX devices, and one that counts the other devices."""
     devices = document["devices"]
     problems = [*find_device_problems(devices["devices"], document)]
@@ -106,7 +88,7 @@ def name_device_problems(document: StatusReport) -> Iterator[Problem]:
     unlisted_failing = devices["with_problem"] - sum(bool(device["problem"]) for device in devices["devices"])
     unnamed = len(problems) + max(0, unlisted_silent, unlisted_failing) - NAMED_MAX
     if problems and unnamed > 0:
-        yield Problem(
+        yield Condition(
             problems[0].part,
             count_of(unnamed, "more device"),
             f"{'is silent or has' if unnamed == 1 else 'are silent or have'} a problem: edgewater devices",

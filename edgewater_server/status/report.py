@@ -9,11 +9,12 @@ from __future__ import annotations
 
 from typing import TypeVar
 
+from edgewater.settings.unmatched_names import WARNINGS_MAX
 from edgewater.status.base import Status
 from edgewater.status.brokers import MqttStatus
+from edgewater.status.conditions import Condition
 from edgewater.status.ingest import DevicesStatus, SourceStatus
 from edgewater.status.jobs import TableHostStatus, WorkerStatus
-from edgewater.status.problems import Problem
 from edgewater.status.services import ControllerStatus, DeploymentProblem, UpStatus
 
 from .alarm_summary import find_alarm_status, list_failing_receivers
@@ -21,14 +22,22 @@ from .device_stats import collect_device_stats
 from .device_warnings import list_drop_warnings, list_grace_warnings, list_stuck_call_warnings
 from .job_summary import is_outdated_stop
 from .observation import StackObservation
-from .problems import describe_problem, find_service_problems, name_device_problems
-from .report_types import AlertEntry, MaintenanceStats, ProcessStatus, StackSummary, StatusReport, TableEntry
-from .service_alerts import parse_alerts
+from .problems import find_service_problems, name_device_problems
+from .report_types import (
+    AlertEntry,
+    MaintenanceStats,
+    ProblemEntry,
+    ProcessStatus,
+    StackSummary,
+    StatusReport,
+    TableEntry,
+    WarningEntry,
+)
 from .service_health import describe_process, find_process_problems
 from .throughput import get_bridge_stats, get_broker_stats, get_worker_stats, list_function_stats
-from .warnings import collect_notices, collect_warnings, list_disk_warnings, list_table_warnings
+from .warnings import collect_warnings, find_disk_warnings
 
-__all__ = ["build_status_report", "find_server_problems"]
+__all__ = ["build_status_report", "find_conditions", "find_server_conditions"]
 
 S = TypeVar("S", bound=Status)
 
@@ -44,8 +53,6 @@ def build_status_report(now: StackObservation, before: StackObservation | None) 
     stack, running = _find_stack(now)
     processes = _describe_processes(now, stack, running=running)
     statuses = {process["name"]: now.files[process["name"]] for process in processes if process["name"] in now.files}
-    tables = _collect_tables(now)
-    devices = collect_device_stats(now)
     alarms = find_alarm_status(now)
 
     def select(status_type: type[S]) -> list[tuple[str, S]]:
@@ -54,24 +61,18 @@ def build_status_report(now: StackObservation, before: StackObservation | None) 
     document: StatusReport = {
         "directory": now.directory,
         "at": now.at_s,
-        "ok": False,
+        "ok": True,
+        "conditions": [],
         "problems": [],
         "problem_details": [],
-        "warnings": [
-            *list_disk_warnings(now, processes),
-            *collect_warnings(now),
-            *list_table_warnings(tables),
-            *list_stuck_call_warnings(devices),
-            *list_drop_warnings(devices, now.at_s),
-            *list_grace_warnings(now, devices),
-        ],
-        "notes": collect_notices(now, "note"),
+        "warnings": [],
+        "notes": [],
         "stack": _describe_stack(stack, running=running),
         "processes": processes,
         "brokers": [get_broker_stats(name, broker) for name, broker in select(MqttStatus)],
         "bridges": [get_bridge_stats(name, source, now, before) for name, source in select(SourceStatus)],
         "workers": [get_worker_stats(name, worker, now, before) for name, worker in select(WorkerStatus)],
-        "tables": tables,
+        "tables": _collect_tables(now),
         "functions": list_function_stats(now),
         "lake": now.lake.copy(),
         # "alarms" has the services' own alerts, such as a full disk. "alarms_open" counts alarms of the user's rules.
@@ -80,28 +81,67 @@ def build_status_report(now: StackObservation, before: StackObservation | None) 
         "alarms_open": alarms.alarms_open or 0,
         "open_alarms": list(alarms.open_alarms),
         "failing_receivers": list_failing_receivers(now),
-        "devices": devices,
+        "devices": collect_device_stats(now),
         "deployment_problems": _collect_deployment_problems(now),
         "upkeep": _describe_maintenance(now),
     }
-    document["warnings"] = [warning for warning in document["warnings"] if not is_outdated_stop(warning, document)]
-
-    problems = find_server_problems(now, document)
-    if any(entry["alive"] for entry in processes):
-        problems += name_device_problems(document)
-    document["problems"] = [str(problem) for problem in problems]
-    document["problem_details"] = [describe_problem(problem) for problem in problems]
-    document["ok"] = not problems
+    for condition in find_conditions(now, document):
+        _add_condition(document, condition)
     return document
 
 
-def find_server_problems(now: StackObservation, document: StatusReport) -> list[Problem]:
-    """Return the problems of the processes, and those that the services report. `document` is of `now`."""
-    stack, running = _find_stack(now)
-    problems = find_process_problems(now, document["processes"], stack, running=running)
+def find_conditions(now: StackObservation, document: StatusReport) -> list[Condition]:
+    """Return all that is wrong, with only the first devices by name. `document` is of `now`."""
+    devices = document["devices"]
+    conditions = find_server_conditions(now, document)
     if any(entry["alive"] for entry in document["processes"]):
-        problems += find_service_problems(now, document)
-    return problems
+        conditions += name_device_problems(document)
+    conditions += list_stuck_call_warnings(devices)
+    return conditions + list_drop_warnings(devices["devices"], now.at_s)[:WARNINGS_MAX]
+
+
+def find_server_conditions(now: StackObservation, document: StatusReport) -> list[Condition]:
+    """Return the conditions of the processes, and those that the services report. `document` is of `now`."""
+    stack, running = _find_stack(now)
+    conditions = find_process_problems(now, document["processes"], stack, running=running)
+    if any(entry["alive"] for entry in document["processes"]):
+        conditions += find_service_problems(now, document)
+
+    conditions += find_disk_warnings(now, document["processes"])
+    conditions += [warning for warning in collect_warnings(now) if not is_outdated_stop(warning, document)]
+    return conditions + list_grace_warnings(now, document["devices"])
+
+
+def _add_condition(document: StatusReport, condition: Condition) -> None:
+    """Add a condition to `conditions`, and to the keys that list its level."""
+    entry: ProblemEntry = {
+        "key": condition.key,
+        "part": condition.part,
+        "kind": condition.kind,
+        "name": condition.part if condition.kind == "service" else condition.name,
+        "device": condition.device,
+        "mild": condition.mild,
+        "since": condition.since,
+        "text": str(condition),
+    }
+    document["conditions"].append({**entry, "level": condition.level})
+
+    if condition.level == "problem":
+        document["ok"] = False
+        document["problems"].append(entry["text"])
+        document["problem_details"].append(entry)
+        return
+
+    warning: WarningEntry = {
+        "part": condition.part,
+        "setting": condition.setting,
+        "kind": condition.kind,
+        "name": condition.name,
+        "nearest": condition.nearest,
+        "job": condition.job,
+        "text": entry["text"],
+    }
+    document["notes" if condition.level == "note" else "warnings"].append(warning)
 
 
 def _find_stack(now: StackObservation) -> tuple[UpStatus | None, bool]:
@@ -179,7 +219,7 @@ def _collect_alerts(observation: StackObservation) -> list[AlertEntry]:
     """Return the latest alerts of all services, oldest first. An alert without a time sorts by its process's start."""
     alerts: list[tuple[float, AlertEntry]] = []
     for name, file in observation.files.items():
-        for alert in parse_alerts(name, file):
-            order = alert.at_s if alert.at_s is not None else file.started_at or 0.0
-            alerts.append((order, {"part": alert.part, "at": alert.at_s, "text": alert.text}))
+        for at_s, text in file.list_alerts():
+            order = at_s if at_s is not None else file.started_at or 0.0
+            alerts.append((order, {"part": name, "at": at_s, "text": text}))
     return [alert for _, alert in sorted(alerts, key=lambda entry: entry[0])[-ALERTS_MAX:]]

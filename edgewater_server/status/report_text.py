@@ -312,7 +312,8 @@ class StatusRenderer:
         if devices["known"] > len(rows):
             self._lines.append(
                 f"({len(rows)} of {devices['known']:,} devices; {devices['with_backlog']:,} with a backlog, "
-                f"{devices['with_problem']:,} with a problem; edgewater devices lists all)"
+                f"{devices['silent']:,} silent, {devices['with_problem']:,} reporting a problem; "
+                "edgewater devices lists all)"
             )
 
     def _add_alerts(self) -> None:

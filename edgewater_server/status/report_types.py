@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import NotRequired, TypedDict
 
+from edgewater.status.conditions import Level
 from edgewater.status.services import DeploymentProblem, OpenAlarm
 
 __all__ = [
@@ -15,6 +16,7 @@ __all__ = [
     "BridgeStats",
     "BrokerConnection",
     "BrokerStats",
+    "ConditionEntry",
     "DeploymentProblem",
     "DeviceCounts",
     "DeviceSection",
@@ -219,6 +221,12 @@ class ProblemEntry(TypedDict):
     text: str
 
 
+class ConditionEntry(ProblemEntry):
+    """A condition of any level. `ok`, `problems`, `problem_details`, `warnings` and `notes` follow from these."""
+
+    level: Level
+
+
 class WarningEntry(TypedDict):
     """A warning or a note, with the `kind` and `name` of what it is about."""
 
@@ -290,6 +298,7 @@ class StatusReport(TypedDict):
     directory: str
     at: float
     ok: bool
+    conditions: list[ConditionEntry]
     problems: list[str]
     problem_details: list[ProblemEntry]
     warnings: list[WarningEntry]

@@ -7,8 +7,8 @@ import shlex
 from edgewater.protocol.health_reports import join_problems
 from edgewater.status.agent import AgentStatus
 from edgewater.status.base import Status
+from edgewater.status.conditions import Condition
 from edgewater.status.kinds import get_service_kind
-from edgewater.status.problems import Problem
 from edgewater.status.services import SupervisedService, UpStatus
 from edgewater.system.status_file import STATUS_BYTES_MAX
 from edgewater.text.units import format_duration
@@ -86,19 +86,19 @@ def describe_agent_problem(agent: AgentStatus) -> str:
 
 def find_process_problems(
     observation: StackObservation, processes: list[ProcessStatus], stack: UpStatus | None, *, running: bool
-) -> list[Problem]:
+) -> list[Condition]:
     """Return a problem for each reason why the stack's processes are not all known to be running."""
     if observation.cluster is not None and observation.cluster.problem:
         subject = "the state of the services on other machines"
-        return [Problem("log", subject, f"is unknown: {observation.cluster.problem}", cause="unreachable")]
+        return [Condition("log", subject, f"is unknown: {observation.cluster.problem}", cause="unreachable")]
 
     if stack is not None and not running:
         text = f"runs in {observation.directory}: `edgewater up` {_describe_end(stack)}"
-        return [Problem("up", "nothing", text, cause=_NOT_RUNNING, since=stack.at)]
+        return [Condition("up", "nothing", text, cause=_NOT_RUNNING, since=stack.at)]
 
     problems = _find_unreadable_statuses(observation)
     if observation.cluster is None and not any(process["alive"] for process in processes):
-        return [Problem("up", "nothing", f"runs in {observation.directory}", cause=_NOT_RUNNING), *problems]
+        return [Condition("up", "nothing", f"runs in {observation.directory}", cause=_NOT_RUNNING), *problems]
 
     problems += _find_full_disk(observation, processes)
     supervised = {} if stack is None else {service["name"]: service for service in stack.services}
@@ -107,11 +107,11 @@ def find_process_problems(
         status = observation.files.get(name, Status())
         if text := _describe_bad_state(process, observation, supervised.get(name)):
             since = process["since"] if process["state"] == "starting" else None
-            problems.append(Problem(name, name, text, cause=_NOT_RUNNING, since=since or status.at or None))
+            problems.append(Condition(name, name, text, cause=_NOT_RUNNING, since=since or status.at or None))
         problems += map(status.add_start, status.find_damage(name))
 
     if stack is not None and stack.state == "stopping":
-        problems.append(Problem("up", "the stack", "is stopping", cause="stopping"))
+        problems.append(Condition("up", "the stack", "is stopping", cause="stopping"))
     return problems + _find_missing_services(observation)
 
 
@@ -121,7 +121,7 @@ def _describe_end(stack: UpStatus) -> str:
     return f"ended: {stack.failure}" if stack.failure else "was stopped"
 
 
-def _find_unreadable_statuses(observation: StackObservation) -> list[Problem]:
+def _find_unreadable_statuses(observation: StackObservation) -> list[Condition]:
     problems = []
     for name, status in observation.files.items():
         if not status.unreadable:
@@ -130,11 +130,11 @@ def _find_unreadable_statuses(observation: StackObservation) -> list[Problem]:
         text = f"cannot be read: {status.unreadable}; upgrade Edgewater here if the service is newer"
         if observation.get_remote_service(name) is None:
             text += f", or remove {observation.directory}/run/{name}.json if the service is gone"
-        problems.append(Problem(name, f"the status of {name}", text, cause="unreadable"))
+        problems.append(Condition(name, f"the status of {name}", text, cause="unreadable"))
     return problems
 
 
-def _find_full_disk(observation: StackObservation, processes: list[ProcessStatus]) -> list[Problem]:
+def _find_full_disk(observation: StackObservation, processes: list[ProcessStatus]) -> list[Condition]:
     last_writes = [process["wrote"] or 0.0 for process in processes if process["state"] == "stale"]
     if not (last_writes and is_disk_full(observation)):
         return []
@@ -144,7 +144,7 @@ def _find_full_disk(observation: StackObservation, processes: list[ProcessStatus
         f"is full ({observation.free_bytes:,} bytes free): "
         "services cannot write their status, so this report is out of date; free some space"
     )
-    return [Problem("", subject, text, cause="full", kind="disk", name="stack", since=min(last_writes))]
+    return [Condition("", subject, text, cause="full", kind="disk", name="stack", since=min(last_writes))]
 
 
 def is_disk_full(observation: StackObservation) -> bool:
@@ -179,7 +179,7 @@ def _explain_down(process: ProcessStatus, observation: StackObservation) -> str:
     )
 
 
-def _find_missing_services(observation: StackObservation) -> list[Problem]:
+def _find_missing_services(observation: StackObservation) -> list[Condition]:
     if observation.cluster is None:
         return []
     from .coverage import find_missing_services

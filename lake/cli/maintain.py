@@ -106,7 +106,8 @@ def _run_maintain(arguments: argparse.Namespace) -> None:
             all_notices = [*maintenance.report.notices, *build_damage_notices(maintenance.report.damage)]
             notices = {(notice["level"], notice["name"]): notice["text"] for notice in all_notices}
             for level, name in sorted(notices.keys() - reported):
-                print(f"{level}: {escape_text(notices[level, name])}", file=sys.stderr, flush=True)
+                label = "note" if level == "note" else "warning"
+                print(f"{label}: {escape_text(notices[level, name])}", file=sys.stderr, flush=True)
             reported = {*notices}
             if summary:
                 print(escape_text(summary), flush=True)

@@ -76,9 +76,9 @@ def read_reports(storage: Storage, cached: Mapping[str, str]) -> dict[str, str]:
 
 
 def build_damage_notices(damage: Mapping[str, str]) -> list[Notice]:
-    """Return a warning for each damaged file."""
+    """Return an alert for each damaged file."""
     notices: list[Notice] = []
     for path, problem in sorted(damage.items())[:NOTICES_MAX]:
         text = str(DamagedFileError(path, problem))
-        notices.append({"level": "warning", "kind": "damage", "name": path, "text": text})
+        notices.append({"level": "alert", "kind": "damage", "name": path, "text": text})
     return notices

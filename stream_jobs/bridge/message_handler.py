@@ -34,6 +34,7 @@ from edgewater.protocol.wire import CHILDREN_VERSION, MULTI_DEVICE_VERSION, Kind
 from edgewater.system.clock import Clock
 from stream_jobs.dead_letter_quotas import DEAD_LETTER_BURST, DEAD_LETTERS_PER_S, DeadLetterQuotas
 from stream_jobs.presence.tracker import PresenceTracker
+from stream_jobs.service_alerts import DataLoss
 
 from .acknowledgements import AcknowledgementQueue
 from .counters import BridgeCounters
@@ -220,13 +221,14 @@ class BridgeMessageHandler:
         if not (self._quotas.allow_dead_letter(sender, now_s) and self._dead_letter_rate.try_acquire(now_s)):
             self._counters.dead_letters_dropped += 1
             if self._quotas.allow_alert(sender, now_s):
-                self._counters.alert(
+                text = (
                     f"unreadable payloads from {quote_value(sender)} exceed the dead-letter limit "
                     f"({DEAD_LETTER_BURST}, then "
                     f"{DEAD_LETTERS_PER_S:g} per second); the rest are only counted; "
                     f"the last arrived on {quote_value(topic)}: "
                     f"{reason}"
                 )
+                self._counters.alert(DataLoss(text, "dead letters"))
             return
 
         value = encode_dead_letter(payload, topic=topic, reason=reason, time_us=self._clock.time_us())

@@ -9,6 +9,7 @@ from edgewater.protocol.mqtt_url import parse_mqtt_url
 from edgewater.system.crash_points import crash_point
 from stream_jobs.mqtt_client.connection import MqttConnection
 from stream_jobs.mqtt_client.persistent_session import PersistentConnection, SessionMessage
+from stream_jobs.service_alerts import DataLoss
 
 from .flush_schedule import FlushSchedule
 from .message_handler import MappingMessageHandler
@@ -208,11 +209,12 @@ class BrokerSession:
         record = self._file.record
         is_session_expected = record.was_resumed or (not self._is_embedded and bool(record.filters))
         if is_session_expected and not session_present:
-            self._alert(
+            text = (
                 f"mapping {self.mapping.name}: the broker {self.connection.name} has lost the session of "
                 f"{self.client_id}, so what was published while it was disconnected is missing; enable "
                 "the broker's persistence, and check when its sessions expire"
             )
+            self._alert(DataLoss(text, f"mapping {self.mapping.name}"))
         self._save_filters(was_resumed=record.was_resumed or session_present)
 
     def forget_removed_filters(self) -> None:

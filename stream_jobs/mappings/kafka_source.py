@@ -32,6 +32,7 @@ from edgewater.system.clock import Clock
 from edgewater.text.plurals import count_of
 from stream_jobs.kafka_client import OFFSET_METADATA_BYTES_MAX, SourceOffset, TopicReader, TopicRecord
 from stream_jobs.kafka_client.access_check import AccessChecker
+from stream_jobs.service_alerts import DataLoss
 
 from .collector import BatchCollector, MappedBatch
 from .kafka_checkpoints import VERSION_BATCH_PER_DEVICE, ChunkPlan, SingleSessionNumbering, compute_chunk_digest
@@ -251,11 +252,12 @@ class KafkaMapping:
             )
             return first
         if committed.offset < first:
-            self._alarm(
+            text = (
                 f"{self._describe_partition(partition)} has lost its records from {committed.offset} to "
                 f"{first - 1} before all were "
                 "read; increase retention.ms"
             )
+            self._alarm(DataLoss(text, "mapped Kafka topic"))
         elif plan is not None:
             self._process_records(reader, partition, reader.read_range(partition, committed.offset, plan.end), plan)
         return max(position, first)

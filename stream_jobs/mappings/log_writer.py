@@ -34,6 +34,7 @@ from edgewater.system.crash_points import crash_point
 from edgewater.system.wakeup_fd import Wakeup
 from stream_jobs.kafka_client import Producer
 from stream_jobs.log_clients import connect_client, connect_producer
+from stream_jobs.service_alerts import DataLoss
 
 from .collector import BatchNumbering, MappedBatch
 from .pubacks import PendingMessage
@@ -215,7 +216,8 @@ class MappingLogWriter(Wakeup):
         topic_id = client.topic_id(LOG_BATCHES)
         lost = [partition for partition, end in self._ends.items() if client.offsets(LOG_BATCHES, partition)[1] < end]
         if self._topic_id and (topic_id != self._topic_id or lost):
-            self._alarm("the log was recreated or has lost records: devices continue in new epochs")
+            text = "the log was recreated or has lost records: devices continue in new epochs"
+            self._alarm(DataLoss(text))
             self._ends.clear()
             self._arrived_shards.clear()
             batches = [entry for entry in self._entries.values() if isinstance(entry, MappedBatch)]

@@ -26,6 +26,7 @@ from edgewater.protocol.dead_letter_records import RATE_MAX, TokenBucket, encode
 from edgewater.status.ingest import MappingEntry
 from edgewater.system.clock import Clock
 from edgewater.text.plurals import count_of
+from stream_jobs.service_alerts import DataLoss
 
 from .decode import DecodedItem, MessageDecoder, UniformItems
 from .device_names import advise_on_collision, describe_twins
@@ -118,10 +119,11 @@ class DeadLetterEncoder:
             return encode_dead_letter(payload, topic=topic, reason=reason, time_us=time_us)
         if now_s >= self._alarms_at_s.get(mapping, 0.0):
             self._alarms_at_s[mapping] = now_s + _ALARM_INTERVAL_S
-            self._alarm(
+            text = (
                 f"mapping {mapping}: more than {RATE_MAX} messages a second cannot be read; the rest are counted and "
                 f"dropped; the last arrived on {quote_value(topic)}: {reason}"
             )
+            self._alarm(DataLoss(text, f"dead letters of {mapping}"))
         return None
 
 

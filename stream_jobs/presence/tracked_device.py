@@ -9,8 +9,9 @@ import msgspec
 
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
-from edgewater.protocol.health_reports import RECENT_DROP_S, HealthReport, make_report
+from edgewater.protocol.health_reports import HealthReport, make_report
 from edgewater.status.base import COUNT_MAX
+from edgewater.status.conditions import LOSS_REPORT_S
 from edgewater.status.ingest import DeviceEntry
 
 __all__ = [
@@ -175,8 +176,8 @@ class TrackedDevice:
 
     @property
     def has_warning(self) -> bool:
-        """Whether it had a stuck call or was dropping rows at its last report."""
-        if self.dropped_us and self.reported_us - self.dropped_us < RECENT_DROP_S * 1e6:
+        """Whether it had a stuck call or had recently dropped rows at its last report."""
+        if self.dropped_us and self.reported_us - self.dropped_us < LOSS_REPORT_S * 1e6:
             return True
         return self.report is not None and bool(self.report.stuck_call)
 

@@ -34,10 +34,11 @@ from stream_jobs.jobs.column_converter import ColumnConverter
 from stream_jobs.jobs.failing_steps import FailingSteps
 from stream_jobs.jobs.job import Job
 from stream_jobs.kafka_client import record_crc32
+from stream_jobs.service_alerts import DataLoss
 
 from .expired_rows import ExpiredRowMonitor
 from .freshness import FreshnessTracker
-from .loss_reports import describe_lost_batches
+from .loss_reports import describe_damaged_batches, describe_lost_batches
 from .micro_batch_size import MicroBatchSize
 from .odd_cells import OddCellMonitor
 from .open_transaction import OpenTransaction
@@ -385,7 +386,9 @@ class LakeWriter:
             tracing.record("worker", "land", started_ns, batch_id, job=self._job.name, **transaction)
         self.counts.add(result)
         if result.lost:
-            self._alarm(describe_lost_batches(result.lost))
+            self._alarm(DataLoss(describe_lost_batches(result.lost)))
+        if result.damaged:
+            self._alarm(DataLoss(describe_damaged_batches(result.damaged), "spool"))
         self.odd_cells.add(result.odd_cells)
         self._report_step_failures(result)
 

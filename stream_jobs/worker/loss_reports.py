@@ -15,12 +15,13 @@ from edgewater.system.clock import Clock
 from edgewater.text.plurals import count_of
 from lake.devices.unknown_gaps import DRAINED, FOLLOWED_LOG, GapCause, build_unknown_gap, read_followed_log
 from stream_jobs.jobs.job import DEFAULT_JOB
+from stream_jobs.service_alerts import DataLoss
 
 from .decoding import SkippedRows
 from .resume_position import CommittedPosition, PartitionLogInfo, choose_resume_offset
 from .step_commit import LakeView
 
-__all__ = ["LogBreak", "UnknownGapRecorder", "describe_lost_batches", "find_log_break"]
+__all__ = ["LogBreak", "UnknownGapRecorder", "describe_damaged_batches", "describe_lost_batches", "find_log_break"]
 
 _LAST_BREAK = "skipped/last_break"
 """The position that has, for each partition, the identity of the last break that was recorded."""
@@ -44,6 +45,13 @@ def find_log_break(partition: int, head: CommittedPosition | None, facts: Partit
     if head is None or head.offset < facts.start:
         return LogBreak(GapCause.LOG_EXPIRED, f"{facts.topic_id} {facts.start}".encode())
     return LogBreak(GapCause.LOG_REWOUND, f"{facts.topic_id} {head.offset} {head.last_record_crc}".encode())
+
+
+def describe_damaged_batches(gaps: Sequence[SkippedRows]) -> str:
+    """Return one alert for the batches that devices could not read from their spools."""
+    first, *others = sorted({gap.header.device for gap in gaps})
+    devices = f"device {first} and {count_of(len(others), 'other')}" if others else f"device {first}"
+    return f"rows of {devices} were damaged in the spool and are lost; check the disk, and see the table `skipped`"
 
 
 def describe_lost_batches(gaps: Sequence[SkippedRows]) -> str:
@@ -79,10 +87,11 @@ class UnknownGapRecorder:
             return
 
         self._commit_gap(GapCause.LOG_REPLACED, [update])
-        self._alarm(
+        text = (
             f"the log was made anew (topic {topic_id}, the lake knows {previous}); if the old one had rows that the "
             "lake lacks, they are missing, and their number cannot be known; `edgewater lake status` lists the gaps"
         )
+        self._alarm(DataLoss(text))
 
     def record_breaks(self, breaks: Mapping[int, LogBreak]) -> None:
         """Record one gap for each cause among the partitions' breaks that are not recorded yet."""

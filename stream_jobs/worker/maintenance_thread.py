@@ -92,7 +92,7 @@ class MaintenanceThread:
         report = self._maintenance.report if self._maintenance else MaintenanceReport()
         notices = build_damage_notices(report.damage)
         if failure := self._failure:
-            notices.insert(0, {"level": "warning", "kind": "maintenance", "name": "lake", "text": failure})
+            notices.insert(0, {"level": "alert", "kind": "maintenance", "name": "lake", "text": failure})
         else:
             notices = [*report.notices, *notices]
         return notices[:NOTICES_MAX]
@@ -109,11 +109,10 @@ class MaintenanceThread:
         except _StoppedError:
             return
         except Exception as error:
-            self._failure = (
+            self._alarm(
                 f"lake maintenance has stopped ({type(error).__name__}: {error}); writing continues. Restart the "
                 "worker, and report it"
             )
-            self._alarm(self._failure)
             raise
 
     def _run_loop(self, maintenance: MaintenanceRunner) -> None:

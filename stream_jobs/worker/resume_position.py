@@ -24,6 +24,7 @@ from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.protocol.wire import Header
 from edgewater.text.plurals import count_of
 from stream_jobs.checkpoints.restore import find_valid_checkpoint, read_checkpoints, try_decode_header
+from stream_jobs.service_alerts import DataLoss
 
 __all__ = [
     "AssignedPartition",
@@ -281,6 +282,10 @@ def restore_assigned_partition(
             dedup.skip_deleted_records(bridge_state.dedup, offset, bridge_state.headers, bridge_state.start_ms)
     elif committed is None:
         _inherit_sessions(dedup, first_table, others())
+
+    # A new job has lost nothing, and `loss_reports.py` knows whether a new log means a loss.
+    if problem and committed is not None and same_log:
+        problem = DataLoss(problem)
 
     dedup.next_offset = offset
     transaction = 0 if head is None else head.transaction

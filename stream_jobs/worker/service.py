@@ -24,7 +24,7 @@ from typing import Any
 from edgewater.errors import FencedError, RetryError, StopError
 from edgewater.system.clock import Clock, SystemClock
 from stream_jobs.jobs.outages import allow_waiting
-from stream_jobs.service_alerts import ServiceAlertLog
+from stream_jobs.service_alerts import DataLoss, ServiceAlertLog
 
 from .assignment_wait import describe_assignment_wait
 from .lake_writer import LakeWriter
@@ -284,10 +284,11 @@ class WorkerService:
                 await self._reload(f"the log has deleted {expected} to {record.offset - 1} of {record.partition}")
                 return
 
-        self.raise_alert(
+        text = (
             f"the log has no records {expected} to {record.offset - 1} of partition {record.partition}; "
             f"continuing at {record.offset}"
         )
+        self.raise_alert(DataLoss(text))
         self._buffer.skip_to(record.partition, record.offset)
         await self.offer(record)
 

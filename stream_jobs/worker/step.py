@@ -99,6 +99,7 @@ class MicroBatchResult:
     dead_letters: int = 0
     skipped_rows: int = 0
     lost: list[SkippedRows] = field(default_factory=list)
+    damaged: list[SkippedRows] = field(default_factory=list)
     outcomes: Counter[Outcome] = field(default_factory=Counter)
     samples: list[tuple[Any, Any]] = field(default_factory=list)
     steps: set[str] = field(default_factory=set)
@@ -310,6 +311,7 @@ class _GroupProcessor:
         result.dead_letters = len(letters)
         result.skipped_rows = sum(entry.rows or 0 for entry in skipped)
         result.lost = [entry for entry in skipped if entry.header.reason is GapReason.LOST]
+        result.damaged = [entry for entry in skipped if entry.header.reason is GapReason.DAMAGED]
         result.appends = {name: concat_chunks(parts) for name, parts in self._appends.tables.items()}
         return result
 

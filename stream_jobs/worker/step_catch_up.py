@@ -224,7 +224,7 @@ class StepCatchUp:
                 text = omission.describe(job_name)
                 notice = Notice(level="note", kind="missed rows", name=omission.output.table, text=text, job=job_name)
                 if omission.cause == "lost":
-                    notice["level"] = "warning"
+                    notice["level"] = "alert"
                 notices.append(notice)
 
         if gaps := [gap for coverage in coverages for gap in coverage.pending_gaps]:

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import threading
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
 from edgewater.errors import RetryError, StopError
 from edgewater.status.jobs import STOPPED_JOB
 from edgewater.system.notices import Notice
+from edgewater.system.periodic import PeriodicCheck
 
 from .faust_source import get_step_group
 from .hosting.status_files import list_running_jobs
@@ -32,7 +32,7 @@ _RECHECK_EVERY = 10
 """While the same jobs have no local process, only one in this many checks connects to the log."""
 
 
-class StoppedJobWatch:
+class StoppedJobWatch(PeriodicCheck):
     """A thread that updates `notices`. `list_jobs` returns the names of the jobs that have steps, by their ids."""
 
     def __init__(
@@ -44,16 +44,9 @@ class StoppedJobWatch:
         self._open_log = open_log
         self._checked: dict[str, str] = {}
         self._checks = 0
-        self._stopping = threading.Event()
+        super().__init__("check which jobs are stopped", INTERVAL_S, _log, delay_s=INTERVAL_S)
 
-    def start(self) -> None:
-        threading.Thread(target=self._run, name="stopped jobs", daemon=True).start()
-
-    def close(self) -> None:
-        self._stopping.set()
-
-    def check(self) -> None:
-        """Check once. If the log cannot be reached, the last result stays."""
+    def _check_once(self) -> None:
         jobs = self._list_jobs()
         running = list_running_jobs(self._run_dir) if jobs else set()
         absent = {job_id: name for job_id, name in jobs.items() if name not in running}
@@ -72,10 +65,6 @@ class StoppedJobWatch:
             return []
         with contextlib.closing(self._open_log()) as log:
             return sorted(name for job_id, name in jobs.items() if not _has_members(log, job_id))
-
-    def _run(self) -> None:
-        while not self._stopping.wait(INTERVAL_S):
-            self.check()
 
 
 def _has_members(log: LogClient, job_id: str) -> bool:

@@ -15,6 +15,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from edgewater.status.conditions import LOSS_REPORT_S
 from tests.support.faults.breakable_plant import Plant, suspend
 from tests.support.faults.chaos_disk import small_disk
 from tests.support.processes import ROOT
@@ -33,6 +34,10 @@ STATED_S = {
 LOAD_ALLOWANCE_S = 30 * PATIENCE
 """The stated times are those of a machine that is not overloaded."""
 QUIET_S = 20
+PAST_LOSS = re.compile(
+    r'warning: device camera has dropped|edgewater_warning.*"device",name="(camera)?"} 1$|edgewater_warnings 1$'
+)
+"""Dropped rows stay listed for longer than these tests run. A unit test covers their expiry."""
 
 Findings = dict[str, list[str]]
 
@@ -166,7 +171,8 @@ def follow(plant: Plant, failures: list[Failure]) -> Generator[None, Findings, N
             while time.monotonic() < repair_s:
                 findings = yield
                 assert failure.count_surfaces(findings) == len(findings), f"forgotten: {failure.line}\n{findings}"
-        yield from wait_for_surfaces(failure, cleared_s, is_named=False)
+        if cleared_s != LOSS_REPORT_S:
+            yield from wait_for_surfaces(failure, cleared_s, is_named=False)
 
 
 def run_round(plant: Plant, sequences: list[list[Failure]], surfaces: Iterable[str]) -> None:
@@ -186,7 +192,10 @@ def run_round(plant: Plant, sequences: list[list[Failure]], surfaces: Iterable[s
 
 def wait_until_quiet(directory: Path) -> None:
     deadline_s = time.monotonic() + DEADLINE_S
-    while any((findings := read_findings(directory)).values()):
+    while True:
+        findings = read_findings(directory)
+        if all(PAST_LOSS.match(line) for lines in findings.values() for line in lines):
+            return
         assert time.monotonic() < deadline_s, f"not quiet: {findings}"
 
 

@@ -23,10 +23,10 @@ RULE = '[[alarms]]\nname = "problems"\nproblems = true\nto = "admin"\n'
 class ProblemStack:
     """An alarm service that reads the statuses which a test sets. Messages are delivered at once."""
 
-    def __init__(self, folder: Path, lake: Commits) -> None:
+    def __init__(self, folder: Path, lake: Commits, start_s: float | None = None) -> None:
         self.folder = folder
         self.lake = lake
-        self.clock = ManualClock(time.time_ns() // 1000)
+        self.clock = ManualClock(round((start_s or time.time()) * 1e6))
         self.statuses: dict[str, dict[str, Any]] = {"bridge": {"ready": True}, "worker": {"job": "flow"}, "alarms": {}}
         self.devices: dict[str, dict[str, Any]] = {}
         self.dead: set[str] = set()

@@ -124,7 +124,7 @@ def test_flood_of_device_names_is_listed_last_and_the_advised_command_removes_it
     assert device_list(tmp_path)[0][0]["device"] == "boiler"
 
     (warning,) = collect_warnings(observe_stack(tmp_path))
-    run_advised_command(warning["text"], tmp_path)
+    run_advised_command(warning.text, tmp_path)
     files.write_last(now_us)
     assert collect_warnings(observe_stack(tmp_path)) == []
     assert [device["device"] for device in device_list(tmp_path)[0]] == ["boiler"]

@@ -20,14 +20,12 @@ from starlette.testclient import TestClient
 import lake
 from edgewater.errors import StopError
 from edgewater.status.ingest import BridgeStatus, DevicesStatus
-from edgewater.status.problems import Problem
 from edgewater.system.status_file import StatusFile
 from edgewater_server.console import device_list, query_api
 from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.overview import list_problems
 from edgewater_server.console.pages import PAGES
 from edgewater_server.console.status_poller import StatusPoller
-from edgewater_server.status.problems import describe_problem
 from lake.tables.aggregate import partials_from
 from tests.support.data.lake_rows import START_US, readings, receive_on_time
 from tests.support.data.landed_lake import landed_lake
@@ -116,18 +114,18 @@ def test_overview_lists_the_same_problems_as_status(page: TestClient, directory:
     found = page.get("/api/overview").json()
     silent = next(one for one in found["needs"] if one["device"])
     assert (silent["device"], silent["title"], silent["level"]) == ("<b>attic", "device <b>attic is silent", "warn")
-    assert silent["since"] is None
+    assert silent["since"] == pytest.approx(time.time() - 400, abs=60)
     assert found["devices"]["silent"] == 1
     assert [one["name"] for one in found["parts"]] == ["bridge"]
 
 
-def test_only_problems_that_appear_after_the_first_poll_have_a_start_time(directory: Path) -> None:
+def test_problems_from_before_and_after_the_first_poll_have_their_start_times(directory: Path) -> None:
     watch = StatusPoller(directory)
     watch.poll()
     StatusFile(directory / "run", "bridge").write(BridgeStatus(durable_rows=500, ready=False, mqtt="away", log="here"))
     watch.poll()
     found = {one["title"]: one["since"] for one in watch.get_overview()["needs"]}
-    assert found["device <b>attic is silent"] is None
+    assert found["device <b>attic is silent"] == pytest.approx(time.time() - 400, abs=60)
     assert abs(found["bridge does not work"] - time.time()) < 60
 
 
@@ -139,13 +137,12 @@ def test_overview_without_a_stack_suggests_up(tmp_path: Path) -> None:
 
 
 def test_problems_list_a_stopped_service_before_a_silent_device() -> None:
+    common = {"part": "", "kind": "", "device": "", "since": None}
     document: dict[str, Any] = {
         "workers": [],
         "problem_details": [
-            describe_problem(
-                Problem("bridge", "device a", "is silent: it was last seen 60 s ago", mild=True, cause="any")
-            ),
-            describe_problem(Problem("worker", "worker", "is down: process 7 is gone", cause="any")),
+            common | {"text": "device a is silent: it was last seen 60 s ago", "mild": True},
+            common | {"text": "worker is down: process 7 is gone", "mild": False},
         ],
     }
     assert [(one["level"], one["title"]) for one in list_problems(document)] == [

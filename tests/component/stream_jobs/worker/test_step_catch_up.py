@@ -200,7 +200,7 @@ def test_rows_that_the_log_has_deleted_are_reported(real_plant: Plant, log_start
 
     plant.start(FIRST, SECOND)
     assert (plant.seqs("a"), plant.seqs("b")) == ([1, 2, 3, 4], expected)
-    assert plant.notices() == [("warning", "b")]
+    assert plant.notices() == [("alert", "b")]
 
     register_job(plant.lake, plant.job)
     notes = {table.entry.name: table.to_json(NOW_US)["notes"] for table in describe_tables(plant.lake.snapshot())}
@@ -219,7 +219,7 @@ def test_log_that_is_rewound_during_a_catch_up_doubles_nothing_and_is_reported(p
 
     plant.run(FIRST, SECOND)
     assert plant.seqs("b") == [1, 3]
-    assert plant.notices() == [("warning", "b")]
+    assert plant.notices() == [("alert", "b")]
 
 
 def test_catching_up_does_not_bring_back_an_erased_device(real_plant: Plant) -> None:

@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 import io
-import json
 import time
 from pathlib import Path
 
 import pytest
 
 from edgewater.status.ingest import BridgeStatus
-from edgewater.system.status_file import STATUS_BYTES_MAX, StatusFile
-from edgewater_server.console.overview_history import INTERVAL_S, OverviewHistory
+from edgewater.system.status_file import StatusFile
+from edgewater_server.console.overview_history import INTERVAL_S
 from edgewater_server.console.status_poller import StatusPoller
 from edgewater_server.stack.up import UpCommand, UpOptions
-from edgewater_server.status.reader import observe_stack
 
 
 def test_console_continues_the_history_of_up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -31,10 +29,3 @@ def test_console_continues_the_history_of_up(tmp_path: Path, monkeypatch: pytest
 
     assert overview["log"]["past"] == [30 / INTERVAL_S, 60 / INTERVAL_S]
     assert {one["title"]: one["since"] for one in overview["needs"]} == {"bridge does not work": started_s + INTERVAL_S}
-
-
-def test_history_of_many_long_problems_fits_into_a_status_file(tmp_path: Path) -> None:
-    (tmp_path / "run").mkdir()
-    history = OverviewHistory()
-    history.add(observe_stack(tmp_path), ["🌡" * length for length in range(2000, 0, -1)])
-    assert len(json.dumps(history.to_json())) < STATUS_BYTES_MAX / 2

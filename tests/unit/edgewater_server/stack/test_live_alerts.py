@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from edgewater_server.stack.live_alerts import QUIET_S, ProblemWatch
+from edgewater_server.stack.live_alerts import QUIET_S, ConditionWatch
 from edgewater_server.status.observation import StackObservation
 from edgewater_server.status.report import build_status_report
 from tests.support.data.statuses import make_function_entry, parse_statuses
@@ -25,7 +25,7 @@ def _observe(
 
 
 def test_function_error_is_printed_immediately_and_repeated_with_backoff() -> None:
-    watch = ProblemWatch()
+    watch = ConditionWatch()
     printed: list[tuple[int, str]] = []
     for second in range(3600):
         observed = _observe("ZeroDivisionError (boiler.py:6)", failed=second + 1, calls=second + 1)
@@ -38,7 +38,7 @@ def test_function_error_is_printed_immediately_and_repeated_with_backoff() -> No
 
 
 def test_recovery_is_printed_after_the_quiet_period() -> None:
-    watch = ProblemWatch()
+    watch = ConditionWatch()
     watch.update(*_observe("no", failed=1, calls=1), 0)
     assert watch.update(*_observe(failed=1, calls=2), 1) == []
     assert watch.update(*_observe(failed=1, calls=9), QUIET_S) == ["function boiler has recovered"]
@@ -47,7 +47,7 @@ def test_recovery_is_printed_after_the_quiet_period() -> None:
 
 
 def test_flapping_problem_prints_few_lines() -> None:
-    watch = ProblemWatch()
+    watch = ConditionWatch()
     printed = [
         watch.update(*_observe("no" if second % 10 == 0 else "", failed=1, calls=9), second) for second in range(3600)
     ]
@@ -55,7 +55,7 @@ def test_flapping_problem_prints_few_lines() -> None:
 
 
 def test_restart_is_not_reported_as_recovery_and_new_errors_print_immediately() -> None:
-    watch = ProblemWatch()
+    watch = ConditionWatch()
     watch.update(*_observe("no", failed=1, calls=1), 0)
     assert watch.update(*_observe(pid=7), 30) == []
     assert watch.update(*_observe("no", failed=1, calls=1, pid=7), 31) == ["function boiler fails: no"]
@@ -63,7 +63,7 @@ def test_restart_is_not_reported_as_recovery_and_new_errors_print_immediately() 
 
 
 def test_transient_problem_is_printed_only_after_the_grace_period() -> None:
-    watch = ProblemWatch()
+    watch = ConditionWatch()
     assert watch.update(*_observe(waiting_for="the lake"), 0) == []
     assert watch.update(*_observe(), 1) == []
     assert watch.update(*_observe(waiting_for="the lake"), 2) == []

@@ -25,13 +25,14 @@ from edgewater.system.listen_addresses import client_host
 from edgewater.system.status_file import StatusFile, read_status
 from edgewater_server.ca.database import DATABASE
 from edgewater_server.cli.up import add_up_command
+from edgewater_server.stack.live_alerts import LiveAlerts
 from edgewater_server.stack.loaded_items import check_functions_loaded
 from edgewater_server.stack.remote_devices import RemoteDeviceAccess
 from edgewater_server.stack.settings_check import check_bucket
 from edgewater_server.stack.stack import Stack, StackAddresses, StackConfig, is_loopback
 from edgewater_server.stack.up import UpCommand, UpOptions, name_job_workers
-from edgewater_server.status.service_alerts import ServiceAlert, ServiceAlertWatch, parse_alerts
 from edgewater_server.supervisor import Service
+from stream_jobs.service_alerts import DataLoss, ServiceAlertLog
 
 
 def _parsed(*words: str) -> argparse.Namespace:
@@ -181,28 +182,24 @@ def test_second_stack_in_a_directory_is_rejected(tmp_path: Path) -> None:
 
 def test_alerts_are_parsed_with_or_without_time_and_malformed_ones_skipped() -> None:
     document = {"alarms": ["plain", {"at": 5, "text": "timed"}, {"at": "x", "text": "odd"}, {"text": 3}, 7, None]}
-    assert parse_alerts("p", parse_status("p", document)) == [
-        ServiceAlert("p", "plain", None),
-        ServiceAlert("p", "timed", 5.0),
-        ServiceAlert("p", "odd", None),
-    ]
-    assert parse_alerts("p", parse_status("p", {})) == []
-    assert parse_alerts("p", parse_status("p", {"alarms": "text"})) == []
+    assert parse_status("p", document).list_alerts() == [(None, "plain"), (5.0, "timed"), (None, "odd")]
+    assert parse_status("p", {}).list_alerts() == []
+    assert parse_status("p", {"alarms": "text"}).list_alerts() == []
 
 
-def test_each_alert_is_new_once_and_the_count_resets_on_restart() -> None:
-    watch = ServiceAlertWatch()
-    assert watch.get_new_alerts("p", parse_status("p", {})) == []
-    first = {"pid": 1, "alarms": ["a"], "alarm_count": 1}
-    assert [alarm.text for alarm in watch.get_new_alerts("p", parse_status("p", first))] == ["a"]
-    assert watch.get_new_alerts("p", parse_status("p", first)) == []
-    more = {"pid": 1, "alarms": ["b", "c"], "alarm_count": 9}
-    assert [alarm.text for alarm in watch.get_new_alerts("p", parse_status("p", more))] == ["b", "c"]
-    assert watch.get_new_alerts("p", parse_status("p", {"pid": 2, "alarms": [], "alarm_count": 0})) == []
-    assert [
-        alarm.text
-        for alarm in watch.get_new_alerts("p", parse_status("p", {"pid": 2, "alarms": ["d"], "alarm_count": 1}))
-    ] == ["d"]
+def test_each_alert_is_printed_once_whether_it_is_an_event_a_loss_or_lasting(tmp_path: Path) -> None:
+    watch, alerts, file = LiveAlerts(tmp_path), ServiceAlertLog(), StatusFile(tmp_path / "run", "p")
+
+    def poll(*texts: str) -> list[str]:
+        for text in texts:
+            alerts.record(text, 1.0 + alerts.count)
+        file.write(BridgeStatus(**alerts.get_status_fields(["lasting"])))
+        return [line.removeprefix("ALERT p: ") for line in watch.poll(0, troubles=True)]
+
+    assert poll("a") == ["a", "lasting"]
+    assert poll() == []
+    assert poll("a", DataLoss("b"), DataLoss("c")) == ["a", "b", "c"]
+    assert poll(DataLoss("d")) == ["d"]
 
 
 @pytest.mark.parametrize(

@@ -14,10 +14,10 @@ from edge_agent.settings import AgentSettings
 from edgewater.protocol.health_reports import decode_report, make_report
 from edgewater.status.ingest import DevicesStatus
 from edgewater.status.jobs import DerivedTableEntry
+from edgewater_server.stack.live_alerts import ConditionWatch
 from edgewater_server.status.report import build_status_report
 from edgewater_server.status.report_text import StatusRenderer
 from edgewater_server.status.report_types import StatusReport
-from edgewater_server.status.warnings import WarningWatch
 from stream_jobs.presence.tracker import PresenceTracker
 from tests.unit.edgewater_server.status.test_warnings import NOW_S, lines_for, observed
 
@@ -97,7 +97,7 @@ def test_exception_on_a_remote_device_is_a_problem_until_a_call_succeeds(site: S
 def test_up_prints_a_hint_once_as_a_note(site: Site) -> None:
     site.function.record_report(CounterReport(1, 0, 0, hint="advice"), 0.0)
     observation = observed(agent=site.agent.get_status_fields("running"))
-    watch = WarningWatch()
+    watch = ConditionWatch()
     assert [lines_for(watch, observation) for _ in range(2)] == [["note: function weight: advice"], []]
 
 
@@ -110,7 +110,7 @@ def test_only_newly_dropped_rows_are_a_warning_in_a_large_fleet_after_a_restart(
         tracker.record_report(name, time_us, report)
 
     before = PresenceTracker(1000)
-    record(before, "pi4", NOW_US - 61_000_000, earlier)
+    record(before, "pi4", NOW_US - 3601_000_000, earlier)
     after = PresenceTracker(1000)
     after.load_previous(before.status_fields(), NOW_US)
     record(after, "pi4", NOW_US, latest)

@@ -273,7 +273,7 @@ def test_long_device_table_is_truncated_with_totals() -> None:
     files["bridge-devices"] = {**files["bridge-devices"], "known": 80_000, "with_backlog": 1200, "devices": many}
     text = StatusRenderer(_document(files)).render()
     assert (
-        f"({DEVICE_ROWS_MAX} of 80,000 devices; 1,200 with a backlog, 0 with a problem; "
+        f"({DEVICE_ROWS_MAX} of 80,000 devices; 1,200 with a backlog, 0 silent, 0 reporting a problem; "
         "edgewater devices lists all)" in text
     )
 

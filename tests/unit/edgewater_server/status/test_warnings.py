@@ -15,12 +15,13 @@ from edgewater.status.jobs import WorkerStatus
 from edgewater.system.status_file import StatusFile
 from edgewater_server.doctor.evidence import SecurityEvidence
 from edgewater_server.doctor.owasp_grades import WEAK, grade_deployment
+from edgewater_server.stack.live_alerts import GRACE_PERIODS_S, ConditionWatch
 from edgewater_server.status.observation import StackObservation
 from edgewater_server.status.report import build_status_report
 from edgewater_server.status.report_text import StatusRenderer
-from edgewater_server.status.warnings import DELAY_S, WarningWatch
 from tests.support.data.statuses import parse_statuses
 
+DELAY_S = GRACE_PERIODS_S["warning"]
 NOW_S = 1_700_000_000.0
 RETENTION = UnmatchedName("[worker] retention", "table", "reading", DOES_NOT_EXIST, "readings")
 LINE = "warning: [worker] retention names the table 'reading', which does not exist; did you mean 'readings'?"
@@ -40,7 +41,7 @@ def warnings_in(now: StackObservation) -> list[tuple[str, str]]:
     return [(warning["name"], warning["nearest"]) for warning in build_status_report(now, None)["warnings"]]
 
 
-def lines_for(watch: WarningWatch, now: StackObservation, now_s: float = 0.0) -> list[str]:
+def lines_for(watch: ConditionWatch, now: StackObservation, now_s: float = 0.0) -> list[str]:
     return watch.update(now, build_status_report(now, None), now_s)
 
 
@@ -94,7 +95,7 @@ def test_malformed_warnings_are_shown_without_control_characters() -> None:
 
 
 def test_up_prints_a_warning_once_across_a_restart_and_once_when_it_clears() -> None:
-    watch, warning = WarningWatch(), observed(worker=warns(RETENTION))
+    watch, warning = ConditionWatch(), observed(worker=warns(RETENTION))
     assert [line for second in range(4000) for line in lines_for(watch, warning, second)] == [LINE]
     for restarting in (observed(dead="worker", worker=warns(RETENTION)), observed(worker={"warnings": None}), warning):
         assert lines_for(watch, restarting) == []
@@ -103,7 +104,7 @@ def test_up_prints_a_warning_once_across_a_restart_and_once_when_it_clears() -> 
 
 
 def test_up_gives_a_name_time_to_appear() -> None:
-    watch, warning = WarningWatch(), observed(worker=warns(RETENTION))
+    watch, warning = ConditionWatch(), observed(worker=warns(RETENTION))
     assert lines_for(watch, warning, 0) == lines_for(watch, observed(worker=warns()), 1) == []
     assert lines_for(watch, warning, DELAY_S) == []
     assert len(lines_for(watch, warning, 2 * DELAY_S)) == 1

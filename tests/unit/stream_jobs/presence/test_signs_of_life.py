@@ -54,7 +54,7 @@ class MappingSetup:
         return {device["device"]: device["seen_at"] for device in devices}
 
     def warnings(self) -> list[str]:
-        return [warning["text"] for warning in collect_warnings(observe_stack(self.folder))]
+        return [warning.text for warning in collect_warnings(observe_stack(self.folder))]
 
     def close(self) -> None:
         self.service._log_writer.close()

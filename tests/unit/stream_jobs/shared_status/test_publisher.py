@@ -102,7 +102,7 @@ def test_refusal_is_logged_once_and_is_a_warning_in_the_status_until_it_ends(
         status.write(BridgeStatus())
         files = {"bridge": read_status(tmp_path, "bridge") or {}}
         return [
-            entry["text"]
+            entry.text
             for entry in collect_warnings(StackObservation("", 0, parse_statuses(files), {"bridge": True}, {}, {}))
         ]
 

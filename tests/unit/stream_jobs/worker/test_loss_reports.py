@@ -12,6 +12,7 @@ from edgewater.protocol.sharding import shard_of
 from edgewater.system.clock import ManualClock
 from lake.devices.unknown_gaps import DRAINED, FOLLOWED_LOG
 from stream_jobs.jobs.default_job import job as default_job
+from stream_jobs.service_alerts import DataLoss
 from stream_jobs.worker.lake_writer import LakeWriter
 from tests.support.fakes.worker_fakes import (
     Link,
@@ -41,14 +42,12 @@ class Site:
         self.log = MemoryLog(partitions)
         self.log.log.topic_id = topic_id
 
-    def send(self, seqs: Sequence[int], *, deleted: int = 0) -> None:
+    def send(self, seqs: Sequence[int], *, deleted: int = 0, reason: wire.GapReason = wire.GapReason.LOST) -> None:
         """Append as a bridge does for devices that have deleted the batches up to `deleted`."""
         for device in DEVICES:
             partition = self.log.tables()[0].partitions[shard_of(device)]
             if deleted:
-                gap = wire.encode_skip(
-                    device=device, epoch=epoch(), seq_first=1, seq_last=deleted, reason=wire.GapReason.LOST
-                )
+                gap = wire.encode_skip(device=device, epoch=epoch(), seq_first=1, seq_last=deleted, reason=reason)
                 self.log.append(partition, gap)
             self.log.append(partition, *(readings_message(device, seq) for seq in seqs))
 
@@ -108,6 +107,7 @@ def test_new_log_gives_one_unknown_gap_and_lists_only_batches_that_the_lake_lack
 
     assert site.list_gaps() == [("log_replaced", None, None, None), *(("lost", device, 4, 5) for device in DEVICES)]
     replaced, lost = site.alerts
+    assert {type(replaced), type(lost)} == {DataLoss}
     assert "their number cannot be known" in replaced
     assert lost.startswith("24 batches with an unknown number of rows recorded as lost (4 to 5 of device pump-0,")
 
@@ -122,5 +122,13 @@ def test_break_in_a_partition_is_recorded_once_across_restarts(cause: str) -> No
         site.log.delete_before(0, len(site.log.records(0)))
 
     site.run_workers(writes=False)
+    assert [type(alert) for alert in site.alerts] == [DataLoss]
     site.run_workers()
     assert site.list_gaps() == [(cause, None, None, None)]
+
+
+def test_batches_that_were_damaged_in_a_spool_are_a_loss() -> None:
+    site = Site()
+    site.send([5], deleted=4, reason=wire.GapReason.DAMAGED)
+    site.run_workers()
+    assert {alert.place for alert in site.alerts} == {"spool"}
