@@ -68,3 +68,17 @@ def test_transient_problem_is_printed_only_after_the_grace_period() -> None:
     assert watch.update(*_observe(), 1) == []
     assert watch.update(*_observe(waiting_for="the lake"), 2) == []
     assert watch.update(*_observe(waiting_for="the lake"), 8) == ["worker does not work: waits for the lake"]
+
+
+def test_second_problem_of_a_service_is_printed_and_it_recovers_only_with_the_last() -> None:
+    watch = ConditionWatch()
+
+    def update(now_s: float, *damage: str) -> list[str]:
+        files = parse_statuses({"log": {"pid": 1, "at": NOW_S, "damage": damage}})
+        observation = StackObservation("data", NOW_S, files, {"log": True}, {}, {})
+        return watch.update(observation, build_status_report(observation, None), now_s)
+
+    assert update(0, "a is bad") == ["log reports that a is bad"]
+    assert update(1, "a is bad", "b is bad") == ["log reports that b is bad"]
+    assert update(10, "b is bad") == []
+    assert update(20) == ["log has recovered"]

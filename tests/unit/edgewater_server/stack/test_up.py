@@ -190,13 +190,13 @@ def test_alerts_are_parsed_with_or_without_time_and_malformed_ones_skipped() -> 
 def test_each_alert_is_printed_once_whether_it_is_an_event_a_loss_or_lasting(tmp_path: Path) -> None:
     watch, alerts, file = LiveAlerts(tmp_path), ServiceAlertLog(), StatusFile(tmp_path / "run", "p")
 
-    def poll(*texts: str) -> list[str]:
+    def poll(*texts: str, is_running: bool = True) -> list[str]:
         for text in texts:
             alerts.record(text, 1.0 + alerts.count)
         file.write(BridgeStatus(**alerts.get_status_fields(["lasting"])))
-        return [line.removeprefix("ALERT p: ") for line in watch.poll(0, troubles=True)]
+        return [line.removeprefix("ALERT p: ") for line in watch.poll(0, troubles=is_running)]
 
-    assert poll("a") == ["a", "lasting"]
+    assert poll("a", is_running=False) == ["a", "lasting"]
     assert poll() == []
     assert poll("a", DataLoss("b"), DataLoss("c")) == ["a", "b", "c"]
     assert poll(DataLoss("d")) == ["d"]
