@@ -13,6 +13,7 @@ from pathlib import Path
 
 import msgspec
 
+from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.system.atomic_files import Sync, open_replacement
 
@@ -63,6 +64,6 @@ def _read_losses(path: Path) -> dict[str, Loss]:
         return msgspec.convert(json.loads(path.read_bytes()), prepare_type(dict[str, Loss]))
     except FileNotFoundError:
         return {}
-    except (OSError, ValueError, msgspec.ValidationError) as error:
+    except (OSError, ValueError, *DECODE_ERRORS) as error:
         _log.warning("cannot read the recent losses of data in %s: %s", path, error)
         return {}
