@@ -33,6 +33,7 @@ __all__ = [
     "READINGS_TEXT_COLUMNS",
     "REPLAYED",
     "RESERVED_TABLES",
+    "ROW_KEY_COLUMN",
     "TABLE_CHARACTERS_MAX",
     "UNSET_CLOCK",
     "check_user_stream",
@@ -68,6 +69,8 @@ MINUTES = "readings_1m"
 RESERVED_TABLES = frozenset({MINUTES, READINGS_TEXT, "skipped", DEAD_LETTERS, CLOCK_CORRECTIONS})
 """The tables that only Edgewater itself writes."""
 TABLE_CHARACTERS_MAX = 63
+ROW_KEY_COLUMN = "row_key"
+"""The result column that holds the key as a JSON array, in results that override a key column."""
 PARTIALS_SUFFIX = "_partials"
 """In queries, `<table>_partials` gives the unmerged partial aggregates of a mergeable table."""
 

@@ -30,8 +30,9 @@ from lake.commits import Commits
 from lake.devices.registry import ALL_DEVICES, RegistryEntry, get_registry_version, make_metadata_lookup, read_registry
 from lake.internal_snapshot import InternalSnapshot
 from lake.stores.object_store_url import is_url
+from lake.tables.schema import ALARMS_JOB
 from stream_jobs.jobs.job import DEFAULT_JOB
-from stream_jobs.jobs.state_store import ALARMS_JOB, StateStore
+from stream_jobs.jobs.state_store import StateStore
 from stream_jobs.worker.threshold_watch import write_thresholds
 
 from .calls.queue import CallQueue

@@ -193,7 +193,7 @@ def _build_import_notes(period: DevicePeriod) -> list[DeletionNote]:
 def _erase(arguments: argparse.Namespace) -> int:
     from edgewater.system.clock import SystemClock
     from lake.damage.file_moves import list_set_aside_files
-    from stream_jobs.engine.erasure import count_device_rows, erase_device
+    from lake.devices.erasure import count_device_rows, erase_device
     from stream_jobs.mappings.erasure_notes import noting_erasure
 
     device = check_device_or_child(arguments.device)
@@ -242,7 +242,7 @@ def _list_children(snapshot: InternalSnapshot, device: str) -> list[str]:
 
 def _list_remains(snapshot: InternalSnapshot, device: str, directory: Path) -> list[str]:
     """Return a line for each place that may still have data of an erased device."""
-    from stream_jobs.engine.erasure import count_shared_letters, find_unerasable_tables
+    from lake.devices.erasure import count_shared_letters, find_unerasable_tables
 
     remains = [
         "its messages in the message log, until that is trimmed (`log_retention_s`, a day by default); jobs skip them",

@@ -26,6 +26,7 @@ from lake.transaction_log.records import Column
 from lake.transaction_log.schema_rules import COLUMNS_MAX, evolve_schema, widens
 
 __all__ = [
+    "ALARMS_JOB",
     "BUILTIN_TABLES",
     "CLOCK_CORRECTIONS",
     "COLUMNS_MAX",
@@ -181,6 +182,8 @@ JOB_CATALOG = "job_catalog"
 """The name of the table that lists the tables of all jobs, with their owners and definitions."""
 JOB_MEMORY = "job_memory"
 """The name of the table in which jobs store the state of their stateful steps."""
+ALARMS_JOB = "edgewater_alarms"
+"""The job under whose name alarms store their state in that table."""
 HOURS = "readings_1h"
 """The name of the view of the hourly rollup (see `derived/hours.py`)."""
 STORED_HOURS = "edgewater_readings_1h"

@@ -29,13 +29,13 @@ from lake.derived.slicing import Slicer
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits
 from lake.tables.row_regions import span_condition
-from lake.tables.schema import JOB_MEMORY
+from lake.tables.schema import ALARMS_JOB, JOB_MEMORY
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.regions import BEFORE_ALL, Span, clip_region, merge_spans
 from lake.user_transactions.commit import TableEdits
 from lake.user_transactions.predicates import parse_predicate
 from stream_jobs.jobs.job import Job
-from stream_jobs.jobs.state_store import ALARMS_JOB, SCHEMA
+from stream_jobs.jobs.state_store import SCHEMA
 
 from .final_definitions import adopt_final, plan_final_table
 from .steps.adoption import adopt_steps

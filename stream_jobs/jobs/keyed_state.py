@@ -21,13 +21,11 @@ from .state_encoding import EXTENDED_PREFIX
 from .state_fields import StateFields
 from .step_watchdog import call_with_watchdog
 
-__all__ = ["CODEC_BYTES_MAX", "ROW_KEY_COLUMN", "ROW_TS_COLUMN", "Codec", "Row", "StatefulStep"]
+__all__ = ["CODEC_BYTES_MAX", "ROW_TS_COLUMN", "Codec", "Row", "StatefulStep"]
 
 CODEC_BYTES_MAX = 4 * MIB
 ROW_TS_COLUMN = "row_ts"
 """The result column that holds the timestamp of the input row."""
-ROW_KEY_COLUMN = "row_key"
-"""The result column that holds the key as a JSON array, in results that override a key column."""
 _CODEC_PREFIX = b"\xc1"
 """No MessagePack value starts with this byte."""
 

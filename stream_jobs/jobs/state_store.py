@@ -19,7 +19,7 @@ from lake.internal_snapshot import InternalSnapshot
 from lake.tables.schema import JOB_MEMORY, MERGE_RULE_KEY
 from lake.tables.staging import PositionUpdate, Removal
 
-__all__ = ["ALARMS_JOB", "TOMBSTONE", "StateEntries", "StateStore", "StateTakenError"]
+__all__ = ["TOMBSTONE", "StateEntries", "StateStore", "StateTakenError"]
 
 SCHEMA = pa.schema(
     [
@@ -34,7 +34,6 @@ TOMBSTONE = b""
 """The value that deletes an entry."""
 _ATTEMPTS_MAX = 20
 _POSITION_SUFFIX = "/memory"
-ALARMS_JOB = "edgewater_alarms"
 
 StateEntries = dict[str, bytes]
 """The encoded state of one step, by entry name.

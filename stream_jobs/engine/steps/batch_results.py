@@ -14,7 +14,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from edgewater.errors import RejectError
-from stream_jobs.jobs.keyed_state import ROW_KEY_COLUMN, ROW_TS_COLUMN
+from edgewater.protocol.streams import ROW_KEY_COLUMN
+from stream_jobs.jobs.keyed_state import ROW_TS_COLUMN
 
 __all__ = ["Batch", "label_results"]
 

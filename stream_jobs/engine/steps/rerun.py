@@ -27,7 +27,7 @@ import pyarrow.compute as pc
 from msgspec.structs import replace
 
 from edgewater.errors import FencedError, RejectError, RetryError
-from edgewater.protocol.streams import DEAD_LETTERS
+from edgewater.protocol.streams import DEAD_LETTERS, ROW_KEY_COLUMN
 from edgewater.protocol.time_units import datetime_to_us
 from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock, SystemClock
@@ -43,7 +43,7 @@ from lake.query.engine import QueryLimits
 from lake.tables.schema import JOB_MEMORY
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, EVERYTHING, Span, clip_region, merge_spans
 from stream_jobs.jobs.job import Job
-from stream_jobs.jobs.keyed_state import ROW_KEY_COLUMN, ROW_TS_COLUMN
+from stream_jobs.jobs.keyed_state import ROW_TS_COLUMN
 from stream_jobs.jobs.state_store import TOMBSTONE
 
 from .backlog import find_backlog, find_history

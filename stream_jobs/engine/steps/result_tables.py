@@ -7,9 +7,10 @@ from itertools import chain
 
 import pyarrow as pa
 
+from edgewater.protocol.streams import ROW_KEY_COLUMN
 from edgewater.protocol.time_units import us_to_datetime
 from lake.tables.row_conversion import Record, build_column
-from stream_jobs.jobs.keyed_state import ROW_KEY_COLUMN, ROW_TS_COLUMN, Row
+from stream_jobs.jobs.keyed_state import ROW_TS_COLUMN, Row
 
 from .failures import CONVERSION_ERRORS, describe_rejected_result
 from .protocol import Failure, encode_rows

@@ -15,6 +15,7 @@ from itertools import pairwise
 import pyarrow as pa
 
 from edgewater.errors import RejectError
+from edgewater.protocol.streams import ROW_KEY_COLUMN
 from lake.derived import evaluation
 from lake.derived.catalog import find_view_zone
 from lake.derived.horizons import find_refusal
@@ -31,7 +32,6 @@ from lake.tables.row_regions import region_condition
 from lake.tables.schema import columns_from_schema
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, Region, Span, clip_region, merge_spans
-from stream_jobs.jobs.keyed_state import ROW_KEY_COLUMN
 
 from .history import HASH_MODULUS, History
 from .protocol import StepDescription, encode_rows

@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 import pyarrow as pa
 
-from edgewater.protocol.streams import DEAD_LETTERS
+from edgewater.protocol.streams import DEAD_LETTERS, ROW_KEY_COLUMN
 from lake.dead_letters.search import WITH_IDS_SQL
 from lake.derived.replacement import Replacement
 from lake.internal_snapshot import InternalSnapshot
@@ -26,7 +26,7 @@ from lake.transaction_log.regions import BEFORE_ALL, Span, merge_spans
 from lake.user_transactions.predicates import parse_predicate
 from lake.user_transactions.row_deletion import plan_deletion
 from stream_jobs.jobs.job import REASON_CHARACTERS_MAX
-from stream_jobs.jobs.keyed_state import ROW_KEY_COLUMN, ROW_TS_COLUMN
+from stream_jobs.jobs.keyed_state import ROW_TS_COLUMN
 
 from .failures import encode_payload, find_origin
 from .protocol import Failure

@@ -19,11 +19,11 @@ from deltalake import DeltaTable
 
 from edgewater.cli.main import main
 from lake.commits import Commits, open_commits
+from lake.devices.erasure import erase_device
 from lake.devices.registry import update_registry
 from lake.maintenance.scheduler import Maintenance
 from lake.tables.aggregate import partials_from
 from lake.tables.schema import READINGS, READINGS_TEXT
-from stream_jobs.engine.erasure import erase_device
 from tests.support.data.delta_stream import DeltaStream, ReadingsWriter, maintain_later, without_background_publisher
 from tests.support.data.lake_rows import readings
 from tests.support.data.plain_readers import count_rows

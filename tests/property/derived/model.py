@@ -30,12 +30,12 @@ from lake.derived.planner import _build_plan
 from lake.derived.progress import Progress, ProgressStore, find_slot
 from lake.derived.status import TableStatus
 from lake.derived.stored_tables import INTERVAL_S
+from lake.devices.erasure import erase_device
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits
 from lake.stores import paths
 from lake.transaction_log.regions import BEFORE_ALL
 from lake.user_transactions.transaction import Transaction
-from stream_jobs.engine.erasure import erase_device
 from stream_jobs.engine.management import delete_job, rename_job
 from stream_jobs.engine.registration import register_job
 from stream_jobs.engine.steps.rerun import Rerun

@@ -16,11 +16,11 @@ from edgewater import Job
 from edgewater.system.clock import SystemClock
 from edgewater_server.alarms import incremental_reader
 from edgewater_server.alarms.value_sources import explain_unusable_column
+from lake.devices.erasure import erase_device
 from lake.devices.registry import update_registry
 from lake.tables.schema import READINGS
 from lake.tables.staging import PositionUpdate
 from lake.user_transactions.commit import publish_all
-from stream_jobs.engine.erasure import erase_device
 from stream_jobs.engine.registration import register_job
 from tests.component.edgewater_server.alarms.test_service import ME, AlarmSetup, readings
 from tests.component.edgewater_server.alarms.test_threshold_rules import alarms

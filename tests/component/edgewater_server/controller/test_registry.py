@@ -8,8 +8,8 @@ from datetime import UTC, datetime
 from edgewater.system.clock import SystemClock
 from edgewater_server.controller.registry import RegistryWatcher
 from lake.commits import open_commits
+from lake.devices.erasure import erase_device
 from lake.devices.registry import update_registry
-from stream_jobs.engine.erasure import erase_device
 
 
 def test_watcher_follows_changes_and_erasures_and_keeps_its_copy_while_the_lake_is_unreadable(tmp_path):

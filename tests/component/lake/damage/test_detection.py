@@ -15,11 +15,11 @@ from lake.damage.background_check import SURVEY_INTERVAL_S
 from lake.damage.data_files import WRONG_ENTRY
 from lake.damage.inspection import LakeInspector
 from lake.damage.repair import repair_lake
+from lake.devices.erasure import erase_device
 from lake.handle import Lake
 from lake.maintenance.compaction_plan import FILES_MIN
 from lake.maintenance.scheduler import Maintenance
 from lake.tables.file_checksums import DamagedFileError
-from stream_jobs.engine.erasure import erase_device
 from tests.support.data.damaged_lake import append_readings, back_up, delete, flip, maintain, select, truncate
 
 

@@ -21,6 +21,7 @@ from edgewater.system.clock import ManualClock
 from edgewater_server.console.device_history import query_series
 from lake.commits import open_commits
 from lake.derived import evaluation
+from lake.devices.erasure import erase_device
 from lake.devices.period_deletion import DevicePeriod, delete_period
 from lake.internal_snapshot import InternalSnapshot
 from lake.maintenance import hourly_rollup
@@ -31,7 +32,6 @@ from lake.tables.aggregate import partials_from
 from lake.tables.schema import STORED_HOURS
 from lake.tables.staging import PositionUpdate
 from lake.user_transactions.minute_switch import MinuteSwitch
-from stream_jobs.engine.erasure import erase_device
 from stream_jobs.engine.registration import register_job
 from stream_jobs.engine.table_status import describe_tables
 from tests.support.data.lake_rows import START_US, readings

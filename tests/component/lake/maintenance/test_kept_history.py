@@ -11,8 +11,8 @@ from deltalake import DeltaTable
 
 from edgewater.cli.main import main
 from lake.commits import Commits, open_commits
+from lake.devices.erasure import erase_device
 from lake.transaction_log.log_state import LakeParameters
-from stream_jobs.engine.erasure import erase_device
 from tests.support.data.delta_stream import DeltaStream, ReadingsWriter, maintain_later, without_background_publisher
 from tests.support.faults.lake_keeper import ClockAhead
 

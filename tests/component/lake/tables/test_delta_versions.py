@@ -14,8 +14,8 @@ import pytest
 from deltalake import DeltaTable
 
 from lake.commits import open_commits
+from lake.devices.erasure import erase_device
 from lake.maintenance.scheduler import Maintenance
-from stream_jobs.engine.erasure import erase_device
 from tests.support.data.delta_stream import DeltaStream, ReadingsWriter, without_background_publisher
 from tests.support.faults.lake_keeper import run_maintenance
 from tests.support.processes import ROOT

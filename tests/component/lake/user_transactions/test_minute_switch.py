@@ -18,6 +18,7 @@ from edgewater.errors import RejectError
 from edgewater.protocol.time_units import us_to_datetime
 from edgewater.system.clock import ManualClock
 from lake.commits import open_commits
+from lake.devices.erasure import erase_device
 from lake.devices.period_deletion import DevicePeriod, delete_period
 from lake.doctor.minute_advice import advise_on_minutes
 from lake.maintenance.scheduler import Maintenance
@@ -25,7 +26,6 @@ from lake.tables.aggregate import partials_from
 from lake.tables.staging import PreparedTransaction
 from lake.user_transactions.minute_rebuild import MinuteRebuild
 from lake.user_transactions.minute_switch import MinuteSwitch
-from stream_jobs.engine.erasure import erase_device
 from stream_jobs.engine.registration import register_job
 from stream_jobs.engine.sql_engine import SqlEngine
 from stream_jobs.worker.view_watch import ViewWatch

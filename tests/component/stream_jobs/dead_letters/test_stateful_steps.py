@@ -16,8 +16,8 @@ import pyarrow as pa
 import pytest
 
 from edgewater.cli.main import main
+from lake.devices.erasure import erase_device
 from lake.tables.schema import BUILTIN_TABLES, DEAD_LETTERS
-from stream_jobs.engine.erasure import erase_device
 from stream_jobs.engine.management import rename_job
 from stream_jobs.engine.steps import step_share
 from stream_jobs.engine.steps.step_letters import LetterEdit, StepLetters

@@ -24,10 +24,10 @@ from edgewater_server.console.dashboards.document import decode_dashboard
 from edgewater_server.console.dashboards.fleet import FleetReader
 from edgewater_server.console.dashboards.view import parse_view
 from lake.commits import Commits, open_commits
+from lake.devices.erasure import erase_device
 from lake.devices.registry import update_registry
 from lake.internal_snapshot import InternalSnapshot
 from lake.tables.aggregate import partials_from
-from stream_jobs.engine.erasure import erase_device
 from tests.support.data.lake_rows import START_US, readings, receive_on_time
 from tests.support.wait import DEADLINE_S
 

@@ -16,9 +16,9 @@ from edgewater import Job
 from edgewater.errors import RejectError, RetryError
 from edgewater.protocol.time_units import datetime_to_us
 from lake.derived.progress import Retention, find_slot
+from lake.devices.step_erasure import plan_device_erasure
 from lake.user_transactions.commit import commit
 from stream_jobs.engine.steps import feeding, step_share
-from stream_jobs.engine.steps.erasure import plan_device_erasure
 from stream_jobs.engine.steps.local_runner import LocalRunner
 from stream_jobs.engine.steps.protocol import StepDescription
 from stream_jobs.engine.steps.rerun import Rerun

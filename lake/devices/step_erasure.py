@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import json
 
+from edgewater.protocol.streams import ROW_KEY_COLUMN
 from lake.internal_snapshot import InternalSnapshot
-from lake.tables.schema import JOB_MEMORY
+from lake.tables.schema import ALARMS_JOB, JOB_MEMORY
 from lake.tables.sql_quoting import quote_identifier
 from lake.user_transactions.commit import TableEdits
 from lake.user_transactions.predicates import parse_predicate
-from stream_jobs.jobs.keyed_state import ROW_KEY_COLUMN
-from stream_jobs.jobs.state_store import ALARMS_JOB
 
 __all__ = ["plan_device_erasure"]
 

@@ -21,10 +21,10 @@ from lake.commits import open_commits
 from lake.derived.catalog import CatalogEntry, encode_catalog
 from lake.derived.stored_tables import EngineContext, StoredTable
 from lake.devices.completeness import read_lake_status
+from lake.devices.erasure import count_device_rows, erase_device, find_unerasable_tables
 from lake.devices.registry import read_registry, update_registry
 from lake.tables.schema import READINGS
 from lake.tables.staging import PositionUpdate
-from stream_jobs.engine.erasure import count_device_rows, erase_device, find_unerasable_tables
 from stream_jobs.engine.sql_engine import DEFAULT_LIMITS, SqlEngine
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.jobs.job import Job

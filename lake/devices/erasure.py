@@ -38,6 +38,7 @@ from edgewater.protocol.wire import CHILDREN_VERSION, Kind
 from edgewater.system.clock import Clock
 from lake.derived.catalog import find_owners
 from lake.derived.progress import CARRY, REFRESH
+from lake.devices.step_erasure import plan_device_erasure
 from lake.devices.tombstones import build_tombstone_update
 from lake.tables.schema import JOB_CATALOG, JOB_TABLES, STORED_HOURS
 from lake.tables.sql_quoting import quote_identifier
@@ -48,8 +49,6 @@ from lake.transaction_log.regions import EVERYTHING, clip_region
 from lake.user_transactions.commit import ConflictError, TableEdits, back_off, commit, commit_pending_rows
 from lake.user_transactions.predicates import RowPredicate, parse_predicate
 from lake.user_transactions.row_deletion import get_filterable_columns
-
-from .steps.erasure import plan_device_erasure
 
 if TYPE_CHECKING:
     from lake.commits import Commits
