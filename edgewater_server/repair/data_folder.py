@@ -73,6 +73,9 @@ class FolderRepair:
                 checks.save()
             else:
                 has_damage = True
+
+        if has_damage:
+            checks.save()  # After a kill of the stack, only this lets a later check see that a database was replaced.
         return has_damage
 
     def _repair_file(self, damaged: DamagedFile) -> bool:

@@ -4,6 +4,9 @@
 program that writes a file also changes its modification time, and a bad disk does not. So commands, editors and earlier
 releases can change the files without knowing about the record.
 
+A verdict of damage lasts until the file changes, so a file that the user has restored by hand is accepted. Writes to a
+database while the stack runs do not count, because a service may write to a damaged one or create a new one.
+
 Limits: if a program writes to a file after the damage and before the next check, only malformed content is noticed.
 """
 
@@ -36,13 +39,15 @@ _MALFORMED = "is damaged (its content is malformed)"
 _UNREADABLE = "is damaged (the disk cannot read it)"
 _DIGEST_BYTES = 32
 _COARSE_TIME_S = 2
+_IN_USE = -1
+"""Replaces the modification time of a damaged database while services may write to it."""
 
 
 class _Entry(NamedTuple):
     modified_ns: int = 0
     sha256: str = ""
     problem: str = ""
-    """Stays until a repair, because a service may meanwhile write to the file or create a new one."""
+    """If there is one, `sha256` is that of the intact file."""
 
 
 class DamagedFile(NamedTuple):
@@ -109,6 +114,12 @@ class FileChecks:
             return _MALFORMED
         return problem
 
+    def note_start(self) -> None:
+        """Keep the verdicts on databases, whatever the services write from now on."""
+        for name, entry in self._entries.items():
+            if entry.problem and name.endswith(".sqlite"):
+                self._entries[name] = entry._replace(modified_ns=_IN_USE)
+
     def forget(self, path: Path) -> None:
         """Accept whatever is at `path` now."""
         self._entries.pop(str(path.relative_to(self._directory)), None)
@@ -124,14 +135,16 @@ def _compare(path: Path, kind: FileKind, recorded: _Entry | None) -> _Entry:
     """Return the file's new entry."""
     if not path.exists():
         return _Entry(problem=MISSING)
-    # No service has used a file that stops the start, so a new modification time means that the user has replaced it.
-    if recorded is not None and recorded.problem and kind.response is Response.REPORT:
-        return recorded
+
+    status = path.stat()
+    sha256 = "" if kind.is_large else compute_checksum(path).sha256
+    if recorded is not None and recorded.problem:
+        is_intact_again = bool(sha256) and sha256 == recorded.sha256
+        if recorded.modified_ns in (_IN_USE, status.st_mtime_ns) and not is_intact_again:
+            return recorded._replace(modified_ns=status.st_mtime_ns)
     if kind.is_large:
         return _Entry()
 
-    status = path.stat()
-    sha256 = compute_checksum(path).sha256
     # Some file systems count whole seconds, so that another write could still get the same time.
     is_time_coarse = status.st_mtime.is_integer() and abs(time.time() - status.st_mtime) <= _COARSE_TIME_S
     if is_time_coarse or path.stat().st_mtime_ns != status.st_mtime_ns:
@@ -167,6 +180,7 @@ def check_before_start(directory: Path, warn: Callable[[str], None]) -> list[str
 
     if damaged_files:
         checks.find_damage()  # This forgets the other files of the folders that were set aside.
+    checks.note_start()
     _save_if_possible(checks, warn)
     return problems
 

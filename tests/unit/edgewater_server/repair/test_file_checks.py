@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from edgewater.errors import StopError
-from edgewater_server.repair.file_checks import check_before_start, record_after_stop
+from edgewater_server.repair.file_checks import FileChecks, check_before_start, record_after_stop
 from tests.support.faults.bad_disk import flip
 
 
@@ -57,6 +57,41 @@ def test_damage_stays_reported_after_a_service_has_written_to_the_file(tmp_path:
 
     add_table(database, 2)
     assert start(tmp_path) == [problem]
+    add_table(database, 3)
+    record_after_stop(tmp_path, pytest.fail)
+    assert start(tmp_path) == [problem]
+
+
+@pytest.mark.parametrize("damage", [lambda path: flip(path, -1), Path.unlink], ids=["flipped", "deleted"])
+def test_database_that_was_restored_by_hand_is_accepted(tmp_path: Path, damage) -> None:
+    database = add_table(tmp_path / "controller" / "controller.sqlite", 1)
+    copy = shutil.copy2(database, tmp_path / "copy")
+    add_table(database, 2)
+    start(tmp_path)
+    damage(database)
+    assert start(tmp_path)
+    record_after_stop(tmp_path, pytest.fail)
+
+    shutil.copy2(copy, database)
+    assert FileChecks(tmp_path).find_damage(is_thorough=True) == []
+
+
+@pytest.mark.parametrize(
+    ("line", "modified_s"), [("ada admin AAAA=\n", 1), ("bob admin BBBB=\n", 2)], ids=["same", "other"]
+)
+def test_users_that_were_restored_while_the_stack_ran_are_accepted(tmp_path: Path, line: str, modified_s: int) -> None:
+    users = tmp_path / "console-users"
+    users.touch(0o600)
+    users.write_text("ada admin AAAA=\n")
+    os.utime(users, (1, 1))
+    assert start(tmp_path) == []
+    flip(users, 5)
+    assert start(tmp_path)
+
+    users.write_text(line)
+    os.utime(users, (modified_s, modified_s))
+    record_after_stop(tmp_path, pytest.fail)
+    assert FileChecks(tmp_path).find_damage(is_thorough=True) == []
 
 
 def test_damaged_record_of_checksums_accuses_no_file(tmp_path: Path) -> None:
