@@ -17,9 +17,10 @@ _EXAMPLES = """\
   edgewater lake repair --yes
 """
 _DESCRIPTION = """\
-Reads every file of the lake, rebuilds damaged logs, and takes damaged or missing files from --backup. For the rest it
-shows what would be lost. With --yes it sets those files aside in the lake's folder `damaged`, and records their devices
-and times in the table edgewater_losses. Services may keep running, unless it says otherwise."""
+Reads every file of the lake, rebuilds damaged logs, and recovers the rows of damaged or missing files from --backup and
+from the files that they replaced. For the rest it shows what would be lost. With --yes it sets those files aside in the
+lake's folder `damaged`, and records their devices and times in the table edgewater_losses. Services may keep running,
+unless it says otherwise."""
 
 
 def add_repair_command(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
@@ -36,6 +37,8 @@ def _run_command(arguments: argparse.Namespace) -> int:
 
     if arguments.yes:
         print("damage remains; run the repair again, and check the disk")
+    elif arguments.backup:
+        print("damage remains; try another backup, or add --yes to keep what can be recovered and give up the rest")
     else:
         print("damage remains; add --backup COPY to restore these files, or --yes to give them up")
     return 1

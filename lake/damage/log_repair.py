@@ -2,6 +2,7 @@
 
 A record is never skipped, because later ones may depend on it. If it cannot be recovered, the lake can only go back to
 the state before it. The consumer positions go back too, so workers read the later rows from the message log again.
+The tombstones of erased devices do not go back.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from lake.damage.file_moves import replace_file, set_aside
 from lake.damage.inspection import is_disk_error
 from lake.damage.log_files import correct_flipped_bit, find_missing_record, is_intact, list_log_files
 from lake.damage.losses import LOSSES
+from lake.damage.undone_erasures import carry_erasures
 from lake.identity import encode_identity, read_identity
 from lake.stores import paths
 from lake.stores.storage import Storage
@@ -27,7 +29,7 @@ from lake.transaction_log.checkpoint import decode_checkpoint, encode_checkpoint
 from lake.transaction_log.log_state import LakeParameters, LogState, get_columns_by_table
 from lake.transaction_log.records import RECORD_FORMAT, VERSION, Record, decode_record
 
-__all__ = ["recover_identity", "recover_log", "roll_back"]
+__all__ = ["load_intact_checkpoint", "read_or_empty", "recover_identity", "recover_log", "roll_back"]
 
 _APPLICATION_ID = re.compile(rb'"appId":"edgewater/([0-9a-f]{32})"')
 
@@ -61,15 +63,15 @@ def recover_log(storage: Storage, backup: Storage | None, announce: Callable[[st
         _recover_file(storage, backup, path, announce)
 
     last = _find_last_number(storage)
-    state = _load_intact_checkpoint(storage)
-    while is_intact(content := _read(storage, paths.transaction_path(state.number + 1))):
+    state = load_intact_checkpoint(storage)
+    while is_intact(content := read_or_empty(storage, paths.transaction_path(state.number + 1))):
         state.apply(decode_record(content, state.number + 1))
         path = paths.checkpoint_path(state.number)
-        if storage.size(path) is not None and not is_intact(_read(storage, path)):
+        if storage.size(path) is not None and not is_intact(read_or_empty(storage, path)):
             replace_file(storage, path, BytesIO(encode_checkpoint(state)))
             announce(f"rebuilt {path}")
 
-    if _load_intact_checkpoint(storage).number > state.number:
+    if load_intact_checkpoint(storage).number > state.number:
         return None  # A running writer has replaced the records meanwhile.
     if state.number >= last and find_missing_record(storage) is None:
         return None
@@ -82,7 +84,7 @@ def recover_log(storage: Storage, backup: Storage | None, announce: Callable[[st
     return state
 
 
-def _read(storage: Storage, path: str) -> bytes:
+def read_or_empty(storage: Storage, path: str) -> bytes:
     """Return a file's content, which is empty if the file is missing or on a bad sector."""
     try:
         return storage.read(path) or b""
@@ -93,7 +95,7 @@ def _read(storage: Storage, path: str) -> bytes:
 
 
 def _recover_file(storage: Storage, backup: Storage | None, path: str, announce: Callable[[str], None]) -> None:
-    content = _read(storage, path)
+    content = read_or_empty(storage, path)
     if is_intact(content):
         return
 
@@ -111,14 +113,14 @@ def _find_last_number(storage: Storage) -> int:
     return max(paths.parse_record_numbers(names), default=0)
 
 
-def _load_intact_checkpoint(storage: Storage) -> LogState:
+def load_intact_checkpoint(storage: Storage) -> LogState:
     """Return the state in the newest intact checkpoint, or the empty state."""
     identity = read_identity(storage)
     assert identity is not None, "it is recovered first"
     parameters = LakeParameters(identity.staging_expires_after, identity.snapshots_kept_s)
 
     for number in reversed(paths.parse_record_numbers(storage.list(paths.CHECKPOINTS))):
-        if is_intact(content := _read(storage, paths.checkpoint_path(number))):
+        if is_intact(content := read_or_empty(storage, paths.checkpoint_path(number))):
             return decode_checkpoint(content, number, parameters)
     return LogState(parameters)
 
@@ -127,11 +129,20 @@ def roll_back(storage: Storage, state: LogState, loss_rows: pa.Table) -> None:
     """Make `state` the lake's newest, and set aside what came later. The Delta logs must be rebuilt afterwards.
 
     No record number or Delta version of a remaining table is used again, because other processes may have cached them.
-    The new state has a commit of `loss_rows`, so that no crash can leave the rollback unrecorded.
+    The new state has a commit of `loss_rows`, so that no crash can leave the rollback unrecorded. That commit also
+    lists the devices that the caller must erase again.
     """
     last = _find_last_number(storage)
+    later_records = []
     for number in range(state.number + 1, last + 1):
         set_aside(storage, paths.transaction_path(number))
+        if is_intact(content := read_or_empty(storage, paths.transaction_path(number))):
+            later_records.append(decode_record(content, number))
+
+    if links := carry_erasures(storage, state, later_records):
+        # Erasing again would commit these rows, and remove those that came after the erasure. The message log has them.
+        for name in storage.list(paths.HELD):
+            storage.delete(f"{paths.HELD}/{name}")
 
     versions = dict(state.published.versions) if state.published else {}
     for table in storage.list(paths.TABLES):
@@ -150,7 +161,7 @@ def roll_back(storage: Storage, state: LogState, loss_rows: pa.Table) -> None:
     state.lease = None
 
     state.number = last
-    prepared = stage(storage, paths.new_staging(last), get_columns_by_table(state), {LOSSES: loss_rows}, (), {})
+    prepared = stage(storage, paths.new_staging(last), get_columns_by_table(state), {LOSSES: loss_rows}, links, {})
     rejection = state.apply(
         Record(RECORD_FORMAT, VERSION, last + 1, paths.new_id(), state.clock_us, "repair", prepared.decision)
     )

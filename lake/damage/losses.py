@@ -35,6 +35,7 @@ _SCHEMA = pa.schema(
         ("first_device", pa.string()),
         ("last_device", pa.string()),
         ("devices", pa.string()),
+        ("recovered_count", pa.int64()),
     ]
 )
 
@@ -44,6 +45,7 @@ class Loss:
     """A file that cannot be recovered. For a data file, the other attributes describe its rows, as far as is known.
 
     The names of their devices sort from `first_device` to `last_device`. `devices` lists them, or is empty.
+    `recovered_count` of the `row_count` rows were found in older files.
     """
 
     path: str
@@ -55,6 +57,7 @@ class Loss:
     first_device: str | None = None
     last_device: str | None = None
     devices: tuple[str, ...] = ()
+    recovered_count: int = 0
 
     def __str__(self) -> str:
         text = f"{self.path} {self.problem}"
@@ -111,6 +114,7 @@ def build_loss_rows(losses: Iterable[Loss], now_us: int) -> pa.Table:
             "first_device": loss.first_device,
             "last_device": loss.last_device,
             "devices": ",".join(loss.devices) or None,
+            "recovered_count": loss.recovered_count,
         }
         for loss in losses
     ]

@@ -6,7 +6,7 @@ Each function takes a snapshot without the lost files. As with any deletion, min
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain
 
 import pyarrow as pa
@@ -26,13 +26,13 @@ from lake.user_transactions.minute_rollup import read_readings_cutoff
 from lake.user_transactions.predicates import parse_predicate
 from lake.user_transactions.row_deletion import BYTES_MAX, ROWS_MAX, get_filterable_columns, plan_deletion
 
-__all__ = ["find_lost_devices", "plan_minute_repair"]
+__all__ = ["build_minute_condition", "find_lost_devices", "has_stored_minutes", "plan_minute_repair"]
 
 _RANGES_MAX = 32
 """More losses are merged into this many ranges of time, for all devices, because a condition has a maximum length."""
 
 
-def _has_stored_minutes(snapshot: InternalSnapshot) -> bool:
+def has_stored_minutes(snapshot: InternalSnapshot) -> bool:
     return MINUTES in snapshot.tables and not snapshot.minutes_are_view
 
 
@@ -48,7 +48,8 @@ def _find_region(snapshot: InternalSnapshot, losses: Sequence[Loss]) -> Region:
     return merge_spans((span.clamp() for span in spans if span.start < span.end), _RANGES_MAX)
 
 
-def _build_condition(snapshot: InternalSnapshot, losses: Sequence[Loss], time_column: str) -> str:
+def build_minute_condition(snapshot: InternalSnapshot, losses: Sequence[Loss], time_column: str) -> str:
+    """Return SQL for the rows in the whole minutes that `losses` touch, from the retention cutoff on."""
     if len(losses) > _RANGES_MAX:
         return region_condition(_find_region(snapshot, losses), time_column, None)
 
@@ -63,16 +64,16 @@ def _build_condition(snapshot: InternalSnapshot, losses: Sequence[Loss], time_co
 
 def find_lost_devices(snapshot: InternalSnapshot, loss: Loss) -> tuple[str, ...]:
     """Return the devices whose minutes count more readings than remain, if that explains exactly the lost rows."""
-    if loss.table != READINGS or not _has_stored_minutes(snapshot):
+    if loss.table != READINGS or not has_stored_minutes(snapshot):
         return ()
 
     sql = f"""
         SELECT device, sum(n) AS missing FROM (
             SELECT device, count + nan_count AS n FROM {MINUTES}_partials
-            WHERE {_build_condition(snapshot, [loss], "minute")}
+            WHERE {build_minute_condition(snapshot, [loss], "minute")}
             UNION ALL
             SELECT device, -count(value) FROM {READINGS}
-            WHERE {_build_condition(snapshot, [loss], "ts")} GROUP BY device
+            WHERE {build_minute_condition(snapshot, [loss], "ts")} GROUP BY device
         ) WHERE device IS NOT NULL GROUP BY device HAVING missing > 0 ORDER BY device"""  # noqa: S608 - quoted
     shortfalls = snapshot.query(sql).dicts()
     if sum(row["missing"] for row in shortfalls) != loss.row_count:
@@ -80,24 +81,35 @@ def find_lost_devices(snapshot: InternalSnapshot, loss: Loss) -> tuple[str, ...]
     return tuple(row["device"] for row in shortfalls)
 
 
-def plan_minute_repair(snapshot: InternalSnapshot, losses: Sequence[Loss]) -> Removal | None:
-    """Return the change that computes the minutes of `losses` from the remaining readings, if they have any."""
+def plan_minute_repair(
+    snapshot: InternalSnapshot, losses: Sequence[Loss], read_recovered: Callable[[str], Iterable[pa.Table]] | None
+) -> Removal | None:
+    """Return the change that computes the minutes of `losses` from the remaining readings, if they have any.
+
+    `read_recovered` yields the readings that the same transaction brings back, and that match a condition.
+    """
     losses = [loss for loss in losses if loss.table in (READINGS, MINUTES)]
     region = _find_region(snapshot, losses)
-    if not region or not _has_stored_minutes(snapshot):
+    if not region or not has_stored_minutes(snapshot):
         return None
 
     keys = get_filterable_columns(snapshot.stored_columns(MINUTES))
-    stale = parse_predicate(MINUTES, _build_condition(snapshot, losses, "minute"), (), keys)
+    stale = parse_predicate(MINUTES, build_minute_condition(snapshot, losses, "minute"), (), keys)
     deletion = plan_deletion(snapshot, MINUTES, [stale])
     removal = Removal(()) if deletion is None else deletion.removal
-    partials = _aggregate_readings(snapshot, _build_condition(snapshot, losses, "ts"))
-    return Removal(removal.files, chain(removal.rest, partials), region)
+
+    where = build_minute_condition(snapshot, losses, "ts")
+    readings = chain(_read_readings(snapshot, where), read_recovered(where) if read_recovered else ())
+    return Removal(removal.files, chain(removal.rest, _aggregate_readings(snapshot, readings)), region)
 
 
-def _aggregate_readings(snapshot: InternalSnapshot, where: str) -> Iterator[pa.Table]:
+def _read_readings(snapshot: InternalSnapshot, where: str) -> Iterator[pa.Table]:
     sql = f'SELECT ts, device, name, value, epoch, seq, "row", unset_clock FROM {READINGS} WHERE {where}'  # noqa: S608 - quoted
     with snapshot.stream(sql) as result:
-        for readings in rechunk_batches(result, result.schema, ROWS_MAX, BYTES_MAX):
-            if (partials := partials_from(readings)).num_rows:
-                yield conform_rows(partials, snapshot.stored_columns(MINUTES), MINUTES)
+        yield from rechunk_batches(result, result.schema, ROWS_MAX, BYTES_MAX)
+
+
+def _aggregate_readings(snapshot: InternalSnapshot, chunks: Iterable[pa.Table]) -> Iterator[pa.Table]:
+    for readings in chunks:
+        if (partials := partials_from(readings)).num_rows:
+            yield conform_rows(partials, snapshot.stored_columns(MINUTES), MINUTES)

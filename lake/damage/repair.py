@@ -3,7 +3,9 @@
 1. Make the transaction log readable (`log_repair.py`).
 2. Check every file, and take the damaged ones from the backup where its copy is intact.
 3. Delete damaged summaries, and rebuild damaged Delta logs from the data files.
-4. Give up the files that are still damaged (`write_off.py`).
+4. Search older files for the rows of those that are still damaged (`row_recovery.py`).
+5. Replace the damaged files by those rows, and give up the rest (`write_off.py`).
+6. Erase the devices again that a rollback in step 1 has brought back.
 
 Guarantees: without confirmation no row is removed. A repair that was interrupted can be run again.
 """
@@ -11,12 +13,13 @@ Guarantees: without confirmation no row is removed. A repair that was interrupte
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from io import BytesIO
 from pathlib import Path
 
 from edgewater.errors import RetryError, StopError
 from edgewater.system.clock import Clock
+from edgewater.text.plurals import count_of
 from lake.commits import Commits, open_commits
 from lake.damage.data_files import WRONG_ENTRY, compare_with_entry, measure_file
 from lake.damage.file_moves import replace_file
@@ -26,18 +29,32 @@ from lake.damage.log_repair import recover_identity, recover_log, roll_back
 from lake.damage.losses import LOSSES, Loss, build_loss_rows, describe_data_file
 from lake.damage.lost_minutes import find_lost_devices
 from lake.damage.reports import update_reports
-from lake.damage.write_off import explain_consequence, write_off_data_files, write_off_states
+from lake.damage.row_recovery import Recovery, find_lost_rows
+from lake.damage.write_off import (
+    explain_consequence,
+    get_doubtful_path,
+    replace_recovered_files,
+    write_off_data_files,
+    write_off_states,
+)
+from lake.devices.erasure import erase_again
+from lake.devices.tombstones import read_undone_erasures
 from lake.identity import has_transactions, open_storage, read_identity
+from lake.internal_snapshot import InternalSnapshot
 from lake.location import LAKE_SUBFOLDER
+from lake.query.spill import spill_folder
 from lake.snapshot_files import TableVersion
 from lake.stores import paths
 from lake.stores.storage import DirectoryStorage, Storage
 from lake.tables.delta import DeltaLog
 from lake.tables.delta_log_cleanup import find_log_files_before
 from lake.tables.file_checksums import DamagedFileError
+from lake.tables.minute_view import MINUTES
+from lake.tables.schema import JOB_CATALOG
 from lake.tables.staging import matches_blob
 from lake.time_travel import format_record_time, resolve_snapshot
 from lake.transaction_log.coordinator import AbortedError
+from lake.transaction_log.log_state import LogState
 from lake.transaction_log.records import Decision, File, TableChange
 from lake.transaction_log.regions import AFTER_ALL, Span
 from lake.user_transactions.commit import back_off, publish_all
@@ -68,7 +85,8 @@ def repair_lake(
         announce(str(rollback))
         announce(
             f"  -> the lake goes back to {format_record_time(state.clock_us)}, so stop its services first. Workers "
-            "then read later rows from the message log again; repeat later erasures, deletions and loads yourself"
+            "then read later rows from the message log again. Erasures that intact records show are repeated; "
+            "repeat later deletions and loads yourself"
         )
         if not is_confirmed:
             return True
@@ -85,10 +103,10 @@ def repair_lake(
                 announce(f"{path} {problem}")
         else:
             publish_all(lake)
-            _write_off(lake, repair.list_losses(), announce, is_confirmed=is_confirmed)
+            _LossRepair(lake, backup, announce, is_confirmed).run(repair.list_losses())
         remaining = LakeInspector(lake.storage, lake.coordinator.read_state).find_damage(repair.affected_paths)
         update_reports(lake.storage, remaining)
-    return bool(remaining)
+        return bool(remaining) or _repeat_erasures(lake, announce, is_confirmed=is_confirmed)
 
 
 def _open_backup(storage: Storage, folder: Path) -> Storage:
@@ -151,7 +169,8 @@ class _FileRepair:
 
     def _restore(self, backup: Storage, path: str) -> bool:
         if not self._has_intact_copy(backup, path):
-            self._announce(f"the backup has no intact copy of {path}")
+            if backup.size(path) is not None:
+                self._announce(f"the backup's copy of {path} is damaged too")
             return False
         with open(backup.location(path), "rb") as source:
             replace_file(self._storage, path, source)
@@ -209,22 +228,102 @@ class _FileRepair:
         return through, tables[table]
 
 
-def _write_off(lake: Commits, losses: Sequence[Loss], announce: Callable[[str], None], *, is_confirmed: bool) -> None:
-    snapshot = lake.snapshot(held=False)
-    snapshot.leave_out_files({loss.path for loss in losses})
-    losses = [replace(loss, devices=loss.devices or find_lost_devices(snapshot, loss)) for loss in losses]
-    for loss in losses:
-        announce(str(loss))
-        announce(f"  -> {explain_consequence(snapshot, loss)}")
-    if not losses or not is_confirmed:
-        return
+@dataclass(frozen=True, slots=True)
+class _LossRepair:
+    """Handles the damaged files of which there is no copy."""
 
-    # The states come first, because the progress of derived tables is among them.
-    if states := [loss for loss in losses if not loss.table]:
-        _retry_conflicts(lake, lambda: write_off_states(lake, states))
-    if data_files := [loss for loss in losses if loss.table]:
-        _retry_conflicts(lake, lambda: write_off_data_files(lake, data_files))
-    announce(f"recorded in the table {LOSSES}; what was left is in {lake.storage.location(paths.SET_ASIDE)}")
+    lake: Commits
+    backup: Storage | None
+    announce: Callable[[str], None]
+    is_confirmed: bool
+
+    def run(self, losses: Sequence[Loss]) -> None:
+        states = [loss for loss in losses if not loss.table]
+        data_files = [loss for loss in losses if loss.table]
+
+        # The states come first, because the tombstones and the progress of derived tables are among them.
+        if states and not self.is_confirmed:
+            self._describe(self._take_snapshot(losses), losses)
+            return
+        if states:
+            self._describe(self._take_snapshot(losses), states)
+            _retry_conflicts(self.lake, lambda: write_off_states(self.lake, states))
+            self._announce_record()
+        if data_files:
+            _retry_conflicts(self.lake, lambda: self._replace_data_files(data_files))
+
+    def _replace_data_files(self, losses: Sequence[Loss]) -> None:
+        with spill_folder() as folder:
+            snapshot = self._take_snapshot(losses)
+            incomplete = {}
+            for table, table_losses in self._group_live_files(losses).items():
+                recovery = find_lost_rows(self.lake, snapshot, self.backup, table_losses, folder)
+                if not recovery.is_complete:
+                    incomplete[table] = recovery
+                    continue
+
+                replace_recovered_files(self.lake, snapshot, table, recovery)
+                for loss in table_losses:
+                    self.announce(f"recovered all rows of {loss.path} from older files")
+                snapshot = self._take_snapshot(losses)
+
+            self._write_off(snapshot, incomplete)
+
+    def _group_live_files(self, losses: Sequence[Loss]) -> dict[str, list[Loss]]:
+        """Return the losses by table, without the files that retention or an earlier attempt has removed."""
+
+        def select_live(log_state: LogState) -> list[Loss]:
+            return [loss for loss in losses if Path(loss.path).name in log_state.tables[loss.table].files]
+
+        # The catalog and the minutes come first, because the search for other rows reads them.
+        live = self.lake.coordinator.read_state(select_live)
+        groups: dict[str, list[Loss]] = {}
+        for loss in sorted(live, key=lambda loss: loss.table not in (JOB_CATALOG, MINUTES)):
+            groups.setdefault(loss.table, []).append(loss)
+        return groups
+
+    def _write_off(self, snapshot: InternalSnapshot, recoveries: dict[str, Recovery]) -> None:
+        for table, recovery in recoveries.items():
+            recoveries[table] = replace(recovery, losses=self._describe(snapshot, recovery.losses))
+            if count := recovery.doubtful.row_count:
+                location = self.lake.storage.location(get_doubtful_path(recovery))
+                self.announce(
+                    f"  -> older files also have {count_of(count, 'row')} of {table} that may have been deleted or "
+                    f"corrected since; --yes saves such rows in {location}"
+                )
+
+        if recoveries and self.is_confirmed:
+            write_off_data_files(self.lake, snapshot, recoveries)
+            self._announce_record()
+
+    def _take_snapshot(self, losses: Sequence[Loss]) -> InternalSnapshot:
+        snapshot = self.lake.snapshot(held=False)
+        snapshot.leave_out_files({loss.path for loss in losses})
+        return snapshot
+
+    def _describe(self, snapshot: InternalSnapshot, losses: Sequence[Loss]) -> list[Loss]:
+        """Announce the losses, and return them with the names of their devices."""
+        named = [replace(loss, devices=loss.devices or find_lost_devices(snapshot, loss)) for loss in losses]
+        for loss in named:
+            self.announce(str(loss))
+            self.announce(f"  -> {explain_consequence(snapshot, loss)}")
+        return named
+
+    def _announce_record(self) -> None:
+        folder = self.lake.storage.location(paths.SET_ASIDE)
+        self.announce(f"recorded in the table {LOSSES}; what was left is in {folder}")
+
+
+def _repeat_erasures(lake: Commits, announce: Callable[[str], None], *, is_confirmed: bool) -> bool:
+    """Erase the devices that a rollback has brought back. Return True if some remain."""
+    devices = read_undone_erasures(lake.snapshot(held=False).progress)
+    for device in devices:
+        if is_confirmed:
+            erase_again(lake, device)
+            announce(f"erased {device} again; the files in {lake.storage.location(paths.SET_ASIDE)} may have its rows")
+        else:
+            announce(f"a rollback has undone the erasure of {device}; --yes removes all its rows again")
+    return bool(devices) and not is_confirmed
 
 
 def _retry_conflicts(lake: Commits, commit: Callable[[], None]) -> None:

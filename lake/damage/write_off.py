@@ -1,4 +1,4 @@
-"""Give up files that cannot be recovered: set them aside, remove them from the lake, and record the loss.
+"""Replace damaged files by the rows that were recovered. If some are missing, set the files aside and record the loss.
 
 Lost rows count as deleted, so the tables that are derived from them follow. A derived table that has lost a file of its
 own is computed again, and its frozen results are marked as incomplete.
@@ -8,15 +8,18 @@ Guarantees: the removal, the record and the changes to `readings_1m` and to the 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from itertools import chain
 
 from msgspec import structs
 
+from edgewater.protocol.streams import READINGS
 from lake.commits import Commits
-from lake.damage.file_moves import set_aside
+from lake.damage.file_moves import replace_file, set_aside
 from lake.damage.losses import LOSSES, Loss, build_loss_rows
 from lake.damage.lost_minutes import plan_minute_repair
+from lake.damage.row_recovery import Recovery
 from lake.derived.catalog import find_owners
 from lake.derived.progress import CARRY, REFRESH, Progress
 from lake.devices.tombstone_position import TOMBSTONES_POSITION
@@ -24,13 +27,23 @@ from lake.internal_snapshot import InternalSnapshot
 from lake.stores import paths
 from lake.tables.minute_view import MINUTES, forbid_switch_after
 from lake.tables.schema import JOB_CATALOG, JOB_MEMORY, JOB_TABLES, STORED_HOURS
-from lake.tables.staging import PositionUpdate, Removal
+from lake.tables.staging import PositionUpdate, PreparedTransaction, Removal
 from lake.transaction_log.file_liveness import list_blobs
+from lake.transaction_log.invalidations import RECOVERY_NOTE
+from lake.transaction_log.log_state import LogState
 from lake.transaction_log.records import RemovedFile
 from lake.transaction_log.regions import BEFORE_ALL, EVERYTHING, Region, clip_region, merge_spans
 from lake.user_transactions.commit import commit_and_publish
 
-__all__ = ["explain_consequence", "write_off_data_files", "write_off_states"]
+__all__ = [
+    "explain_consequence",
+    "get_doubtful_path",
+    "replace_recovered_files",
+    "write_off_data_files",
+    "write_off_states",
+]
+
+_NO_REMOVAL = Removal((), deleted=())
 
 
 def write_off_states(lake: Commits, losses: Sequence[Loss]) -> None:
@@ -52,19 +65,24 @@ def write_off_states(lake: Commits, losses: Sequence[Loss]) -> None:
     commit_and_publish(lake, lake.prepare({LOSSES: build_loss_rows(losses, lake.clock.time_us())}, links))
 
 
-def write_off_data_files(lake: Commits, losses: Sequence[Loss]) -> None:
-    """Remove data files from their tables. Raise AbortedError after a conflict."""
-    snapshot = lake.snapshot(held=False)
-    snapshot.leave_out_files({loss.path for loss in losses})
+def replace_recovered_files(lake: Commits, snapshot: InternalSnapshot, table: str, recovery: Recovery) -> None:
+    """Replace damaged files by all their rows. Raise AbortedError after a conflict."""
+    # The rows count as changed, because jobs may have computed results from damaged values.
+    prepared = lake.prepare({}, removals={table: _add_recovery(_NO_REMOVAL, recovery)})
+    prepared.decision = structs.replace(prepared.decision, note=RECOVERY_NOTE)
+    _commit_unless_outdated(lake, snapshot, prepared)
+
+
+def write_off_data_files(lake: Commits, snapshot: InternalSnapshot, recoveries: Mapping[str, Recovery]) -> None:
+    """Replace data files by those of their rows that were recovered. Raise AbortedError after a conflict."""
+    losses = [loss for recovery in recoveries.values() for loss in recovery.losses]
+    read_recovered = recoveries[READINGS].read_rows if READINGS in recoveries else None
     removals: dict[str, Removal] = {}
-    if minutes := plan_minute_repair(snapshot, losses):
+    if minutes := plan_minute_repair(snapshot, losses, read_recovered):
         removals[MINUTES] = minutes
-    for loss in losses:
-        removal = removals.get(loss.table, Removal((), deleted=()))
-        file = RemovedFile(loss.path.rpartition("/")[2], loss.size)
-        removals[loss.table] = Removal(
-            (*removal.files, file), removal.rest, merge_spans((*removal.deleted, loss.times))
-        )
+    for table, recovery in recoveries.items():
+        removals[table] = _add_recovery(removals.get(table, _NO_REMOVAL), recovery)
+        _save_doubtful_rows(lake, recovery)
 
     # This includes the former minutes, which are all that is left of lost readings.
     for table, removal in removals.items():
@@ -73,7 +91,40 @@ def write_off_data_files(lake: Commits, losses: Sequence[Loss]) -> None:
 
     links = _invalidate_results(snapshot, {table: removal.deleted for table, removal in removals.items()})
     prepared = lake.prepare({LOSSES: build_loss_rows(losses, lake.clock.time_us())}, links, removals=removals)
-    prepared.find_conflict = forbid_switch_after(snapshot.transaction)
+    _commit_unless_outdated(lake, snapshot, prepared)
+
+
+def _add_recovery(removal: Removal, recovery: Recovery) -> Removal:
+    files = [RemovedFile(loss.path.rpartition("/")[2], loss.size) for loss in recovery.losses]
+    times = [loss.times for loss in recovery.losses]
+    rows = chain(removal.rest, recovery.read_rows())
+    return Removal((*removal.files, *files), rows, merge_spans((*removal.deleted, *times)))
+
+
+def get_doubtful_path(recovery: Recovery) -> str:
+    """Return the path of the Parquet file for the rows that may have been lost, or deleted on purpose."""
+    _, table, name = recovery.losses[0].path.split("/")
+    return f"{paths.SET_ASIDE}/doubtful+{table}+{name}"
+
+
+def _save_doubtful_rows(lake: Commits, recovery: Recovery) -> None:
+    if recovery.doubtful.row_count:
+        (location,) = recovery.doubtful.files
+        with open(location, "rb") as source:
+            replace_file(lake.storage, get_doubtful_path(recovery), source)
+
+
+def _commit_unless_outdated(lake: Commits, snapshot: InternalSnapshot, prepared: PreparedTransaction) -> None:
+    """Commit, unless the minutes were switched or a device was erased since `snapshot`."""
+    find_switch = forbid_switch_after(snapshot.transaction)
+
+    def find_conflict(log_state: LogState) -> str | None:
+        erasure = log_state.chains.get(TOMBSTONES_POSITION)
+        if erasure is not None and erasure.transaction > snapshot.transaction:
+            return "chain"
+        return find_switch(log_state)
+
+    prepared.find_conflict = find_conflict
     commit_and_publish(lake, prepared)
 
 
@@ -120,9 +171,13 @@ def explain_consequence(snapshot: InternalSnapshot, loss: Loss) -> str:
         return f"alarms may be sent again, and {steps}"
     if owner is not None and owner.kind == "keyed":
         return steps
+
+    rows = "these rows"
+    if loss.recovered_count:
+        rows = f"{loss.recovered_count:,} can be recovered from older files; any others"
     if loss.table in (MINUTES, STORED_HOURS) or (owner is not None and owner.kind == "stored"):
-        return "these rows are computed again, except where retention has deleted their input"
-    return "these rows are lost, and aggregates and the tables of jobs change as if they had been deleted"
+        return f"{rows} are computed again, except where retention has deleted their input"
+    return f"{rows} are lost, and aggregates and the tables of jobs change as if they had been deleted"
 
 
 def _explain_lost_state(snapshot: InternalSnapshot, path: str) -> str:

@@ -26,6 +26,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
+import msgspec
 import pyarrow as pa
 import pyarrow.compute as pc
 from msgspec.structs import replace
@@ -39,7 +40,8 @@ from edgewater.system.clock import Clock
 from lake.derived.catalog import find_owners
 from lake.derived.progress import CARRY, REFRESH
 from lake.devices.step_erasure import plan_device_erasure
-from lake.devices.tombstones import build_tombstone_update
+from lake.devices.tombstone_position import UNDONE_POSITION
+from lake.devices.tombstones import build_tombstone_update, read_undone_erasures
 from lake.tables.schema import JOB_CATALOG, JOB_TABLES, STORED_HOURS
 from lake.tables.sql_quoting import quote_identifier
 from lake.tables.staging import PositionUpdate
@@ -54,7 +56,7 @@ if TYPE_CHECKING:
     from lake.commits import Commits
     from lake.internal_snapshot import InternalSnapshot
 
-__all__ = ["count_device_rows", "count_shared_letters", "erase_device", "find_unerasable_tables"]
+__all__ = ["count_device_rows", "count_shared_letters", "erase_again", "erase_device", "find_unerasable_tables"]
 
 TIMEOUT_S = 120.0
 
@@ -110,14 +112,12 @@ def erase_device(lake: Commits, device: str, clock: Clock, timeout_s: float = TI
         RetryError: Other writers caused conflicts for `timeout_s`.
     """
     _check_workers_know_tombstones(lake, clock)
-    erasure = _Erasure(lake, device, clock, timeout_s)
-    erasure.retry(erasure.fence_workers, (ConflictError, FencedError))
-    for _ in range(_FENCING_ATTEMPTS):
-        with suppress(FencedError):  # An engine has committed since the snapshot.
-            return erasure.retry(partial(erasure.remove, inputs=True, state=True), (ConflictError,))
-    number = erasure.retry(partial(erasure.remove, inputs=True, state=False), (ConflictError, FencedError))
-    erasure.retry(partial(erasure.remove, inputs=False, state=True), (ConflictError, FencedError))
-    return number
+    return _Erasure(lake, device, clock.time_us, timeout_s).run()
+
+
+def erase_again(lake: Commits, device: str) -> None:
+    """Repeat an erasure that a rollback has undone. The tombstone keeps its time, so workers store the later rows."""
+    _Erasure(lake, device, lambda: 0, TIMEOUT_S).run()
 
 
 def _check_workers_know_tombstones(lake: Commits, clock: Clock) -> None:
@@ -140,8 +140,18 @@ class _Erasure:
 
     lake: Commits
     device: str
-    clock: Clock
+    read_time_us: Callable[[], int]
     timeout_s: float
+
+    def run(self) -> int:
+        self.retry(self.fence_workers, (ConflictError, FencedError))
+        for _ in range(_FENCING_ATTEMPTS):
+            with suppress(FencedError):  # An engine has committed since the snapshot.
+                return self.retry(partial(self.remove, inputs=True, state=True), (ConflictError,))
+
+        number = self.retry(partial(self.remove, inputs=True, state=False), (ConflictError, FencedError))
+        self.retry(partial(self.remove, inputs=False, state=True), (ConflictError, FencedError))
+        return number
 
     def retry(self, attempt: Callable[[], T], conflicts: tuple[type[Exception], ...]) -> T:
         deadline_s = time.monotonic() + self.timeout_s
@@ -162,7 +172,7 @@ class _Erasure:
         lake = self.lake
         commit_pending_rows(lake)  # Fencing would hide them from readers until their worker has read them again.
         links = [_repeat_position(*item) for item in lake.list_positions().items() if item[1].topic_id]
-        links.append(build_tombstone_update(lake, self.device, self.clock.time_us()))
+        links.append(build_tombstone_update(lake, self.device, self.read_time_us(), is_last_step=False))
         commit(lake, lake.snapshot(held=False), {}, self.timeout_s, again=False, links=links)
 
     def remove(self, *, inputs: bool, state: bool) -> int:
@@ -171,12 +181,15 @@ class _Erasure:
         commit_pending_rows(lake)
         snapshot = lake.snapshot(held=False)
         # The time 0 leaves the tombstone where it is. Its update still tells maintenance where the erasure ends.
-        links = [build_tombstone_update(lake, self.device, self.clock.time_us() if inputs else 0)]
+        links = [build_tombstone_update(lake, self.device, self.read_time_us() if inputs else 0, is_last_step=state)]
         stored = [table for table in snapshot.tables if snapshot.get_source(table) == table]
         tables = stored if inputs else (*find_owners(snapshot.catalog), STORED_HOURS)
         conditions = {table: [match] for table, match in _match_device(snapshot, self.device, tables).items()}
         if state:
             links += self._fence_engines(snapshot)
+            if self.device in (undone := read_undone_erasures(snapshot.progress)):
+                undone.remove(self.device)
+                links.append(snapshot.progress.update_state(*UNDONE_POSITION, msgspec.json.encode(undone)))
             for table, edits in plan_device_erasure(snapshot, self.device).items():
                 assert edits.conditions, "only the device's rows are removed"
                 conditions.setdefault(table, []).extend(edits.conditions)

@@ -14,13 +14,14 @@ import msgspec
 
 from edgewater.errors import StopError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
-from lake.devices.tombstone_position import TOMBSTONES_POSITION
+from lake.devices.tombstone_position import ROWS_REMAIN, TOMBSTONES_POSITION, UNDONE_POSITION
 from lake.tables.staging import PositionUpdate
 
 if TYPE_CHECKING:
     from lake.commits import Commits
+    from lake.derived.progress import ProgressStore
 
-__all__ = ["TOMBSTONES_POSITION", "Tombstones", "build_tombstone_update", "decode_tombstones"]
+__all__ = ["TOMBSTONES_POSITION", "Tombstones", "build_tombstone_update", "decode_tombstones", "read_undone_erasures"]
 
 Tombstones = Mapping[str, int]
 """The time of each erased device's last erasure, in microseconds since 1970."""
@@ -35,17 +36,24 @@ def decode_tombstones(state: bytes) -> Tombstones:
         raise StopError(f"the list of erased devices cannot be read ({error}); upgrade Edgewater") from None
 
 
-def build_tombstone_update(lake: Commits, device: str, erased_at_us: int) -> PositionUpdate:
+def read_undone_erasures(store: ProgressStore) -> list[str]:
+    """Return the devices that have to be erased again after a rollback."""
+    return msgspec.json.decode(store.read_state(*UNDONE_POSITION) or b"[]", type=list[str])
+
+
+def build_tombstone_update(
+    lake: Commits, device: str, erased_at_us: int, *, is_last_step: bool = True
+) -> PositionUpdate:
     """Return the position update that adds a tombstone for `device`, or moves its tombstone forward."""
     job, partition = TOMBSTONES_POSITION
     position = lake.read_position(job, partition)
     tombstones = dict(decode_tombstones(position.state))
-    tombstones[device] = max(erased_at_us, tombstones.get(device, erased_at_us))
+    tombstones[device] = max(erased_at_us, tombstones.pop(device, erased_at_us))  # This makes it the last.
     return PositionUpdate(
         job=job,
         partition=partition,
         origin_transaction=position.transaction,
-        offset=0,
+        offset=0 if is_last_step else ROWS_REMAIN,
         topic_id="",
         last_record_crc=None,
         state=msgspec.json.encode(tombstones),

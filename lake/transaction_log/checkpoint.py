@@ -95,6 +95,7 @@ class _Checkpoint(msgspec.Struct, frozen=True, omit_defaults=True):
     forgotten_through: int
     invalidations: Journal | None = None
     clock_history: ClockHistory | None = None
+    deletions: Journal | None = None
 
 
 def is_checkpoint_due(log_state: LogState, checkpoint: int) -> bool:
@@ -148,6 +149,7 @@ def encode_checkpoint(log_state: LogState) -> bytes:
         forgotten_through=log_state.forgotten_through,
         invalidations=log_state.journal.compact(),
         clock_history=None if can_infer_history else log_state.clock_history,
+        deletions=log_state.deletions.compact(),
     )
     return encode_checksummed(checkpoint)
 
@@ -205,6 +207,8 @@ def decode_checkpoint(content: bytes, number: int, parameters: LakeParameters) -
 
     log_state.clock_history = stored.clock_history or _infer_clock_history(log_state)
     log_state.journal = stored.invalidations or Journal(since=log_state.published_through)
+    # Older releases do not keep the deletions apart, so any of their changes may be one.
+    log_state.deletions = stored.deletions or log_state.journal.copy()
     if stored.invalidations is None:  # An older release wrote the checkpoint.
         for record in stored.pending:
             if not isinstance(record.body, Decision) or record.body.changes.keys() - stored.tables.keys():

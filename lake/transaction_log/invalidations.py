@@ -2,6 +2,7 @@
 
 Each commit records the region that it changes. Records are soon deleted, so the state of the transaction log keeps
 these regions, and checkpoints carry them. Derived tables use them to decide what to recompute (see `lake.derived`).
+A second journal has only the commits that delete rows. It tells a repair which rows of a backup are still valid.
 
 Guarantees: an answer may contain rows that did not change, but never lacks one that did. Where an older release has
 written a commit or a checkpoint, the answer is wider, up to the whole table. Compaction and retention change nothing.
@@ -21,10 +22,12 @@ from edgewater.protocol.time_units import datetime_to_us
 from lake.transaction_log.records import Column, File, TableChange
 from lake.transaction_log.regions import AFTER_ALL, EVERYTHING, Region, Span, merge_spans
 
-__all__ = ["RETENTION_NOTE", "Journal", "JournalEntry", "find_device_column", "find_time_axis"]
+__all__ = ["RECOVERY_NOTE", "RETENTION_NOTE", "Journal", "JournalEntry", "find_device_column", "find_time_axis"]
 
 RETENTION_NOTE = "retention"
 """The note of a commit that deletes expired rows."""
+RECOVERY_NOTE = "recovery"
+"""The note of a commit that replaces damaged files by all their rows."""
 
 _ENTRIES_MAX = 512
 _MERGED_SPANS_MAX = 8

@@ -30,7 +30,7 @@ from itertools import takewhile
 
 from lake.stores.paths import staging_base
 from lake.transaction_log.clock_jumps import CONFIRMATION_NOTE, GAP_US_MAX, ClockHistory
-from lake.transaction_log.invalidations import Journal
+from lake.transaction_log.invalidations import RECOVERY_NOTE, Journal
 from lake.transaction_log.records import (
     Abort,
     Column,
@@ -170,7 +170,8 @@ class LogState:
 
     `decided` and `aborted` map staging ids to record numbers. `removed` maps each table to its removed files and their
     removal times. `pending` holds the commits that are not published yet. Snapshots up to the transaction
-    `forgotten_through` have expired. `journal` decides nothing here, and may differ in precision between processes.
+    `forgotten_through` have expired. `journal` has the regions of all changes, and `deletions` of those that delete
+    rows. They decide nothing here, and may differ in precision between processes.
     """
 
     def __init__(self, parameters: LakeParameters) -> None:
@@ -188,6 +189,7 @@ class LogState:
         self.publications: list[PublishedSnapshot] = []
         self.forgotten_through = 0
         self.journal = Journal()
+        self.deletions = Journal()
 
     @property
     def published(self) -> PublishedSnapshot | None:
@@ -335,10 +337,12 @@ class LogState:
         return None
 
     def record_changes(self, record: Record) -> None:
-        """Add an accepted commit to the invalidation journal."""
+        """Add an accepted commit to the journals."""
         assert isinstance(record.body, Decision), "only decisions change tables"
         for name, change in record.body.changes.items():
             self.journal.record(record.number, name, change, self.tables[name].schema, record.body.note)
+            if change.removes and record.body.note != RECOVERY_NOTE:
+                self.deletions.record(record.number, name, change, self.tables[name].schema, record.body.note)
 
     def _abort(self, record: Record, body: Abort) -> str | None:
         reason = self._staging_conflict(body.staging, record.number)

@@ -47,3 +47,14 @@ def test_damaged_objects_are_repaired(here, tmp_path, has_backup):
     here.commit({"readings": readings(1, seq=2)})
     assert len(here.table("readings").scan()) == 1 + ROWS * has_backup
     assert len(list_set_aside_files(storage)) == (not has_backup)
+
+
+def test_rows_of_a_rewritten_object_come_from_the_object_that_it_replaced(here):
+    with here.transaction() as change:
+        change.delete("readings", "value = 0")
+    (rewritten,) = here.snapshot().files("readings")
+    here.commit({"readings": readings(3, seq=2)})
+    here._commits.storage.delete(rewritten.removeprefix(f"{here.location}/"))
+
+    assert not repair(here)
+    assert len(here.query("FROM readings")) == ROWS - 1 + 3

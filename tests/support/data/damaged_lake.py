@@ -11,6 +11,7 @@ import pytest
 from edgewater import Job
 from edgewater.system.clock import SystemClock
 from lake.commits import Commits, open_commits
+from lake.damage.repair import repair_lake
 from lake.maintenance.scheduler import Maintenance
 from lake.tables.aggregate import partials_from
 from lake.tables.staging import PositionUpdate
@@ -76,6 +77,12 @@ def back_up(lake: Commits, folder: Path) -> None:
     pinned = lake.pin_for_backup()
     pinned.copy_states(folder)
     pinned.copy_to(folder, None, pytest.fail)
+
+
+def repair(lake: Commits, backup: Path | None = None, *, is_confirmed: bool = True) -> bool:
+    """Return True if damage remains."""
+    lake.close()
+    return repair_lake(lake.location, backup, lake.clock, print, is_confirmed=is_confirmed)
 
 
 def build_lake(folder: Path) -> None:

@@ -20,17 +20,11 @@ from lake.damage.repair import repair_lake
 from lake.derived.progress import Progress
 from lake.handle import Lake
 from lake.transaction_log.regions import Span
-from tests.support.data.damaged_lake import append_readings, back_up, delete, flip, maintain, select, truncate
+from tests.support.data.damaged_lake import append_readings, back_up, delete, flip, maintain, repair, select, truncate
 from tests.support.data.lake_rows import START_US, readings
 
 READING_COUNTS = "SELECT device, count(*) FROM readings GROUP BY ALL"
 MINUTE_COUNTS = "SELECT device, sum(count) FROM readings_1m GROUP BY ALL"
-
-
-def repair(lake, backup=None, *, is_confirmed=True):
-    """Return True if damage remains."""
-    lake.close()
-    return repair_lake(lake.location, backup, lake.clock, print, is_confirmed=is_confirmed)
 
 
 def test_loss_names_exactly_its_devices_and_times(lake, capsys):

@@ -83,6 +83,18 @@ def test_commit_of_an_older_release_invalidates_at_least_its_rows(change, note, 
     assert journal.find_changes("t", 0) == expected
 
 
+def test_checkpoint_without_deletions_counts_every_change_as_one(tmp_path):
+    with open_commits(tmp_path, create=True) as lake:
+        lake.write({"events": make_rows((1, "a"))})
+        content = lake.coordinator.read_state(encode_checkpoint)
+    members = {name: value for name, value in json.loads(content).items() if name not in ("deletions", "crc32")}
+
+    current = decode_checkpoint(content, members["number"], LakeParameters())
+    older = decode_checkpoint(encode_checksummed(members), members["number"], LakeParameters())
+    assert current.deletions.find_changes("events", 0) == ()
+    assert older.deletions.find_changes("events", 0) == (day_span(1, "a"),)
+
+
 def test_checkpoint_of_an_older_release_invalidates_everything_before_it(tmp_path):
     state = LogState(LakeParameters())
     with open_commits(tmp_path, create=True) as lake:
