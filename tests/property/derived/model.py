@@ -113,7 +113,7 @@ class Model:
         rows = [
             row._asdict()
             | {"ts": from_us(op.START_US + row.at_us), "device": send.device, "received_at": now}
-            | {"offset": offset, "place": offset * 1000 + index}
+            | {"offset": offset, "epoch": 1, "seq": offset * 1000 + index}
             for index, row in enumerate(send.rows)
         ]
         self.oracle.append(send.stream, rows)

@@ -34,7 +34,7 @@ _BUCKET_ORIGIN_US = 946_857_600_000_000
 _TIME = pa.timestamp("us", "UTC")
 _STREAM_SCHEMA = pa.schema(
     {"ts": _TIME, "device": pa.string(), "name": pa.string(), "value": pa.float64(), "received_at": _TIME}
-    | {"place": pa.int64()}
+    | {"epoch": pa.int64(), "seq": pa.int64()}
 )
 _SCHEMAS = dict.fromkeys(STREAMS, _STREAM_SCHEMA) | {"sites": pa.schema({"device": pa.string(), "site": pa.string()})}
 
@@ -257,7 +257,7 @@ def _keep_last_of_each_name(rows: Iterable[Row]) -> list[Row]:
 def _pivot(readings: list[Row]) -> pa.Table:
     """Return the view `wide`. Of two values for one name and time, the one that was sent later counts."""
     rows: dict[tuple[str, datetime], Row] = {}
-    for reading in sorted(readings, key=lambda row: row["place"]):
+    for reading in sorted(readings, key=lambda row: row["seq"]):
         row = rows.setdefault((reading["device"], reading["ts"]), {"device": reading["device"], "ts": reading["ts"]})
         if reading["value"] is not None:
             row[reading["name"]] = reading["value"]

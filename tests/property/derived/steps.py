@@ -83,7 +83,7 @@ STEPS = (
 def run_step(step: Step, idle: timedelta, rows: Iterable[Row], now: datetime) -> list[Row]:
     """Return the results of `step` for all `rows`."""
     by_key: dict[tuple[Any, ...], list[Row]] = {}
-    for row in sorted(rows, key=lambda row: (row["ts"], row["device"], row.get("place"))):
+    for row in sorted(rows, key=lambda row: (row["ts"], row["device"], row.get("seq"))):
         by_key.setdefault(tuple(row[name] for name in step.key), []).append(row)
     results = []
     for values, key_rows in by_key.items():
