@@ -172,7 +172,9 @@ class _FileWatcher:
     def warning(self) -> str:
         if self._error:
             return f"{self._subject} cannot be loaded: {self._error}; its last good version is in use"
-        return self._restart_warning and f"{self.file.path} changed: {self._restart_warning}"
+        if self._restart_warning:
+            return f"{self.file.path} changed: {self._restart_warning}"
+        return ""
 
     @property
     def is_on_trial(self) -> bool:

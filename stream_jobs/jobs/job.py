@@ -445,14 +445,14 @@ def _build_passthrough_step(stream: str) -> Step:
     """Return a step that writes the rows of `stream` unchanged to the table of the same name in lower case."""
     table = stream.lower()
 
-    def unchanged(rows: Rows) -> Rows:
+    def pass_through(rows: Rows) -> Rows:
         if table in BUILTIN_TABLES or table in _INTERNAL_TABLES:
             raise RejectError(
                 f"stream {stream} would go to table {table}, which is written by Edgewater's own job; rename the stream"
             )
         return rows
 
-    return Step(_PASSTHROUGH_STEP, stream, (table,), unchanged)
+    return Step(_PASSTHROUGH_STEP, stream, (table,), pass_through)
 
 
 @dataclass(frozen=True, slots=True)
