@@ -23,8 +23,8 @@ __all__ = [
     "JOIN_TOKEN_LIFE_S",
     "JoinCommands",
     "create_join_commands",
-    "create_replacement_command",
     "format_device_install_line",
+    "format_replacement_command",
 ]
 
 JOIN_TOKEN_LIFE_S = 24 * 3600
@@ -87,13 +87,10 @@ def format_device_install_line(authority: CertificateAuthority, device: str, tok
     return format_install_line(join_token, "--device", device, "--accept-deployments")
 
 
-def create_replacement_command(authority: CertificateAuthority, device: str, life_s: int, now_s: int) -> str:
-    """Return the commands that install the agent on new hardware, with a one-time token for `device`."""
-    token = authority.create_token(device, (), authority.store.setting("url"), life_s, now_s)
+def format_replacement_command(authority: CertificateAuthority, device: str, token: EnrollmentToken) -> str:
+    """Return the command that installs the agent as `device` on new hardware that has Edgewater already."""
     command = f"sudo edgewater agent install --device {device}"
     join_token = _add_broker(authority, token)
     if join_token is None:
         return f"{command} --mqtt mqtts://BROKER --token {token.text()}"
-
-    install_line = format_install_line(join_token, "--device", device)
-    return f"{install_line}\nOr, if it has Edgewater already:\n  {command} --join {join_token.text()}"
+    return f"{command} --join {join_token.text()}"

@@ -71,7 +71,6 @@ def _remove(arguments: argparse.Namespace) -> int:
 
 
 def _replace(arguments: argparse.Namespace) -> int:
-    from edgewater_server.ca.join_token import JOIN_TOKEN_LIFE_S, create_replacement_command
     from edgewater_server.status.expectations import change_registry
     from lake.devices.registry import read_registry
 
@@ -98,11 +97,25 @@ def _replace(arguments: argparse.Namespace) -> int:
         if entry is not None and is_retired(entry.values):
             change_registry(arguments.dir, lake, {device: {"expected": "yes"}})
             print(f"{device} is not retired any more.")
-    now_s = int(time.time())
-    print(f"Run this on the new hardware, once, until {format_utc_minute(now_s + JOIN_TOKEN_LIFE_S)}:")
-    print(f"  {create_replacement_command(authority, device, JOIN_TOKEN_LIFE_S, now_s)}")
-    print("Add its function files, or --accept-deployments.")
+
+    _print_replacement_commands(authority, device)
     return 0 if is_complete else 1
+
+
+def _print_replacement_commands(authority: CertificateAuthority, device: str) -> None:
+    from edgewater_server.ca.install_line import introduce_install_line
+    from edgewater_server.ca.join_token import JOIN_TOKEN_LIFE_S, format_device_install_line, format_replacement_command
+
+    now_s = int(time.time())
+    token = authority.create_token(device, (), authority.store.setting("url"), JOIN_TOKEN_LIFE_S, now_s)
+    print(f"Run this on the new hardware, once, until {format_utc_minute(now_s + JOIN_TOKEN_LIFE_S)}:")
+    print(f"  {format_replacement_command(authority, device, token)}")
+    print("Add its function files, or --accept-deployments --accept-upgrades.", flush=True)
+
+    # Scripts take the token from standard output, so it must be there only once.
+    if install_line := format_device_install_line(authority, device, token):
+        print("\nHardware that does not have Edgewater yet needs the install line instead.", file=sys.stderr)
+        print(introduce_install_line(install_line), file=sys.stderr)
 
 
 def _open_authority(arguments: argparse.Namespace) -> CertificateAuthority | None:

@@ -88,7 +88,12 @@ def test_replace_admits_one_new_machine_under_the_name_and_ends_its_retirement(
 ) -> None:
     assert site.run("set", "pump-7", "expected=retired") == 0
     assert site.run("replace", "pump-7", "--yes") == 0
-    secret = JoinToken.read(capsys.readouterr().out.partition("--device pump-7 --join ")[2].split()[0]).token.secret
+    output = capsys.readouterr()
+    (token,) = (word for word in output.out.split() if "#" in word)  # Scripts find it in this way.
+    assert f"--device pump-7 --join {token}" in output.out
+    assert token in output.err
+
+    secret = JoinToken.read(token).token.secret
     with pytest.raises(RejectError, match="was revoked"):
         site.ca.renew(site.certificate)
     site.ca.authority.enroll(secret, request_for(generate_key()), site.ca.now_s, "raspberrypi")
