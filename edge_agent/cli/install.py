@@ -23,6 +23,8 @@ __all__ = ["add_install_command"]
 _NEW_SETTINGS_OPTIONS = ("join", "device", "mqtt", "token", "identity", "dir", "spool")
 """Without any of these options, `install` keeps the settings of an earlier installation."""
 _TOKEN_CHARACTERS_MAX = 10_000
+_REQUIRE_CONTACT = "EDGEWATER_REQUIRE_CONTACT"
+"""The install line sets this variable, so that it fails unless the server hears from the device."""
 
 
 def add_install_command(subcommands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
@@ -49,6 +51,9 @@ def add_install_command(subcommands: argparse._SubParsersAction[argparse.Argumen
 
     parser.add_argument(
         "--device", metavar="NAME", help="name of this device (default with --join: as before, or the hostname)"
+    )
+    parser.add_argument(
+        "--discard", action="store_true", help="with a token and a new --device: delete the former name's unsent rows"
     )
     broker_group = parser.add_mutually_exclusive_group()
     broker_group.add_argument("--mqtt", metavar="URL", help="brokers, mqtts://host:port, separated by commas")
@@ -155,13 +160,13 @@ def _choose_link_settings(arguments: argparse.Namespace, layout: InstallLayout) 
 
 
 def _install(arguments: argparse.Namespace) -> int:
+    from dataclasses import replace
+
+    from edge_agent.install.board_name import choose_board_name
     from edge_agent.install.first_contact import list_agent_pids
-    from edge_agent.install.install import install_steps
     from edge_agent.install.options import validate_install_options
     from edge_agent.install.paths import system_layout, user_layout
-    from edge_agent.install.program_files import running_program
-    from edge_agent.install.steps import run_steps
-    from edgewater.errors import SettingsError
+    from edgewater.errors import SettingsError, StopError
 
     if arguments.user and arguments.root is not None:
         raise SettingsError("--root is for an installation of the system; leave out --user")
@@ -173,19 +178,34 @@ def _install(arguments: argparse.Namespace) -> int:
     validate_install_options(options, layout, dry_run=arguments.dry_run)
 
     os.umask(UMASK)
-    steps = list(install_steps(options, layout, running_program()))
     if arguments.dry_run:
-        run_steps(steps, dry_run=True)
+        _run_install_steps(options, layout, dry_run=True)
         return 0
 
     earlier_pids = list_agent_pids(layout.resolve(layout.run))
-    run_steps(steps, dry_run=False)
+    try:
+        _run_install_steps(options, layout)
+    except StopError as refusal:
+        board_name = choose_board_name(options.device, refusal)
+        if arguments.device or board_name is None:
+            raise
+        print(f"another device is called {options.device}, so this one joins as {board_name}")
+        options = replace(options, device=board_name)
+        _run_install_steps(options, layout)
 
     _print_install_result(options, layout)
     # A device that is installed without a token may be meant to connect only later, at its site.
     if options.requests_certificate and options.start and layout.is_managed_by_systemd:
-        _print_first_contact(options.device, layout, earlier_pids)
+        _report_first_contact(options, layout, earlier_pids)
     return 0
+
+
+def _run_install_steps(options: InstallOptions, layout: InstallLayout, *, dry_run: bool = False) -> None:
+    from edge_agent.install.install import install_steps
+    from edge_agent.install.program_files import running_program
+    from edge_agent.install.steps import run_steps
+
+    run_steps(list(install_steps(options, layout, running_program())), dry_run=dry_run)
 
 
 def _build_install_options(arguments: argparse.Namespace, layout: InstallLayout) -> InstallOptions:
@@ -211,11 +231,8 @@ def _build_install_options(arguments: argparse.Namespace, layout: InstallLayout)
     if joining is not None and arguments.token:
         raise SettingsError("--join has a token of its own; leave out --token")
 
-    if joining is not None and (previous := _read_replaceable_settings(layout)):
-        # Joining again must not abandon the unsent rows, or the name under which they were measured.
-        arguments.device = arguments.device or previous.device
-        if previous.dir.is_absolute():
-            arguments.dir = arguments.dir or arguments.spool or previous.dir
+    if joining is not None:
+        _keep_name_and_spool(arguments, layout)
 
     link = _choose_link_settings(arguments, layout)
     has_link_option = arguments.proxy is not None or arguments.send_interval_s is not None
@@ -238,29 +255,52 @@ def _build_install_options(arguments: argparse.Namespace, layout: InstallLayout)
         sets_link=has_link_option or bool(link.proxy or link.send_interval_s),
         hardware=_choose_opt_in(accept=arguments.hardware, decline=arguments.no_hardware),
         once=_choose_opt_in(accept=arguments.once, decline=arguments.no_once),
+        discard=arguments.discard,
         keep_settings=installed is not None,
         start=not arguments.no_start,
         python=choose_python(arguments.python, layout.system),
     )
 
 
+def _keep_name_and_spool(arguments: argparse.Namespace, layout: InstallLayout) -> None:
+    """Joining again must not abandon the unsent rows, or the name under which they were measured."""
+    from edge_agent.install.certificate import read_certificate_name
+
+    name = read_certificate_name(layout.resolve(layout.identity))
+    if previous := _read_replaceable_settings(layout):
+        name = name or previous.device
+        if previous.dir.is_absolute():
+            arguments.dir = arguments.dir or arguments.spool or previous.dir
+
+    if name and not arguments.device:
+        print(f"this machine stays {name}; if its card is a copy, run this again with --device and a new name")
+        arguments.device = name
+
+
 def _name_doctor_command(layout: InstallLayout) -> str:
     return "`edgewater agent doctor`" if layout.system else "`edgewater agent doctor` (add --user)"
 
 
-def _print_first_contact(device: str, layout: InstallLayout, earlier_pids: set[int]) -> None:
+def _report_first_contact(options: InstallOptions, layout: InstallLayout, earlier_pids: set[int]) -> None:
     from edge_agent.install.first_contact import WAIT_S, wait_for_first_contact
+    from edgewater.errors import StopError, redact_url
     from edgewater.system.clock import SystemClock
 
     print(f"waiting for the server's answer, at most {WAIT_S:g} s", flush=True)
     reason = wait_for_first_contact(layout.run, earlier_pids, SystemClock())
-    if reason:
-        print(
-            f"warning: the server has not heard from {device} within {WAIT_S:g} s: {reason}. The agent keeps trying; "
-            f"{_name_doctor_command(layout)} finds the cause"
-        )
-    else:
-        print(f"the server has heard from {device}")
+    if not reason:
+        print(f"the server has heard from {options.device}")
+        return
+
+    brokers = ", ".join(redact_url(url) for url in options.mqtt.split(","))
+    problem = (
+        f"the server has not heard from {options.device} within {WAIT_S:g} s: {reason}. The agent is installed and "
+        f"keeps trying {brokers}; {_name_doctor_command(layout)} finds the cause. If the server is behind a router, "
+        "forward that port too, or set mqtt_port in the server's section [ca] and use a new line"
+    )
+    if os.environ.get(_REQUIRE_CONTACT):
+        raise StopError(problem)
+    print(f"warning: {problem}")
 
 
 def _print_install_result(options: InstallOptions, layout: InstallLayout) -> None:

@@ -15,9 +15,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from edge_agent.enrollment.client import enroll, join, renew
-from edgewater.errors import RetryError, StopError
+from edgewater.errors import RetryError, SettingsError, StopError
 from edgewater.system.durable_folders import make_folder
 from edgewater.tls.http_proxy import HttpProxy
+from edgewater.tls.identity import read_certificate_info
 from edgewater.tls.identity_files import (
     ALLOWED_SERVERS,
     AUTHORITIES,
@@ -36,7 +37,13 @@ from .doctor_probes import certificate_days_left
 from .paths import InstallLayout
 from .steps import FileOwner, create_owned_folder, write_file
 
-__all__ = ["copy_identity", "install_requested_certificate", "request_with_join_token", "request_with_token"]
+__all__ = [
+    "copy_identity",
+    "install_requested_certificate",
+    "read_certificate_name",
+    "request_with_join_token",
+    "request_with_token",
+]
 
 _IDENTITY_FILES = (REVOKED, AUTHORITIES, RENEWAL, KEY, CERTIFICATE)
 """The certificate is last, because it marks a staged identity as complete."""
@@ -44,9 +51,9 @@ _UNCHANGED = "Nothing was installed or changed on this machine"
 
 
 def request_with_join_token(layout: InstallLayout, joining: JoinToken, device: str, proxy: HttpProxy | None) -> None:
-    """Join, unless the installed certificate is from the same CA. Errors are as for `client.enroll`."""
+    """Join, unless the installed certificate is for `device` and of that CA. Errors are as for `client.enroll`."""
     installed = layout.resolve(layout.identity)
-    with _open_scratch_identity(layout) as scratch:
+    with _open_scratch_identity(layout, device) as scratch:
         name = join(joining, scratch, device, proxy).name
 
         has_new_address = _read_file(installed / RENEWAL).partition("\n")[0] != joining.token.url
@@ -54,41 +61,56 @@ def request_with_join_token(layout: InstallLayout, joining: JoinToken, device: s
             # A device that has joined before need not ask the server, so a wrong address would go unnoticed.
             renew(scratch, proxy)
 
-        if name != device:
-            raise StopError(f"this machine is already enrolled as {name}; run this command again with --device {name}")
+        _check_name(name, device)
 
 
 def request_with_token(layout: InstallLayout, token: str, device: str, proxy: HttpProxy | None) -> None:
     """Enroll, unless a valid certificate is installed: a token works only once, and this may be a second attempt."""
     installed = layout.resolve(layout.identity)
-    if (installed / CERTIFICATE).is_file() and certificate_days_left(installed) > 0:
+    if read_certificate_name(installed) == device and certificate_days_left(installed) > 0:
         print(f"  a valid certificate exists; `edgewater agent enroll TOKEN --identity {installed}` replaces it")
         shutil.rmtree(layout.resolve(layout.scratch_identity), ignore_errors=True)
         return
 
-    with _open_scratch_identity(layout) as scratch:
+    with _open_scratch_identity(layout, device) as scratch:
         name = enroll(token, scratch, proxy).name
-        if name != device:
-            raise StopError(
-                f"the token was made for {name}, not for {device}; run this command again with "
-                f"--device {name}, or with a token of `edgewater enroll {device}`"
-            )
+        _check_name(name, device)
+
+
+def _check_name(name: str, device: str) -> None:
+    if name != device:
+        raise StopError(
+            f"the token was made for {name}, not for {device}; run this command again with "
+            f"--device {name}, or with a token of `edgewater enroll {device}`"
+        )
+
+
+def read_certificate_name(folder: Path) -> str:
+    """Return the name in the folder's certificate, or "" if it has none that can be read."""
+    try:
+        return read_certificate_info(folder).name
+    except (SettingsError, PermissionError):
+        return ""
 
 
 @contextlib.contextmanager
-def _open_scratch_identity(layout: InstallLayout) -> Iterator[Path]:
+def _open_scratch_identity(layout: InstallLayout, device: str) -> Iterator[Path]:
     """Provide the scratch folder. After an error, remove it unless it has a key that the CA may know."""
     installed = layout.resolve(layout.identity)
     scratch = layout.resolve(layout.scratch_identity)
     new_parents = [folder for folder in scratch.parents if not folder.exists()]
 
     install_staged_identity(installed)
+    if read_certificate_name(installed) == device and read_certificate_name(scratch) not in ("", device):
+        shutil.rmtree(scratch)  # The user has given up a change of the name.
+
     had_unanswered_request = (scratch / NEXT / KEY).exists()
     if not (had_unanswered_request or _has_new_key(scratch, installed)):
         _copy_to_scratch(installed, scratch)
 
     try:
-        yield scratch
+        with _hide_other_enrollment(scratch, device):
+            yield scratch
     except (RetryError, StopError) as error:
         may_retry = isinstance(error, RetryError)
         has_unanswered_request = (scratch / NEXT / KEY).exists() if may_retry else had_unanswered_request
@@ -99,6 +121,20 @@ def _open_scratch_identity(layout: InstallLayout) -> Iterator[Path]:
 
         error_type = RetryError if may_retry else StopError
         raise error_type(f"{error}. {_UNCHANGED}") from None
+
+
+@contextlib.contextmanager
+def _hide_other_enrollment(scratch: Path, device: str) -> Iterator[None]:
+    """Make the CA's client enroll with a new key, instead of renewing a certificate that is not for `device`."""
+    origin = _read_file(scratch / RENEWAL)
+    if read_certificate_name(scratch) != device:
+        (scratch / RENEWAL).unlink(missing_ok=True)
+
+    try:
+        yield
+    finally:
+        if origin and not (scratch / RENEWAL).exists():
+            replace_file(scratch / RENEWAL, origin)
 
 
 def _copy_to_scratch(installed: Path, scratch: Path) -> None:

@@ -1,8 +1,8 @@
 """Define the steps of `edgewater agent install`, which set up an agent that starts at boot.
 
 Guarantees: every step is idempotent, so running the command again resumes an interrupted installation or repairs a
-damaged one. The user's edits are preserved. A settings file with the same device, brokers, spool and identity is left
-unchanged, apart from the lines for `proxy` and `send_interval_s`. Any other is saved next to the new one.
+damaged one. The user's edits are preserved. A settings file with the same brokers, spool and identity is left
+unchanged, apart from the lines for `device`, `proxy` and `send_interval_s`. Any other is saved next to the new one.
 
 The agent's resource limits are in `systemd_unit.py`.
 """
@@ -24,6 +24,7 @@ from edgewater.tls.http_proxy import parse_proxy
 
 from . import launch
 from .certificate import copy_identity, install_requested_certificate, request_with_join_token, request_with_token
+from .device_change import find_device_change
 from .function_files import activate_functions, check_functions_load, stage_functions
 from .hardware import find_hardware_groups
 from .options import InstallOptions, get_identity_setting, read_installed_settings
@@ -95,7 +96,11 @@ def install_steps(options: InstallOptions, layout: InstallLayout, program: Progr
     def owner() -> FileOwner | None:
         return look_up_user(layout.root, USER) if layout.system else None
 
-    # This comes first, so that a wrong server or token changes nothing.
+    change = find_device_change(options, layout)
+    if change is not None:
+        yield InstallAction(f"check that {change.former} can become {options.device}", change.check)
+
+    # This precedes every change, so that a wrong server or token changes nothing.
     if options.requests_certificate:
         yield InstallAction("request a certificate with the token", lambda: _request_certificate(options, layout))
     if layout.system:
@@ -108,6 +113,19 @@ def install_steps(options: InstallOptions, layout: InstallLayout, program: Progr
         yield from _function_preparation_steps(
             options, layout, at(layout.program / program.version / "bin/python3"), owner
         )
+    if change is not None:
+        yield InstallAction(
+            f"stop {change.former} here, and delete its spool, state, deployments and secrets in {change.spool}",
+            change.delete_former_data,
+        )
+
+    yield from _activation_steps(options, layout, program, owner)
+
+
+def _activation_steps(
+    options: InstallOptions, layout: InstallLayout, program: ProgramFiles, owner: Callable[[], FileOwner | None]
+) -> Iterator[InstallAction]:
+    at = layout.resolve
     yield InstallAction(
         f"activate version {program.version}: {at(layout.current)}, {at(layout.command)}",
         lambda: _activate_version(layout, program.version),
@@ -313,18 +331,33 @@ def _request_certificate(options: InstallOptions, layout: InstallLayout) -> None
 def _write_settings(options: InstallOptions, layout: InstallLayout, owner: FileOwner | None) -> None:
     path = layout.resolve(layout.settings)
     if path.exists():
-        try:
-            existing = load_settings(AgentSettings, "agent", file=path, environment={})
-            existing_values = (existing.device, existing.mqtt, existing.dir, getattr(existing, "identity", ""))
-            same = existing_values == (options.device, options.mqtt, options.spool, get_identity_setting(layout))
-        except EdgewaterError:
-            same = False
-        if same:
+        if _update_settings(options, layout, owner):
             return
         backup = path.with_name(f"{path.name}.before")
         shutil.copy2(path, backup)
         print(f"  the previous settings are in {backup}")
     _write_settings_file(path, render_settings(options, layout), owner)
+
+
+def _update_settings(options: InstallOptions, layout: InstallLayout, owner: FileOwner | None) -> bool:
+    """Keep the user's settings file if at most the device's name differs. Return False if it must be replaced."""
+    path = layout.resolve(layout.settings)
+    try:
+        existing = load_settings(AgentSettings, "agent", file=path, environment={})
+    except EdgewaterError:
+        return False
+
+    if (existing.mqtt, existing.dir, existing.identity) != (options.mqtt, options.spool, get_identity_setting(layout)):
+        return False
+    if existing.device == options.device:
+        return True
+
+    text = path.read_text("utf-8")
+    old_line = f"\ndevice = {_toml_string(existing.device)}\n"
+    if text.count(old_line) != 1:
+        return False
+    _write_settings_file(path, text.replace(old_line, f"\ndevice = {_toml_string(options.device)}\n"), owner)
+    return True
 
 
 def _write_settings_file(path: Path, text: str, owner: FileOwner | None) -> None:

@@ -45,6 +45,8 @@ class InstallOptions:
     send_interval_s: float = 0.0
     sets_link: bool = False
     """Whether the settings file may need a change for `proxy` and `send_interval_s`."""
+    discard: bool = False
+    """Whether a change of the device's name may delete unsent rows."""
     keep_settings: bool = False
     start: bool = True
     load_failures: list[str] = field(default_factory=list)
@@ -115,7 +117,10 @@ def _check_upgrades_can_work(options: InstallOptions, layout: InstallLayout) -> 
     if not options.will_accept_deployments(layout):
         raise SettingsError("upgrades arrive as deployments, so --accept-upgrades needs --accept-deployments too")
     if not layout.system and os.geteuid() == 0:
-        raise SettingsError("a downloaded agent never runs as root; leave out --user, or install as another user")
+        print(
+            "warning: this device will take no upgrades, because a downloaded agent never runs as root; "
+            "leave out --user, or install as another user"
+        )
 
 
 def _will_have_certificate(options: InstallOptions, layout: InstallLayout) -> bool:

@@ -30,7 +30,9 @@ __all__ = [
     "confirm_discard",
     "count_unsent",
     "delete_deployments",
+    "delete_spool",
     "find_spool_folder",
+    "is_spool_in_use",
     "removal_steps",
     "restart_agent",
     "stop_agent",
@@ -59,18 +61,22 @@ def stop_agent(layout: InstallLayout, spool: Path) -> None:
 
 
 def _check_spool_is_unused(spool: Path) -> None:
+    if is_spool_in_use(spool):
+        raise StopError(f"an agent still runs with the spool {spool}; stop that process first")
+
+
+def is_spool_in_use(spool: Path) -> bool:
     if not (spool / LOCK_NAME).exists():
-        return
+        return False
     descriptor = os.open(spool / LOCK_NAME, os.O_RDWR | os.O_CLOEXEC)
     try:
-        if not try_lock(descriptor):
-            raise StopError(f"an agent still runs with the spool {spool}; stop that process first")
+        return not try_lock(descriptor)
     finally:
         os.close(descriptor)
 
 
 def restart_agent(layout: InstallLayout) -> None:
-    """Start the service again after a cancelled uninstallation."""
+    """Start the service again after `stop_agent`."""
     if _is_managed_by_systemd(layout):
         run_systemctl(layout, "start", "--no-block", *layout.list_unit_names())
 
@@ -123,7 +129,14 @@ def _remove(*paths: Path) -> None:
 
 
 def _spool_files(spool: Path) -> list[Path]:
-    return [*spool.glob(f"{FILE_NAME}*"), spool / LOCK_NAME, spool / STATE_FOLDER, *_find_deployments(spool)]
+    return [*_find_deployments(spool), spool / STATE_FOLDER, *spool.glob(f"{FILE_NAME}*"), spool / LOCK_NAME]
+
+
+def delete_spool(spool: Path) -> None:
+    """Delete the deployments, secrets, functions' state and rows of an agent that has stopped."""
+    if spool.is_dir():
+        _remove(*_spool_files(spool))
+        sync_folder(spool)
 
 
 def _find_deployments(spool: Path) -> list[Path]:

@@ -42,6 +42,9 @@ _TOKEN_LAYOUT = struct.Struct(">4sH16s20s")
 _PEM_END = "-----END CERTIFICATE-----\n"
 _CA_SERVICE = "service:ca"
 _GET_NEW_LINE = "`edgewater enroll` on the server prints a new line"
+# These are OpenSSL's X509_V_ERR codes, for which `ssl` has no names.
+_WRONG_DATE_CODES = (9, 10)
+_WRONG_HOST_CODES = (62, 64)
 
 
 class BootstrapError(Exception):
@@ -104,15 +107,27 @@ def _request(token: Token, authority: str | None, path: str, body: bytes | None)
         response = connection.getresponse()
         return response.status, response.getheader(DIGEST_HEADER, ""), response.read(RESPONSE_BYTES_MAX)
     except ssl.SSLCertVerificationError as error:
-        clock = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime())
-        raise BootstrapError(
-            f"{token.server} has a certificate that is not accepted: {error.verify_message}. This machine's clock says "
-            f"{clock}; if that is wrong, set it with `sudo date --utc --set 'YYYY-MM-DD HH:MM'`"
-        ) from None
+        problem = f"{token.server} has a certificate that is not accepted: {error.verify_message.rstrip('.')}"
+        raise BootstrapError(f"{problem}. {_advise_on_certificate(token, error.verify_code)}") from None
     except (OSError, http.client.HTTPException) as error:
         raise BootstrapError(f"{token.server} does not answer: {error}; check that it runs, and try again") from None
     finally:
         connection.close()
+
+
+def _advise_on_certificate(token: Token, verify_code: int) -> str:
+    if verify_code in _WRONG_HOST_CODES:
+        host = f"[{token.host}]" if ":" in token.host else token.host
+        return f"On the server, `edgewater enroll --url https://{host}:{token.port}` prints a line for this address"
+
+    if verify_code in _WRONG_DATE_CODES:
+        clock = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime())
+        return (
+            f"This machine's clock says {clock}; if that is wrong, set it with "
+            "`sudo date --utc --set 'YYYY-MM-DD HH:MM'`"
+        )
+
+    return f"A firewall may intercept the connection. Otherwise, {_GET_NEW_LINE}"
 
 
 def _fetch_authority(token: Token) -> str:
@@ -182,8 +197,11 @@ def main() -> int:
         path = Path(folder, "agent.pyz")
         path.write_bytes(bundle)
         command = [sys.executable, "-I", str(path), "install", "--join", "-", *sys.argv[1:]]
-        return subprocess.run(command, input=token_text, text=True, check=False).returncode
+        # An option would be refused by a supplied bundle that is older than the server.
+        environment = {**os.environ, "EDGEWATER_REQUIRE_CONTACT": "1"}
+        return subprocess.run(command, env=environment, input=token_text, text=True, check=False).returncode
 
 
 if __name__ == "__main__":
+    sys.excepthook = sys.__excepthook__  # The line's own hook blames the network for every error.
     sys.exit(main())

@@ -10,13 +10,13 @@ import shlex
 from dataclasses import dataclass
 from pathlib import Path
 
-from edgewater.errors import SettingsError
 from edgewater.protocol.mqtt_url import parse_mqtt_url
 from edgewater.tls.enrollment_messages import EnrollmentToken
 from edgewater.tls.join_token import JoinToken
 
 from .authority import ANY_DEVICE, CertificateAuthority
-from .install_line import format_install_line
+from .install_line import ACCEPT_OPTIONS, format_install_line
+from .public_address import describe_private_address, find_broker
 from .subject_names import is_device
 
 __all__ = [
@@ -39,27 +39,26 @@ class JoinCommands:
     """The install line, for a machine that does not have Edgewater yet."""
     run: str
     """Runs the agent in a terminal. The token is always the sixth word, because scripts take it from there."""
+    address_advice: list[str]
+    """The lines to show with them if their address is private."""
 
 
-def create_join_commands(authority: CertificateAuthority, life_s: int, now_s: int) -> JoinCommands:
+def create_join_commands(
+    authority: CertificateAuthority, life_s: int, now_s: int, url: str = "", mqtt_port: int = 0
+) -> JoinCommands:
     """Return the commands to run on other machines, with a new token that any device may use for `life_s`.
 
     Raise SettingsError if the addresses of the CA and the broker have not been recorded yet. `edgewater up --host
-    0.0.0.0` starts a broker that other machines can reach, records both addresses and prints these commands.
+    0.0.0.0` starts a broker that other machines can reach, records both addresses and prints these commands. `url`
+    and `mqtt_port` take the place of the recorded ones.
     """
-    url = authority.store.setting("url")
-    broker_address = authority.store.setting("mqtt")
-    if not url or not broker_address:
-        raise SettingsError(
-            "no broker for other machines runs beside this CA; `edgewater up --host 0.0.0.0` starts one and prints the "
-            "line, and `edgewater ca serve --mqtt-port` names your own. For a single device's token: "
-            "edgewater enroll NAME"
-        )
-    token = authority.create_token(ANY_DEVICE, (), url, life_s, now_s)
-    join_token = JoinToken(parse_mqtt_url(f"mqtts://{broker_address}"), token)
+    broker = find_broker(authority.store, url, mqtt_port)
+    token = authority.create_token(ANY_DEVICE, (), url or authority.store.setting("url"), life_s, now_s)
+    join_token = JoinToken(broker, token)
     return JoinCommands(
-        install=format_install_line(join_token, "--accept-deployments"),
+        install=format_install_line(join_token, *ACCEPT_OPTIONS),
         run=f"edgewater agent run {_choose_function(authority)} --join {join_token.text()}",
+        address_advice=describe_private_address(join_token),
     )
 
 
@@ -84,7 +83,7 @@ def format_device_install_line(authority: CertificateAuthority, device: str, tok
     join_token = _add_broker(authority, token)
     if join_token is None or not is_device(device):
         return ""
-    return format_install_line(join_token, "--device", device, "--accept-deployments")
+    return format_install_line(join_token, "--device", device, *ACCEPT_OPTIONS)
 
 
 def format_replacement_command(authority: CertificateAuthority, device: str, token: EnrollmentToken) -> str:

@@ -15,22 +15,24 @@ from .sensor_passwords import PASSWORDS, add_sensor
 __all__ = ["enroll_sensor"]
 
 
-def enroll_sensor(authority: CertificateAuthority, name: str, now_s: int) -> str:
+def enroll_sensor(authority: CertificateAuthority, name: str, now_s: int, address: str = "") -> str:
     """Give `name` a new password, replacing any earlier one, and return the text to print, which contains it.
+
+    `address` is the broker's, if it differs from the recorded one.
 
     Raise RejectError if the name is invalid or belongs to a machine with a certificate.
     """
     if authority.has_certificate(name, now_s) or name == authority.store.setting("own_device"):
         raise RejectError(f"{name} is the name of a machine with a certificate; give this device another one")
     password = add_sensor(authority.directory / PASSWORDS, name)
-    rows = [*_broker_details(authority), ("user", name), ("password", password)]
+    rows = [*_broker_details(authority, address), ("user", name), ("password", password)]
     rows.append(("topic", f"{name} (Shelly, Tasmota, ESPHome), or sensors/{name}/temperature with a number"))
     return "\n".join(align_columns(rows))
 
 
-def _broker_details(authority: CertificateAuthority) -> list[tuple[str, str]]:
+def _broker_details(authority: CertificateAuthority, address: str) -> list[tuple[str, str]]:
     """Return the table rows with the broker's address and the CA file with which a device verifies the broker."""
-    address = authority.store.setting("mqtt")
+    address = address or authority.store.setting("mqtt")
     plain_port = authority.store.setting("plain_text_port")
     if not address:
         return [("host", "that of your broker, with its port for passwords")]

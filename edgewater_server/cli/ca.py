@@ -19,9 +19,10 @@ from edgewater.system.clock import format_utc_minute
 from edgewater.system.listen_addresses import format_host_port
 from edgewater.text.plurals import count_of
 from edgewater.tls.certificate_names import is_user
-from edgewater.tls.enrollment_messages import parse_ca_url
+from edgewater.tls.enrollment_messages import EnrollmentToken, parse_ca_url
+from edgewater.tls.join_token import JoinToken
 from edgewater.tls.login_token import CONTROLLER_PORT, LoginToken
-from edgewater_server.ca.install_line import introduce_install_line
+from edgewater_server.ca.install_line import ACCEPT_OPTIONS, format_install_line, introduce_install_line
 from edgewater_server.ca.settings import TOKEN_LIFE_MAX_S, CaSettings
 
 if TYPE_CHECKING:
@@ -36,6 +37,7 @@ CERTIFICATE_LIFE = "90d"
 TOKEN_LIFETIME = "1h"  # noqa: S105 - a duration, not a secret
 JOIN_COMMAND_LIFETIME = "1d"
 _THIS_MACHINE = ("127.0.0.1", "::1", "localhost")
+_PORT_MAX = 65535
 _CERTIFICATE_LIFE_MIN_S = 10
 _CERTIFICATE_LIFE_MAX_S = 5 * 365 * 24 * 3600
 
@@ -128,6 +130,7 @@ def add_enroll_command(parser: argparse.ArgumentParser) -> None:
     parser.epilog = (
         "examples:\n  edgewater enroll\n  edgewater enroll pump-7\n  edgewater enroll shelly-7 --password\n"
         "  edgewater enroll user:anna\n"
+        "  edgewater enroll --url https://hub.example:18443 --mqtt-port 18883\n"
         "  edgewater enroll service:mqtt --host mqtt.example --life 10min\n"
     )
     parser.add_argument("name", metavar="NAME", nargs="?", default="", help="the device, service:<role> or user:<name>")
@@ -144,7 +147,14 @@ def add_enroll_command(parser: argparse.ArgumentParser) -> None:
         help=f"token lifetime (default: {TOKEN_LIFETIME}; without a name: {JOIN_COMMAND_LIFETIME})",
     )
     parser.add_argument(
-        "--url", default="", metavar="URL", help="URL of `ca serve` for the device (default: the one it reported)"
+        "--url", default="", metavar="URL", help="the CA's URL as the device reaches it (default: the one it reported)"
+    )
+    parser.add_argument(
+        "--mqtt-port",
+        type=int,
+        default=0,
+        metavar="PORT",
+        help="the broker's port on that host, if a router changes it",
     )
     parser.add_argument(
         "--controller",
@@ -218,24 +228,41 @@ def _issue(arguments: argparse.Namespace) -> int:
 
 def _enroll(arguments: argparse.Namespace) -> int:
     from edgewater_server.ca.authority import CertificateAuthority
-    from edgewater_server.ca.join_token import format_device_install_line
+    from edgewater_server.ca.given_hosts import record_given_host
 
     life = arguments.life or (TOKEN_LIFETIME if arguments.name else JOIN_COMMAND_LIFETIME)
     life_s = _parse_lifetime("life", life, 1, TOKEN_LIFE_MAX_S)
+    if not 0 <= arguments.mqtt_port <= _PORT_MAX:
+        raise SettingsError(f"option --mqtt-port is {arguments.mqtt_port}; use 1 to {_PORT_MAX}")
+
     authority = CertificateAuthority(arguments.dir)
+    if arguments.url:
+        # The running servers then add this host to their certificates.
+        record_given_host(authority.store, parse_ca_url(arguments.url)[0])
+
     if arguments.password:
-        return _create_password(authority, arguments.name)
+        return _create_password(authority, arguments)
     if not arguments.name:
-        return _print_join_command(authority, life_s)
+        return _print_join_command(authority, arguments, life_s)
+    return _print_token(authority, arguments, life_s)
+
+
+def _print_token(authority: CertificateAuthority, arguments: argparse.Namespace, life_s: int) -> int:
+    from edgewater_server.ca.subject_names import is_device
+
     url = arguments.url or authority.store.setting("url")
     if not url:
         raise SettingsError(
             f"the CA's URL is not known yet; start `edgewater ca serve --dir {arguments.dir}`, or "
             "give --url https://host:port"
         )
+
     host, _ = parse_ca_url(url)
-    now_s = _now_s()
     controller = _controller_address(arguments.controller or authority.store.setting("controller"), host)
+    if arguments.url and not arguments.controller:
+        controller = format_host_port(host, int(controller.rpartition(":")[2]))
+
+    now_s = _now_s()
     token = authority.create_token(arguments.name, arguments.host, url, life_s, now_s)
     if is_user(arguments.name):
         line = f"edgewater login {LoginToken(controller, token).text()}"
@@ -245,8 +272,9 @@ def _enroll(arguments: argparse.Namespace) -> int:
         advice = "on the device: edgewater agent enroll TOKEN --identity DIR"
     print(line, flush=True)
     print(f"valid once, until {format_utc_minute(now_s + life_s)}; {advice}", file=sys.stderr)
-    if install_line := format_device_install_line(authority, arguments.name, token):
-        print(f"\n{introduce_install_line(install_line)}", file=sys.stderr)
+
+    if is_device(arguments.name) and (arguments.mqtt_port or authority.store.setting("mqtt")):
+        _print_device_install_line(authority, arguments, token)
     if host in _THIS_MACHINE:
         print(
             f"the token contains {url}, which only this machine can reach; for other machines: edgewater ca serve "
@@ -254,6 +282,33 @@ def _enroll(arguments: argparse.Namespace) -> int:
             file=sys.stderr,
         )
     return 0
+
+
+def _print_device_install_line(
+    authority: CertificateAuthority, arguments: argparse.Namespace, token: EnrollmentToken
+) -> None:
+    from edgewater_server.ca.public_address import describe_private_address, find_broker
+
+    try:
+        join_token = JoinToken(find_broker(authority.store, token.url, arguments.mqtt_port), token)
+    except SettingsError as error:
+        # The token still works with a broker on another host.
+        print(f"there is no install line, because {error}", file=sys.stderr)
+        return
+
+    line = format_install_line(join_token, "--device", arguments.name, *ACCEPT_OPTIONS)
+    print(file=sys.stderr)
+    _print_install_line(line, describe_private_address(join_token), arguments)
+
+
+def _print_install_line(line: str, address_advice: list[str], arguments: argparse.Namespace) -> None:
+    print(f"{introduce_install_line(line)}\n", file=sys.stderr)
+    for advice in address_advice:
+        print(advice, file=sys.stderr)
+    if arguments.url and not arguments.mqtt_port:
+        print(
+            "The line starts with the broker's address; if its public port differs, add --mqtt-port.", file=sys.stderr
+        )
 
 
 def _controller_address(address: str | None, ca_host: str) -> str:
@@ -266,13 +321,20 @@ def _controller_address(address: str | None, ca_host: str) -> str:
     return format_host_port(host, port if address.endswith(f":{port}") else CONTROLLER_PORT)
 
 
-def _create_password(authority: CertificateAuthority, name: str) -> int:
+def _create_password(authority: CertificateAuthority, arguments: argparse.Namespace) -> int:
+    from edgewater_server.ca.public_address import find_broker
     from edgewater_server.ca.sensor_enrollment import enroll_sensor
     from edgewater_server.mqtt_broker.sensor_acl import check_sensor_name
 
+    name = arguments.name
     if not name:
         raise SettingsError("the name is missing: edgewater enroll NAME --password")
-    print(enroll_sensor(authority, check_sensor_name(name), _now_s()), flush=True)
+
+    address = ""
+    if arguments.url or arguments.mqtt_port:
+        address = find_broker(authority.store, arguments.url, arguments.mqtt_port).host_and_port
+
+    print(enroll_sensor(authority, check_sensor_name(name), _now_s(), address), flush=True)
     print(f"the password is shown only once; `edgewater ca revoke {name}` revokes it", file=sys.stderr)
     if authority.store.setting("mapped") == 0:
         print(
@@ -285,14 +347,14 @@ def _create_password(authority: CertificateAuthority, name: str) -> int:
     return 0
 
 
-def _print_join_command(authority: CertificateAuthority, life_s: int) -> int:
+def _print_join_command(authority: CertificateAuthority, arguments: argparse.Namespace, life_s: int) -> int:
     from edgewater_server.ca.join_token import create_join_commands
 
     now_s = _now_s()
-    commands = create_join_commands(authority, life_s, now_s)
+    commands = create_join_commands(authority, life_s, now_s, arguments.url, arguments.mqtt_port)
 
     # Standard output has only the second command, because scripts take the token from it.
-    print(f"{introduce_install_line(commands.install)}\n", file=sys.stderr)
+    _print_install_line(commands.install, commands.address_advice, arguments)
     until = format_utc_minute(now_s + life_s)
     print(f"The token works until {until}. Where Edgewater is installed, you can also run:", file=sys.stderr)
     print(commands.run, flush=True)

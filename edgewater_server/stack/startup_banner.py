@@ -85,12 +85,15 @@ def format_banner(
 def format_join_commands(commands: JoinCommands, note: str) -> str:
     """Return the lines that say how to add a device. `note` says how long they work."""
     lines = [
-        f"  {introduce_install_line(commands.install)}",
+        introduce_install_line(commands.install, indent="  "),
         "",
         "  Where Edgewater is installed, you can also run the agent in a terminal:",
         f"  join    {commands.run}",
         f"          ({note})",
     ]
+    if commands.address_advice:
+        lines.append("")
+        lines += [f"  {line}" for line in commands.address_advice]
     return "\n".join(lines)
 
 

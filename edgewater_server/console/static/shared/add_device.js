@@ -13,8 +13,8 @@ export function AddDevice() {
     <p>On the server, while it runs with <code>--host 0.0.0.0</code>, this prints one line:</p>
     <${Command} text="edgewater enroll${option}" />
     <p>
-      Paste that line on Debian or Raspberry Pi OS. It installs the agent and joins, and its last option accepts
-      deployments.
+      Paste that line on a 64-bit Debian or Raspberry Pi OS. It installs an agent that accepts deployments and
+      upgrades.
     </p>
   `;
 }

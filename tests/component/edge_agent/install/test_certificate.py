@@ -11,9 +11,12 @@ from pathlib import Path
 import pytest
 
 from edge_agent.enrollment import client
-from edge_agent.install import first_contact, install
-from edge_agent.install.paths import user_layout
+from edge_agent.install import board_name, device_change, first_contact, install
+from edge_agent.install.paths import InstallLayout, user_layout
 from edge_agent.install.program_files import ProgramFiles
+from edge_agent.install.steps import InstallAction, write_file
+from edge_agent.install.uninstall import count_unsent
+from edge_agent.spool.spool import Spool
 from edgewater.cli.main import main
 from edgewater.errors import RetryError, StopError
 from edgewater.protocol.mqtt_url import parse_mqtt_url
@@ -21,6 +24,7 @@ from edgewater.system.clock import ManualClock
 from edgewater.tls.identity import read_certificate_info
 from edgewater.tls.join_token import JoinToken
 from edgewater_server.ca.authority import ANY_DEVICE
+from tests.support.data.spooled import append_batches, batch, open_spool
 from tests.support.fakes.identities import TestedAuthority, route_enrollment_to_new_ca
 
 
@@ -138,6 +142,105 @@ def test_key_of_an_installation_that_failed_later_is_used_by_the_next_one(machin
 
     assert machine.install(token, "--device", "pump-7") == 0
     assert (machine.layout.identity / "key.pem").read_text() == key
+
+
+def install_original(machine: Machine, token: JoinToken) -> Spool:
+    """Install a device with three unsent rows and a secret, and return its open spool."""
+    spool = open_spool(machine.layout.spool)
+    append_batches(spool, batch(rows=3))
+    write_file(machine.layout.spool / "deployments" / "state.json", "s3cret", 0o600)
+    assert machine.install(token, "--device", spool.device) == 0
+    return spool
+
+
+@pytest.mark.parametrize("has_new_token", [False, True])
+def test_clone_gets_its_own_key_and_keeps_only_the_settings(machine: Machine, has_new_token: bool) -> None:
+    token = machine.make_token()
+    original = install_original(machine, token)
+    original.close()
+    settings = machine.layout.settings.read_text() + "clock_wait_s = 7\n"
+    machine.layout.settings.write_text(settings)
+    key = (machine.layout.identity / "key.pem").read_bytes()
+    records = machine.ca.authority.store.certificates(original.device)
+
+    assert machine.install(machine.make_token() if has_new_token else token, "--device", "copy", "--discard") == 0
+
+    assert read_certificate_info(machine.layout.identity).name == "copy"
+    assert key not in machine.read_files().values()
+    assert not list(machine.layout.spool.glob("[!.]*"))
+    assert machine.layout.settings.read_text() == settings.replace(f'"{original.device}"', '"copy"')
+    assert machine.ca.authority.store.certificates(original.device) == records
+
+
+def test_unsent_rows_or_a_refused_name_leave_a_clone_unchanged(
+    machine: Machine, capsys: pytest.CaptureFixture[str]
+) -> None:
+    token = machine.make_token()
+    install_original(machine, token).close()
+    machine.ca.authority.store.set_settings(own_device="taken")
+    before = machine.read_files()
+
+    assert machine.install(token, "--device", "copy") == 1
+    assert "3 unsent rows" in capsys.readouterr().err
+    assert machine.install(token, "--device", "taken", "--discard") == 1
+    assert machine.install(token, "--discard") == 0
+
+    assert machine.read_files() == before
+    assert not machine.ca.authority.store.certificates("copy")
+
+
+@pytest.mark.parametrize("next_name", ["copy", "third", None])
+def test_agent_that_stops_with_unsent_rows_restarts_and_any_name_can_follow(
+    machine: Machine, next_name: str | None
+) -> None:
+    token = machine.make_token()
+    original = install_original(machine, token)
+    restarted: list[InstallLayout] = []
+    with machine.monkeypatch.context() as patch:
+        patch.setattr(device_change, "stop_agent", lambda *_: original.close())
+        patch.setattr(device_change, "restart_agent", restarted.append)
+        assert machine.install(token, "--device", "copy") == 1
+
+    assert restarted
+    assert count_unsent(machine.layout.spool) == (1, 3)
+    assert read_certificate_info(machine.layout.identity).name == original.device
+
+    name = next_name or original.device
+    assert machine.install(token, "--device", name, "--discard") == 0
+    assert read_certificate_info(machine.layout.identity).name == name
+
+
+def test_one_time_token_outlasts_attempts_with_a_wrong_name(machine: Machine) -> None:
+    token = replace(machine.make_token(), token=machine.ca.token("pump-7"))
+
+    assert [machine.install(token, "--device", name) for name in ("typo", "typo", "pump-7")] == [1, 1, 0]
+
+
+@pytest.mark.parametrize(("taken", "name"), [("other", "raspberrypi"), ("raspberrypi", "raspberrypi-3f9a01c2")])
+def test_board_adds_its_serial_number_to_a_factory_hostname_that_is_taken(
+    machine: Machine, tmp_path: Path, taken: str, name: str
+) -> None:
+    (tmp_path / "serial").write_text("100000003f9a01c2\0")
+    machine.monkeypatch.setattr(board_name, "SERIAL_NUMBER", tmp_path / "serial")
+    machine.monkeypatch.setattr("socket.gethostname", lambda: "raspberrypi")
+    machine.ca.authority.store.set_settings(own_device=taken)
+
+    assert machine.install(machine.make_token(), "--device", taken) == 1
+    assert machine.install(machine.make_token()) == 0
+    assert read_certificate_info(machine.layout.identity).name == name
+
+
+@pytest.mark.parametrize(("required", "status"), [("", 0), ("1", 1)], ids=["plain install", "install line"])
+def test_silent_server_fails_only_the_install_line(
+    machine: Machine, capsys: pytest.CaptureFixture[str], required: str, status: int
+) -> None:
+    machine.monkeypatch.setenv("EDGEWATER_REQUIRE_CONTACT", required)
+    machine.monkeypatch.setattr(InstallLayout, "is_managed_by_systemd", True)
+    machine.monkeypatch.setattr(install, "restart_step", lambda _layout: InstallAction("start it", lambda: None))
+    machine.monkeypatch.setattr(first_contact, "WAIT_S", 0)
+
+    assert main(["agent", "install", "--user", "--join", machine.make_token().text(), "--device", "pump-7"]) == status
+    assert "keeps trying mqtts://127.0.0.1:8883" in "".join(capsys.readouterr())
 
 
 @pytest.mark.parametrize(

@@ -308,7 +308,7 @@ def test_write_file_replaces_a_leftover_temporary_file(tmp_path: Path) -> None:
 
 
 def test_upgrades_need_deployments_and_each_install_discards_downloaded_agents(
-    wanted: InstallOptions, layout: InstallLayout, monkeypatch: pytest.MonkeyPatch
+    wanted: InstallOptions, layout: InstallLayout, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def install_with(**choices: bool) -> str | None:
         for step in install._upgrades_steps(replace(wanted, **choices), layout):
@@ -319,8 +319,8 @@ def test_upgrades_need_deployments_and_each_install_discards_downloaded_agents(
         validate_install_options(replace(wanted, accept_upgrades=True), layout)
     write_file(layout.deployments_marker, "", 0o644)
     monkeypatch.setattr(os, "geteuid", lambda: 0)
-    with pytest.raises(SettingsError, match="never runs as root"):
-        validate_install_options(replace(wanted, accept_upgrades=True), layout)
+    validate_install_options(replace(wanted, accept_upgrades=True), layout)
+    assert "warning: this device will take no upgrades" in capsys.readouterr().out
     assert install_with(accept_deployments=True) is None
     for choice in ("accept_upgrades", "accept_deployments"):
         markers = {install_with(accept_upgrades=True), install_with()}

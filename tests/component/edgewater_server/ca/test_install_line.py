@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+import socket
 import subprocess
 import sys
 import threading
@@ -38,7 +39,8 @@ HOUR_S = 3600
 STAND_IN = """
 import json, os, pathlib, sys
 parent = pathlib.Path(f"/proc/{os.getppid()}/cmdline").read_text()
-print(json.dumps({"arguments": sys.argv[1:], "input": sys.stdin.read(), "parent": parent}))
+contact = os.environ.get("EDGEWATER_REQUIRE_CONTACT")
+print(json.dumps({"contact": contact, "arguments": sys.argv[1:], "input": sys.stdin.read(), "parent": parent}))
 sys.exit(7)
 """
 
@@ -118,7 +120,16 @@ def test_line_of_enroll_runs_install_with_its_options_and_the_token_on_standard_
 
     assert (result.returncode, result.stderr) == (7, "")
     report = json.loads(result.stdout.splitlines()[-1])
-    assert report["arguments"] == ["install", "--join", "-", "--accept-deployments", "--device", "pump-7"]
+    assert report["arguments"] == [
+        "install",
+        "--join",
+        "-",
+        "--accept-deployments",
+        "--accept-upgrades",
+        "--device",
+        "pump-7",
+    ]
+    assert report["contact"] == "1"
     assert report["input"] == f"{token}\n"
     assert token.partition("#")[2] not in report["parent"]
 
@@ -142,6 +153,36 @@ def test_changed_bootstrap_is_not_run(server: Server, tmp_path: Path, monkeypatc
     assert result.stderr.startswith("edgewater: the download was changed, so nothing was run")
 
 
+def test_line_that_cannot_connect_names_the_address_and_the_cause(server: Server, tmp_path: Path) -> None:
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        address = f"127.0.0.1:{closed.getsockname()[1]}"
+        server.url = f"https://{address}"
+        result = paste(format_install_line(server.join_token()), tmp_path)
+
+    (message,) = result.stderr.splitlines()
+    assert result.returncode == 1
+    assert message.startswith(f"edgewater: no download from {address}: [Errno 111] Connection refused;")
+
+
+@pytest.mark.parametrize("name", [[], ["pump-7"]])
+def test_address_that_the_certificate_lacks_works_after_the_advised_enroll(
+    server: Server, name: list[str], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(server_certificate, "CHECK_INTERVAL_S", 0)
+    url = f"https://localhost:{server.https.port}"
+    with pytest.raises(BootstrapError, match=f"enroll --url {url}") as refusal:
+        download(replace(server.join_token(), broker=parse_mqtt_url("mqtts://localhost:8883")))
+    assert "clock" not in str(refusal.value)
+
+    assert main(["enroll", *name, "--ca", str(server.authority.directory), "--url", url, "--mqtt-port", "18883"]) == 0
+
+    (line,) = (line for line in capsys.readouterr().err.splitlines() if line.startswith("echo "))
+    assert line.startswith("echo 'localhost:18883#")
+    assert download(JoinToken.read(line.split("'")[1]))
+    assert download(server.join_token())
+
+
 def test_changed_bundle_is_refused(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
     genuine = wait_for_bundle(server.https.bundles, "aarch64")
     monkeypatch.setattr(server.https.bundles, "fetch", lambda _request: genuine._replace(data=genuine.data[:-1]))
@@ -153,7 +194,7 @@ def test_changed_bundle_is_refused(server: Server, monkeypatch: pytest.MonkeyPat
 def test_one_time_token_survives_downloads(server: Server, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["enroll", "pump-7", "--ca", str(server.authority.directory)]) == 0
     (line,) = (line for line in capsys.readouterr().err.splitlines() if line.startswith("echo "))
-    assert line.endswith("' --device pump-7 --accept-deployments")
+    assert line.endswith("' --device pump-7 --accept-deployments --accept-upgrades")
     join_token = JoinToken.read(line.split("'")[1])
 
     assert download(join_token) == download(join_token)
