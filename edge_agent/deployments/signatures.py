@@ -4,7 +4,7 @@ Guarantees: only the CAs in the device's identity folder are trusted. `-CAfile` 
 it must never replace `-trusted`. Secrets travel through pipes, and never appear in a file or a message.
 Nothing is written to disk, so a release that has filled the disk can still be rolled back or removed.
 
-Limits: each call of openssl times out after TIMEOUT_S. The device's clock must be set.
+Limits: each call of openssl times out after TIMEOUT_S. A clock that is far ahead finds the signer expired.
 """
 
 from __future__ import annotations

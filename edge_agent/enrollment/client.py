@@ -34,7 +34,7 @@ from urllib.parse import quote
 
 from edgewater.errors import DecodeError, RetryError, SettingsError, StopError
 from edgewater.system.clock import format_utc_minute
-from edgewater.tls.certificate import CertificateInfo
+from edgewater.tls.certificate import CertificateInfo, parse_certificate_info
 from edgewater.tls.certificate_names import CA_SERVICE, is_user
 from edgewater.tls.enrollment_messages import (
     RESPONSE_BYTES_MAX,
@@ -78,6 +78,7 @@ __all__ = [
     "can_renew_after_expiry",
     "describe_expired_certificate",
     "enroll",
+    "fetch_ca_time_us",
     "join",
     "read_last_proxy_url",
     "renew",
@@ -86,6 +87,9 @@ __all__ = [
 TIMEOUT_S = 20.0
 RENEW_AT = 2 / 3
 """The fraction of its lifetime after which the CA renews a certificate."""
+_WRONG_DATE_CODES = (9, 10)
+_WRONG_HOST_CODES = (62, 64)
+"""These and the above are OpenSSL's verification codes (x509_vfy.h)."""
 _PEM_END = "-----END CERTIFICATE-----\n"
 
 log = logging.getLogger("edgewater.identity")
@@ -150,8 +154,7 @@ def _has_joined(joining: JoinToken, directory: Path, origin: str, proxy: HttpPro
     is_same_token = stored_origin.splitlines()[1:] == origin.splitlines()[1:]
     if is_same_token and time.time() < holder.until_s:
         return True
-    trusted = _split_pem(_read_if_exists(directory / AUTHORITIES))
-    if not is_same_token and not any(_matches_fingerprint(pem, joining.token) for pem in trusted):
+    if not is_same_token and not _recognize_ca(joining.token, directory, proxy):
         return False
 
     # The certificate has expired, or the token is new, perhaps because the certificate was revoked. Ask the CA.
@@ -163,6 +166,28 @@ def _has_joined(joining: JoinToken, directory: Path, origin: str, proxy: HttpPro
     except RetryError as error:
         log.warning("%s", error)
     return True
+
+
+def _recognize_ca(token: EnrollmentToken, directory: Path, proxy: HttpProxy | None) -> bool:
+    """Return True if `directory` trusts the token's CA. If the token pins a backdated version of it, store that."""
+    authorities = _read_if_exists(directory / AUTHORITIES)
+    trusted = _split_pem(authorities)
+    if any(_matches_fingerprint(pem, token) for pem in trusted):
+        return True
+
+    # The CA of an earlier release is signed again, which changes its fingerprint but not its unique name.
+    pinned_pem = _fetch_pinned_ca_certificate(token, proxy)
+    pinned = parse_certificate_info(pinned_pem)
+    for pem in trusted:
+        try:
+            stored = parse_certificate_info(pem)
+        except DecodeError:
+            continue  # Joining again replaces a damaged file.
+        if stored.name == pinned.name:
+            if pinned.from_s < stored.from_s:
+                replace_file(directory / AUTHORITIES, authorities.replace(pem, pinned_pem))
+            return True
+    return False
 
 
 def _enroll(
@@ -199,13 +224,28 @@ def renew(directory: Path, proxy: HttpProxy | None = None) -> CertificateInfo:
     holder = read_certificate_info(directory)
     if time.time() >= holder.until_s and not can_renew_after_expiry(holder, directory):
         raise StopError(describe_expired_certificate(holder, directory))
+
+    _renew_at(_read_ca_url(directory), holder, directory, proxy)
+    _remember_proxy(directory, proxy)
+    return read_certificate_info(directory)
+
+
+def _read_ca_url(directory: Path) -> str:
     lines = _read_if_exists(directory / RENEWAL).splitlines()
     if not lines:
         raise StopError(f"{directory / RENEWAL} is missing or empty; write the authority's URL into it")
+    return lines[0]
 
-    _renew_at(lines[0], holder, directory, proxy)
-    _remember_proxy(directory, proxy)
-    return read_certificate_info(directory)
+
+def fetch_ca_time_us(directory: Path, proxy: HttpProxy | None = None) -> int:
+    """Return the time of the identity's CA, or 0 if it is of an earlier release. Errors are as for `renew`."""
+    return _fetch_time_us(directory, _read_ca_url(directory), proxy)
+
+
+def _fetch_time_us(directory: Path, url: str, proxy: HttpProxy | None) -> int:
+    # The CA is verified. Our own certificate is not presented, because it may have expired.
+    context = create_anonymous_context(CA_SERVICE, directory / AUTHORITIES)
+    return _ask(context, url, "/authorities", None, proxy).time_us
 
 
 def _renew_at(url: str, holder: CertificateInfo, directory: Path, proxy: HttpProxy | None) -> None:
@@ -218,12 +258,14 @@ def _renew_at(url: str, holder: CertificateInfo, directory: Path, proxy: HttpPro
         try:
             granted = _request_renewal(directory, url, proxy)
         except _ConnectionEndedError as error:
-            # If this machine's clock is behind, a certificate near its end may have expired by the CA's.
-            if time.time() < holder.time_at_fraction(RENEW_AT) or not can_renew_after_expiry(holder, directory):
+            # If this machine's clock is behind, the certificate may have expired by the CA's.
+            if not can_renew_after_expiry(holder, directory):
                 raise
             try:
                 granted = _request_readmission(holder, directory, url, proxy)
             except StopError as refusal:
+                if _fetch_time_us(directory, url, proxy) / 1e6 >= holder.until_s:
+                    raise
                 raise RetryError(f"{error} (if this machine's clock is behind: {refusal})") from None
 
     if _store_renewal(granted, directory):
@@ -340,7 +382,8 @@ def _fetch_pinned_ca_certificate(token: EnrollmentToken, proxy: HttpProxy | None
     context.verify_mode = ssl.CERT_NONE
     for pem in _split_pem(_ask(context, token.url, "/authorities", None, proxy).authorities):
         if _matches_fingerprint(pem, token):
-            return pem
+            # Only the bytes that were hashed are trusted, whatever else the text holds.
+            return ssl.DER_cert_to_PEM_cert(ssl.PEM_cert_to_DER_cert(pem))
     raise StopError(
         f"{token.url} is not the authority that made this token; the connection may be intercepted, or the CA has "
         "changed: create a new token"
@@ -409,6 +452,12 @@ def _describe_verification_error(error: ssl.SSLCertVerificationError) -> str:
             f"{problem}; if its CA was replaced while this machine was off, make a token with `edgewater enroll NAME` "
             "there, and run `edgewater agent enroll` here"
         )
+    if error.verify_code in _WRONG_HOST_CODES:
+        return (
+            f"{problem.rstrip('.')}; on the server, set `url` in [ca] to the address by which this machine reaches it"
+        )
+    if error.verify_code not in _WRONG_DATE_CODES:
+        return problem
     return (
         f"{problem}; this machine's clock says {format_utc_minute(time.time())} (set it: sudo timedatectl set-ntp true)"
     )

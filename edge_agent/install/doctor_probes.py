@@ -159,6 +159,15 @@ def _probe_openssl(identity: Path) -> dict[str, Any]:
     trust: list[str | Path] = ["-trusted", identity / AUTHORITIES]
     if (identity / REVOKED).exists():
         trust += ["-crl_check", "-CRLfile", identity / REVOKED]
+
+    try:
+        issued_s = read_certificate_info(identity).from_s
+    except EdgewaterError as error:
+        return {"trust_problem": str(error)}
+    if time.time() < issued_s:
+        # Unlike this certificate, the controller's is valid from 1970 on, so a clock that is behind does no harm.
+        trust += ["-attime", str(issued_s)]
+
     commands: list[list[str | Path]] = [["verify", *trust], ["cms", "-encrypt", "-binary", "-aes256"]]
     for command in commands:
         try:

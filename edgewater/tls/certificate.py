@@ -21,9 +21,11 @@ __all__ = ["CertificateId", "CertificateInfo", "is_revoked", "parse_certificate_
 _SEQUENCE = 0x30
 _SET = 0x31
 _VERSION = 0xA0
+_EXTENSIONS = 0xA3
 _UTC_TIME = 0x17
 _GENERALIZED_TIME = 0x18
 _COMMON_NAME = bytes([0x06, 3, 0x55, 0x04, 0x03])
+_KEY_USAGE_PERIOD = bytes([0x06, 3, 0x55, 0x1D, 0x10])
 _END = "-----END CERTIFICATE-----"
 _LIST_BEGIN = "-----BEGIN X509 CRL-----"
 _LIST_END = "-----END X509 CRL-----"
@@ -31,14 +33,17 @@ _LIST_END = "-----END X509 CRL-----"
 
 @dataclass(frozen=True, slots=True)
 class CertificateInfo:
-    """The common name of a certificate and its validity period in Unix seconds."""
+    """The common name of a certificate and its lifetime in Unix seconds.
+
+    The lifetime is the validity period, unless the certificate is valid from 1970 on and states when it was issued.
+    """
 
     name: str
     from_s: int
     until_s: int
 
     def time_at_fraction(self, fraction: float) -> float:
-        """Return the time at which this fraction of the validity period has passed."""
+        """Return the time at which this fraction of the lifetime has passed."""
         return self.from_s + fraction * (self.until_s - self.from_s)
 
 
@@ -58,6 +63,7 @@ def parse_certificate_info(pem: str) -> CertificateInfo:
         der = ssl.PEM_cert_to_DER_cert(pem[: pem.index(_END) + len(_END)].strip())
         _serial, _algorithm, _issuer, validity, subject = _certificate_fields(der)
         start, end = (_parse_time(tag, content) for tag, content in _der_elements(validity))
+        start = start or _parse_issue_time(der)
         name = _common_name(subject)
     except ValueError as error:
         raise DecodeError(f"invalid certificate: {error}") from None
@@ -102,6 +108,19 @@ def is_revoked(certificate: CertificateId, pem: str) -> bool | None:
 def _certificate_fields(der: bytes) -> list[bytes]:
     """Return the serial number, algorithm, issuer, validity period and subject."""
     return [content for tag, content in _signed_elements(der) if tag != _VERSION][:5]
+
+
+def _parse_issue_time(der: bytes) -> int:
+    """Return the start of the private key usage period (RFC 3280, section 4.2.1.4), or 0 if there is none."""
+    extensions = dict(_signed_elements(der)).get(_EXTENSIONS)
+    if extensions is None:
+        return 0
+
+    for _, extension in _der_elements(_first_content(extensions)):
+        if extension.startswith(_KEY_USAGE_PERIOD):
+            *_, (_, period) = _der_elements(extension)
+            return _parse_time(_GENERALIZED_TIME, _first_content(_first_content(period)))
+    return 0
 
 
 def _signed_elements(der: bytes) -> Iterator[tuple[int, bytes]]:

@@ -13,6 +13,7 @@ __all__ = [
     "LOG_SERVICE",
     "MQTT_SERVICE",
     "USER_PREFIX",
+    "VERIFIED_BY_DEVICES",
     "is_user",
 ]
 
@@ -38,6 +39,8 @@ BUILT_IN_SERVICES = (
     "service:operator",
     "service:worker",
 )
+VERIFIED_BY_DEVICES = (CA_SERVICE, CONTROLLER_SERVICE, MQTT_SERVICE)
+"""The services whose certificates are valid from 1970 on, because devices check them by their own clocks."""
 AUTHORITY_PREFIX = "Edgewater authority "
 """The beginning of the name of every CA that Edgewater creates."""
 USER_PREFIX = "user:"

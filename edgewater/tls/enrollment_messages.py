@@ -96,12 +96,14 @@ class ReadmitRequest(msgspec.Struct, forbid_unknown_fields=True):
     signature: bytes
 
 
-class CertificateGrant(msgspec.Struct):
+class CertificateGrant(msgspec.Struct, omit_defaults=True):
     """The PEM files for the identity folder. An empty string means that the existing file stays."""
 
     certificate: str
     authorities: str
     revoked: str
+    time_us: int = 0
+    """The CA's time, in the response to GET /authorities. Earlier releases send none."""
 
 
 class CertificateRefusal(msgspec.Struct):

@@ -16,8 +16,8 @@ _UNKNOWN_CA = (
 )
 _MESSAGE_BY_VERIFY_CODE = {
     7: _UNKNOWN_CA,  # A recreated CA with the same name.
-    9: "is not valid yet; set the clocks of both machines (sudo timedatectl set-ntp true)",
-    10: "has expired; issue a new one for it",
+    9: "is not valid yet; this machine's clock is behind, or the CA's was ahead (sudo timedatectl set-ntp true)",
+    10: "has expired; issue a new one for it, unless this machine's clock is ahead",
     12: "cannot be checked, our revoked.pem has expired; fetch a new one",
     3: "cannot be checked, our revoked.pem is from another CA; fetch a new one",
     18: _UNKNOWN_CA,

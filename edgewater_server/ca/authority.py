@@ -30,8 +30,7 @@ from edgewater.errors import LimitError, RejectError, StopError
 from edgewater.system.clock import format_utc_minute
 from edgewater.system.durable_folders import make_folder
 from edgewater.system.git_ignore import ignore_in_git
-from edgewater.tls.certificate import parse_certificate_info
-from edgewater.tls.certificate_names import LOCAL_USER, is_user
+from edgewater.tls.certificate_names import LOCAL_USER, VERIFIED_BY_DEVICES, is_user
 from edgewater.tls.enrollment_messages import (
     SECRET_BYTES,
     CertificateGrant,
@@ -57,6 +56,7 @@ from .x509 import (
     PresentedCertificate,
     extract_request_key,
     generate_ca,
+    is_valid_from_1970,
     parse_certificate,
     read_revocation_list_date,
 )
@@ -140,16 +140,16 @@ class CertificateAuthority:
         return self.signer(self.store.setting("signing")).describe_expiry(now_s)
 
     def repair_dates(self, now_s: int) -> None:
-        """Backdate CA certificates and revocation lists that are not valid yet. Only earlier releases signed such."""
+        """Backdate the CA certificates and revocation lists of earlier releases to 1970."""
         with self.store.transaction():
             for number, pem in self.store.execute("SELECT number, certificate FROM authorities"):
-                if parse_certificate_info(pem).from_s > now_s:
-                    log.warning("CA %d is dated after this machine's clock, and is signed again with its key", number)
+                if not is_valid_from_1970(pem):
+                    log.info("CA %d is signed again with its key, to be valid from 1970 on", number)
                     backdated = self.signer(number).backdate_own_certificate()
                     self.store.execute("UPDATE authorities SET certificate = ? WHERE number = ?", backdated, number)
                     self.store.set_settings(**{f"original_authority_{number}": pem})
 
-            if not self.store.setting("revoked") or read_revocation_list_date(self.revoked) > now_s:
+            if not self.store.setting("revoked") or read_revocation_list_date(self.revoked) > 0:
                 self.update_revocation_lists(now_s)
 
     def record_contact(self, now_s: int) -> None:
@@ -268,7 +268,7 @@ class CertificateAuthority:
         issued = self.signer(number).issue(name, hosts, key, now_s, self._life_s, previous_until_s)
         if previous and previous.from_s > now_s:
             log.warning(
-                "the certificate of %s is valid only from %s, so this machine's clock is or was wrong; "
+                "the certificate of %s is dated %s, so this machine's clock is or was wrong; "
                 "the new one is valid at both times",
                 name,
                 format_utc_minute(previous.from_s),
@@ -300,9 +300,14 @@ class CertificateAuthority:
                 self.store.execute(
                     "UPDATE certificates SET learned = ? WHERE serial = ?", self.trusted[-1], presented.serial
                 )
-            if not is_renewal_due(certificate, self.store.setting("signing"), now_s):
+            if not self._needs_successor(certificate, now_s):
                 return self.build_response()
             return self._grant_successor(presented, now_s)
+
+    def _needs_successor(self, certificate: CertificateRecord, now_s: int) -> bool:
+        if certificate.name in VERIFIED_BY_DEVICES and not is_valid_from_1970(self.store.pem(certificate.serial)):
+            return True  # An earlier release issued it, and it locks out devices whose clocks are behind.
+        return is_renewal_due(certificate, self.store.setting("signing"), now_s)
 
     def redate(self, name: str, pem: str, now_s: int) -> CertificateGrant:
         """Return a valid successor of the certificate `pem`. Raise RejectError unless it is in use and not valid yet.
@@ -322,7 +327,7 @@ class CertificateAuthority:
         assert newest is not None, "the presented certificate is stored"
 
         serial = newest.serial
-        if is_renewal_due(newest, self.store.setting("signing"), now_s) and not self.describe_expiry(now_s):
+        if self._needs_successor(newest, now_s) and not self.describe_expiry(now_s):
             serial = self._issue(presented.name, presented.hosts, presented.key, now_s)
         return self.build_response(self.store.pem(serial))
 

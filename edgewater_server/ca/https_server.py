@@ -153,14 +153,15 @@ class _CaRequestHandler(BaseHTTPRequestHandler):
         """Log nothing, so that anonymous clients cannot write to the service log."""
 
     def do_GET(self) -> None:
-        """Return the trusted CA certificates, or the bootstrap of the install line."""
+        """Return the trusted CA certificates and the time, or the bootstrap of the install line."""
         if self.path == BOOTSTRAP_PATH:
             self._send(HTTPStatus.OK, read_bootstrap(), "text/x-python")
             return
         if self.path != "/authorities":
             self.send_error(HTTPStatus.NOT_FOUND)
             return
-        self._respond(HTTPStatus.OK, CertificateGrant("", self.server.authority.pinned_authorities, ""))
+        authorities = self.server.authority.pinned_authorities
+        self._respond(HTTPStatus.OK, CertificateGrant("", authorities, "", time_us=round(time.time() * 1e6)))
 
     def do_POST(self) -> None:
         """Handle an enrollment or renewal request."""

@@ -3,13 +3,16 @@
 This is the only module of the CA that imports `cryptography`. All keys are EC P-256. A device's certificate is valid
 for client authentication only. A certificate with host names is also valid for servers.
 
-CAs and revocation lists are valid from 1970 on, so that one that was signed by a clock that is ahead locks nobody out.
+All that devices verify is valid from 1970 on, so that a clock that is behind locks nobody out: CAs, revocation lists
+and the certificates of VERIFIED_BY_DEVICES. The latter state their time of issue in an extension, and `from_s` is that
+time. Other certificates keep their dates, because browsers limit the validity and agents compute their renewal from it.
 """
 
 from __future__ import annotations
 
 import ipaddress
 import secrets
+import ssl
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -30,7 +33,8 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from edgewater.errors import DecodeError, StopError
 from edgewater.system.clock import format_utc_minute
-from edgewater.tls.certificate_names import AUTHORITY_PREFIX
+from edgewater.tls.certificate import parse_certificate_info
+from edgewater.tls.certificate_names import AUTHORITY_PREFIX, VERIFIED_BY_DEVICES
 
 __all__ = [
     "NAME_CHARACTERS_MAX",
@@ -42,6 +46,7 @@ __all__ = [
     "generate_ca",
     "generate_key",
     "is_signed_with",
+    "is_valid_from_1970",
     "parse_certificate",
     "read_revocation_list_date",
 ]
@@ -50,7 +55,8 @@ NAME_CHARACTERS_MAX = 64
 _BACKDATED_S_MAX = 300
 """Certificates are backdated by up to this much, because a new device's clock may be behind."""
 _SERVER_BACKDATED_S_MAX = 2 * 24 * 3600
-"""Devices check the certificates of servers by their own clock, so a new one must not lock a late clock out."""
+"""Clients check the certificates of servers by their own clock, so a new one must not lock a late clock out."""
+_KEY_USAGE_PERIOD = x509.ObjectIdentifier("2.5.29.16")
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,10 +95,15 @@ def parse_certificate(der: bytes) -> PresentedCertificate:
         f"{certificate.serial_number:x}",
         hosts,
         certificate.public_key().public_bytes(*_PUBLIC_KEY_FORMAT),
-        int(certificate.not_valid_before_utc.timestamp()),
+        parse_certificate_info(ssl.DER_cert_to_PEM_cert(der)).from_s,
         int(certificate.not_valid_after_utc.timestamp()),
         der,
     )
+
+
+def is_valid_from_1970(pem: str) -> bool:
+    """Return True if no clock is too far behind to accept the certificate."""
+    return x509.load_pem_x509_certificate(pem.encode()).not_valid_before_utc.timestamp() <= 0
 
 
 def read_revocation_list_date(pem: str) -> int:
@@ -207,7 +218,12 @@ class CertificateSigner:
         backdated_s_max = _SERVER_BACKDATED_S_MAX if hosts else _BACKDATED_S_MAX
         from_s = now_s - min(backdated_s_max, (until_s - now_s) // 10)
         key = _load_public_key(public_key)
-        certificate = _certificate_builder(_to_x509_name(name), self._certificate.subject, key, from_s, until_s)
+        subject, issuer = _to_x509_name(name), self._certificate.subject
+        if name in VERIFIED_BY_DEVICES:
+            certificate = _certificate_builder(subject, issuer, key, 0, until_s)
+            certificate = certificate.add_extension(_key_usage_period(from_s), critical=False)
+        else:
+            certificate = _certificate_builder(subject, issuer, key, from_s, until_s)
 
         usages = [ExtendedKeyUsageOID.CLIENT_AUTH]
         if hosts:
@@ -262,12 +278,15 @@ def _certificate_builder(
 
 
 def _to_issued_certificate(certificate: x509.Certificate) -> IssuedCertificate:
-    return IssuedCertificate(
-        certificate.public_bytes(Encoding.PEM).decode(),
-        f"{certificate.serial_number:x}",
-        int(certificate.not_valid_before_utc.timestamp()),
-        int(certificate.not_valid_after_utc.timestamp()),
-    )
+    pem = certificate.public_bytes(Encoding.PEM).decode()
+    lifetime = parse_certificate_info(pem)
+    return IssuedCertificate(pem, f"{certificate.serial_number:x}", lifetime.from_s, lifetime.until_s)
+
+
+def _key_usage_period(from_s: int) -> x509.UnrecognizedExtension:
+    # This is SEQUENCE { notBefore [0] GeneralizedTime }, for which `cryptography` has no class before version 45.
+    start = f"{_to_datetime(from_s):%Y%m%d%H%M%SZ}".encode()
+    return x509.UnrecognizedExtension(_KEY_USAGE_PERIOD, bytes([0x30, len(start) + 2, 0x80, len(start)]) + start)
 
 
 def _key_usage(*, authority: bool) -> x509.KeyUsage:

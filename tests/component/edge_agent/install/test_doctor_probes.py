@@ -16,8 +16,8 @@ from tests.support.services.mosquitto import Mosquitto
 from tests.support.services.servers import EmbeddedMqtt
 
 
-@pytest.mark.parametrize(("ahead_s", "problem"), [(0, None), (30 * DAY_S, "not yet valid")])
-def test_clock_that_is_behind_the_certificates_is_found(tmp_path: Path, ahead_s: int, problem: str | None) -> None:
+@pytest.mark.parametrize(("ahead_s", "problem"), [(0, None), (30 * DAY_S, None), (-99 * DAY_S, "has expired")])
+def test_only_a_clock_that_is_ahead_prevents_deployments(tmp_path: Path, ahead_s: int, problem: str | None) -> None:
     requires("openssl")
     result = _probe_openssl(TestedAuthority(tmp_path, int(time.time()) + ahead_s).identity(tmp_path / "d", "pump-7"))
     assert problem in result["trust_problem"] if problem else result == {}

@@ -279,11 +279,21 @@ class ShiftedTime:
         return time.time() + self._shift_s
 
 
-def test_device_whose_late_clock_hides_the_expiry_returns(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("lag_s", [DAY_S, 80 * DAY_S, 50 * YEAR_S])
+def test_device_whose_late_clock_hides_the_expiry_returns(
+    site: Site, lag_s: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     site.now_s = site.today_s - LIFE_S - 3600
     fan = site.add("fan", "fan")
-    monkeypatch.setattr(client, "time", ShiftedTime(-DAY_S))
+    monkeypatch.setattr(client, "time", ShiftedTime(-lag_s))
     site.assert_returns(fan)
+
+
+def test_refusal_is_final_although_a_late_clock_hides_the_expiry(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    site.authority.revoke("pump-7", site.today_s)
+    monkeypatch.setattr(client, "time", ShiftedTime(-50 * YEAR_S))
+    with pytest.raises(StopError, match="was revoked"):
+        renew(site.pump)
 
 
 def test_device_whose_early_clock_feigns_the_expiry_keeps_its_certificate(

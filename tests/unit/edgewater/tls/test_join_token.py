@@ -13,7 +13,7 @@ from edge_agent.enrollment.client import join, renew
 from edge_agent.enrollment.join import resolve_join_setting
 from edge_agent.settings import AgentSettings
 from edgewater.cli.dispatch import command_parser
-from edgewater.errors import DecodeError, RejectError, RetryError, SettingsError, StopError
+from edgewater.errors import DecodeError, RejectError, SettingsError, StopError
 from edgewater.tls.identity import client_context, read_certificate_info
 from edgewater.tls.join_token import JoinToken
 from edgewater_server.ca.authority import ANY_DEVICE
@@ -152,7 +152,7 @@ def test_joined_machine_keeps_its_certificate_after_a_ca_rotation(place: TestedA
     assert (identity / "certificate.pem").read_text() == certificate
 
 
-def test_device_with_a_slow_clock_is_told_how_to_set_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_device_with_a_slow_clock_joins_and_learns_the_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     place = TestedAuthority(tmp_path, int(time.time()) + 3 * DAY_S)
     monkeypatch.setattr(time, "time", lambda: place.now_s)  # OpenSSL still checks by the real clock.
     monkeypatch.setattr(client, "make_key", generate_key)
@@ -164,8 +164,8 @@ def test_device_with_a_slow_clock_is_told_how_to_set_it(tmp_path: Path, monkeypa
         try:
             place.authority.store.set_settings(url=f"https://127.0.0.1:{server.port}", mqtt="127.0.0.1:8883")
             line = JoinToken.read(create_join_commands(place.authority, HOUR_S, place.now_s).run.rpartition(" ")[2])
-            with pytest.raises(RetryError, match=r"not yet valid[^;]*; this machine's clock says .*timedatectl set-"):
-                join(line, tmp_path / "identity", "pump-7")
+            assert join(line, tmp_path / "identity", "pump-7").name == "pump-7"
+            assert client.fetch_ca_time_us(tmp_path / "identity") == place.now_s * 1_000_000
         finally:
             server.shutdown()
             thread.join()
