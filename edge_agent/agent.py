@@ -29,6 +29,7 @@ import random
 import secrets
 import signal
 import ssl
+import sys
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -36,6 +37,7 @@ from typing import TYPE_CHECKING, Any
 from edge_agent.agent_folder import KEEPALIVE_FILE, ignore_agent_folder_in_git
 from edge_agent.calls.handler import CallHandler
 from edge_agent.clock.system_clock import LinuxClocks
+from edge_agent.enrollment.client import fetch_ca_time_us
 from edge_agent.enrollment.renewal import create_renewer
 from edge_agent.functions.fork_server_client import ForkServerClient
 from edge_agent.functions.function_config import STATE_FOLDER
@@ -58,8 +60,10 @@ from edgewater.text.plurals import count_of
 from edgewater.tls.certificate_names import MQTT_SERVICE
 from edgewater.tls.http_proxy import parse_proxy
 from edgewater.tls.identity import client_context
+from edgewater.tls.identity_files import RENEWAL
 from edgewater.tls.server_check import create_anonymous_context
 
+from .clock.ca_time import CaTime
 from .clock.correction import create_clock_corrector
 from .functions.function_status import describe_stuck_call, list_hints
 from .functions.http_ports import HttpSettings
@@ -150,7 +154,8 @@ class Agent:
         self._priorities: Mapping[str, int] = validate_agent_settings(settings)
         self.device = resolve_device_name(settings)
         self._stream_names = StreamNameChecker(self.device, self._priorities)
-        self._clock = SystemClock()
+        clocks = LinuxClocks()
+        self._clock = clocks.corrected
         self._connect = AgentConnectionFactory(settings, self.device)
         sources = resolve_sources(files, settings.functions, accepts_deployments=settings.accept_deployments)
 
@@ -182,7 +187,7 @@ class Agent:
         self._supervisor = FunctionSupervisor(
             sources,
             self._submit,
-            self._clock,
+            SystemClock(),  # Rows get the machine's time, and are corrected on their way into the spool.
             batch_rows=settings.batch_rows,
             flush_interval_s=settings.send_interval_s or settings.flush_interval_s,
             want=functools.partial(self._set_topic_filters, "functions"),
@@ -207,7 +212,9 @@ class Agent:
             subscribed=self._on_subscription_result,
             commit_interval_s=settings.spool_commit_interval_s,
             send_interval_s=settings.send_interval_s,
-            clock_keeper=create_clock_corrector(self._spool, LinuxClocks(), settings.clock_wait_s),
+            clock_keeper=create_clock_corrector(
+                self._spool, clocks, settings.clock_wait_s, self._create_ca_time(clocks)
+            ),
         )
         self.sender.health_reporter.will_wake_again = once and settings.send_interval_s > 0
         if settings.send_interval_s:
@@ -229,6 +236,15 @@ class Agent:
         self._watchdog = None if once else self._create_connection_watchdog()
         self._sender_iterations = 0
         self._stop_signal_count = 0
+
+    def _create_ca_time(self, clocks: LinuxClocks) -> CaTime | None:
+        """Return None unless the certificate is from the built-in CA, and the state of the clock can be read."""
+        folder = Path(self._settings.identity)
+        if self._identity is None or not (folder / RENEWAL).exists() or sys.platform != "linux":
+            return None
+
+        fetch_time_us = functools.partial(fetch_ca_time_us, folder, parse_proxy(self._settings.proxy))
+        return CaTime(fetch_time_us, clocks.since_boot_us, self._identity.holder.from_s * 1_000_000)
 
     def _create_deployment_service(self, launch: str) -> DeploymentService:
         # A device that has not opted in pays nothing for deployments.
@@ -259,6 +275,11 @@ class Agent:
     @property
     def _is_stuck(self) -> bool:
         return self._watchdog is not None and self._watchdog.is_stuck
+
+    @property
+    def _is_clock_unset(self) -> bool:
+        corrector = self.sender.clock_corrector
+        return corrector is not None and bool(corrector.problem)
 
     def _stop(self) -> None:
         self._stop_signal_count += 1
@@ -442,7 +463,7 @@ class Agent:
         self._write_status("draining")  # The last report must have the outcome of the calls.
 
         # After the device is switched off, nothing can correct the rows that it measured with a wrong clock.
-        self._drain_while(lambda: sender.is_waiting_for_clock, settings.clock_wait_s, signals)
+        self._drain_while(lambda: sender.is_waiting_for_clock and self._is_clock_unset, settings.clock_wait_s, signals)
         # The sender counts that wait from a bridge's first answer.
         self._drain_while(
             lambda: sender.is_waiting_for_clock and sender.status.session_answered, settings.clock_wait_s, signals
@@ -452,7 +473,9 @@ class Agent:
         self._drain_while(lambda: not (sender.idle and sender.status.session_answered), timeout_s, signals)
         if not sender.status.session_answered:
             log.warning("no bridge has answered, so the server may have missed this run")
-        elif not self._stop_signal_count:
+
+        is_online = sender.status.session_answered or self._clock.offset_us is not None
+        if is_online and not self._stop_signal_count:
             self._renew_for_single_run()  # The first attempt may have preceded the network or the right time.
 
     # -- status ------------------------------------------------------------------------------------------------
@@ -492,7 +515,6 @@ class Agent:
         counts = self._spool.counts
         sender = self.sender.status
         uplink = self.sender.send_window
-        clock_corrector = self.sender.clock_corrector
         identity = self._identity
 
         return AgentStatus(
@@ -515,7 +537,7 @@ class Agent:
             spool_bytes=self._spool.bytes,
             spool_bytes_max=self._settings.spool_bytes_max,
             unacked_bytes=uplink.unacked_bytes,
-            clock="not set" if clock_corrector is not None and clock_corrector.problem else "set",
+            clock="not set" if self._is_clock_unset else "set",
             connected=sender.connected_url,
             bridge_answered=sender.session_answered,
             connections=sender.connections,

@@ -13,6 +13,9 @@ The states, which are stored in the spool under these names, are:
 All epochs created since the boot are held back as a whole. So rows keep their order, and a message that may have been
 sent is never changed. If the clock is set when the agent starts, no corrector is created.
 
+The CA's time (`ca_time.py`) can take the place of a set clock. The correction is then provisional: it passes through
+the same states, but goes on correcting new rows until the clock is really set.
+
 Guarantees: each transition is stored in the spool, with the exact correction, before it takes effect. After a crash,
 the next start in the same boot resumes, and each row is sent once, either flagged or corrected. After a reboot the
 clock's error cannot be known, so rows keep their flags.
@@ -31,7 +34,6 @@ from typing import Protocol
 
 import msgspec
 
-from edge_agent.clock.sync_check import is_misdated
 from edge_agent.spool.spool import NewBatch, Spool, SpoolPosition
 from edgewater.errors import EdgewaterError, RetryError
 from edgewater.protocol import columns, wire
@@ -41,7 +43,17 @@ from edgewater.protocol.names import EPOCH_MAX
 from edgewater.protocol.streams import CLOCK_CORRECTIONS, DEVICE
 from edgewater.system.crash_points import crash_point
 
-from .sync_check import ClockEvidence, is_clock_set, is_set_only_since_boot
+from .ca_time import CaTime
+from .sync_check import (
+    LAG_MIN_US,
+    ClockEvidence,
+    TimeSource,
+    choose_time_source,
+    is_clock_reliable,
+    is_clock_set,
+    is_misdated,
+    is_set_only_since_boot,
+)
 from .system_clock import read_boot_id
 from .unsynced_rows import ClockRange, correct_rows, flag_rows, format_clock_flag, list_flagged_children
 
@@ -81,12 +93,21 @@ class DeviceClocks(Protocol):
         """Return the evidence on whether the clock is set."""
         ...
 
+    def is_synchronized(self) -> bool:
+        """Return True if the kernel reports a synchronized clock."""
+        ...
+
+    def use_offset(self, offset_us: int | None) -> None:
+        """Date epochs and health reports from this boot time on, or by the wall clock if it is None."""
+        ...
+
 
 class _BootClockRecord(msgspec.Struct, frozen=True):
     """The clock state of one boot, as stored in the spool.
 
     Epochs above `after_epoch` belong to this boot. `offsets_us` has the boot time according to each wrong setting of
-    the clock, and `set_offset_us` has the true boot time. `children` have flagged rows.
+    the clock, and `set_offset_us` has the true boot time. `children` have flagged rows. If `is_provisional`, the
+    clock still has the last of `offsets_us`, and `set_offset_us` is the best estimate so far.
     """
 
     boot: str
@@ -95,6 +116,18 @@ class _BootClockRecord(msgspec.Struct, frozen=True):
     offsets_us: tuple[int, ...] = ()
     set_offset_us: int | None = None
     children: tuple[str, ...] = ()
+    is_provisional: bool = False
+
+    @property
+    def is_clock_set(self) -> bool:
+        return self.set_offset_us is not None and not self.is_provisional
+
+    @property
+    def clock_offset_us(self) -> int:
+        """The boot time according to the clock's latest setting."""
+        if self.set_offset_us is None or self.is_provisional:
+            return self.offsets_us[-1]
+        return self.set_offset_us
 
     @property
     def properties(self) -> dict[str, str | None]:
@@ -121,7 +154,9 @@ def release_held_rows(spool: Spool) -> None:
         spool.write_properties(msgspec.structs.replace(record, state="sent").properties)
 
 
-def create_clock_corrector(spool: Spool, clocks: DeviceClocks, wait_s: float) -> ClockCorrector | None:
+def create_clock_corrector(
+    spool: Spool, clocks: DeviceClocks, wait_s: float, ca_time: CaTime | None = None
+) -> ClockCorrector | None:
     """Return a corrector if the clock was unset at some point in this boot and work remains, or else None.
 
     A `wait_s` of 0 means that the clock is always trusted.
@@ -129,10 +164,14 @@ def create_clock_corrector(spool: Spool, clocks: DeviceClocks, wait_s: float) ->
     if wait_s <= 0:
         return None
     record = _load_record(spool)
+    if record is not None and ca_time is not None and _was_stepped_since(record, clocks):
+        record = None
+
     if record is None or record.boot != clocks.boot:
         evidence = clocks.evidence()
         now_us = clocks.time_us()
-        if is_clock_set(evidence, now_us):
+        is_trusted = is_clock_set if ca_time is None else is_clock_reliable
+        if is_trusted(evidence, now_us):
             if is_set_only_since_boot(evidence, now_us):
                 try:
                     spool.write_properties(_BootClockRecord(clocks.boot, "set").properties)
@@ -141,17 +180,33 @@ def create_clock_corrector(spool: Spool, clocks: DeviceClocks, wait_s: float) ->
             return None
         last_epoch = max((epoch.epoch for epoch in spool.list_sessions()), default=0)
         record = _BootClockRecord(clocks.boot, "waits", last_epoch, (clocks.offset_us(),))
-    return None if record.state == "set" else ClockCorrector(spool, clocks, record, wait_s)
+
+    if record.state == "set" and not record.is_provisional:
+        return None
+    return ClockCorrector(spool, clocks, record, wait_s, ca_time)
+
+
+def _was_stepped_since(record: _BootClockRecord, clocks: DeviceClocks) -> bool:
+    """Return True if a finished correction says nothing about the clock any more."""
+    if record.state != "set" or not record.offsets_us:
+        return False
+    return abs(clocks.offset_us() - record.clock_offset_us) > LAG_MIN_US
 
 
 class ClockCorrector:
     """The state machine described above. Use it only from the thread that owns the spool."""
 
-    def __init__(self, spool: Spool, clocks: DeviceClocks, record: _BootClockRecord, wait_s: float) -> None:
+    def __init__(
+        self, spool: Spool, clocks: DeviceClocks, record: _BootClockRecord, wait_s: float, ca_time: CaTime | None = None
+    ) -> None:
         self._spool = spool
         self._clocks = clocks
         self._record = record
         self._wait_s = wait_s
+        self._ca_time = ca_time
+        self._checked_ca_offset_us: int | None = None
+        self._is_plausible = ca_time is not None and self._looks_set(ca_time, clocks.evidence())
+        """Whether rows wait only for the comparison with the CA's time, which is no reason for a warning."""
         self._is_record_saved = False
         """Whether the record is in the spool. It must be saved before any flagged rows are."""
         self._answered_at_s: float | None = None
@@ -159,10 +214,12 @@ class ClockCorrector:
         self._next_check_s = float("-inf")
         self._last_check_us = 0
         """The time since boot at the last check. Any new step of the clock happened after it."""
-        self._clock_ranges = [self._open_clock_range(record.offsets_us[-1])] if record.set_offset_us is None else []
+        self._clock_ranges = [] if record.is_clock_set else [self._open_clock_range(record.offsets_us[-1])]
         """The ranges of times that the clock has shown while this process has been running, newest first."""
         self._correction_cursors: list[tuple[int, int]] | None = None
         """For each epoch that remains to be corrected, the (epoch, seq) at which to continue."""
+        if record.is_provisional:
+            clocks.use_offset(record.set_offset_us)
 
     def _open_clock_range(self, offset_us: int, mark: str | None = None) -> ClockRange:
         """Return the open-ended range of times that a clock with this offset shows from the last check on."""
@@ -188,7 +245,7 @@ class ClockCorrector:
     @property
     def problem(self) -> str:
         """A warning for the operator, or an empty string once the clock is set."""
-        if self._record.state == "waits":
+        if self._record.state == "waits" and not self._is_plausible:
             return (
                 "the clock of this device is not set; its rows are held back until it is, for at most "
                 f"{self._wait_s:g} s (clock_wait_s) after a bridge responds"
@@ -202,7 +259,7 @@ class ClockCorrector:
 
     def is_finished(self, now_s: float) -> bool:
         """Return True once the corrector is no longer needed."""
-        return self._set_at_s is not None and now_s >= self._set_at_s + LATE_ROWS_S
+        return self._record.is_clock_set and self._set_at_s is not None and now_s >= self._set_at_s + LATE_ROWS_S
 
     # -- rows --------------------------------------------------------------------------------------------------
 
@@ -214,7 +271,10 @@ class ClockCorrector:
         if not self._clock_ranges:
             return batch  # The clock was set before this process started.
         record = self._record
-        offset_us = record.offsets_us[-1] if record.set_offset_us is None else record.set_offset_us
+        if record.offsets_us == (record.set_offset_us,):
+            return batch  # The clock was right all along.
+
+        offset_us = record.clock_offset_us
         latest = replace(self._clock_ranges[0], last_us=offset_us + self._clocks.since_boot_us() + SLACK_US)
         body = flag_rows(batch.body, batch.rows, [latest, *self._clock_ranges[1:]])
         if body is batch.body:
@@ -244,13 +304,21 @@ class ClockCorrector:
         """
         if not self._is_record_saved:
             self._save_state(self._record.state)
-        if self._record.state in ("waits", "sent"):
-            self._check_clock(now_s)
-        if self._record.state == "waits" and answered:
-            self._answered_at_s = now_s if self._answered_at_s is None else self._answered_at_s
-            if now_s >= self._answered_at_s + self._wait_s:
-                self._save_state("sent")
-                crash_point("agent.clock.sent")
+
+        if answered and self._answered_at_s is None:
+            self._answered_at_s = now_s
+        has_timed_out = answered and self._answered_at_s is not None and now_s >= self._answered_at_s + self._wait_s
+        if has_timed_out and self._record.state == "waits":
+            self._next_check_s = now_s  # This is the last chance to send the rows without flags.
+
+        if not self._record.is_clock_set:
+            self._check_clock(now_s, can_wait=self._record.state == "waits" and not has_timed_out)
+        if not self._record.is_clock_set and self._ca_time is not None:
+            self._ca_time.poll(now_s, is_online=answered)
+
+        if self._record.state == "waits" and has_timed_out:
+            self._save_state("sent")
+            crash_point("agent.clock.sent")
         elif self._record.state == "sent" and self._record.set_offset_us is not None:
             return self._append_corrections(now_s)
         elif self._record.state == "learned":
@@ -263,38 +331,91 @@ class ClockCorrector:
         self._record = record
         self._is_record_saved = True
 
-    def _check_clock(self, now_s: float) -> None:
+    def _check_clock(self, now_s: float, *, can_wait: bool) -> None:
         """Detect whether the clock was set since the last check, either correctly or to another wrong time.
 
         A step is detected on every call. Synchronization without a noticeable step makes no row wrong, so it is checked
         only every SYNC_CHECK_INTERVAL_S.
         """
-        if self._record.set_offset_us is not None:
-            return
+        ca_offset_us = None if self._ca_time is None else self._ca_time.offset_us
         since_boot_us = self._clocks.since_boot_us()
         offset_us = self._clocks.offset_us()
         previous_offset_us = self._record.offsets_us[-1]
         stepped = abs(offset_us - previous_offset_us) > STEP_US
         if not stepped:
             offset_us = previous_offset_us
-            if now_s < self._next_check_s:
+            if now_s < self._next_check_s and ca_offset_us == self._checked_ca_offset_us:
                 self._last_check_us = since_boot_us
                 return
         self._next_check_s = now_s + SYNC_CHECK_INTERVAL_S
-        clock_is_set = is_clock_set(self._clocks.evidence(stepped=stepped), self._clocks.time_us())
+        self._checked_ca_offset_us = ca_offset_us
+
+        source = self._choose_source(offset_us, ca_offset_us, stepped=stepped, can_wait=can_wait)
+        clock_is_set = source is TimeSource.OWN_CLOCK
+        offsets_us = self._record.offsets_us
+        if stepped and not clock_is_set:
+            offsets_us = (*offsets_us, offset_us)[-OFFSETS_MAX:]
+
         if clock_is_set:
-            state = "learned" if self._record.state == "waits" else "sent"
-            self._save_state(state, set_offset_us=offset_us)
-            crash_point("agent.clock.learned")
-            log.info("the clock is set now; it was off by %.1f s", (offset_us - previous_offset_us) / 1e6)
+            self._save_correction(offset_us, offsets_us, is_provisional=False)
+            self._set_at_s = now_s if self._record.state == "set" else None
+            if stepped or not self._is_plausible:
+                log.info("the clock is set now; it was off by %.1f s", (offset_us - previous_offset_us) / 1e6)
+        elif source is TimeSource.UNCHECKED_CLOCK:
+            self._save_correction(offset_us, offsets_us, is_provisional=True)
+        elif source is TimeSource.CA and ca_offset_us is not None and self._is_new_estimate(ca_offset_us):
+            self._save_correction(ca_offset_us, offsets_us, is_provisional=True)
+            log.warning(
+                "the clock of this device is off by %.0f s, so its rows get the server's time; functions still see "
+                "the wrong time until it is set (sudo timedatectl set-ntp true)",
+                (ca_offset_us - offset_us) / 1e6,
+            )
         elif stepped:
-            offsets = (*self._record.offsets_us, offset_us)[-OFFSETS_MAX:]
-            self._save_state(self._record.state, offsets_us=offsets)
+            self._save_state(self._record.state, offsets_us=offsets_us)
+
         if clock_is_set or stepped:
             ended = replace(self._clock_ranges[0], last_us=previous_offset_us + since_boot_us + SLACK_US)
             latest = self._open_clock_range(offset_us, "" if clock_is_set else None)
             self._clock_ranges = [latest, ended, *self._clock_ranges[1:]][: OFFSETS_MAX + 1]
         self._last_check_us = since_boot_us
+
+    def _choose_source(self, offset_us: int, ca_offset_us: int | None, *, stepped: bool, can_wait: bool) -> TimeSource:
+        evidence = self._clocks.evidence(stepped=stepped)
+        now_us = self._clocks.time_us()
+        if self._ca_time is None or is_clock_reliable(evidence, now_us):
+            return TimeSource.OWN_CLOCK if is_clock_set(evidence, now_us) else TimeSource.UNKNOWN
+
+        # A container sees its host's time service only through the kernel. Asking that costs memory, so it comes last.
+        is_in_doubt = self._ca_time.has_failed if ca_offset_us is None else ca_offset_us - offset_us > LAG_MIN_US
+        if is_in_doubt and is_clock_set(evidence, now_us) and self._clocks.is_synchronized():
+            return TimeSource.OWN_CLOCK
+
+        if ca_offset_us is not None:
+            return choose_time_source(evidence, now_us, ca_offset_us - offset_us, can_wait=can_wait)
+
+        has_given_up = self._record.set_offset_us is None and (self._ca_time.is_unavailable or not can_wait)
+        if (stepped or has_given_up) and self._looks_set(self._ca_time, evidence):
+            return TimeSource.UNCHECKED_CLOCK
+        return TimeSource.UNKNOWN
+
+    def _looks_set(self, ca_time: CaTime, evidence: ClockEvidence) -> bool:
+        now_us = self._clocks.time_us()
+        return is_clock_set(evidence, now_us) and now_us >= ca_time.issued_us
+
+    def _is_new_estimate(self, offset_us: int) -> bool:
+        """Return False for a difference that the network's delay explains, which must not make timestamps jump."""
+        return self._record.set_offset_us is None or abs(offset_us - self._record.set_offset_us) > SLACK_US
+
+    def _save_correction(self, set_offset_us: int, offsets_us: tuple[int, ...], *, is_provisional: bool) -> None:
+        was_provisional = self._record.is_provisional
+        state = "learned" if self._record.state == "waits" else self._record.state
+        self._save_state(state, set_offset_us=set_offset_us, offsets_us=offsets_us, is_provisional=is_provisional)
+        crash_point("agent.clock.learned")
+
+        if is_provisional:
+            self._clocks.use_offset(set_offset_us)
+        elif was_provisional:
+            self._clocks.use_offset(None)
 
     def _correct_next_slice(self, now_s: float) -> None:
         """Correct the next slice of the held-back batches."""
@@ -370,8 +491,9 @@ class ClockCorrector:
     def _build_correction_columns(self, offsets_us: Sequence[int]) -> list[columns.Column]:
         record = self._record
         assert record.set_offset_us is not None, "it was learned"
+        now_us = record.set_offset_us + self._clocks.since_boot_us()
         return [
-            columns.timestamp_column("ts", [self._clocks.time_us()] * len(offsets_us)),
+            columns.timestamp_column("ts", [now_us] * len(offsets_us)),
             columns.string_column("clock", [format_clock_flag(record.boot, offset_us) for offset_us in offsets_us]),
             columns.integer_column("shift_us", [record.set_offset_us - offset_us for offset_us in offsets_us]),
         ]

@@ -13,7 +13,7 @@ from edgewater.system.clock import SystemClock
 
 from .sync_check import ClockEvidence
 
-__all__ = ["LinuxClocks", "read_boot_id"]
+__all__ = ["CorrectedClock", "LinuxClocks", "read_boot_id"]
 
 _TIME_SERVICE_PATHS = ("run/systemd/timesync", "run/chrony", "run/ntpd.pid", "run/openntpd.sock")
 """The paths that exist while systemd-timesyncd, chrony, ntpd or OpenNTPD is running."""
@@ -37,12 +37,34 @@ def read_boot_id(root: Path = Path("/")) -> str:
     return _read_or_empty(root / _BOOT_ID_PATH).replace("-", "")[:_BOOT_CHARACTERS] or "unknown"
 
 
+class CorrectedClock(SystemClock):
+    """The machine's clocks, with the CA's time instead of the wall clock's while rows are corrected by it."""
+
+    offset_us: int | None = None
+    """The CA's time minus the time since boot, or None to use the wall clock."""
+
+    def time_us(self) -> int:
+        offset_us = self.offset_us
+        if offset_us is None:
+            return super().time_us()
+        return offset_us + time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1000
+
+
 class LinuxClocks:
     """The clocks of this machine. Tests pass a `root` other than /."""
 
     def __init__(self, root: Path = Path("/")) -> None:
         self._root = root
         self.boot = read_boot_id(root)
+        self.corrected = CorrectedClock()
+
+    def use_offset(self, offset_us: int | None) -> None:
+        """Make `corrected` count from this boot time, or follow the wall clock. The machine's clock is not changed."""
+        self.corrected.offset_us = offset_us
+
+    def is_synchronized(self) -> bool:
+        """Return True if the kernel reports a synchronized clock."""
+        return self.corrected.is_synchronized()
 
     def time_us(self) -> int:
         """Return the wall-clock time in microseconds since 1970 UTC."""
@@ -69,5 +91,5 @@ class LinuxClocks:
         """Return the evidence on whether the clock is set."""
         battery = _read_or_empty(self._root / _RTC_PATH)
         service = any((self._root / path).exists() for path in _TIME_SERVICE_PATHS)
-        synchronised = service and ((self._root / _SYNCHRONISED).exists() or SystemClock().is_synchronized())
+        synchronised = service and ((self._root / _SYNCHRONISED).exists() or self.is_synchronized())
         return ClockEvidence(service, synchronised, int(battery) * 1_000_000 if battery.isdecimal() else None, stepped)
