@@ -25,6 +25,7 @@ from edgewater.protocol.streams import READINGS, READINGS_TEXT, check_user_strea
 from edgewater.text.plurals import count_of
 
 from .numeric_arrays import to_float_array, to_integer_array, to_time_array
+from .plain_text import to_plain_text
 from .topic_filter import check_filter
 
 __all__ = [
@@ -319,7 +320,7 @@ def on_stream(
 def _validate_stream_name(name: object) -> str:
     if not isinstance(name, str):
         raise RejectError(f'stream {quote_value(name)} is not a string; give a name, such as stream="events"')
-    return check_user_stream(name)
+    return check_user_stream(to_plain_text(name))
 
 
 def _validate_timeout(timeout: object) -> float:
@@ -416,7 +417,7 @@ def child(name: str, result: object) -> ChildResult:
     if isinstance(result, Iterator):
         # A generator's body is user code, so it must run within the call. One more row lets the collector reject it.
         result = list(itertools.islice(result, CALL_ROWS_MAX + 1))
-    return ChildResult(name, result)
+    return ChildResult(to_plain_text(name), result)
 
 
 def _convert_argument(label: str, value: object, convert: Callable[[Any], array[Any]]) -> array[Any]:
@@ -474,7 +475,7 @@ def readings(*, ts: Any, names: Sequence[str], codes: Any, values: Any) -> Readi
 
 
 def validate_reading_name(name: object) -> str:
-    """Return `name` if it is a string of 1 to STRING_BYTES_MAX bytes of UTF-8. Raise RejectError otherwise."""
+    """Return `name` as a built-in string. Raise RejectError unless it has 1 to STRING_BYTES_MAX bytes of UTF-8."""
     if not isinstance(name, str) or not name:
         raise RejectError(f"reading name {quote_value(name)} is not allowed; use text that is not empty")
     try:
@@ -483,4 +484,4 @@ def validate_reading_name(name: object) -> str:
         raise RejectError(f"reading name {quote_value(name)} has a lone surrogate, which is not UTF-8") from None
     if size > limits.STRING_BYTES_MAX:
         raise LimitError("reading name bytes", size, limits.STRING_BYTES_MAX, "shorten it")
-    return name
+    return to_plain_text(name)

@@ -19,7 +19,7 @@ from edgewater.protocol.streams import READINGS
 from .api import ChildResult
 from .ipc_messages import FunctionBatch
 from .readings_collector import ReadingsCollector
-from .table_collector import TableCollector
+from .table_collector import TableCollector, is_row
 from .value_warnings import ValueWarnings
 
 __all__ = ["FunctionCollector"]
@@ -29,10 +29,9 @@ def _split_children(result: object) -> tuple[object, list[ChildResult]]:
     """Return the gateway's own result and those of its children."""
     if type(result) is ChildResult:
         return None, [result]
-    if type(result) in (list, tuple) and ChildResult in map(type, result):  # type: ignore[call-overload]  # narrowed
-        items: list[object] = list(result)  # type: ignore[call-overload]  # likewise
-        own_rows = [item for item in items if not isinstance(item, ChildResult)]
-        return own_rows, [item for item in items if isinstance(item, ChildResult)]
+    if isinstance(result, (list, tuple)) and ChildResult in map(type, result) and not is_row(result):
+        own_rows = [item for item in result if not isinstance(item, ChildResult)]
+        return own_rows, [item for item in result if isinstance(item, ChildResult)]
     return result, []
 
 

@@ -14,6 +14,7 @@ from edgewater.protocol.call_messages import BODY_BYTES_MAX, Call, Reply, enforc
 from edgewater.protocol.http_headers import combine_headers
 
 from .http_errors import App
+from .plain_text import to_plain_text
 
 __all__ = ["call_wsgi_app"]
 
@@ -24,7 +25,8 @@ def call_wsgi_app(app: App, call: Call) -> Reply:
     response_heads = []
 
     def start_response(status: str, headers: list[tuple[str, str]], _error: object = None) -> Callable[[bytes], None]:
-        response_heads.append((int(status[:3]), [(str(name), str(value)) for name, value in headers]))
+        plain_headers = [(str(to_plain_text(name)), str(to_plain_text(value))) for name, value in headers]
+        response_heads.append((int(status[:3]), plain_headers))
         return body.extend
 
     result = app(_build_environ(call), start_response)

@@ -257,6 +257,9 @@ class FunctionInvoker:
         generator, self._generator = self._generator, None
         if isinstance(generator, types.GeneratorType):
             generator.close()
+        elif isinstance(generator, types.AsyncGeneratorType):
+            self._run_async(generator.aclose(), generator)
+
         if self._loop is not None:
             self._loop.close()
             self._loop = None

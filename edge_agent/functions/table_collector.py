@@ -29,6 +29,7 @@ from edgewater.protocol.streams import UNSET_CLOCK
 from .api import CALL_ROWS_MAX
 from .ipc_messages import FunctionBatch
 from .open_batches import COLUMNS_MAX, VALUE_BYTES, OpenBatches, TypedRow
+from .plain_text import to_plain_text
 from .value_conversion import convert_row_timestamp, convert_value, utf8_size
 from .value_warnings import ValueWarnings
 
@@ -164,9 +165,11 @@ class TableCollector:
         values: dict[str, Any] = {"device": child} if child else {}
         types = {"device": "string"} if child else {}
         size = 8 + (_get_size(child) if child else 0)
-        for name, value in fields.items():
+        for key, value in fields.items():
+            name = key if type(key) is str else to_plain_text(key)
+            is_time = type(name) is str and name == "ts"  # A comparison with pandas.NA has no truth value.
             try:
-                if name == "ts":
+                if is_time:
                     ts_us = ts_us if value is None else self._convert_timestamp(value, ts_us)
                     continue
                 if name not in self._column_names:
@@ -181,7 +184,7 @@ class TableCollector:
                 typed_value = convert_value(value, name, self._function)
             except RejectError as error:
                 self.notes.record_dropped_value(name, error)
-                if name == "ts":
+                if is_time:
                     return None
                 continue
             if typed_value is None:

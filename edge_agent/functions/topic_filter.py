@@ -9,6 +9,8 @@ from __future__ import annotations
 from edgewater.errors import LimitError, RejectError, quote_value
 from edgewater.protocol.topic_filters import filter_matches
 
+from .plain_text import to_plain_text
+
 __all__ = ["check_filter", "check_topic", "matches"]
 
 FILTER_BYTES_MAX = 1024
@@ -26,7 +28,7 @@ def _validate_string(text: object, label: str) -> str:
         raise LimitError(f"{label} bytes", size, FILTER_BYTES_MAX, "shorten it")
     if "\0" in text:
         raise RejectError(f"{label} {quote_value(text)} holds a NUL character, which MQTT forbids")
-    return text
+    return to_plain_text(text)
 
 
 def check_filter(text: object) -> str:

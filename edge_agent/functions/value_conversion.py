@@ -19,10 +19,11 @@ from typing import Any
 
 from edgewater import limits
 from edgewater.errors import LimitError, RejectError, quote_value
-from edgewater.protocol.reading_values import as_integer, is_numpy_float
+from edgewater.protocol.reading_values import as_integer, is_complex, is_numpy_float
 from edgewater.protocol.time_units import datetime_to_us
 
-from .numeric_arrays import is_array_like, to_float_array
+from .numeric_arrays import is_array_like, to_float_array, to_time_array
+from .plain_text import to_plain_text
 from .value_warnings import ValueWarnings
 
 __all__ = ["TypedValue", "convert_row_timestamp", "convert_value", "datetime_to_microseconds", "utf8_size"]
@@ -46,8 +47,8 @@ def utf8_size(text: str) -> int:
 def convert_row_timestamp(value: Any, clock_us: int, value_warnings: ValueWarnings) -> int:
     """Convert a row's timestamp to microseconds since 1970-01-01 UTC. Raise RejectError if it is invalid.
 
-    `value` is a datetime with a time zone, or a Unix time whose unit is inferred from its magnitude (see
-    `ValueWarnings.convert_timestamp`).
+    `value` is a datetime with a time zone, numpy's datetime64 in UTC, or a Unix time whose unit is inferred from its
+    magnitude (see `ValueWarnings.convert_timestamp`).
     """
     if type(value) is float:
         return value_warnings.convert_timestamp(value, clock_us)
@@ -55,11 +56,13 @@ def convert_row_timestamp(value: Any, clock_us: int, value_warnings: ValueWarnin
         return datetime_to_microseconds(value)
     number = as_integer(value)
     if number is None:
-        if isinstance(value, (bool, str)) or not hasattr(value, "__float__"):
+        if type(value).__name__ == "datetime64":
+            return int(to_time_array(value.reshape(1))[0])
+        if isinstance(value, (bool, str)) or is_complex(value) or not hasattr(value, "__float__"):
             raise RejectError("is neither a number since 1970 nor a datetime with a time zone")
         try:
             return value_warnings.convert_timestamp(float(value), clock_us)
-        except (TypeError, ValueError):
+        except (TypeError, ValueError, OverflowError):
             raise RejectError("is not a valid time") from None
     return value_warnings.convert_timestamp(number, clock_us)
 
@@ -93,7 +96,7 @@ def _convert_string(value: str, column: str, function: str) -> TypedValue:
             limits.STRING_BYTES_MAX,
             "shorten it, or send it in parts",
         )
-    return "string", value if type(value) is str else str.__str__(value)
+    return "string", to_plain_text(value)
 
 
 def _convert_array(value: object, column: str, function: str) -> TypedValue:
@@ -141,7 +144,7 @@ def convert_value(value: Any, column: str, function: str) -> TypedValue | None:
                 f"{_describe_value(value, column, function)} is beyond 64 bits; send it as text: str(value)"
             )
         return "int64", number
-    if hasattr(value, "__float__") and not isinstance(value, complex):
+    if hasattr(value, "__float__") and not is_complex(value):
         try:
             return "float64", float(value)
         except Exception as error:  # noqa: BLE001 - a user's __float__ may raise anything

@@ -17,6 +17,8 @@ from edgewater.protocol.time_units import (
     us_to_datetime,
 )
 
+from .plain_text import to_plain_text
+
 __all__ = ["ValueWarnings"]
 
 WARNINGS_MAX = 100
@@ -64,8 +66,9 @@ class ValueWarnings:
 
     def record_dropped_value(self, name: object, error: RejectError) -> None:
         self.dropped_count += 1
-        self.last_reason = str(error)
-        self.warn_once(name if isinstance(name, str) else None, f"{self.last_reason}; it is left out")
+        # The message quotes the user's object, which may print a lone surrogate.
+        self.last_reason = str(error).encode(errors="backslashreplace").decode()
+        self.warn_once(to_plain_text(name) if isinstance(name, str) else None, f"{self.last_reason}; it is left out")
 
     def record_oversized_value(self, child: str, name: str, error: RejectError) -> None:
         """Drop a value, and keep that as a problem until the column has a value that fits."""

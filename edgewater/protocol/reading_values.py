@@ -29,6 +29,7 @@ __all__ = [
     "check_text",
     "convert_declared_string",
     "exact_float",
+    "is_complex",
     "is_numpy_float",
     "to_reading_value",
 ]
@@ -67,7 +68,7 @@ def to_reading_value(value: Any, *, numbers_in_text: bool = False) -> ReadingVal
     number = int(value) if isinstance(value, bool) else as_integer(value)
     if number is not None:
         return _from_integer(number)
-    if not hasattr(value, "__float__") or isinstance(value, complex):
+    if not hasattr(value, "__float__") or is_complex(value):
         raise RejectError(f"{quote_value(value)} is {type(value).__name__}; a reading is a number or a text")
     return _from_float_like(value)
 
@@ -99,6 +100,11 @@ def exact_float(value: int) -> float | None:
 def is_numpy_float(kind: type) -> bool:
     """Return True for the types of numpy's scalars that `float()` converts without loss."""
     return kind.__module__ == "numpy" and kind.__name__ in ("float16", "float32", "float64")
+
+
+def is_complex(value: object) -> bool:
+    """Return True for a complex number. `float()` would silently drop the imaginary part of numpy's."""
+    return isinstance(value, complex) or type(value).__name__ in ("complex64", "clongdouble")
 
 
 def as_integer(value: Any) -> int | None:

@@ -109,6 +109,16 @@ class TestMessages:
             assert [row["value"] for row in kit.rows()] == [1.0, 1.0]
             assert [row["x"] for row in kit.rows("s")] == ["a", "b"]
 
+    def test_async_continuous_function_runs_its_finally_block_at_a_stop(self, make: Make, capsys) -> None:
+        text = (
+            "import asyncio\nfrom edgewater import continuous\n"
+            "@continuous\nasync def f():\n    try:\n        yield 1\n"
+            "    finally:\n        await asyncio.sleep(0.001)\n        print('disconnected')\n"
+        )
+        with make(text) as kit:
+            kit.pull()
+        assert capsys.readouterr().out == "disconnected\n"
+
 
 class TestErrors:
     def test_function_exception_propagates_with_the_agents_message_as_a_note(self, make: Make) -> None:
