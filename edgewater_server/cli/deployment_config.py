@@ -45,10 +45,13 @@ def add_config_commands(parser: argparse.ArgumentParser) -> None:
     )
     commands = parser.add_subparsers(dest="config_command", required=True)
     examples = "  edgewater config set boiler limit=85 unit=bar --to site=north\n"
-    examples += "  edgewater config set boiler 'serial=\"1234\"'   digits as text\n"
+    examples += "  edgewater config set boiler 'serial=\"1234\"'   digits as text, whatever the default\n"
     setter = add_subcommand(commands, "set", _set_values, "set values, and roll them out", examples)
     setter.add_argument(
-        "values", nargs="+", metavar="KEY=VALUE", help="a value is JSON, such as 85, true or [1, 2], or else text"
+        "values",
+        nargs="+",
+        metavar="KEY=VALUE",
+        help="a value is text if its default is, and otherwise JSON if it can be, such as 85, true or [1, 2]",
     )
     _add_change_options(setter)
     _add_unset_and_list(commands, "config", "values", "limit")
@@ -146,6 +149,12 @@ def _parse_assignment(text: str, defaults: Sequence[Mapping[str, Any]]) -> tuple
     key, equals, value = text.partition("=")
     if not key or not equals or text.encode(errors="replace").decode() != text:
         raise RejectError(f"{quote_value(text)} is not KEY=VALUE in UTF-8; write it like limit=85")
+
+    key_defaults = [config[key] for config in defaults if key in config]
+    are_texts = [isinstance(default, str) for default in key_defaults]
+    if are_texts and all(are_texts) and not value.startswith('"'):
+        return key, value
+
     try:
         parsed = msgspec.json.decode(value)
         check_config_value(key, parsed)
@@ -155,7 +164,15 @@ def _parse_assignment(text: str, defaults: Sequence[Mapping[str, Any]]) -> tuple
                 f"the value of {quote_value(key)} cannot be used as JSON ({error}); if it is text, write it as a JSON "
                 f"string: '{key}=\"...\"'"
             ) from None
-        return key, convert_text(key, value, [config[key] for config in defaults if key in config])
+        return key, convert_text(key, value, key_defaults)
+
+    if type(parsed) in (int, float) and str(parsed) != value:
+        problem = f"{quote_value(text)} is read as the number {parsed}"
+        advice = f"if it is text, write it as a JSON string: '{key}=\"{value}\"'"
+        if any(are_texts):
+            raise RejectError(f"{problem}, but its default is text on some devices; write {parsed}, or {advice}")
+        if not key_defaults:
+            print_warnings([f"{problem}, because it has no default in a deployed header; {advice}"])
     return key, parsed
 
 

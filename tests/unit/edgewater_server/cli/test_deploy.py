@@ -341,9 +341,29 @@ def test_text_is_converted_to_the_kind_of_its_default_or_refused(run, controller
     assert len(controller.requests) == 1
 
 
+def test_value_stays_as_typed_where_its_default_is_text(run, controller: FakeController) -> None:
+    deploy_with_defaults(run, "serial = ''")
+    for text in ("1.10", "007", "5", "-0", "true", "null", "1e3", " 5", "", "[1.10]", "[::1]:80", "{name}", "9" * 30):
+        assert "warning" not in run("config set boiler", f"serial={text}")
+        assert controller.requests[-1].values == {"serial": text}
+
+    run("config set boiler", 'serial="1.10"')
+    assert controller.requests[-1].values == {"serial": "1.10"}
+
+
+def test_number_that_may_be_text_does_not_lose_its_spelling_silently(run) -> None:
+    assert "warning: 'serial=1.10' is read as the number 1.1" in run("config set boiler serial=1.10")
+
+    deploy_with_defaults(run, "serial = 1")
+    assert "warning" not in run("config set boiler serial=1.10")
+
+    deploy_with_defaults(run, "serial = ''", to="pump-7")
+    assert "its default is text on some devices" in run("config set boiler serial=1.10", status=1)
+
+
 def test_value_of_another_kind_keeps_its_meaning_with_a_warning(run, controller: FakeController) -> None:
     deploy_with_defaults(run, "on = true, n = 1, unit = 'C', pins = [1]")
-    for text, value in {"on=0": 0, 'on="false"': "false", "n=true": True, "unit=5": 5, "pins=a": "a"}.items():
+    for text, value in {"on=0": 0, 'on="false"': "false", "n=true": True, "pins=a": "a"}.items():
         assert "but its default in the header is" in run("config set boiler", text)
         assert repr(*controller.requests[-1].values.values()) == repr(value)
     output = run("secrets set boiler n", stdin=b"4711")
