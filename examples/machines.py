@@ -1,7 +1,7 @@
 """Nine common questions about machines, each answered by a stored table that is refreshed incrementally.
 
     edgewater jobs check examples/machines.py
-    edgewater up examples/press.py examples/machines.py
+    edgewater up examples/boiler.py examples/machines.py
     edgewater query "SELECT * FROM means"
 
 Its tests, in tests/component/examples/test_machines.py, need no running service.

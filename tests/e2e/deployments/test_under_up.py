@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import json
 import shutil
-import zipfile
 from collections.abc import Iterator
-from importlib import metadata
-from pathlib import Path
 from typing import Any
 
 import pytest
 
 from edgewater.protocol import deployments as protocol
 from edgewater_server.controller.api_types import ConfigRequest
+from tests.support.data.wheels import pack_installed_package
 from tests.support.processes import ROOT
 from tests.support.services.fleet import Fleet, fleet_under_up
 from tests.support.services.http import call
@@ -47,26 +45,13 @@ def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
         yield fleet
 
 
-def repack_installed(folder: Path, *names: str) -> None:
-    """Write a wheel for each of these distributions, from its files in this environment."""
-    folder.mkdir(parents=True, exist_ok=True)
-    for name in names:
-        distribution = metadata.distribution(name)
-        lines = (distribution.read_text("WHEEL") or "").splitlines()
-        tag = next(line.removeprefix("Tag: ") for line in reversed(lines) if line.startswith("Tag: "))
-        with zipfile.ZipFile(folder / f"{name}-{distribution.version}-{tag}.whl", "w") as wheel:
-            for file in distribution.files or ():
-                if ".." not in file.parts and file.suffix != ".pyc":
-                    wheel.writestr(zipfile.ZipInfo(str(file)), file.read_binary())
-
-
 def get_port(fleet: Fleet, service: str) -> int:
     return int(json.loads((fleet.data_dir / "ports.json").read_text("utf-8"))[service])
 
 
 def test_unmodified_flask_application_is_served_on_the_device_and_through_the_gateway(fleet: Fleet) -> None:
     shutil.copy(ROOT / "examples" / "hello_flask.py", fleet.workspace)
-    repack_installed(fleet.workspace / "wheels", "waitress")
+    pack_installed_package(fleet.workspace / "wheels", "waitress")
     fleet.run("deploy", "hello_flask.py", "--to", "pump-7", "--find-links", "wheels", "--trial", "1s")
 
     def find_url() -> Any:

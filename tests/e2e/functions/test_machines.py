@@ -1,4 +1,4 @@
-"""Run the Modbus and OPC UA examples against simulated machines."""
+"""Run the Modbus example against a simulated machine."""
 
 from __future__ import annotations
 
@@ -65,24 +65,3 @@ def test_modbus_example_reads_values_reconnects_and_raises_on_error_response(tmp
     assert found == {("voltage", 230.5), ("current", 1.25)}
     with power_meter(port, 230.5), pytest.raises(ValueError, match="the meter refuses"):
         kit.advance(5)
-
-
-@pytest.mark.extended
-def test_opc_ua_example_reads_values_and_reconnects_after_server_restart(tmp_path: Path) -> None:
-    from asyncua import ua
-    from asyncua.sync import Server, ThreadLoop
-
-    port = free_port()
-    kit = example("press.py", "192.168.1.30:4840", f"127.0.0.1:{port}", tmp_path)
-    with ThreadLoop() as loop:
-        server = Server(tloop=loop)
-        server.set_endpoint(f"opc.tcp://127.0.0.1:{port}")
-        number = server.register_namespace("urn:press")
-        for name, value in (("Pressure", 181.5), ("Running", True)):
-            server.nodes.objects.add_variable(ua.NodeId(f"Press.{name}", number), name, value)
-        for _ in range(2):
-            with server:
-                kit.advance(5)
-            with pytest.raises(ConnectionRefusedError):
-                kit.advance(5)
-    assert {(row["name"], row["value"]) for row in kit.rows("readings")} == {("pressure", 181.5), ("running", 1.0)}

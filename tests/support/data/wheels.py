@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import os
+import re
 import zipfile
 from collections.abc import Sequence
 from importlib import metadata
 from pathlib import Path
 
-__all__ = ["build_wheel", "offline_pip_variables", "pack_installed_package"]
+from packaging.requirements import Requirement
+
+__all__ = ["build_wheel", "offline_pip_variables", "pack_installed_package", "pack_with_dependencies"]
 
 
 def build_wheel(folder: Path, name: str, version: str, tag: str = "py3-none-any", requires: Sequence[str] = ()) -> Path:
@@ -29,15 +32,24 @@ def build_wheel(folder: Path, name: str, version: str, tag: str = "py3-none-any"
 
 
 def pack_installed_package(folder: Path, name: str) -> Path:
-    """Write a wheel of a pure Python package that is installed here."""
+    """Write a wheel of a package that is installed here."""
     folder.mkdir(parents=True, exist_ok=True)
     distribution = metadata.distribution(name)
-    path = folder / f"{name}-{distribution.version}-py3-none-any.whl"
+    tag = re.findall(r"Tag: (\S+)", distribution.read_text("WHEEL"))[-1]
+    path = folder / f"{name.replace('-', '_')}-{distribution.version}-{tag}.whl"
     with zipfile.ZipFile(path, "w", zipfile.ZIP_DEFLATED, strict_timestamps=False) as wheel:
         for file in distribution.files:
             if not {"..", "__pycache__"} & set(file.parts):
                 wheel.write(file.locate(), str(file))
     return path
+
+
+def pack_with_dependencies(folder: Path, name: str) -> None:
+    """Write wheels of a package that is installed here, and of all that it needs."""
+    pack_installed_package(folder, name)
+    for requirement in map(Requirement, metadata.requires(name) or ()):
+        if requirement.marker is None or requirement.marker.evaluate({"extra": ""}):
+            pack_with_dependencies(folder, requirement.name)
 
 
 def offline_pip_variables(cache: Path) -> dict[str, str]:

@@ -1,0 +1,80 @@
+"""Run asyncua's server on 127.0.0.1, as a machine that demands a login."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from datetime import datetime
+from pathlib import Path
+from typing import Self
+
+from asyncua import ua
+from asyncua.crypto.permission_rules import User, UserRole
+from asyncua.sync import Server, ThreadLoop
+
+__all__ = ["PARENT", "PASSWORD", "USER", "OpcUaServer"]
+
+PARENT = "ns=2;s=Press"
+USER = "operator"
+PASSWORD = "plum-kettle-4711"  # noqa: S105 - test data
+
+
+class _UserManager:
+    def get_user(self, _server, username=None, password=None, **_options) -> User | None:
+        return User(role=UserRole.User) if (username, password) == (USER, PASSWORD) else None
+
+
+class OpcUaServer:
+    """A server with the object PARENT. Its variables are named by their paths, as `Running` or `Oil.Pressure`."""
+
+    def __init__(self, port: int) -> None:
+        self.url = f"opc.tcp://127.0.0.1:{port}"
+        self._loop = ThreadLoop()
+        self._is_running = False
+
+    def __enter__(self) -> Self:
+        self._loop.start()
+        self._server = Server(tloop=self._loop)
+        self._server.set_endpoint(self.url)
+        self._server.set_security_policy([ua.SecurityPolicyType.NoSecurity])
+        self._server.aio_obj.iserver.set_user_manager(_UserManager())
+
+        self._namespace = self._server.register_namespace("urn:press")
+        self._folders = {"": self._server.nodes.objects.add_object(PARENT, "2:Press")}
+        self._folders[""].add_property(self._namespace, "YearBuilt", 1999)
+        return self
+
+    def __exit__(self, *_exception: object) -> None:
+        try:
+            if self._is_running:
+                self.stop()
+        finally:
+            self._loop.stop()
+
+    def demand_encryption(self, certificate: Path, key: Path) -> None:
+        self._loop.post(self._server.aio_obj.load_certificate(certificate))
+        self._loop.post(self._server.aio_obj.load_private_key(key))
+        self._server.set_security_policy([ua.SecurityPolicyType.Basic256Sha256_SignAndEncrypt])
+
+    def start(self) -> None:
+        self._server.start()
+        self._is_running = True
+
+    def stop(self) -> None:
+        self._server.stop()
+        self._is_running = False
+
+    def add_variables(self, values: Mapping[str, object], time: datetime) -> None:
+        parent = self._folders[""]
+        for path, value in values.items():
+            folder, _, name = path.rpartition(".")
+            if folder not in self._folders:
+                self._folders[folder] = parent.add_folder(self._namespace, folder)
+                self._folders[folder].add_reference(parent.nodeid, ua.ObjectIds.Organizes)  # Loops are legal.
+            self._folders[folder].add_variable(ua.NodeId(path, self._namespace), name, value)
+        self.write(values, time)
+
+    def write(self, values: Mapping[str, object], time: datetime, quality: str = "Good") -> None:
+        status = ua.StatusCode(getattr(ua.StatusCodes, quality))
+        for path, value in values.items():
+            sample = ua.DataValue(ua.Variant(value), status, SourceTimestamp=time)
+            self._server.write_attribute_value(ua.NodeId(path, self._namespace), sample)
