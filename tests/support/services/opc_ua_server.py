@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping
 from datetime import datetime
 from pathlib import Path
@@ -21,6 +22,14 @@ PASSWORD = "plum-kettle-4711"  # noqa: S105 - test data
 class _UserManager:
     def get_user(self, _server, username=None, password=None, **_options) -> User | None:
         return User(role=UserRole.User) if (username, password) == (USER, PASSWORD) else None
+
+
+async def _cancel_other_tasks() -> None:
+    """End the tasks of sessions, which a stopped server leaves running."""
+    tasks = asyncio.all_tasks() - {asyncio.current_task()}
+    for task in tasks:
+        task.cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)
 
 
 class OpcUaServer:
@@ -47,6 +56,7 @@ class OpcUaServer:
         try:
             if self._is_running:
                 self.stop()
+            self._loop.post(_cancel_other_tasks())
         finally:
             self._loop.stop()
 
