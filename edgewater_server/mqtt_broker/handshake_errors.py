@@ -23,7 +23,7 @@ _VERIFICATION_ERRORS = {
     19: _OTHER_AUTHORITY,
     20: _OTHER_AUTHORITY,
     21: _OTHER_AUTHORITY,
-    10: f"its certificate has expired; {_FIX_ENROLL_AGAIN}",
+    10: f"its certificate has expired; {_FIX_ENROLL_AGAIN}. An agent that reaches the CA renews it by itself",
     _REVOKED: f"its certificate was revoked; to let it in again, {_FIX_ENROLL_AGAIN}",
 }
 """What is wrong with the client's certificate, by OpenSSL verification code (x509_vfy.h)."""
@@ -32,7 +32,8 @@ _HANDSHAKE_ERRORS = {
     "or turn off its certificate verification",
     "TLSV1_ALERT_DECRYPT_ERROR": f"it trusts another CA of the same name; {_FIX_ENROLL_AGAIN}",
     "SSLV3_ALERT_CERTIFICATE_EXPIRED": "it reports that the broker's certificate has expired; is its clock right?",
-    "SSLV3_ALERT_BAD_CERTIFICATE": "it rejects the broker's certificate; use a host name listed in that certificate",
+    "SSLV3_ALERT_BAD_CERTIFICATE": "it rejects the broker's certificate; either its clock is behind the start "
+    "of that certificate or of its copy of the CA's, or it must use a host name listed in that certificate",
     "SSLV3_ALERT_CERTIFICATE_UNKNOWN": "it rejects the broker's certificate; check its clock and its trusted CAs",
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": f"it presented no certificate; {_FIX_ENROLL_AGAIN}",
 }

@@ -11,131 +11,15 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from edge_agent.clock.correction import ClockCorrector, create_clock_corrector, release_held_rows
-from edge_agent.clock.sync_check import EARLIEST_US, ClockEvidence
+from edge_agent.clock.correction import create_clock_corrector, release_held_rows
 from edge_agent.clock.system_clock import read_boot_id
-from edge_agent.spool.spool import NewBatch, Spool, SpoolSettings
-from edge_agent.uplink.spool_writer import SubmittedBatch
-from edgewater.protocol import columns, wire
+from edgewater.protocol import wire
 from edgewater.protocol.batch_to_rows import decode_rows
-from edgewater.system.clock import Clock
 from tests.support.data.spooled import open_spool
-from tests.support.fakes.uplink_harness import Device, UplinkHarness
+from tests.support.fakes.clock_harness import DAY_S, JITTER_US, WAIT_S, ClockHarness
 from tests.support.faults.unset_clock import classify_timestamps
 
 STEPS = 250
-WAIT_S = 3.0
-JITTER_US = 50
-"""Two clocks are not read at the same moment."""
-DAY_S = 86_400
-YEAR_S = 365 * DAY_S
-
-
-class Clocks:
-    """A machine whose clock with every boot is wrong again, until its time service has set it."""
-
-    def __init__(self, harness: ClockHarness) -> None:
-        self._harness = harness
-        self._boots = 0
-        self.reboot()
-
-    def reboot(self) -> None:
-        """The time since the boot begins anew, and the clock with what it said last."""
-        self._boots += 1
-        self.boot = f"b{self._boots}"
-        self.synchronised = False
-        self._began_us = self._harness.clock.time_us()
-        self.off_us = -self._harness.random.randrange(2_000_000, 10**15)
-
-    def time_us(self) -> int:
-        return self._harness.clock.time_us() + self.off_us
-
-    def monotonic_s(self) -> float:
-        return self._harness.clock.monotonic_s()
-
-    def since_boot_us(self) -> int:
-        return self._harness.clock.time_us() - self._began_us
-
-    def offset_us(self) -> int:
-        return self._began_us + self.off_us + self._harness.random.randrange(-JITTER_US, JITTER_US)
-
-    def evidence(self, *, stepped: bool = False) -> ClockEvidence:
-        return ClockEvidence(service=True, synchronised=self.synchronised, stepped=stepped)
-
-    def set(self) -> None:
-        """The time service has answered."""
-        self.synchronised, self.off_us = True, 0
-
-
-class ClockHarness(UplinkHarness):
-    """The uplink's harness with such a machine, and functions that hold their rows back for a while."""
-
-    def __init__(self, directory: Path, seed: int) -> None:
-        self._clocks: Clocks | None = None
-        self.in_hand: list[NewBatch] = []
-        super().__init__(directory, seed, SpoolSettings(ledger=True))
-
-    @property
-    def clocks(self) -> Clocks:
-        """Made when it is first asked for, since the device opens its spool while the harness is made."""
-        if self._clocks is None:
-            self.clock.jump((EARLIEST_US - self.clock.time_us()) / 1e6 + YEAR_S)
-            self._clocks = Clocks(self)
-        return self._clocks
-
-    def device_clock(self) -> Clock:
-        return self.clocks
-
-    def clock_keeper(self, spool: Spool) -> ClockCorrector | None:
-        return create_clock_corrector(spool, self.clocks, WAIT_S)
-
-    def step(self) -> None:
-        """One thing happens."""
-        device = self.device
-        action = self.random.choices(
-            [self.append, self.turn, self.connect, self.arrive_up, self.arrive_down, self.flush, self.cut,
-             self.restart_bridge, self.kill, self.set_clock, self.reboot],
-            [6, 6, 4, 14, 8, 3, 0.3, 0.2, 0.4, 0.5, 0.15],
-        )[0]  # fmt: skip
-        action(device)
-        self.clock.advance(self.random.expovariate(10))
-        self.check()
-
-    def append(self, device: Device) -> None:
-        """A function measures, and hands over what it has, now or with a later call."""
-        times = [self.clocks.time_us() - late for late in (2, 1, 0)]
-        true = self.clock.time_us()
-        body = wire.encode_columns(
-            [
-                columns.timestamp_column("ts", times),
-                columns.float_column("true", [float(true - late) for late in (2, 1, 0)]),
-            ]
-        )
-        self.in_hand.append(NewBatch("levels", 3, body, "tank", priority=self.random.randrange(3)))
-        if self.random.random() < 0.7:
-            self.hand_over(device)
-
-    def hand_over(self, device: Device) -> None:
-        """The agent gets what the functions have."""
-        things = [SubmittedBatch(None, each) for each in self.in_hand]
-        self.in_hand = []
-        device.sender.run_once(things)
-
-    def kill(self, device: Device) -> None:
-        """The functions die with the agent."""
-        self.in_hand = []
-        super().kill(device)
-
-    def set_clock(self, _device: Device) -> None:
-        """By the time service."""
-        self.clocks.set()
-
-    def reboot(self, device: Device) -> None:
-        """Power was lost."""
-        self.in_hand = []
-        device.kill()
-        self.clocks.reboot()
-        device.open()
 
 
 def _fates(harness: ClockHarness, known_boot: str = "") -> Counter[str]:
@@ -168,16 +52,9 @@ def _harness(tmp_path: Path, seed: int) -> ClockHarness:
     return harness
 
 
-def _go_on(harness: ClockHarness, seconds: float) -> None:
-    for _ in range(round(seconds / 0.1)):
-        for action in (harness.turn, harness.connect, harness.arrive_up, harness.flush, harness.arrive_down):
-            action(harness.device)
-        harness.clock.advance(0.1)
-
-
 def test_rows_are_held_and_sent_with_correct_times_if_the_clock_is_set_in_time(tmp_path: Path, seed: int) -> None:
     harness = _harness(tmp_path, seed)
-    _go_on(harness, WAIT_S - 1)
+    harness.run_for(WAIT_S - 1)
     assert not harness.bridge.accepted
     assert "is not set" in harness.device.sender.status.last_error
     harness.clocks.set()
@@ -189,7 +66,7 @@ def test_rows_are_held_and_sent_with_correct_times_if_the_clock_is_set_in_time(t
 
 def test_rows_are_sent_flagged_after_the_clock_wait_and_corrected_later(tmp_path: Path, seed: int) -> None:
     harness = _harness(tmp_path, seed)
-    _go_on(harness, WAIT_S + 1)
+    harness.run_for(WAIT_S + 1)
     assert set(_fates(harness)) == {"marked"}
     harness.clock.advance(7200)
     harness.clocks.set()
@@ -216,9 +93,9 @@ def test_reimaged_device_with_an_early_clock_is_not_mistaken_for_an_old_copy(tmp
     harness.device.open()
     harness.append(harness.device)
     harness.hand_over(harness.device)
-    _go_on(harness, WAIT_S - 1)
+    harness.run_for(WAIT_S - 1)
     harness.clocks.set()
-    _go_on(harness, 1)
+    harness.run_for(1)
     harness.append(harness.device)
     harness.hand_over(harness.device)
     harness.finish()

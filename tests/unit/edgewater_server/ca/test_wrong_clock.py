@@ -6,18 +6,23 @@ import contextlib
 import random
 import ssl
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from edge_agent.enrollment import client
 from edgewater.errors import RejectError, StopError
+from edgewater.protocol.mqtt_url import parse_mqtt_url
 from edgewater.tls.certificate import is_revoked, parse_certificate_id
 from edgewater.tls.identity import client_context, read_certificate_info, server_context
+from edgewater.tls.join_token import JoinToken
+from edgewater_server.ca import x509
 from edgewater_server.ca.local_certificates import CertificateFolders
 from edgewater_server.ca.rotation import RotationStep
 from edgewater_server.ca.x509 import generate_key
 from edgewater_server.console.remote_access import RemoteAccess
-from tests.support.fakes.identities import DAY_S, LIFE_S, TestedAuthority, request_for
+from tests.support.fakes.identities import DAY_S, LIFE_S, TestedAuthority, request_for, route_enrollment_to_new_ca
 
 YEAR_S = 365 * DAY_S
 
@@ -91,6 +96,59 @@ def test_console_starts_under_a_wrong_clock_and_recovers_without_the_ca_service(
 
     certificate = read_certificate_info(tmp_path / "console")
     assert certificate.from_s < now_s < certificate.until_s
+
+
+@contextlib.contextmanager
+def date_as_earlier_releases(from_s: int) -> Iterator[None]:
+    """Sign with `from_s` instead of 1970."""
+    to_datetime = x509._to_datetime
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(x509, "_to_datetime", lambda seconds: to_datetime(seconds or from_s))
+        yield
+
+
+@pytest.mark.parametrize("name", ["service:mqtt", "service:controller", "service:console", "pump"])
+def test_only_what_devices_verify_starts_in_1970_and_renewal_counts_from_the_issue(ca, tmp_path, name) -> None:
+    folders, folder = CertificateFolders(ca.authority), tmp_path / "holder"
+    folders.issue(name, [], folder, "", ca.now_s)
+
+    is_backdated = x509.is_valid_from_1970((folder / "certificate.pem").read_text())
+    assert is_backdated == (name in ("service:mqtt", "service:controller"))
+    assert read_certificate_info(folder).time_at_fraction(2 / 3) == pytest.approx(ca.now_s + 60 * DAY_S, abs=300)
+    for day, count in ((0, 1), (59, 1), (61, 2), (62, 2)):
+        assert folders.refresh(ca.now_s + day * DAY_S) == []
+        assert len(ca.authority.store.certificates()) == count
+
+
+def test_root_list_and_broker_of_an_earlier_release_are_backdated_once(tmp_path) -> None:
+    now_s, broker = int(time.time()) - DAY_S, tmp_path / "broker"
+    with date_as_earlier_releases(now_s):
+        ca = TestedAuthority(tmp_path, now_s)
+        pump = ca.identity(tmp_path / "pump", "pump")
+        folders = CertificateFolders(ca.authority)
+        folders.issue("service:mqtt", ["localhost"], broker, "", now_s)
+
+    assert folders.refresh(now_s) == folders.refresh(now_s) == []
+
+    assert len(ca.authority.store.certificates("service:mqtt")) == 2
+    assert x509.is_valid_from_1970((broker / "certificate.pem").read_text())
+    assert x509.is_valid_from_1970(ca.authority.authorities)
+    assert x509.read_revocation_list_date(ca.authority.revoked) == 0
+    shake_hands(pump, broker)
+
+
+def test_device_with_the_root_of_an_earlier_release_keeps_its_key_with_a_new_token(tmp_path, monkeypatch) -> None:
+    def join_with_new_token() -> str:
+        client.join(JoinToken(parse_mqtt_url("mqtts://localhost"), ca.token("*")), tmp_path / "identity", "pump")
+        return (tmp_path / "identity" / "key.pem").read_text()
+
+    with date_as_earlier_releases(YEAR_S):
+        ca = route_enrollment_to_new_ca(tmp_path, monkeypatch)
+        key = join_with_new_token()
+    ca.authority.repair_dates(ca.now_s)
+
+    assert join_with_new_token() == key
+    assert x509.is_valid_from_1970((tmp_path / "identity" / "authorities.pem").read_text())
 
 
 def test_token_from_the_future_is_refused_and_deletes_no_other(ca) -> None:
