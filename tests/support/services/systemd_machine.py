@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import json
 import re
+import subprocess
+import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Self
@@ -51,9 +53,11 @@ def read_counted_rows(container: Container, *edgewater: str, lake: str) -> dict[
 class SystemdMachine(Container):
     """A Debian system without pip. In a `with` block, a failed assertion also shows the end of its journal."""
 
-    def __init__(self, podman: Podman, options: Sequence[str | Path] = ()) -> None:
+    def __init__(self, podman: Podman, options: Sequence[str | Path] = (), disk: Path | None = None) -> None:
         options = ["--systemd", "always", "--cap-add", "SYS_ADMIN", "--network", "host", *options]
-        super().__init__(podman, podman.start(systemd_image(), "/sbin/init", options=options).id)
+        if disk:
+            options.append("--rootfs")
+        super().__init__(podman, podman.start(str(disk or systemd_image()), "/sbin/init", options=options).id)
         self._wait_for_boot()
 
     def __enter__(self) -> Self:
@@ -82,6 +86,15 @@ class SystemdMachine(Container):
         self.podman.run("wait", self.id)
         self.podman.run("start", self.id)
         self._wait_for_boot()
+
+    def copy_disk(self) -> Path:
+        """Copy all files of a stopped machine into a folder, from which another machine can boot."""
+        disk = Path(tempfile.mkdtemp(dir=self.podman.environment["TMPDIR"]))
+        disk.chmod(0o755)
+        archive = disk.with_suffix(".tar")
+        self.podman.run("export", "--output", archive, self.id)
+        subprocess.run(["tar", "--extract", "--numeric-owner", "--file", archive, "--directory", disk], check=True)
+        return disk
 
     def write(self, path: str, text: str, mode: str = "644") -> None:
         """Write a file as root, and create its folder."""
