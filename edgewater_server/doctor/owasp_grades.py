@@ -161,6 +161,17 @@ def _grade_interfaces(evidence: SecurityEvidence) -> Iterator[tuple[str, str, st
         yield from _grade_sql_confinement(console)
 
 
+def _advise_on_landlock(problem: str) -> str:
+    if "switched off" in problem:
+        return "add landlock to the kernel's lsm= list"
+    if "filter of system calls" in problem:
+        return "allow the three landlock_* system calls"
+    return (
+        "give console accounts only to people you trust, or use Linux 5.13 or newer that is built with Landlock "
+        "(Raspberry Pi kernels are not), and a container runtime that allows it"
+    )
+
+
 def _grade_sql_confinement(console: ConsoleEvidence) -> Iterator[tuple[str, str, str]]:
     if console.landlock_problem is None:
         yield WEAK, "the console is of an older release, in which a viewer's SQL can change the lake", "upgrade it"
@@ -170,7 +181,7 @@ def _grade_sql_confinement(console: ConsoleEvidence) -> Iterator[tuple[str, str,
         yield (
             WEAK,
             f"only checks of the SQL keep the console's queries from writing files: {console.landlock_problem}",
-            "use Linux 5.13 or newer with landlock in its lsm= list, and allow the three landlock_* system calls",
+            _advise_on_landlock(console.landlock_problem),
         )
     else:
         yield OK, "Landlock keeps the SQL of the console's users from changing files on this machine", ""
