@@ -137,6 +137,7 @@ def _load_in_subprocess(file: Path, config: dict[str, Any]) -> Loaded:
     """Load `file` in a function process and return what it declares. Raise StopError if loading fails or times out."""
     import tempfile
 
+    from edge_agent.functions.exit_causes import describe_exit_status
     from edge_agent.functions.ipc_messages import (
         FrameReader,
         FunctionFailure,
@@ -167,7 +168,7 @@ def _load_in_subprocess(file: Path, config: dict[str, Any]) -> Loaded:
                 if isinstance(message, FunctionFailure):
                     raise StopError(f"{message.place}: {message.text}" if message.place else message.text)
             if not data:
-                raise StopError(f"{file} exited with status {process.wait(5)} while loading")
+                raise StopError(f"{file} cannot load: {describe_exit_status(process.wait(5))}")
     finally:
         connection.close()
         process.kill()

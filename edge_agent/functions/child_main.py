@@ -11,6 +11,7 @@ import ctypes
 import os
 import signal
 import socket
+import sys
 from pathlib import Path
 from typing import Protocol
 
@@ -25,6 +26,7 @@ from .user_errors import format_user_error, locate_error
 
 __all__ = ["exit_with_parent", "main", "serve"]
 
+_AGENT_GONE = (EOFError, BrokenPipeError, ConnectionResetError)
 _LOAD_POLL_S = 60.0
 _PR_SET_PDEATHSIG = 1
 _libc = ctypes.CDLL(None)
@@ -47,10 +49,16 @@ def exit_with_parent(parent_pid: int) -> None:
 def main(descriptor: int, agent_pid: int) -> None:
     """Serve the agent on the socket `descriptor` until it sends Stop."""
     exit_with_parent(agent_pid)
-    channel = AgentChannel(socket.socket(fileno=descriptor))
+
+    # The agent notices an exit by the closed socket, so the function's own children must not keep it open.
+    connection = socket.socket(fileno=descriptor)
+    connection.set_inheritable(False)
+    os.register_at_fork(after_in_child=connection.close)
+
+    channel = AgentChannel(connection)
     try:
         serve(channel)
-    except (EOFError, BrokenPipeError, ConnectionResetError):
+    except _AGENT_GONE:
         raise SystemExit(0) from None
 
 
@@ -96,14 +104,28 @@ def serve(channel: AgentChannel) -> None:
         )
         name, _ = program.get_function(load.name)
         runner = None if load.check else _create_runner(channel, load, program, name)
-    except (Exception, SystemExit) as error:  # noqa: BLE001 - a user's file may raise anything when it is loaded
-        place = locate_error(error, load.path)
-        traceback = TracebackFilter(load.path).format_if_new(error)
-        channel.send(FunctionFailure(loading=True, text=format_user_error(error), place=place, traceback=traceback))
+    except BaseException as error:  # noqa: BLE001 - a user's file may raise anything when it is loaded
+        _report_last_error(channel, error, load.path, loading=True)
         raise SystemExit(1) from None
 
     channel.send(Loaded(name, program.declarations, program.version))
     if _malloc_trim is not None:
         _malloc_trim(0)  # Return the memory that compiling and importing have freed.
-    if runner is not None:
+    if runner is None:
+        return
+
+    try:
         runner.run()
+    except _AGENT_GONE:
+        raise
+    except BaseException as error:  # noqa: BLE001 - a user's signal handler may raise anything between calls
+        _report_last_error(channel, error, load.path, loading=False)
+        sys.excepthook(type(error), error, error.__traceback__)
+        os._exit(1)  # The function's threads must not delay the restart.
+
+
+def _report_last_error(channel: AgentChannel, error: BaseException, path: str, *, loading: bool) -> None:
+    traceback = TracebackFilter(path).format_if_new(error) if loading else None
+    channel.send(
+        FunctionFailure(loading, format_user_error(error), locate_error(error, path), traceback, is_fatal=True)
+    )

@@ -11,8 +11,11 @@ from __future__ import annotations
 
 import logging
 from collections import defaultdict, deque
+from pathlib import Path
 
+from .exit_causes import ExitExplainer
 from .ipc_messages import ErrorTraceback, FunctionFailure
+from .outdated_packages import explain_outdated_packages
 from .process_handle import FunctionProcess, FunctionSource
 from .tracebacks import drop_middle_lines
 
@@ -30,6 +33,7 @@ class FailureLog:
     """The failures of all functions of an agent."""
 
     def __init__(self) -> None:
+        self.exits = ExitExplainer()
         self.any_loaded = False
         self.load_errors: dict[str, str] = {}
         """The load error of each source. Errors are recorded only until any source has loaded."""
@@ -42,6 +46,8 @@ class FailureLog:
         text = f"{failure.text} ({failure.place})" if failure.place else failure.text
         advice = self._find_advice(function.source, failure)
         function.record_error(function.clean_error(text) + advice)
+        if failure.is_fatal:
+            function.exit_reason = function.last_error
 
         # The exception stayed in the other process, so the record gets the text that a formatter would have cached.
         arguments = (function.label, function.last_error)
@@ -57,8 +63,15 @@ class FailureLog:
 
     def record_crash(self, function: FunctionProcess, protocol_error: str, status: int | None, now_s: float) -> None:
         """Log that a process has ended without being asked to."""
-        function.record_crash(protocol_error or function.last_error or f"ended with status {status}")
-        cause = protocol_error or function.timeout_error or status
+        cause = protocol_error or function.exit_reason
+        if not cause and status == 1 and function.declaration is not None and function.declaration.continuous:
+            cause = function.last_error  # It exits after reporting why its generator has ended.
+        cause = cause or self.exits.explain(status)
+        if function.loaded and not function.exit_reason and (status is None or status < 0):
+            function.last_kill = cause
+            function.last_kill_s = now_s
+        function.record_crash(cause)
+
         restart_delay_s = function.start_at_s - now_s
         log.warning("function %s: process ended (%s); next start in %.1f s", function.label, cause, restart_delay_s)
 
@@ -71,8 +84,12 @@ class FailureLog:
         self._advice.pop(source, None)
 
     def _find_advice(self, source: FunctionSource, failure: FunctionFailure) -> str:
-        """Return "; " and the next step if the service may have denied access to hardware, and otherwise ""."""
+        """Return "; " and the next step if the cause may be a new Python or denied hardware, and otherwise ""."""
         from edge_agent.install.hardware import explain_hardware_error
+
+        is_import_error = failure.text.startswith(("ImportError", "ModuleNotFoundError"))
+        if is_import_error and (advice := explain_outdated_packages(Path(source.path))):
+            return f"; {advice}"
 
         known = self._advice[source]
         key = (failure.place, failure.text.partition(":")[0])

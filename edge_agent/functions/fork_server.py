@@ -61,7 +61,6 @@ def run(descriptor: int, agent_pid: int) -> None:
             pid = _try_fork()
             if pid == 0:
                 control.close()
-                os.set_inheritable(child_descriptor, False)
                 os.setsid()  # The agent kills a function's whole process group, so each needs its own.
                 main(child_descriptor, server_pid)
                 return

@@ -27,7 +27,14 @@ import sys
 from edgewater.system.service_environment import get_child_output
 
 from .fork_server import FORK, FORK_REPLY, REAP, REAP_REQUEST
-from .process_start import ROOT, ChildProcess, build_function_environment, start_process
+from .process_start import (
+    PYTHON_OPTIONS,
+    ROOT,
+    ChildProcess,
+    build_function_environment,
+    raise_oom_score,
+    start_process,
+)
 
 __all__ = ["ForkServerClient"]
 
@@ -47,7 +54,7 @@ class _ForkServerProcess:
         with server_end:
             descriptor = server_end.fileno()
             self.process = subprocess.Popen(
-                [sys.executable, "-I", "-u", "-c", _BOOT, str(ROOT), str(descriptor), str(os.getpid())],
+                [sys.executable, *PYTHON_OPTIONS, "-c", _BOOT, str(ROOT), str(descriptor), str(os.getpid())],
                 pass_fds=(descriptor,),
                 stdin=subprocess.DEVNULL,
                 stdout=get_child_output(),
@@ -143,6 +150,7 @@ class ForkServerClient:
             agent_end.close()
             raise
 
+        raise_oom_score(pid)
         agent_end.setblocking(False)
         return process, agent_end
 

@@ -201,6 +201,8 @@ class FunctionFailure(msgspec.Struct, array_like=True, tag="failed", frozen=True
     text: str
     place: str
     traceback: ErrorTraceback | None = None
+    is_fatal: bool = False
+    """True for an error outside of a call, after which the process exits."""
 
 
 class ValueWarning(msgspec.Struct, array_like=True, tag="noted", frozen=True):

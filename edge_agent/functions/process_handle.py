@@ -126,6 +126,11 @@ class FunctionProcess:
     last_error: str = ""
     timeout_error: str = ""
     """Why the current process was killed, if it was for a timeout."""
+    exit_reason: str = ""
+    """Why the current process ends, if it has said so or the agent has killed it."""
+    last_kill: str = ""
+    """Why a signal last ended a process unexpectedly. Unlike `last_error`, it stays when the next process works."""
+    last_kill_s: float = float("-inf")
     load_error: str = ""
     """Why the most recent attempt to start the function failed, if it did."""
     declaration: FunctionDeclaration | None = None
@@ -198,7 +203,7 @@ class FunctionProcess:
         self.run_number += 1
         self.starts += 1
         self.report = _NO_REPORT
-        self.call_place = self.timeout_error = ""
+        self.call_place = self.timeout_error = self.exit_reason = ""
         self.immediate_streams = frozenset()
         self.held_rows = 0
         self.loaded = self.finished = False
@@ -258,7 +263,7 @@ class FunctionProcess:
             except OSError as error:
                 if not isinstance(error, ConnectionError):
                     self.last_error = f"cannot pass {description} to its process: {error}"
-                self.kill()
+                    self.kill()
 
     def send_unsent(self) -> None:
         """Send as many of the buffered bytes as the socket accepts now."""
@@ -481,8 +486,9 @@ class FunctionProcess:
             self.kill_at_s = min(self.kill_at_s, now_s + _EXIT_TIMEOUT_S)
 
     def kill(self) -> None:
-        """Kill the process and its process group."""
+        """Kill the process and its process group. The caller records the reason as an error first."""
         if self.process is not None:
+            self.exit_reason = self.exit_reason or self.last_error
             self.process.kill_group()
 
     def reap(self, now_s: float) -> int | None:
@@ -492,7 +498,7 @@ class FunctionProcess:
             self.connection.close()
             self.connection = None
 
-        self.kill()
+        self.process.kill_group()
         status = self.process.wait()
         self.process = None
         if self.output is not None:

@@ -14,15 +14,27 @@ from typing import Protocol
 
 from edgewater.system.service_environment import get_child_output
 
-__all__ = ["ROOT", "ChildProcess", "ProcessFactory", "build_function_environment", "start_process"]
+__all__ = [
+    "PYTHON_OPTIONS",
+    "ROOT",
+    "ChildProcess",
+    "ProcessFactory",
+    "build_function_environment",
+    "raise_oom_score",
+    "start_process",
+]
 
 ROOT = Path(__file__).resolve().parents[2]
 # -I keeps the environment and the current folder from affecting imports, so the package's path is passed explicitly. -u
-# makes a function's output appear in the log immediately.
+# makes a function's output appear in the log immediately, and faulthandler adds the stack of a crash.
+PYTHON_OPTIONS = ("-I", "-u", "-X", "faulthandler")
 _BOOT = (
     "import sys; sys.path.insert(0, sys.argv[1]); from edge_agent.functions.child_main import main; "
     "main(int(sys.argv[2]), int(sys.argv[3]))"
 )
+_OOM_SCORE_STEP = 500
+"""The kernel counts a function as larger by this many thousandths of the memory when it chooses a process to kill."""
+_OOM_SCORE_MAX = 1000
 
 
 class ChildProcess(Protocol):
@@ -53,13 +65,21 @@ def build_function_environment() -> dict[str, str]:
     return {name: value for name, value in os.environ.items() if not (name.startswith("EDGEWATER_") and "://" in value)}
 
 
+def raise_oom_score(pid: int) -> None:
+    """Make the kernel kill a function's process before the agent. That needs no privilege and no control group."""
+    path = Path(f"/proc/{pid}/oom_score_adj")
+    with contextlib.suppress(OSError):  # The process may have ended already.
+        score = min(int(path.read_bytes()) + _OOM_SCORE_STEP, _OOM_SCORE_MAX)
+        path.write_bytes(b"%d" % score)
+
+
 def start_process() -> tuple[SpawnedProcess, socket.socket]:
     """Start `child_main.py` in a new session, and return the process and the agent's end of its socket."""
     agent_end, child_end = socket.socketpair()
     with child_end:
         descriptor = child_end.fileno()
         process = SpawnedProcess(
-            [sys.executable, "-I", "-u", "-c", _BOOT, str(ROOT), str(descriptor), str(os.getpid())],
+            [sys.executable, *PYTHON_OPTIONS, "-c", _BOOT, str(ROOT), str(descriptor), str(os.getpid())],
             pass_fds=(descriptor,),
             stdin=subprocess.DEVNULL,
             # A function's output goes to stderr, together with the agent's log.
@@ -68,5 +88,6 @@ def start_process() -> tuple[SpawnedProcess, socket.socket]:
             start_new_session=True,
             env=build_function_environment(),
         )
+    raise_oom_score(process.pid)
     agent_end.setblocking(False)
     return process, agent_end

@@ -77,7 +77,7 @@ def _kill_if_frozen(function: FunctionProcess, now_s: float, timeout_s: float) -
     # The process may only have been suspended along with the agent.
     if now_s - function.frozen_since_s >= REPORT_INTERVAL_S:
         if (totals := function.totals) is not None and not function.timeout_error:
-            # The process cannot report this call itfunction.
+            # The process cannot report this call itself.
             totals.calls += 1
             totals.failed += 1
         function.kill_for_timeout("")

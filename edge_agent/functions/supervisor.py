@@ -64,6 +64,8 @@ from .stuck_calls import check_for_stuck_call, get_kill_time_s, kill_if_overdue
 __all__ = ["BatchToken", "FunctionSource", "FunctionSupervisor", "SubmitBatch"]
 
 STOP_TIMEOUT_S = 2.0
+KILL_REPORTED_S = 600.0
+"""A killed function works again within a second, which is too soon for the server or a user to notice."""
 
 log = logging.getLogger("edgewater.functions")
 
@@ -221,6 +223,7 @@ class FunctionSupervisor:
         Wait at most `timeout_s` for activity.
         """
         now_s = self._clock.monotonic_s()
+        self._failures.exits.forget_old_kills(now_s)
         self._start_and_kill(now_s)
 
         wait_s = min(timeout_s, self._time_until_next_deadline_s(now_s))
@@ -483,7 +486,10 @@ class FunctionSupervisor:
         return join_problems(f"function {label}: {error}" for label, error in errors if error)
 
     def _get_problem(self, function: FunctionProcess) -> str:
-        return function.problem or self._reloads.problem(function.source)
+        problem = function.problem or self._reloads.problem(function.source)
+        if not problem and self._clock.monotonic_s() - function.last_kill_s < KILL_REPORTED_S:
+            return f"restarted ({function.last_kill})"
+        return problem
 
     def describe_functions(self) -> list[FunctionEntry]:
         """Return each function's entry for the status file."""

@@ -25,6 +25,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from edge_agent.functions.exit_causes import describe_exit_status
 from edge_agent.functions.loader import check_syntax
 from edgewater.errors import RejectError, StopError
 from edgewater.scripts.header import ScriptHeader, read_header
@@ -172,7 +173,7 @@ def check_functions_load(
                 timeout=LOAD_TIMEOUT_S,
                 check=False,
             )
-            reason = result.returncode and (result.stdout.strip() or f"its process ended with {result.returncode}")
+            reason = result.returncode and (result.stdout.strip() or describe_exit_status(result.returncode))
         except subprocess.TimeoutExpired:
             reason = f"it is still loading after {LOAD_TIMEOUT_S:g} s"
         if reason and file.must_pass_checks:

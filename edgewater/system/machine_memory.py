@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from functools import cache
 from pathlib import Path, PurePosixPath
 
-__all__ = ["read_memory_bytes"]
+__all__ = ["count_oom_kills", "has_memory_controller", "read_memory_bytes", "read_memory_limit", "read_physical_memory"]
 
 _WINDOWS_BYTES = 8 * 1024**3
 """The memory that a laptop with Windows is assumed to have, because the standard library cannot tell."""
@@ -16,16 +16,48 @@ _WINDOWS_BYTES = 8 * 1024**3
 @cache
 def read_memory_bytes(root: Path = Path("/")) -> int:
     """Return the smallest of the physical memory and the limits of this process's control groups."""
-    texts = [_read_or_empty(path).strip() for path in _list_limit_files(root)]
-    limits = [int(text) for text in texts if text.isdecimal()]  # A group without a limit says "max".
+    return read_memory_limit(root) or read_physical_memory()
+
+
+def read_physical_memory() -> int:
+    """Return the machine's memory in bytes."""
     if not hasattr(os, "sysconf"):
         return _WINDOWS_BYTES
-    return min([*limits, os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")])
+    return os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
 
 
-def _list_limit_files(root: Path) -> Iterator[Path]:
+def read_memory_limit(root: Path = Path("/"), pid: int | str = "self") -> int | None:
+    """Return the smallest limit of a process's control groups, or None if none is within the physical memory."""
+    texts = [_read_or_empty(path).strip() for path in _list_limit_files(root, pid)]
+    limits = [int(text) for text in texts if text.isdecimal()]  # A group without a limit says "max".
+    if limits and min(limits) <= read_physical_memory():
+        return min(limits)
+    return None
+
+
+def has_memory_controller(root: Path = Path("/")) -> bool:
+    """Return True if control groups can limit memory. Raspberry Pi OS switches that off."""
+    controllers = _read_or_empty(root / "sys/fs/cgroup/cgroup.controllers").split()
+    return "memory" in controllers or (root / "sys/fs/cgroup/memory").is_dir()
+
+
+def count_oom_kills(root: Path = Path("/")) -> int:
+    """Return the kernel's count of kills for lack of memory, in this control group or else on the whole machine."""
+    paths = []
+    for limit_file in _list_limit_files(root, "self"):
+        paths += [limit_file.with_name("memory.events"), limit_file.with_name("memory.oom_control")]
+
+    for path in (*paths, root / "proc/vmstat"):
+        for line in _read_or_empty(path).splitlines():
+            name, _, count = line.partition(" ")
+            if name == "oom_kill":
+                return int(count)
+    return 0
+
+
+def _list_limit_files(root: Path, pid: int | str) -> Iterator[Path]:
     """Yield the limit files of the process's groups and their ancestors, in both versions of control groups."""
-    for line in _read_or_empty(root / "proc/self/cgroup").splitlines():
+    for line in _read_or_empty(root / f"proc/{pid}/cgroup").splitlines():
         _, controllers, group = line.split(":", 2)
         if not controllers:
             mount = "sys/fs/cgroup"

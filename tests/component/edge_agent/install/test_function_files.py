@@ -114,7 +114,7 @@ def test_included_files_are_installed_but_not_run_and_go_when_no_longer_included
     ("body", "reason"),
     [
         ("print('noise')\nimport missing_package", "No module named 'missing_package' (sensor.py:7); name its package"),
-        ("import os\nos._exit(7)", "its process ended with 7"),
+        ("import os\nos._exit(7)", "ended with status 7"),
     ],
 )
 def test_file_that_cannot_load_is_reported_and_replaces_nothing(device: Device, body: str, reason: str) -> None:

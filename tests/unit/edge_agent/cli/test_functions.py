@@ -87,7 +87,7 @@ class TestCheck:
             ("from edge_agent import every\n@every\ndef f(): pass\n", "as @every(10)"),
             ("from edge_agent import every\n@every(1)\ndef f(x): pass\n", "bad.py:2: function f takes 1 argument,"),
             ("from edge_agent import on_stream\n@on_stream('readings')\ndef f(x): pass\n", "forever"),
-            ("import os\nos._exit(4)\n", "exited with status 4 while loading"),
+            ("import os\nos._exit(4)\n", "cannot load: ended with status 4"),
             ("import sys\nsys.exit(4)\n", "bad.py:2: SystemExit: 4"),
             ("x = '\0'\n", "bad.py"),
         ],

@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import logging
+import os
+import signal
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from edge_agent.functions import exit_causes
 from edge_agent.functions.failure_log import TRACEBACK_BYTES_MAX, TRACEBACK_LINES_MAX
 from edge_agent.functions.fork_server_client import ForkServerClient
 from edge_agent.functions.process_handle import RESTART_MAX_S
+from edge_agent.functions.supervisor import KILL_REPORTED_S
 from edge_agent.functions.tracebacks import TRACEBACKS_MAX
 from edge_agent.install import hardware
 from tests.support.services.function_device import Device
@@ -138,3 +142,79 @@ def test_local_file_has_its_output_captured_and_the_secrets_of_its_config_masked
     assert output == ["plc-7 ***"]
     assert list_tracebacks(caplog)[0].endswith("x***")
     assert "hunt" not in caplog.text
+
+
+VICTIM = """
+import ctypes, resource, signal, sys
+resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+signal.signal(signal.SIGUSR1, lambda *_: sys.exit("outside of a call"))
+@on_topic('in')
+def meter(message):
+    1 / int(message.payload)
+    {action}
+"""
+KILL = "os.kill(os.getpid(), 9)"
+
+
+@pytest.mark.parametrize(
+    ("action", "cause"),
+    [
+        (KILL, "killed by SIGKILL"),
+        (f"{KILL} if os.fork() else time.sleep(600)", "killed by SIGKILL"),
+        ("ctypes.string_at(0)", "crashed with SIGSEGV in native code"),
+        ("os._exit(1)", "ended with status 1"),
+    ],
+)
+def test_exit_names_its_cause_and_not_an_earlier_error(device: Device, action: str, cause: str) -> None:
+    device.start(VICTIM.format(action=action))
+    device.publish(0, 1)
+
+    device.wait(lambda: device.state("meter")["state"] == "waiting")
+    assert device.supervisor.problem == f"function meter: {cause}"
+
+
+def test_error_outside_of_a_call_is_the_cause_of_the_exit(device: Device) -> None:
+    device.start(VICTIM.format(action=""))
+    process_messages(device, 1)
+    os.kill(device.state("meter")["pid"], signal.SIGUSR1)
+
+    device.wait(lambda: device.state("meter")["state"] == "waiting")
+    assert "SystemExit: outside of a call" in device.supervisor.problem
+
+
+@pytest.mark.parametrize(("samples", "cause"), [(1, "killed for lack of memory"), (2, "killed by SIGKILL")])
+def test_kill_is_blamed_on_memory_only_after_a_recent_oom_kill_and_outlasts_the_restart(
+    device: Device, monkeypatch: pytest.MonkeyPatch, samples: int, cause: str
+) -> None:
+    monkeypatch.setattr(exit_causes, "count_oom_kills", lambda: 7)
+    device.start(VICTIM.format(action=""))
+    monkeypatch.setattr(exit_causes, "count_oom_kills", lambda: 8)
+    for _ in range(samples):
+        device.clock.advance(exit_causes.SAMPLE_INTERVAL_S)
+        device.poll()
+
+    os.kill(device.state("meter")["pid"], signal.SIGKILL)
+    device.wait(lambda: device.state("meter")["state"] == "waiting")
+    device.clock.advance(RESTART_MAX_S)
+    device.publish(1)
+    device.wait(lambda: "restarted" in device.supervisor.problem)
+    assert cause in device.supervisor.problem
+
+    device.clock.advance(KILL_REPORTED_S)
+    assert device.supervisor.problem == ""
+
+
+def test_kernel_prefers_to_kill_a_function_over_the_agent(device: Device) -> None:
+    device.start(METER)
+    own_score = int(Path("/proc/self/oom_score_adj").read_text())
+    score = int(Path(f"/proc/{device.state('meter')['pid']}/oom_score_adj").read_text())
+    assert score == min(own_score + 500, 1000)
+
+
+def test_import_error_names_packages_for_another_python(device: Device) -> None:
+    (device.folder / "native-1.dist-info").mkdir()
+    (device.folder / "native-1.dist-info" / "WHEEL").write_text("Tag: cp39-cp39-linux_aarch64\n")
+    device.create("import native")
+
+    device.wait(lambda: device.supervisor.fatal_load_error)
+    assert "its packages are for Python 3.9" in device.supervisor.problem
