@@ -93,6 +93,8 @@ def add_install_command(subcommands: argparse._SubParsersAction[argparse.Argumen
     _add_opt_in(parser, "accept-deployments", "run the functions that `edgewater deploy` sends from now on")
     _add_opt_in(parser, "accept-upgrades", "also run the agents that `edgewater deploy BUNDLE.pyz` sends")
     _add_opt_in(parser, "hardware", "let functions use GPIO, I2C, SPI, serial ports, cameras, CAN and Bluetooth")
+    _add_opt_in(parser, "microphones", "let functions record and play sound (the group audio)")
+    _add_opt_in(parser, "barcode-scanners", "let functions read barcode scanners, and every keyboard (the group input)")
     _add_opt_in(parser, "once", "on a battery: call each function once, at boot and every --send-interval-s")
 
     parser.add_argument("--no-check", action="store_true", help="do not try to load the function files first")
@@ -117,6 +119,20 @@ def _choose_opt_in(*, accept: bool, decline: bool) -> bool | None:
     if accept:
         return True
     return None
+
+
+def _choose_grants(arguments: argparse.Namespace) -> dict[str, bool]:
+    """Return the named grants that change. `--no-hardware` takes back all that are not given with it."""
+    from edge_agent.install.hardware import NAMED_GRANTS
+
+    grants = {}
+    for name in NAMED_GRANTS:
+        attribute = name.replace("-", "_")
+        if getattr(arguments, attribute):
+            grants[name] = True
+        elif getattr(arguments, f"no_{attribute}") or arguments.no_hardware:
+            grants[name] = False
+    return grants
 
 
 def _read_token(argument: str) -> str:
@@ -254,6 +270,7 @@ def _build_install_options(arguments: argparse.Namespace, layout: InstallLayout)
         send_interval_s=link.send_interval_s,
         sets_link=has_link_option or bool(link.proxy or link.send_interval_s),
         hardware=_choose_opt_in(accept=arguments.hardware, decline=arguments.no_hardware),
+        grants=_choose_grants(arguments),
         once=_choose_opt_in(accept=arguments.once, decline=arguments.no_once),
         discard=arguments.discard,
         keep_settings=installed is not None,

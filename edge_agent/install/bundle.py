@@ -43,7 +43,9 @@ Copy that folder here, and name only the Python version of your devices:
 For Raspberry Pi OS, you can try PIP_EXTRA_INDEX_URL=https://www.piwheels.org/simple instead."""
 
 
-def _download_wheels(wheel: Path, tags: tuple[str, ...], python: str, folder: Path, platform: str) -> None:
+def _download_wheels(wheel: Path, python: str, folder: Path, platform: str, preferred: list[str]) -> None:
+    """Download the dependencies of `wheel`, in the `preferred` versions if pip finds those."""
+    _, tags = PLATFORMS[platform]
     command = [
         sys.executable,
         "-P",
@@ -59,10 +61,13 @@ def _download_wheels(wheel: Path, tags: tuple[str, ...], python: str, folder: Pa
         *(f"--platform={tag}" for tag in tags),
         "--dest",
         str(folder),
+        *preferred,
         str(wheel),
     ]
     result = subprocess.run(command, capture_output=True, text=True, timeout=_PIP_TIMEOUT_S, check=False)
-    if result.returncode != 0:
+    if result.returncode != 0 and preferred:
+        _download_wheels(wheel, python, folder, platform, [])
+    elif result.returncode != 0:
         stderr = result.stderr.strip()[-600:]
         hint = "see pip's output above"
         if "No module named pip" in stderr:
@@ -79,12 +84,17 @@ def build_bundle(program: ProgramFiles, platform: str, pythons: tuple[str, ...],
 
     If `out` is a folder, the file is named after the version and platform.
     """
-    machine, tags = PLATFORMS[platform]
+    machine, _ = PLATFORMS[platform]
     for python in pythons:
         if not python.replace(".", "", 1).isdecimal() or "." not in python:
             raise SettingsError(f"--python {python} is not a version; write 3.11, or several separated by commas")
     if out.is_dir():
         out /= f"edgewater-{program.version}-{platform}.pyz"
+
+    # An installed agent can switch to a newer Python only if both have the same release of msgspec.
+    has_local_wheels = machine == open_bundle.machine_architecture() and THIS_PYTHON in pythons
+    preferred = [f"msgspec=={program.msgspec_version}"] if has_local_wheels else []
+
     with tempfile.TemporaryDirectory(prefix="edgewater-bundle-") as temporary_folder:
         edgewater_wheel = write_wheel(program, "edgewater", Path(temporary_folder))
         contents: dict[str, dict[str, str]] = {}
@@ -96,7 +106,7 @@ def build_bundle(program: ProgramFiles, platform: str, pythons: tuple[str, ...],
                 for distribution in DISTRIBUTIONS:
                     write_wheel(program, distribution, folder)
             else:
-                _download_wheels(edgewater_wheel, tags, python, folder, platform)
+                _download_wheels(edgewater_wheel, python, folder, platform, preferred)
             wheel_data = {path.name: path.read_bytes() for path in sorted(folder.glob("*.whl"))}
             contents[python] = {wheel: hashlib.sha256(data).hexdigest() for wheel, data in wheel_data.items()}
             # Wheels are keyed by digest, because two Python versions may have different wheels with the same name.

@@ -106,6 +106,8 @@ class DeviceEvidence:
     skipped: tuple[str, ...] = field(default=())
     deployments: DeploymentEvidence | None = None
     """None if the device does not accept deployments."""
+    python: Finding | None = None
+    memory: Finding | None = None
     timer: Finding | None = None
     """The state of a device that runs on a timer, and so has no running agent."""
     functions: FunctionEvidence = field(default_factory=FunctionEvidence)
@@ -120,6 +122,7 @@ def evaluate_device(evidence: DeviceEvidence) -> Iterator[Finding]:
     """Yield all findings, with causes before their effects, so that the first failure is the one to fix first."""
     yield _check_clock(evidence)
     yield _check_disk(evidence)
+    yield from filter(None, (evidence.memory, evidence.python))
     yield _check_permissions(evidence)
     if evidence.unsafe_command:
         yield _describe_unsafe_command(evidence)

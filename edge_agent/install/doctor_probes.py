@@ -54,6 +54,7 @@ from edgewater.tls.sockets import start_tls
 from . import launch
 from .doctor_checks import BrokerEvidence, DeploymentEvidence, DeviceEvidence
 from .doctor_functions import probe_functions
+from .doctor_system import check_memory, check_python
 from .once import check_timer
 from .paths import USER, InstallLayout
 from .steps import is_systemd_running, look_up_user
@@ -105,6 +106,8 @@ def collect_device_evidence(layout: InstallLayout) -> DeviceEvidence:
         spool_problem=problem,
         spool_bytes_max=settings.spool_bytes_max,
         **_summarize_backlog(view),
+        python=check_python(layout),
+        memory=check_memory(layout, status.pid if running else None) if layout.root is None else None,
         timer=check_timer(layout) if layout.runs_once else None,
         functions=probe_functions(
             layout.resolve(layout.functions), status.functions, is_current=running or layout.runs_once

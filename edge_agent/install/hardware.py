@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Mapping
 from pathlib import Path
 
 from edge_agent.working_folder import WORK_VARIABLE
@@ -11,12 +12,18 @@ from edge_agent.working_folder import WORK_VARIABLE
 from .paths import USER, InstallLayout, system_layout, user_layout
 from .steps import look_up_groups, look_up_user
 
-__all__ = ["ADDRESS_FAMILIES", "explain_hardware_error", "find_hardware_groups"]
+__all__ = ["ADDRESS_FAMILIES", "NAMED_GRANTS", "explain_hardware_error", "find_hardware_groups", "find_named_groups"]
 
 ADDRESS_FAMILIES = ("AF_CAN", "AF_BLUETOOTH")
 _GROUPS = ("gpio", "i2c", "spi", "dialout", "plugdev", "video", "render", "bluetooth")
 """On Debian and Raspberry Pi OS, serial ports belong to dialout, USB adapters to plugdev and cameras to video."""
+NAMED_GRANTS = {"microphones": "audio", "barcode-scanners": "input"}
+"""The options for groups that `--hardware` leaves out, because they can record a room or read every keyboard."""
 
+_NAMED_GRANT_ERRORS = {
+    "microphones": re.compile(r"/dev/snd|PortAudioError|ALSAAudioError|No Default Input Device|Invalid input device"),
+    "barcode-scanners": re.compile(r"/dev/input"),
+}
 _FAMILY_ERROR = re.compile(r"Address family not supported")
 _DEVICE_ERROR = re.compile(
     r"""
@@ -36,18 +43,34 @@ def find_hardware_groups(root: Path | None) -> dict[str, int]:
     return {name: existing[name] for name in _GROUPS if name in existing}
 
 
+def find_named_groups(layout: InstallLayout, changes: Mapping[str, bool]) -> dict[str, int]:
+    """Return the ids of the existing groups of NAMED_GRANTS that the installation has once `changes` are made."""
+    existing = look_up_groups(layout.root)
+    groups = {}
+    for name, group in NAMED_GRANTS.items():
+        is_granted = changes.get(name, layout.locate_grant_marker(name).is_file())
+        if is_granted and group in existing:
+            groups[group] = existing[group]
+    return groups
+
+
 def explain_hardware_error(text: str) -> str:
     """Return advice if the installed service may have caused a function's error, and otherwise ""."""
     is_about_family = _FAMILY_ERROR.search(text) is not None
     is_about_device = _DEVICE_ERROR.search(text) is not None
     is_about_permission = _PERMISSION_ERROR.search(text) is not None
-    if not (is_about_family or is_about_device or is_about_permission):
+    grant = next((name for name, pattern in _NAMED_GRANT_ERRORS.items() if pattern.search(text)), "")
+    if not (grant or is_about_family or is_about_device or is_about_permission):
         return ""
 
     layout = _find_own_installation()
     if layout is None:
         return ""
 
+    if grant:
+        if layout.system and not layout.locate_grant_marker(grant).is_file():
+            return f"to grant access, run `sudo edgewater agent install --{grant}` on the device"
+        return ""
     if layout.has_hardware:
         if layout.system and is_about_device and is_about_permission:
             return "--hardware grants only the devices of groups such as gpio, i2c, spi, dialout and video"

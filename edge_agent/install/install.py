@@ -26,7 +26,7 @@ from . import launch
 from .certificate import copy_identity, install_requested_certificate, request_with_join_token, request_with_token
 from .device_change import find_device_change
 from .function_files import activate_functions, check_functions_load, stage_functions
-from .hardware import find_hardware_groups
+from .hardware import NAMED_GRANTS, find_hardware_groups, find_named_groups
 from .options import InstallOptions, get_identity_setting, read_installed_settings
 from .paths import USER, InstallLayout
 from .program_files import ProgramFiles, install_version, render_wrapper_script
@@ -187,6 +187,7 @@ def _function_preparation_steps(
             existing = None  # A later step replaces these settings.
         config = existing.function_config if existing else ""
         groups = list(find_hardware_groups(None).values()) if options.will_have_hardware(layout) else []
+        groups += find_named_groups(layout, options.grants).values()
         options.load_failures.extend(check_functions_load(options.functions, folder, python, owner(), config, groups))
 
     # Below another root, the files are meant for another machine's packages and hardware.
@@ -199,6 +200,8 @@ def _service_steps(
 ) -> Iterator[InstallAction]:
     if options.hardware is not None:
         yield _hardware_step(layout, grant=options.hardware)
+    for name, grant in options.grants.items():
+        yield _named_grant_step(layout, name, grant=grant)
 
     if options.once is not None:
         once = options.once
@@ -224,6 +227,18 @@ def _hardware_step(layout: InstallLayout, *, grant: bool) -> InstallAction:
         says += f", and the devices of these groups: {', '.join(find_hardware_groups(layout.root)) or 'none'}"
     text = "While this file exists, `edgewater agent install` grants the agent the usual hardware.\n"
     return InstallAction(says, lambda: write_file(marker, text, 0o644))
+
+
+def _named_grant_step(layout: InstallLayout, name: str, *, grant: bool) -> InstallAction:
+    marker = layout.locate_grant_marker(name)
+    if not grant:
+        return InstallAction(f"take back --{name}: remove {marker}", lambda: _remove_marker(marker))
+
+    devices = f"all devices of the group {NAMED_GRANTS[name]}"
+    if NAMED_GRANTS[name] == "input":
+        devices += ", including every keyboard"
+    text = f"While this file exists, `edgewater agent install` grants the agent {devices}.\n"
+    return InstallAction(f"grant {devices}", lambda: write_file(marker, text, 0o644))
 
 
 def _set_once(layout: InstallLayout, owner: FileOwner | None, *, once: bool) -> None:
@@ -311,7 +326,8 @@ def _activate_version(layout: InstallLayout, version: str) -> None:
     (program / launch.TRIAL).unlink(missing_ok=True)
     launch.switch_version(program, version)
     write_file(layout.resolve(layout.launcher), Path(launch.__file__).read_text("utf-8"), 0o644)
-    write_file(layout.resolve(layout.command), render_wrapper_script(layout.current / "bin" / "python3"), 0o755)
+    wrapper = render_wrapper_script(layout.current / "bin" / "python3", layout.launcher)
+    write_file(layout.resolve(layout.command), wrapper, 0o755)
 
 
 def _create_folders(layout: InstallLayout, spool: Path, owner: FileOwner | None) -> None:

@@ -9,6 +9,10 @@ so it works even if a new version does not.
         Replaces this process with the agent. It accepts deployments only if the file ACCEPT_DEPLOYMENTS is beside
         SETTINGS. That is a file and not a setting, because older agents refuse to start with an unknown setting.
         Likewise, the file ONCE selects `--once`.
+    launch.py command PROGRAM ARGUMENT...
+        Replaces this process with the current version's `edgewater` command.
+
+After a system upgrade has replaced Python, `find_python` chooses one that still runs the agent. Nothing is installed.
 
 `edgewater agent upgrade` starts a trial by writing PROGRAM/trial.json. During a trial, `run` forks a watcher that polls
 the agent's status file. Once a bridge has answered and the functions that worked before work again, the watcher writes
@@ -37,6 +41,7 @@ import contextlib
 import hashlib
 import json
 import os
+import re
 import select
 import shutil
 import signal
@@ -52,6 +57,7 @@ __all__ = [
     "FOLDER_SUFFIX",
     "LAUNCH_VARIABLE",
     "ONCE",
+    "REINSTALL_ADVICE",
     "REPLACED_PREFIX",
     "REQUEST",
     "TRIAL",
@@ -61,8 +67,10 @@ __all__ = [
     "choose_agent",
     "choose_version",
     "conclude_trial",
+    "describe_python_change",
     "find_agents_folder",
     "find_problem",
+    "find_python",
     "main",
     "prepare",
     "read_json",
@@ -93,6 +101,9 @@ FOLDER_SUFFIX = ".d"
 """`boiler.py` links into the folder `boiler.d` if it has included files or packages."""
 REPLACED_PREFIX = ".old-"
 """While `boiler.d` is being replaced, the previous folder is `.old-boiler.d`."""
+REINSTALL_ADVICE = (
+    "run the install line again (`edgewater enroll` prints one on the server), or a new bundle's `install`"
+)
 _JSON_MODE = 0o644
 """`prepare` runs as root with the unit's umask, and `run` must read its trial. `upgrade` looks for this name."""
 _SYS_PIDFD_SEND_SIGNAL = 424
@@ -113,6 +124,9 @@ _EMPTY_RECORD: Mapping[str, Any] = {"id": "", "tries": 0, "state": "", "reason":
 _STARTS = "starts"
 """Counts the starts since the last good run. It is in RUN, so a power cut is no failed start and wears nothing."""
 _GOOD_RUN_S = 600.0
+# The current version may predate `edgewater.cli`, so the old module name is used.
+# Without -P, `sudo edgewater` would run modules of the current folder as root.
+_CLI_ARGUMENTS = ("-P", "-m", "edge_agent.cli")
 
 
 def choose_version(trial: Mapping[str, Any], verdict: Mapping[str, Any]) -> tuple[str, dict[str, Any]]:
@@ -219,6 +233,45 @@ def prepare(program: Path, state: Path) -> None:
         print(
             f"version {trial['new']} {updated['state']}; {version} runs {updated['reason']}".rstrip(), file=sys.stderr
         )
+
+
+# -- a system whose Python has changed -------------------------------------------------------------------------
+
+
+def find_python(environment: Path) -> Path | None:
+    """Return an interpreter that `environment` has packages for: the system's, or else the one it was made with."""
+    for link in (environment / "bin" / "python3", *environment.glob("bin/python3.*")):
+        name = link.resolve().name
+        if not re.fullmatch(r"python3\.\d+", name):
+            return link  # Its version is unknown, so it has to be tried.
+        if link.exists() and (environment / "lib" / name).is_dir():
+            return link
+    return None
+
+
+def describe_python_change(environment: Path) -> str:
+    """Name the system's Python and the one that `environment` was made with."""
+    new = (environment / "bin" / "python3").resolve().name
+    old = ", ".join(path.name for path in environment.glob("lib/python3.*") if not path.is_symlink())
+    return f"the system's Python is now {new}, and the agent was installed for {old}"
+
+
+def _require_python(environment: Path) -> Path:
+    """Return the interpreter for `environment`, or exit with advice."""
+    python = find_python(environment)
+    if python is None:
+        change = describe_python_change(environment)
+        sys.exit(f"edgewater: {change}. Its settings, key and unsent rows are intact; {REINSTALL_ADVICE}")
+    if python.name != "python3":
+        change = describe_python_change(environment)
+        print(f"warning: {change}. Before {python.resolve()} is removed, {REINSTALL_ADVICE}", file=sys.stderr)
+    return python
+
+
+def _has_lost_python(folder: Path) -> bool:
+    """Return True if no Python runs the newest downloaded agent. Once it is deleted, the controller sends it again."""
+    passed = read_record(folder)["passed"]
+    return bool(passed) and find_python(folder / passed[0]) is None
 
 
 # -- judging a trial -------------------------------------------------------------------------------------------
@@ -382,7 +435,7 @@ def find_agents_folder(program: Path, state: Path, settings: Path) -> Path | Non
         folder = state / AGENTS / hashlib.sha256(installation).hexdigest()[:16]
     for path in (state / AGENTS).glob("*"):
         # The agent deletes its request when the deployment is removed.
-        if path != folder or not (path / REQUEST).exists():
+        if path != folder or not (path / REQUEST).exists() or _has_lost_python(path):
             # Without its record, what is left after a power cut is never started.
             with contextlib.suppress(OSError):
                 (path / RECORD).unlink()
@@ -471,8 +524,8 @@ def choose_agent(folder: Path, run: Path, now_s: float) -> tuple[dict[str, Any],
     return {"folder": str(folder), "agent": agents[position], "is_fallback": position > 0}, {}
 
 
-def _select_python(program: Path, state: Path, run: Path, settings: Path, local_trial_s: float) -> Path:
-    """Return the Python of the agent to start. Set LAUNCH_VARIABLE, and watch the trial of a downloaded agent."""
+def _select_environment(program: Path, state: Path, run: Path, settings: Path, local_trial_s: float) -> Path:
+    """Return the folder of the agent to start. Set LAUNCH_VARIABLE, and watch the trial of a downloaded agent."""
     environment = program / CURRENT
     if (folder := find_agents_folder(program, state, settings)) is not None:
         launch: dict[str, Any] = {"folder": str(folder), "wait_s": local_trial_s}
@@ -483,7 +536,7 @@ def _select_python(program: Path, state: Path, run: Path, settings: Path, local_
             if trial:
                 _fork_watcher(run, trial, lambda reason: conclude_trial(folder, trial, reason))
         os.environ[LAUNCH_VARIABLE] = json.dumps(launch)
-    return environment / "bin" / "python3"
+    return environment
 
 
 # -- starting the agent ----------------------------------------------------------------------------------------
@@ -502,10 +555,12 @@ def run(program: Path, state: Path, run_dir: Path, settings: Path, functions: Pa
         _fork_watcher(run_dir, trial, record_verdict)
     command = agent_command(program, run_dir, settings, functions)
     try:
-        command[0] = str(_select_python(program, state, run_dir, settings, local_trial_s))
+        python = _require_python(_select_environment(program, state, run_dir, settings, local_trial_s))
     except Exception as error:  # noqa: BLE001 - nothing that the agent's user has written may keep the agent from starting
         record_clean_stop(run_dir)
         print(f"no downloaded agent can be chosen ({error!r}); starting the installed one", file=sys.stderr)
+        python = _require_python(program / CURRENT)
+    command[0] = str(python)
     os.execv(command[0], command)  # noqa: S606 - paths of the unit, no shell wanted
 
 
@@ -516,10 +571,7 @@ def agent_command(program: Path, run_dir: Path, settings: Path, functions: Path)
     accepts = can_deploy and settings.with_name(ACCEPT_DEPLOYMENTS).is_file()
     return [
         str(program / CURRENT / "bin" / "python3"),
-        "-P",
-        "-m",
-        # The current version may predate `edgewater.cli`, so the old module name is used.
-        "edge_agent.cli",
+        *_CLI_ARGUMENTS,
         "agent",
         "run",
         "--config",
@@ -542,7 +594,11 @@ def _follow_own_link(path: Path) -> Path:
 
 
 def main(arguments: list[str]) -> None:
-    """Run `prepare` or `run` with the paths in the remaining arguments."""
+    """Run `command`, `prepare` or `run` with the remaining arguments."""
+    if arguments[0] == "command":
+        python = _require_python(Path(arguments[1], CURRENT))
+        os.execv(python, [str(python), *_CLI_ARGUMENTS, *arguments[2:]])  # noqa: S606 - no shell wanted
+
     folders = [Path(argument) for argument in arguments[1:]]
     if arguments[0] == "prepare":
         prepare(*folders)

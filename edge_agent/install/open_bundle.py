@@ -56,6 +56,21 @@ def unpack_wheel(wheel: Path, folder: Path) -> None:
         file.extractall(folder)
 
 
+def _select_spare_wheels(pythons: dict[str, dict[str, str]], python: str) -> dict[str, str]:
+    """Return the builds of the same releases for newer Pythons, with which the agent outlasts a system upgrade."""
+    own_wheels = pythons[python]
+    releases = [name.split("-")[:2] for name in own_wheels]
+
+    spare_wheels = {}
+    for version, wheels in pythons.items():
+        if int(version.partition(".")[2]) <= int(python.partition(".")[2]):
+            continue
+        for name in sorted(wheels.keys() - own_wheels.keys()):
+            if name.split("-")[:2] in releases:
+                spare_wheels[name] = wheels[name]
+    return spare_wheels
+
+
 def unpack_bundle(bundle: Path, folder: Path, python: str) -> None:
     """Unpack the packages for a Python version such as "3.11" into `folder`, laid out like site-packages."""
     try:
@@ -72,7 +87,8 @@ def unpack_bundle(bundle: Path, folder: Path, python: str) -> None:
                     f"{bundle.name} is for Python {', '.join(contents['pythons'])}, and this is {python}; "
                     + _suggest_bundle(python)
                 )
-            for name, digest in wheels.items():
+            # The wheels for this Python come last, so only the compiled modules of the spare ones remain.
+            for name, digest in (_select_spare_wheels(contents["pythons"], python) | wheels).items():
                 data = file.read(f"wheels/{digest}")
                 if hashlib.sha256(data).hexdigest() != digest:
                     raise BundleError(f"{bundle.name} is damaged: {name} has the wrong checksum; copy it again")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -15,7 +15,9 @@ from edgewater.tls.identity import CERTIFICATE
 from edgewater.tls.join_token import JoinToken
 
 from .function_files import FunctionFile
+from .hardware import NAMED_GRANTS
 from .paths import InstallLayout
+from .steps import look_up_groups
 
 __all__ = ["InstallOptions", "get_identity_setting", "read_installed_settings", "validate_install_options"]
 
@@ -41,6 +43,8 @@ class InstallOptions:
     accept_upgrades: bool | None = None
     hardware: bool | None = None
     once: bool | None = None
+    grants: Mapping[str, bool] = field(default_factory=dict)
+    """The NAMED_GRANTS to give or to take back. The others stay as they are."""
     proxy: str = field(default="", repr=False)
     send_interval_s: float = 0.0
     sets_link: bool = False
@@ -88,6 +92,7 @@ def validate_install_options(options: InstallOptions, layout: InstallLayout, *, 
     if not options.spool.is_absolute():
         raise SettingsError(f"--dir {options.spool} is not an absolute path; start it with /")
 
+    _check_grants_can_work(options, layout)
     if options.will_run_once(layout):
         _check_once_can_work(options, layout)
     if options.accept_deployments and not _will_have_certificate(options, layout):
@@ -96,6 +101,18 @@ def validate_install_options(options: InstallOptions, layout: InstallLayout, *, 
         )
     if options.accept_upgrades:
         _check_upgrades_can_work(options, layout)
+
+
+def _check_grants_can_work(options: InstallOptions, layout: InstallLayout) -> None:
+    for name, group in NAMED_GRANTS.items():
+        if not options.grants.get(name):
+            continue
+        if not layout.system:
+            raise SettingsError(
+                f"a user's agent has your groups; leave out --{name}, run `sudo adduser $USER {group}` and reboot"
+            )
+        if group not in look_up_groups(layout.root):
+            raise SettingsError(f"--{name} needs the group {group}, which this system lacks; install udev")
 
 
 def _check_once_can_work(options: InstallOptions, layout: InstallLayout) -> None:

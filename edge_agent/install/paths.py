@@ -84,6 +84,10 @@ class InstallLayout:
     def has_hardware(self) -> bool:
         return self.resolve(self.hardware_marker).is_file()
 
+    def locate_grant_marker(self, name: str) -> Path:
+        """Return the actual location of the file that records an option such as `--microphones`."""
+        return self.resolve(self.settings.with_name(name))
+
     @property
     def once_marker(self) -> Path:
         """The file that makes the launcher start the agent with `--once`."""

@@ -17,6 +17,7 @@ import base64
 import hashlib
 import os
 import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -51,9 +52,7 @@ _COMPILED_PACKAGES = ("edge_agent", "edgewater", "msgspec", "paho")
 _RUNS_WITHOUT_SERVER = "edgewater/server_packages.py"
 """A version without this file expects all of its packages, and is installed whole."""
 _EXTRA_FIELD = re.compile(rb"^(?:Provides-Extra:|Requires-Dist:.*\bextra ==).*\n", re.MULTILINE)
-# The current version may predate `edgewater.cli`, so the old module name is used.
-# Without -P, `sudo edgewater` would run modules of the current folder as root.
-_WRAPPER_SCRIPT = "#!/bin/sh\nexec '{python}' -P -m edge_agent.cli \"$@\"\n"
+_EXTENSION = re.compile(r"(?P<module>.+)\.cpython-3(?P<minor>\d+)-[^/]+\.so")
 
 
 class ProgramFiles:
@@ -68,6 +67,7 @@ class ProgramFiles:
         if missing:
             raise StopError(f"the program is incomplete: {', '.join(missing)} missing; get a new copy")
         self.version = self._distributions["edgewater"].version
+        self.msgspec_version = self._distributions["msgspec"].version
 
     def files(self, name: str) -> Iterator[tuple[str, Path]]:
         """Yield each file of the distribution `name` as its path below site-packages and its current location."""
@@ -80,7 +80,17 @@ class ProgramFiles:
         if name == "edgewater" and not any(file.startswith("edge_agent/") for file, _ in entries):
             entries = [(file, path) for file, path in entries if ".dist-info/" in file]
             entries += _source_tree_files()
-        yield from entries
+        yield from (dict(entries) | _find_spare_extensions(entries)).items()
+
+
+def _find_spare_extensions(entries: Iterable[tuple[str, Path]]) -> dict[str, Path]:
+    """Return the compiled modules for all Python versions. No RECORD lists those that `unpack_bundle` has added."""
+    extensions = {}
+    for name, path in entries:
+        if match := _EXTENSION.fullmatch(path.name):
+            for spare in sorted(path.parent.glob(f"{match['module']}.cpython-3*.so")):
+                extensions[str(Path(name).with_name(spare.name))] = spare
+    return extensions
 
 
 def _source_tree_files() -> Iterator[tuple[str, Path]]:
@@ -163,6 +173,7 @@ def install_version(program: ProgramFiles, folder: Path, python: Path) -> Path:
     for name, path in _device_files(program).items():
         (packages / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copyfile(path, packages / name)
+    _link_other_pythons(new, packages, python)
     _compile_bytecode(python, packages)
     for path in new.rglob("*"):
         if not path.is_symlink():
@@ -176,6 +187,18 @@ def install_version(program: ProgramFiles, folder: Path, python: Path) -> Path:
     sync_folder(folder)
     shutil.rmtree(old, ignore_errors=True)
     return final
+
+
+def _link_other_pythons(environment: Path, packages: Path, python: Path) -> None:
+    """Prepare the choices that `launch.find_python` has after a system upgrade."""
+    own_name = packages.parent.name
+    (environment / "bin" / own_name).symlink_to(python.resolve())
+
+    for path in packages.rglob("*.so"):
+        if match := _EXTENSION.fullmatch(path.name):
+            library = environment / "lib" / f"python3.{match['minor']}"
+            if not library.exists():
+                library.symlink_to(own_name)
 
 
 def _compile_bytecode(python: Path, packages: Path) -> None:
@@ -193,9 +216,10 @@ def _compile_bytecode(python: Path, packages: Path) -> None:
         )
 
 
-def render_wrapper_script(python: Path) -> str:
-    """Return the text of the `edgewater` shell script, which runs the command with `python`."""
-    return _WRAPPER_SCRIPT.format(python=python)
+def render_wrapper_script(python: Path, launcher: Path) -> str:
+    """Return the text of the `edgewater` shell script. The launcher works even if `python` has been replaced."""
+    command = shlex.join([str(python), "-I", "-S", str(launcher), "command", str(launcher.parent)])
+    return f'#!/bin/sh\nexec {command} "$@"\n'
 
 
 def write_wheel(program: ProgramFiles, distribution: str, folder: Path) -> Path:

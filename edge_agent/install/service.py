@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from .hardware import find_hardware_groups
+from .hardware import find_hardware_groups, find_named_groups
 from .paths import InstallLayout
 from .steps import InstallAction, run_system_command, systemd_version, write_file
 from .systemd_unit import render_timer, render_unit
@@ -27,7 +27,15 @@ def read_unit_property(layout: InstallLayout, unit: Path, name: str) -> str:
 def write_units(layout: InstallLayout, python: Path, spool: Path, interval_s: float) -> None:
     """Write and enable the units that the layout's markers ask for. `interval_s` is the period of the timer."""
     hardware_groups = list(find_hardware_groups(layout.root)) if layout.has_hardware else None
-    text = render_unit(layout, python, spool, systemd_version(), hardware_groups=hardware_groups, once=layout.runs_once)
+    text = render_unit(
+        layout,
+        python,
+        spool,
+        systemd_version(),
+        hardware_groups=hardware_groups,
+        named_groups=list(find_named_groups(layout, {})),
+        once=layout.runs_once,
+    )
     write_file(layout.resolve(layout.unit), text, 0o644)
 
     if layout.runs_once:

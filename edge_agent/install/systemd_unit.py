@@ -6,17 +6,21 @@ sandbox for the usual hardware, and a drop-in (`systemctl edit edgewater-agent`)
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from pathlib import Path
 
 from edge_agent.working_folder import WORK_VARIABLE
+from edgewater.limits import MIB
+from edgewater.system.machine_memory import read_physical_memory
 
 from .hardware import ADDRESS_FAMILIES
 from .paths import USER, InstallLayout
 
-__all__ = ["MEMORY_MAX", "RESTART_BACKOFF_VERSION", "render_timer", "render_unit"]
+__all__ = ["MEMORY_BYTES_MIN", "RESTART_BACKOFF_VERSION", "render_timer", "render_unit"]
 
-MEMORY_MAX = "256M"
+MEMORY_BYTES_MIN = 256 * MIB
+_MEMORY_PERCENT = 75
 RESTART_BACKOFF_VERSION = 254
 """The first systemd version that can increase the restart delay after each failure."""
 
@@ -43,6 +47,7 @@ RuntimeDirectory=edgewater
 UMask=0027
 
 # The agent needs 30 MB, and a function 2 MB plus its libraries. If a function leaks memory, only it is killed.
+# systemd computes the share at each boot. `edgewater agent doctor` says whether the kernel enforces it.
 MemoryMax={memory}
 OOMPolicy=continue
 TasksMax=256
@@ -57,7 +62,7 @@ RestrictNamespaces=yes
 # The C library uses netlink when it resolves names.
 RestrictAddressFamilies=AF_UNIX AF_INET AF_INET6 AF_NETLINK{families}
 SystemCallArchitectures=native
-# The agent uses the four named system calls to sandbox functions further.
+# The four named system calls only give up rights. They are for programs that a function starts.
 SystemCallFilter=@system-service seccomp landlock_create_ruleset landlock_add_rule landlock_restrict_self
 SystemCallFilter=~@privileged
 # The agent asks the kernel whether the clock is synchronized. Without capabilities it cannot set the clock.
@@ -130,6 +135,14 @@ def _restart_options(version: int) -> str:
     )
 
 
+def _choose_memory_max() -> str:
+    """Return a share of the memory, which also suits a card that is cloned to a larger or smaller board."""
+    percent_min = math.ceil(100 * MEMORY_BYTES_MIN / read_physical_memory())
+    if percent_min >= 100:
+        return str(MEMORY_BYTES_MIN)
+    return f"{max(_MEMORY_PERCENT, percent_min)}%"
+
+
 def _quote_path(path: Path | str) -> str:
     """Quote a path as one word of a unit file (systemd.syntax(7)), and escape %, which starts a specifier."""
     text = str(path).replace("%", "%%")
@@ -145,11 +158,13 @@ def render_unit(
     systemd_version: int,
     *,
     hardware_groups: Sequence[str] | None = None,
+    named_groups: Sequence[str] = (),
     once: bool = False,
 ) -> str:
     """Return the text of the service. `spool` may be outside the layout's state folder.
 
-    Unless `hardware_groups` is None, the agent may use the hardware of those groups.
+    Unless `hardware_groups` is None, the agent may use the hardware of those groups. `named_groups` adds the
+    device files of further groups, and nothing else.
     """
     spool_is_external = not spool.is_relative_to(layout.state)
     dependencies = _NEEDS_NETWORK if once else ""
@@ -167,7 +182,7 @@ def render_unit(
         run=_quote_path(layout.run),
         settings=_quote_path(layout.settings),
         functions=_quote_path(layout.functions),
-        memory=MEMORY_MAX,
+        memory=_choose_memory_max(),
         work=_quote_path(f"{WORK_VARIABLE}={layout.work}"),
         life_cycle=_ONCE if once else _CONTINUOUS + _restart_options(systemd_version),
         privileged="+" if layout.system else "",
@@ -178,9 +193,9 @@ def render_unit(
     if layout.system:
         text += _SYSTEM_WIDE_OPTIONS
         if hardware_groups is None:
-            text += _WITHOUT_HARDWARE
-        elif hardware_groups:
-            text += f"SupplementaryGroups={' '.join(hardware_groups)}\n"
+            text += "ProtectKernelTunables=yes\n" if named_groups else _WITHOUT_HARDWARE
+        if groups := [*(hardware_groups or ()), *named_groups]:
+            text += f"SupplementaryGroups={' '.join(groups)}\n"
         if spool_is_external:
             text += f"ReadWritePaths={_quote_path(spool)}\n"
 

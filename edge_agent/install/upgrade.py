@@ -102,6 +102,7 @@ def upgrade(layout: InstallLayout, program: ProgramFiles, python: Path, *, trial
     With `rollback` false, switch to it without a trial. Raise StopError if the upgrade is rejected or rolled back.
     """
     folder = layout.resolve(layout.program)
+    _check_python(folder / launch.CURRENT)
     latest_trial = _read_trial_with_verdict(layout)
     if latest_trial.get("state") == "failed":
         # The agent may not have restarted since. The version to keep is the one that worked.
@@ -169,6 +170,12 @@ def _summarize_running_functions(layout: InstallLayout) -> dict[str, dict[str, o
     elif "summarize_functions" not in layout.resolve(layout.launcher).read_text("utf-8"):
         print("warning: the installed launcher does not check functions; `edgewater agent install` renews it")
     return functions
+
+
+def _check_python(current: Path) -> None:
+    """Reject an upgrade from a version that the system's Python cannot run, because it is no safe fallback."""
+    if launch.find_python(current) != current / "bin" / "python3":
+        raise StopError(f"{launch.describe_python_change(current)}. Nothing was changed; {launch.REINSTALL_ADVICE}")
 
 
 def _check_launcher(layout: InstallLayout) -> None:

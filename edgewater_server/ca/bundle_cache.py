@@ -18,9 +18,12 @@ import functools
 import hashlib
 import json
 import logging
+import os
 import re
 import shutil
+import struct
 import subprocess
+import sysconfig
 import tempfile
 import threading
 import time
@@ -51,6 +54,7 @@ _PLATFORMS = {
     ("armv7l", 32): "armv7",
     ("x86_64", 64): "x86_64",
 }
+_NEXT_PYTHONS = {"3.11": "3.13"}
 _PYTHON_VERSION = re.compile(r"3\.(1[1-9]|2[0-9])")
 
 log = logging.getLogger("edgewater.ca")
@@ -163,7 +167,7 @@ class BundleCache:
 
         with tempfile.TemporaryDirectory(dir=folder) as scratch:
             path = Path(scratch, "agent.pyz")
-            _run_bundle_command(target.platform, target.python, path)
+            _build_with_spare_python(target, path)
             path.rename(folder / f"{target.platform}-{target.python}-{_read_bundle(path).digest}.pyz")
 
     def _describe_failure(self, target: _Target) -> str:
@@ -176,6 +180,23 @@ class BundleCache:
             f"    edgewater agent bundle --platform {target.platform} --python {target.python}\n"
             f"Copy the file into {self._directory} on the server, and run this line again."
         )
+
+
+def _build_with_spare_python(target: _Target, out: Path) -> None:
+    """Build for the Python of the next Debian too, unless only that would make the server use a package index."""
+    own_target = _Target(
+        _PLATFORMS.get((os.uname().machine, struct.calcsize("P") * 8), ""), sysconfig.get_python_version()
+    )
+    _run_bundle_command(target.platform, target.python, out)
+
+    next_python = _NEXT_PYTHONS.get(target.python)
+    if next_python and target != own_target:
+        try:
+            _run_bundle_command(target.platform, f"{target.python},{next_python}", out)
+        except (StopError, subprocess.TimeoutExpired) as error:
+            log.info(
+                "the agent for %s is built without the files for Python %s: %s", target.platform, next_python, error
+            )
 
 
 def _run_bundle_command(platform: str, python: str, out: Path) -> None:

@@ -23,9 +23,9 @@ ONCE = ("--once", "--send-interval-s", "600")
 
 @pytest.fixture
 def layout(tmp_path: Path) -> InstallLayout:
-    """Return a system that has two of the groups for hardware."""
+    """Return a system that has some of the groups for hardware."""
     write_file(tmp_path / "etc" / "passwd", "edgewater:x:999:999::/var/lib/edgewater:/bin/sh\n", 0o644)
-    write_file(tmp_path / "etc" / "group", "disk:x:6:\ndialout:x:20:\ni2c:x:998:\n", 0o644)
+    write_file(tmp_path / "etc" / "group", "disk:x:6:\ndialout:x:20:\ni2c:x:998:\naudio:x:29:\ninput:x:102:\n", 0o644)
     return system_layout(tmp_path)
 
 
@@ -74,6 +74,27 @@ def test_hardware_names_only_existing_groups_and_stays_until_it_is_taken_back(
 
     assert run_install("--no-hardware") == 0
     assert read_lines(layout, layout.unit) == closed
+
+
+def test_microphones_and_scanners_are_granted_by_name_until_they_are_taken_back(
+    layout: InstallLayout, run_install: Install
+) -> None:
+    closed = read_lines(layout, layout.unit)
+
+    assert run_install("--microphones") == run_install() == 0
+    opened = read_lines(layout, layout.unit)
+    assert set(opened) - set(closed) == {"SupplementaryGroups=audio"}
+    assert "PrivateDevices=yes" not in opened
+    assert "ProtectKernelTunables=yes" in opened
+
+    assert run_install("--hardware", "--barcode-scanners", "--no-microphones") == 0
+    assert "SupplementaryGroups=i2c dialout input" in read_lines(layout, layout.unit)
+
+    assert run_install("--no-hardware") == 0
+    assert read_lines(layout, layout.unit) == closed
+
+    layout.resolve(Path("/etc/group")).write_text("")
+    assert run_install("--microphones") == 1
 
 
 def test_once_enables_a_timer_in_place_of_the_service_until_it_is_taken_back(
@@ -145,3 +166,6 @@ def test_error_names_the_option_only_in_a_service_without_hardware(
 
     layout.hardware_marker.touch()
     assert "install --hardware" not in hardware.explain_hardware_error(error)
+
+    assert "--barcode-scanners" in hardware.explain_hardware_error("Permission denied: '/dev/input/event0'")
+    assert "--microphones" in hardware.explain_hardware_error("PortAudioError: Error querying device -1")

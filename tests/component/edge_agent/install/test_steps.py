@@ -197,7 +197,7 @@ class TestProgram:
 
         name = write_wheel(running_program(), "paho-mqtt", tmp_path).name
 
-        def download(wheel: Path, _tags: object, _python: str, folder: Path, _platform: str) -> None:
+        def download(wheel: Path, _python: str, folder: Path, *_: object) -> None:
             shutil.copy(wheel, folder)
             with zipfile.ZipFile(folder / name, "w") as paho:
                 paho.writestr("paho/__init__.py", "other = True")

@@ -19,7 +19,7 @@ import pytest
 from edge_agent.install.open_bundle import MANIFEST_NAME, machine_architecture
 from edge_agent.install.program_files import THIS_PYTHON, running_program
 from edgewater.cli.main import main
-from edgewater.errors import RejectError
+from edgewater.errors import RejectError, StopError
 from edgewater.protocol.mqtt_url import parse_mqtt_url
 from edgewater.tls.join_token import JoinToken
 from edgewater_server.ca import bootstrap, bundle_cache, https_server, server_certificate
@@ -303,3 +303,18 @@ def test_bundle_that_cannot_be_built_names_a_remedy_that_works(
 def test_unsupported_machine_is_refused(machine: str, python: str, reason: str, tmp_path: Path) -> None:
     with pytest.raises(RejectError, match=reason):
         wait_for_bundle(BundleCache(tmp_path), machine, python=python)
+
+
+@pytest.mark.parametrize("pythons", ["3.11,3.13", "3.11"])
+def test_bundle_also_covers_the_next_python_if_that_can_be_built(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, pythons: str
+) -> None:
+    def build(_platform: str, requested: str, out: Path) -> None:
+        if requested not in pythons:
+            raise StopError("there is no such wheel")
+        out.write_text(requested)
+
+    monkeypatch.setattr(bundle_cache, "_run_bundle_command", build)
+    cache = bundle_cache.BundleCache(tmp_path)
+    bundle = until(lambda: cache.fetch(bundle_cache.BundleRequest(b"", "armv7l", 32, "3.11")))
+    assert bundle.data.decode() == pythons
