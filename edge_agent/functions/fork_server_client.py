@@ -28,7 +28,7 @@ from edgewater.system.service_environment import get_child_output
 
 from .fork_server import FORK, FORK_REPLY, REAP, REAP_REQUEST
 from .process_start import (
-    PYTHON_OPTIONS,
+    OUTPUT_OPTIONS,
     ROOT,
     ChildProcess,
     build_function_environment,
@@ -54,7 +54,7 @@ class _ForkServerProcess:
         with server_end:
             descriptor = server_end.fileno()
             self.process = subprocess.Popen(
-                [sys.executable, *PYTHON_OPTIONS, "-c", _BOOT, str(ROOT), str(descriptor), str(os.getpid())],
+                [sys.executable, "-I", *OUTPUT_OPTIONS, "-c", _BOOT, str(ROOT), str(descriptor), str(os.getpid())],
                 pass_fds=(descriptor,),
                 stdin=subprocess.DEVNULL,
                 stdout=get_child_output(),

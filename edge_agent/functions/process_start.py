@@ -15,7 +15,7 @@ from typing import Protocol
 from edgewater.system.service_environment import get_child_output
 
 __all__ = [
-    "PYTHON_OPTIONS",
+    "OUTPUT_OPTIONS",
     "ROOT",
     "ChildProcess",
     "ProcessFactory",
@@ -27,7 +27,7 @@ __all__ = [
 ROOT = Path(__file__).resolve().parents[2]
 # -I keeps the environment and the current folder from affecting imports, so the package's path is passed explicitly. -u
 # makes a function's output appear in the log immediately, and faulthandler adds the stack of a crash.
-PYTHON_OPTIONS = ("-I", "-u", "-X", "faulthandler")
+OUTPUT_OPTIONS = ("-u", "-X", "faulthandler")
 _BOOT = (
     "import sys; sys.path.insert(0, sys.argv[1]); from edge_agent.functions.child_main import main; "
     "main(int(sys.argv[2]), int(sys.argv[3]))"
@@ -79,7 +79,7 @@ def start_process() -> tuple[SpawnedProcess, socket.socket]:
     with child_end:
         descriptor = child_end.fileno()
         process = SpawnedProcess(
-            [sys.executable, *PYTHON_OPTIONS, "-c", _BOOT, str(ROOT), str(descriptor), str(os.getpid())],
+            [sys.executable, "-I", *OUTPUT_OPTIONS, "-c", _BOOT, str(ROOT), str(descriptor), str(os.getpid())],
             pass_fds=(descriptor,),
             stdin=subprocess.DEVNULL,
             # A function's output goes to stderr, together with the agent's log.

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import os
+import signal
 import tty
 
 import pytest
 
+from tests.support.forked import run_bytes
+from tests.support.processes import edgewater
 from tests.support.services.fleet import fleet_under_up
 
 SCALE = """\
@@ -105,3 +108,16 @@ def test_one_picture_over_the_limit_stays_a_problem_in_the_status_of_the_server(
     problem = "function gate: a value was left out: column 'photo' of function gate makes a row of 600,029 bytes"
     fleet.wait(lambda: problem in read_status(), "the problem")
     assert "lower a picture's JPEG quality or resolution" in read_status()
+
+
+@pytest.mark.extended
+def test_server_names_the_cause_of_a_kill_after_the_function_has_restarted(fleet):
+    source = "from edgewater import every\n@every(0.1)\ndef level(): return 1\n"
+    agent = fleet.add_device("tank-1", fleet.write("level.py", source), accepts=False)
+    fleet.wait_for_latest("level", {"tank-1": 1})
+    fleet.wait(lambda: agent.status()["functions"][0]["pid"], "the function's process in the status")
+
+    os.kill(agent.status()["functions"][0]["pid"], signal.SIGKILL)
+    problem = "function level: restarted (killed by SIGKILL)"
+    command = edgewater("status", "--dir", fleet.data_dir, "--json")
+    fleet.wait(lambda: problem in run_bytes(command).stdout.decode(), "the cause on the server")
