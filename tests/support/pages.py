@@ -22,6 +22,7 @@ commands and server starts time out after DEADLINE_S.
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import os
 import re
 import shlex
@@ -277,6 +278,18 @@ def _page(name: str, directory: Path, executed: bool) -> Iterator[_Page]:
             page.end()
 
 
+@contextlib.contextmanager
+def _reserve_kafka_ports(text: str) -> Iterator[None]:
+    """Let pages that start Kafka take turns, because its ports are not replaced."""
+    if "$ edgewater kafka up" not in text:
+        yield
+        return
+
+    with (cache_dir() / "kafka-pages.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
+
+
 def run_page(path: Path, directory: Path, *, executed: bool = False) -> int:
     """Run the page at `path` in `directory`, and return the number of blocks that were executed.
 
@@ -284,7 +297,7 @@ def run_page(path: Path, directory: Path, *, executed: bool = False) -> int:
     """
     text = path.read_text("utf-8")
     blocks = [block for block in blocks_of(text) if block.title or block.words[:1] != ["text"]]
-    with _page(path.name, directory, executed) as page:
+    with _reserve_kafka_ports(text), _page(path.name, directory, executed) as page:
         for block in blocks:
             page.run(block)
     return sum(bool(block.title or block.words[:1] in (["sh"], ["python"])) for block in blocks)
