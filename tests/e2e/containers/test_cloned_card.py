@@ -6,7 +6,7 @@ import json
 import re
 import subprocess
 import time
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 
 import pytest
 
@@ -22,7 +22,8 @@ pytestmark = [pytest.mark.extended, pytest.mark.timeout(1800)]
 UNIT = "edgewater-agent.service"
 PUBLIC_ADDRESS = "203.0.113.5"
 """An address for documentation, which exists only in the test's network namespace."""
-LAG = timedelta(days=400)
+CARD_TIME = datetime(2024, 11, 19, tzinfo=UTC)
+"""The agent distrusts this time even if it sees the battery-backed clock of the machine that runs the test."""
 # Containers share the time since boot with the test, so that value tells when a row was really measured.
 CLOCKS = """
 import importlib.metadata, time
@@ -82,7 +83,7 @@ def test_cloned_card_with_an_old_clock_delivers_through_a_router_and_is_upgraded
     volume = f"--volume={tmp_path}:/files:ro"
     board = [volume, "--hostname=raspberrypi"]
     (tmp_path / "clocks.py").write_text(CLOCKS)
-    shift_s = build_shifted_clock(datetime.now(UTC) - LAG, tmp_path)["CLOCK_SHIFT_S"]
+    shift_s = build_shifted_clock(CARD_TIME, tmp_path)["CLOCK_SHIFT_S"]
     old_clock = ["LD_PRELOAD=/files/shifted_clock.so", f"CLOCK_SHIFT_S={shift_s}"]
 
     def paste(machine, line):
@@ -131,5 +132,5 @@ def test_cloned_card_with_an_old_clock_delivers_through_a_router_and_is_upgraded
     booted_s = time.time() - time.clock_gettime(time.CLOCK_BOOTTIME)
     for row in rows:
         true_s = booted_s + row["since_boot_s"]
-        assert row["own_s"] == pytest.approx(true_s - LAG.total_seconds(), abs=5)
+        assert row["own_s"] == pytest.approx(true_s + int(shift_s), abs=5)
         assert row["stored_s"] == pytest.approx(true_s, abs=5)
