@@ -108,6 +108,8 @@ class Device:
         statuses = {finding["name"]: finding["status"] for finding in findings}
         checks = ("rights", "broker", "agent", "bridge", "spool", "deploy")
         assert statuses.items() >= dict.fromkeys(checks, "ok").items(), findings
+        assert statuses["memory"] in ("ok", "warn"), findings
+        assert int(self.machine.show(UNIT)["MemoryMax"]) > 256 * 2**20, "the limit grows with the machine"
 
     def deploy(self) -> None:
         self.server.exec("sh", "-c", "cat > sandbox.py", stdin=DEPLOYED)
