@@ -83,7 +83,7 @@ def disk(folder: Path, image_bytes: int = IMAGE_BYTES) -> Iterator[tuple[Path, C
     try:
         subprocess.run(["mount", "-o", "noatime", name, mounted], check=True)
         try:
-            yield mounted, lambda: _of_the_device(Path(name).name)
+            yield mounted, lambda: _of_the_device(Path(name).name, mounted)
         finally:
             subprocess.run(["umount", mounted], check=True)
     finally:
@@ -104,8 +104,8 @@ def _of_this_process() -> Written:
     return Written(int(fields["write_bytes"]), 0)
 
 
-def _of_the_device(name: str) -> Written:
-    os.sync()
+def _of_the_device(name: str, mounted: Path) -> Written:
+    subprocess.run(["sync", "--file-system", mounted], check=True)
     fields = Path(f"/sys/class/block/{name}/stat").read_text().split()
     return Written(int(fields[6]) * _SECTOR_BYTES, int(fields[15]))
 

@@ -5,7 +5,7 @@
     python benchmarks/s3_requests.py --separate
 
 `edgewater up` runs with its lake in MinIO, behind a proxy that counts. One function produces `--rate` readings a
-second. The jobs are those of quiet.py: `copied` is a step, `keyed` a step with `key=` that has a result for every row,
+second. Of the jobs, `copied` is a step, `keyed` a step with `key=` that has a result for every row,
 and `means` a stored query. An alarm rule watches one reading. With `--separate`, each job and the alarm service get a
 process and a temporary folder of their own, so that they learn of each other's writes as on separate machines.
 
@@ -31,7 +31,7 @@ from urllib.parse import parse_qs, unquote, urlsplit
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import lake
-from benchmarks.quiet import FUNCTION, JOBS
+from benchmarks.quiet import FUNCTION
 from benchmarks.support.measure import row
 from edgewater.system.status_file import read_status
 from tests.support.faults.fault_proxy import FaultProxy, Faults
@@ -58,6 +58,12 @@ to = "log"
 file = "alarms.jsonl"
 """
 LAG_MAX_S = 120
+JOBS = {
+    "copied": 'job.step(stream="readings", table="copied")(lambda rows: rows)',
+    "keyed": 'job.step(stream="readings", table="keyed", key="device")(lambda row, state: {"value": row["value"]})',
+    "means": 'job.sql("means", "SELECT device, time_bucket(INTERVAL 1 MINUTE, ts) AS start, avg(value) AS mean '
+    'FROM readings GROUP BY ALL", stored=True)',
+}
 
 
 def classify(request: str) -> tuple[str, str]:

@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Iterable
 from pathlib import Path
 
-__all__ = ["count_wakeups", "measure_memory_mb", "read_cpu_s"]
+__all__ = ["count_wakeups", "measure_memory_mb", "read_cpu_s", "read_dirtied_bytes"]
 
 _PRESENT_FILE_PAGE = 0b1010_0000
 """Bits 63 and 61 of an entry of /proc/PID/pagemap, which are in its last byte."""
@@ -51,6 +51,12 @@ def measure_memory_mb(pids: Iterable[int]) -> dict[int, tuple[float, float]]:
 def read_cpu_s(pid: int) -> float:
     """Return the process's user and system time. Unlike /proc/PID/stat, this is not rounded to 10 ms."""
     return time.clock_gettime(~pid << 3 | 2)  # The id that clock_getcpuclockid(3) returns.
+
+
+def read_dirtied_bytes(pid: int) -> int:
+    """Return the size of the pages that the process has dirtied, less those that it deleted in time."""
+    counters = dict(line.split(": ") for line in Path(f"/proc/{pid}/io").read_text().splitlines())
+    return int(counters["write_bytes"]) - int(counters["cancelled_write_bytes"])
 
 
 def count_wakeups(pid: int) -> Counter[str]:

@@ -34,6 +34,7 @@ BENCHMARKS = [
     ("device_state.py", [], "every component has every device"),
     ("shared_status.py", [], "the reader has every device as the bridge has it"),
     ("metered_link.py", [], "every row that was sent is in the lake"),
+    ("typical_site.py", [], "every site has its rows, and no service restarted"),
     ("quiet.py", [], "all rows landed"),
     ("flash_writes.py", [], "every batch accepted is in the spool or durable"),
     ("pictures.py", [], "every picture has its digest"),

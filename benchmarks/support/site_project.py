@@ -1,0 +1,234 @@
+"""Run a typical site's project under `edgewater up`, check its results, and measure how late they are."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import re
+import statistics
+import subprocess
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import lake
+from benchmarks.support.memory_limit import MemoryGroup
+from benchmarks.support.site_load import Browser, Sensors, repeat_in_background
+from edgewater.system.status_file import read_status
+from edgewater_server.status.reader import read_status_files
+from tests.support.wait import DEADLINE_S, until
+
+__all__ = ["EdgewaterSite", "Project"]
+
+_SETTINGS = """
+[project]
+files = ["means.py", "fahrenheit.py", "counted.py"]
+
+[[mappings]]
+name = "sensors"
+topic = "sensors/+"
+device = "{1}"
+
+[[alarms]]
+name = "too hot"
+reading = "temperature"
+above = 80
+to = "log"
+
+[[alarms]]
+name = "offline"
+silent = "30m"
+to = "log"
+
+[to.log]
+file = "alarms.jsonl"
+"""
+_JOBS = {
+    "means": """
+job.sql("means", '''SELECT device, time_bucket(INTERVAL 1 MINUTE, ts) AS start, avg(value) AS mean, count(*) AS n
+                    FROM readings GROUP BY ALL''', stored=True)
+""",
+    "fahrenheit": """
+import pyarrow.compute as pc
+
+@job.step(stream="readings", table="fahrenheit")
+def convert(rows):
+    return rows.select(["device", "ts"]).append_column("degrees", pc.add(pc.multiply(rows["value"], 1.8), 32))
+""",
+    "counted": """
+@job.step(stream="readings", table="counted", key="device", state={"n": 0})
+def count(row, state):
+    state["n"] += 1
+    return {"n": state["n"], "value": row["value"]}
+""",
+}
+_PANELS = [
+    {"kind": "chart", "readings": ["temperature"]},
+    {"kind": "value", "reading": "temperature"},
+    {"kind": "alarms"},
+]
+_MESSAGE_COUNTS = (
+    "SELECT count(*) FROM readings",
+    "SELECT sum(n) FROM means",
+    "SELECT count(*) FROM fahrenheit",
+    "SELECT count(*) FROM counted",
+    "SELECT sum(last) FROM (SELECT max(n) AS last FROM counted GROUP BY device)",
+)
+_SUMS_OF_TENTHS = (
+    "SELECT round(sum(value) * 10) FROM readings",
+    "SELECT round(sum(degrees - 32) / 0.18) FROM fahrenheit",
+)
+_PROBE_INTERVAL_S = 1.618
+"""This is no multiple of the services' intervals, so the probes meet them in every phase."""
+
+
+@dataclass(frozen=True, slots=True)
+class Project:
+    """A project's folder, and the interpreter, packages and memory limit with which it runs."""
+
+    folder: Path
+    python: str
+    source: Path
+    group: MemoryGroup | None = None
+
+    @property
+    def data(self) -> Path:
+        """The data directory."""
+        return self.folder / "edgewater-data"
+
+    def _start(self, *arguments: str) -> subprocess.Popen[bytes]:
+        command = [self.python, "-P", "-m", "edgewater.cli.main", *arguments]
+        if self.group:
+            command = self.group.wrap(command)
+
+        environment = {**os.environ, "PYTHONPATH": str(self.source)}
+        return subprocess.Popen(command, cwd=self.folder, env=environment, stdout=subprocess.DEVNULL)
+
+    def run(self, *arguments: str) -> None:
+        """Run an `edgewater` command, which must succeed."""
+        if status := self._start(*arguments).wait():
+            raise subprocess.CalledProcessError(status, ["edgewater", *arguments])
+
+    @contextlib.contextmanager
+    def up(self) -> Iterator[int]:
+        """Run `edgewater up`, and provide its process id once it has started."""
+        process = self._start("up", "--mqtt-port", "0")
+
+        def is_running() -> bool:
+            assert process.poll() is None, f"`edgewater up` ended with status {process.returncode}"
+            return (read_status(self.data / "run", "up") or {}).get("state") == "running"
+
+        try:
+            until(is_running, 3 * DEADLINE_S, "the start")
+            yield process.pid
+        finally:
+            process.terminate()
+            process.wait()
+
+    def name_processes(self) -> dict[int, str]:
+        """Return the shortest name under which each process reports its status."""
+        statuses, _ = read_status_files(self.data)
+        return {statuses[name].pid: name for name in sorted(statuses, key=len, reverse=True)}
+
+
+class EdgewaterSite:
+    """A mapping, a stored query, a stateless step, a step with `key=`, two alarm rules and a dashboard."""
+
+    def __init__(self, project: Project, cleanup: contextlib.ExitStack) -> None:
+        self._project = project
+        self._write_files()
+        self.pids = [cleanup.enter_context(project.up())]
+        project.run("dashboards", "import")
+
+        statuses, _ = read_status_files(project.data)
+        self._browser = Browser(statuses["console"].port)
+        self._sensors = cleanup.enter_context(contextlib.closing(Sensors(statuses["mqtt"].port)))
+        self._hot_devices: list[str] = []
+
+    def _write_files(self) -> None:
+        folder = self._project.folder
+        (folder / "edgewater.toml").write_text(_SETTINGS)
+        for name, text in _JOBS.items():
+            (folder / f"{name}.py").write_text(f"from edgewater import Job\n\njob = Job({name!r})\n{text}")
+
+        (folder / "dashboards").mkdir()
+        (folder / "dashboards" / "site.json").write_text(json.dumps({"version": 1, "name": "Site", "panels": _PANELS}))
+
+    def name_processes(self) -> dict[int, str]:
+        """Return the services' names by process id."""
+        return self._project.name_processes()
+
+    @contextlib.contextmanager
+    def use(self) -> Iterator[None]:
+        """Send the sensors' messages, and keep the dashboard open."""
+        with (
+            repeat_in_background(self._sensors.send_next),
+            repeat_in_background(self._browser.poll_overview),
+            repeat_in_background(self._browser.poll_panels),
+        ):
+            yield
+
+    def measure_delays(self, probes: int) -> dict[str, float]:
+        """Return the mean seconds from publishing a value until each table has it, and until its alarm is sent."""
+        tables = ("readings", "fahrenheit", "counted")
+        with lake.open(self._project.data / "lake") as opened:
+            until(lambda: set(tables) <= set(opened.snapshot().tables), 4 * DEADLINE_S, "the jobs' tables")
+            opened.query("FROM counted LIMIT 1").arrow()  # The first query starts DuckDB.
+            delays = self._probe(opened, tables, [f"probe-{number}" for number in range(probes)], tenths=200)
+
+            # Workers write a value at once if it raises an alarm, so these must not hurry the other probes.
+            self._hot_devices = [f"hot-{number}" for number in range(probes)]
+            return delays | self._probe(opened, ("alarm",), self._hot_devices, tenths=900)
+
+    def _probe(self, opened: lake.Lake, places: tuple[str, ...], devices: list[str], tenths: int) -> dict[str, float]:
+        sent_s: dict[str, float] = {}
+        delays: dict[str, dict[str, float]] = {place: {} for place in places}
+
+        def send_next() -> float:
+            if len(sent_s) < len(devices):
+                device = devices[len(sent_s)]
+                sent_s[device] = time.monotonic()
+                self._sensors.publish(device, tenths)
+            return _PROBE_INTERVAL_S
+
+        def has_all_arrived() -> bool:
+            now_s = time.monotonic()
+            snapshot = opened.snapshot()
+            for place, by_device in delays.items():
+                for device in self._list_probes(snapshot, place):
+                    by_device.setdefault(device, now_s - sent_s[device])
+            return all(len(by_device) == len(devices) for by_device in delays.values())
+
+        with repeat_in_background(send_next):
+            until(has_all_arrived, len(devices) * _PROBE_INTERVAL_S + 4 * DEADLINE_S, "the results of all probes")
+        return {place: statistics.mean(by_device.values()) for place, by_device in delays.items()}
+
+    def _list_probes(self, snapshot: lake.Snapshot, place: str) -> list[str]:
+        if place == "alarm":
+            return re.findall(r"hot-\d+", self._read_alarms())
+
+        sql = f"SELECT device FROM {place} WHERE device LIKE 'probe-%'"  # noqa: S608 - a constant
+        return snapshot.query(sql).arrow()["device"].to_pylist()
+
+    def _read_alarms(self) -> str:
+        path = self._project.folder / "alarms.jsonl"
+        return path.read_text() if path.exists() else ""
+
+    def check(self) -> None:
+        """Raise AssertionError unless each table, the alarms and the dashboard agree with what was sent."""
+        expected = dict.fromkeys(_MESSAGE_COUNTS, self._sensors.sent)
+        expected |= dict.fromkeys(_SUMS_OF_TENTHS, self._sensors.sum_of_tenths)
+        with lake.open(self._project.data / "lake") as opened:
+            for sql, value in expected.items():
+                _wait_for_value(opened, sql, value)
+
+        alarms = self._read_alarms().splitlines()
+        assert len(alarms) == len(self._hot_devices), f"{self._hot_devices} caused these alarms: {alarms}"
+        assert self._browser.answered_panels, "the dashboard got no answer"
+        assert not self._browser.errors, f"the dashboard showed errors: {self._browser.errors}"
+
+
+def _wait_for_value(opened: lake.Lake, sql: str, value: int) -> None:
+    until(lambda: opened.query(sql).arrow()[0][0].as_py() == value, 4 * DEADLINE_S, f"`{sql}` to give {value}")

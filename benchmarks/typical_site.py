@@ -1,0 +1,233 @@
+"""Measure the memory, CPU time and disk writes of a typical small site, beside Mosquitto with InfluxDB.
+
+    python benchmarks/typical_site.py [--release a9dbad88] [--seconds 900] [--python PATH]
+    python benchmarks/typical_site.py --seconds 3600 --memory-limit-mb 900
+    python benchmarks/typical_site.py --init [--release a9dbad88] [--seconds 60]
+    python benchmarks/typical_site.py --quick
+
+A hundred sensors send ten JSON messages a second in all, with QoS 1 and at random times. The project has three jobs,
+two alarm rules and an open dashboard. `--init` runs the unchanged project of `edgewater init` instead. An earlier
+release and the peer get the same load at the same time. The peer is left out unless `influxd` is on the PATH.
+
+As root, each site has an ext4 loop device of its own, whose counters include the journal. A process's writes are only
+the pages that it has dirtied. Memory is the PSS that a site would have alone on the machine. Use `--python` for an
+installation without pandas, which pyarrow would load; a9dbad88 needs amqtt there. Delays are measured last, so that a
+saving that only makes results later shows as such.
+
+The exit status is 1 if a table or an alarm is wrong, a service has restarted, or a process was killed for memory.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import math
+import shutil
+import sys
+import tempfile
+import time
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+
+from benchmarks.flash_writes import disk
+from benchmarks.support.footprint import count_wakeups, measure_memory_mb, read_cpu_s, read_dirtied_bytes
+from benchmarks.support.measure import descendants, row
+from benchmarks.support.memory_limit import limit_memory
+from benchmarks.support.site_peer import PeerSite
+from benchmarks.support.site_project import EdgewaterSite, Project
+from tests.support.data.lake_rows import landed_rows
+from tests.support.processes import ROOT
+from tests.support.services.released_wheels import unpacked_release
+from tests.support.wait import until
+
+THIS_CODE = "this code"
+PEER = "Mosquitto and InfluxDB"
+IMAGE_BYTES = 4 << 30
+MEMORY_INTERVAL_S = 30
+PROCESS_COLUMNS = ("MB", "anonymous MB", "CPU, % of a core", "wake-ups/s", "dirtied GB a day")
+SITE_COLUMNS = ("MB", "largest MB", "CPU, % of a core", "GB a day", "flushes/s")
+
+
+class NewProject:
+    """The project of `edgewater init`, whose only load is its own function."""
+
+    def __init__(self, project: Project, cleanup: contextlib.ExitStack) -> None:
+        self._project = project
+        project.run("init")
+        self.pids = [cleanup.enter_context(project.up())]
+
+    def name_processes(self) -> dict[int, str]:
+        """Return the services' names by process id."""
+        return self._project.name_processes()
+
+    def use(self) -> contextlib.AbstractContextManager[None]:
+        """Add no load."""
+        return contextlib.nullcontext()
+
+    def check(self) -> None:
+        """Raise AssertionError unless rows have arrived."""
+        until(lambda: landed_rows(self._project.data / "lake"), what="the function's rows")
+
+
+@dataclass(frozen=True, slots=True)
+class Costs:
+    """The values of SITE_COLUMNS, and those of PROCESS_COLUMNS for each process."""
+
+    total: tuple[float, ...]
+    by_process: dict[str, tuple[float, ...]]
+
+
+class MeasuredSite:
+    """A site on a disk of its own. `name` is THIS_CODE, PEER or the commit of a release."""
+
+    def __init__(self, name: str, arguments: argparse.Namespace, cleanup: contextlib.ExitStack) -> None:
+        temporary = cleanup.enter_context(tempfile.TemporaryDirectory(prefix="edgewater-bench-"))
+        volume, self._read_disk = cleanup.enter_context(disk(Path(temporary), IMAGE_BYTES))
+        self._has_own_disk = volume.is_mount()
+        folder = volume / "site"
+        folder.mkdir()
+
+        self.group = None
+        if name == THIS_CODE and arguments.memory_limit_mb:
+            self.group = cleanup.enter_context(limit_memory(arguments.memory_limit_mb * 1_000_000))
+
+        if name == PEER:
+            self.site = PeerSite(folder, cleanup)
+        else:
+            source = ROOT if name == THIS_CODE else unpacked_release(name)
+            kind = NewProject if arguments.init else EdgewaterSite
+            self.site = kind(Project(folder, arguments.python, source, self.group), cleanup)
+        print(f"{name} runs in {folder}", flush=True)
+
+    def _list_pids(self) -> list[int]:
+        return [pid for root in self.site.pids for pid in (root, *descendants(root))]
+
+    def _watch_memory(self, seconds: float) -> float:
+        """Wait for `seconds`, and return the largest of the memory samples in MB."""
+        samples = math.ceil(seconds / MEMORY_INTERVAL_S)
+        largest_mb = 0.0
+        for _ in range(samples):
+            time.sleep(seconds / samples)
+            memory = measure_memory_mb(self._list_pids())
+            largest_mb = max(largest_mb, sum(anonymous + files for anonymous, files in memory.values()))
+        return largest_mb
+
+    def measure(self, seconds: float) -> Costs:
+        """Watch the site for `seconds`."""
+        names = self.site.name_processes()
+        pids = self._list_pids()
+        disk_before = self._read_disk()
+        began_s = time.monotonic()
+        before = {pid: (read_cpu_s(pid), count_wakeups(pid), read_dirtied_bytes(pid)) for pid in pids}
+
+        largest_mb = self._watch_memory(seconds)
+        assert set(self._list_pids()) == set(pids), f"the processes changed: {names}, {self.site.name_processes()}"
+
+        memory = measure_memory_mb(pids)
+        disk_after = self._read_disk()
+        took_s = time.monotonic() - began_s
+        days = took_s / 86_400
+
+        by_process = {}
+        for pid, (cpu_s, wakeups, dirtied) in before.items():
+            anonymous_mb, files_mb = memory[pid]
+            by_process[names.get(pid, f"process {pid}")] = (
+                anonymous_mb + files_mb,
+                anonymous_mb,
+                (read_cpu_s(pid) - cpu_s) / took_s * 100,
+                (count_wakeups(pid) - wakeups).total() / took_s,
+                (read_dirtied_bytes(pid) - dirtied) / days / 1e9,
+            )
+        by_process["all"] = tuple(sum(column) for column in zip(*by_process.values(), strict=True))
+
+        memory_mb, _, cpu_percent, _, gb_a_day = by_process["all"]
+        if self._has_own_disk:
+            gb_a_day = (disk_after.bytes - disk_before.bytes) / days / 1e9
+        flushes_per_s = (disk_after.flushes - disk_before.flushes) / took_s
+        return Costs((memory_mb, largest_mb, cpu_percent, gb_a_day, flushes_per_s), by_process)
+
+
+def print_table(title: str, columns: tuple[str, ...], rows: dict[str, tuple[float, ...]]) -> None:
+    """Print a Markdown table."""
+    print(f"\n{row(title, *columns)}\n{row('---', *['---'] * len(columns))}")
+    for name, figures in rows.items():
+        print(row(name, *figures), flush=True)
+
+
+def print_costs(costs: dict[str, Costs]) -> None:
+    """Print each site's processes, then the totals and their ratios."""
+    for name, site in costs.items():
+        print_table(name, PROCESS_COLUMNS, site.by_process)
+
+    totals = {name: site.total for name, site in costs.items()}
+    for name, site in costs.items():
+        if name != THIS_CODE:
+            pairs = zip(costs[THIS_CODE].total, site.total, strict=True)
+            totals[f"ratio to {name}"] = tuple(ours / theirs if theirs else math.nan for ours, theirs in pairs)
+    print_table("in all", SITE_COLUMNS, totals)
+
+
+def print_delays(sites: dict[str, MeasuredSite], probes: int) -> None:
+    """Probe the sites that have jobs at the same time, and print how late their results are."""
+    probed = {name: measured.site for name, measured in sites.items() if isinstance(measured.site, EdgewaterSite)}
+    with ThreadPoolExecutor() as threads:
+        delays = list(threads.map(lambda site: site.measure_delays(probes), probed.values()))
+
+    rows = {name: tuple(by_place.values()) for name, by_place in zip(probed, delays, strict=True)}
+    print_table("mean delay in s", tuple(delays[0]), rows)
+
+
+def parse_arguments() -> argparse.Namespace:
+    """Read the command line."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--init", action="store_true", help="run the project of `edgewater init`")
+    parser.add_argument("--release", help="the commit that runs beside this code")
+    parser.add_argument("--seconds", type=float, default=900, help="how long the costs are measured")
+    parser.add_argument("--warm-up", type=float, default=60, help="the seconds before that")
+    parser.add_argument("--probes", type=int, default=30, help="the number of messages whose delays are measured")
+    parser.add_argument("--memory-limit-mb", type=int, help="run this code in a control group without swap")
+    parser.add_argument("--python", default=sys.executable, help="the interpreter that runs Edgewater")
+    parser.add_argument("--quick", action="store_true", help="a few seconds, to see that it works")
+
+    if parser.parse_args().quick:
+        parser.set_defaults(seconds=5, warm_up=10, probes=2)
+    return parser.parse_args()
+
+
+def main() -> None:
+    """Run all sites at the same time, and print their tables."""
+    arguments = parse_arguments()
+    names = [THIS_CODE]
+    if arguments.release:
+        names.append(arguments.release)
+    if not shutil.which("influxd"):
+        print("the peer is left out (apt-get install influxdb mosquitto)")
+    elif not arguments.init:
+        names.append(PEER)
+
+    with contextlib.ExitStack() as cleanup:
+        sites = {name: MeasuredSite(name, arguments, cleanup) for name in names}
+
+        # The loads start together, because a site's cost grows with the rows that it has.
+        with contextlib.ExitStack() as loads, ThreadPoolExecutor() as threads:
+            for measured in sites.values():
+                loads.enter_context(measured.site.use())
+            time.sleep(arguments.warm_up)
+
+            costs = threads.map(lambda measured: measured.measure(arguments.seconds), sites.values())
+            print_costs(dict(zip(sites, costs, strict=True)))
+            if arguments.probes and not arguments.init:
+                print_delays(sites, arguments.probes)
+
+        for measured in sites.values():
+            measured.site.check()
+        if group := sites[THIS_CODE].group:
+            assert group.count_kills() == 0, "the kernel killed a process at the memory limit"
+    print("\nevery site has its rows, and no service restarted")
+
+
+if __name__ == "__main__":
+    main()
