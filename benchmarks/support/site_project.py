@@ -80,6 +80,7 @@ _SUMS_OF_TENTHS = (
     "SELECT round(sum(value) * 10) FROM readings",
     "SELECT round(sum(degrees - 32) / 0.18) FROM fahrenheit",
 )
+_PROBE_POLL_S = 0.1
 _PROBE_INTERVAL_S = 1.618
 """This is no multiple of the services' intervals, so the probes meet them in every phase."""
 
@@ -175,7 +176,8 @@ class EdgewaterSite:
         tables = ("readings", "fahrenheit", "counted")
         with lake.open(self._project.data / "lake") as opened:
             until(lambda: set(tables) <= set(opened.snapshot().tables), 4 * DEADLINE_S, "the jobs' tables")
-            opened.query("FROM counted LIMIT 1").arrow()  # The first query starts DuckDB.
+            for table in tables:
+                self._list_probes(opened.snapshot(), table)  # The first queries load libraries and the tables' logs.
             delays = self._probe(opened, tables, [f"probe-{number}" for number in range(probes)], tenths=200)
 
             # Workers write a value at once if it raises an alarm, so these must not hurry the other probes.
@@ -201,8 +203,12 @@ class EdgewaterSite:
                     by_device.setdefault(device, now_s - sent_s[device])
             return all(len(by_device) == len(devices) for by_device in delays.values())
 
+        # The growing pauses of `until` would count as delays.
+        deadline_s = time.monotonic() + len(devices) * _PROBE_INTERVAL_S + 4 * DEADLINE_S
         with repeat_in_background(send_next):
-            until(has_all_arrived, len(devices) * _PROBE_INTERVAL_S + 4 * DEADLINE_S, "the results of all probes")
+            while not has_all_arrived():
+                assert time.monotonic() < deadline_s, f"only these probes have arrived: {delays}"
+                time.sleep(_PROBE_POLL_S)
         return {place: statistics.mean(by_device.values()) for place, by_device in delays.items()}
 
     def _list_probes(self, snapshot: lake.Snapshot, place: str) -> list[str]:
