@@ -184,6 +184,11 @@ class SnapshotFiles:
         """The names of the files with uncommitted rows. They change whenever those rows change."""
         return tuple(sorted(batch.name for batch in self._uncommitted))
 
+    def list_uncommitted_files(self, *tables: str) -> tuple[str, ...]:
+        """Return those of `uncommitted_file_names` that have rows of any of `tables`."""
+        batches = [batch for batch in self._uncommitted if any(table in batch.tables for table in tables)]
+        return tuple(sorted(batch.name for batch in batches))
+
     @property
     def uncommitted_offsets(self) -> dict[tuple[str, int], int]:
         """The offset in the message log that the uncommitted rows reach, by (job, partition)."""

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from datetime import datetime
+from typing import NamedTuple
 
 from edgewater.system.clock import Clock
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.snapshot_planner import SnapshotPlanner
-from lake.snapshot_files import ChangeTracking, TableVersionCache
+from lake.snapshot_files import ChangeTracking, TableVersion, TableVersionCache
 from lake.stores.storage import Storage
 from lake.time_travel import parse_snapshot_selector, resolve_snapshot
 from lake.transaction_log.coordinator import Coordinator
@@ -16,6 +17,15 @@ from lake.transaction_log.log_state import LogState
 from lake.uncommitted_access import UncommittedAccess
 
 __all__ = ["SnapshotReader"]
+
+
+class _LatestTables(NamedTuple):
+    """The latest snapshot of `log_state` while its last record has this `number`."""
+
+    log_state: LogState
+    number: int
+    transaction: int
+    tables: dict[str, TableVersion]
 
 
 class SnapshotReader:
@@ -30,6 +40,7 @@ class SnapshotReader:
         self._uncommitted = uncommitted
         self._newest_files: dict[str, TableVersionCache] = {}
         self._expected_offsets: Mapping[int, float] = {}
+        self._latest: _LatestTables | None = None
 
     def snapshot(
         self, at: int | str | datetime | None = None, *, held: bool = True, merged: bool = True
@@ -42,7 +53,7 @@ class SnapshotReader:
         uncommitted = self._uncommitted.read() if held and at is None else []
 
         def read_state(log_state: LogState) -> InternalSnapshot:
-            transaction, tables = resolve_snapshot(log_state, target, now_us)
+            transaction, tables = self._resolve(log_state, target, now_us)
             visible = self._uncommitted.get_store().select_visible(uncommitted, log_state) if uncommitted else []
             tracking = ChangeTracking(log_state.journal.copy(), dict(log_state.chains), merged and held and at is None)
             return InternalSnapshot(
@@ -50,6 +61,19 @@ class SnapshotReader:
             )
 
         return (self._coordinator.poll_state if at is None else self._coordinator.read_state)(read_state)
+
+    def _resolve(
+        self, log_state: LogState, target: int | datetime | None, now_us: int
+    ) -> tuple[int, dict[str, TableVersion]]:
+        if target is not None:
+            return resolve_snapshot(log_state, target, now_us)
+
+        # Services poll many times between two records, and resolving a snapshot lists all files of the lake.
+        latest = self._latest
+        if latest is None or latest.log_state is not log_state or latest.number != log_state.number:
+            transaction, tables = resolve_snapshot(log_state, None, now_us)
+            latest = self._latest = _LatestTables(log_state, log_state.number, transaction, tables)
+        return latest.transaction, latest.tables
 
     def expect_offsets(self, job: str, offsets: Mapping[int, float]) -> None:
         """See `Commits.expect_offsets()`."""

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import re
 import zlib
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 import msgspec
 import pyarrow as pa
@@ -60,13 +60,35 @@ class _FileHeader(msgspec.Struct, frozen=True):
     rows_crc32: int
 
 
+class _EncodedTables(Mapping[str, pa.Table]):
+    """Decodes each table when it is first used. Most readers of a snapshot need one table or none."""
+
+    def __init__(self, streams: Mapping[str, pa.Buffer]) -> None:
+        self._streams = streams
+        self._decoded: dict[str, pa.Table] = {}
+
+    def __getitem__(self, table: str) -> pa.Table:
+        if table not in self._decoded:
+            self._decoded[table] = pa.ipc.open_stream(self._streams[table], options=_READ_OPTIONS).read_all()
+        return self._decoded[table]
+
+    def __contains__(self, table: object) -> bool:
+        return table in self._streams
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._streams)
+
+    def __len__(self) -> int:
+        return len(self._streams)
+
+
 class UncommittedBatch(msgspec.Struct, frozen=True):
     """The content of a worker's next transaction: its position updates and its rows by table, as written at `at_us`."""
 
     name: str
     at_us: int
     links: tuple[PositionUpdate, ...]
-    tables: dict[str, pa.Table]
+    tables: Mapping[str, pa.Table]
 
     @property
     def position_keys(self) -> set[tuple[str, int]]:
@@ -130,8 +152,8 @@ class UncommittedRowStore:
         return [*by_holder.values()]
 
     def _load_batch(self, name: str) -> UncommittedBatch | None:
-        if name in self._cache:
-            return self._cache[name]
+        if (batch := self._cache.get(name)) is not None:  # Another thread may replace the cache at any time.
+            return batch
         content = self._storage.read(f"{paths.HELD}/{name}")
         return None if content is None else _decode_batch(name, content)
 
@@ -187,25 +209,31 @@ def _decode_batch(name: str, content: bytes) -> UncommittedBatch | None:
         return None
     if zlib.crc32(payload) != head.rows_crc32:
         return None
-    tables = {}
+
+    streams = {}
     offset = 0
     for table, size in head.sizes.items():
-        stream = pa.py_buffer(payload[offset : offset + size])
-        tables[table] = pa.ipc.open_stream(stream, options=_READ_OPTIONS).read_all()
+        streams[table] = pa.py_buffer(payload[offset : offset + size])
         offset += size
-    return UncommittedBatch(name, head.at_us, head.links, tables)
+    return UncommittedBatch(name, head.at_us, head.links, _EncodedTables(streams))
 
 
 def collect_uncommitted_rows(
     batches: Iterable[UncommittedBatch], table: str, columns: tuple[Column, ...]
 ) -> pa.Table | None:
     """Return the rows of `table` in all batches, conformed to `columns`, or None if there are none."""
-    schema = arrow_schema(columns)
-    parts = [
-        conform_rows(batch.tables[table], columns, table).cast(schema) for batch in batches if table in batch.tables
-    ]
+    parts = [_conform(batch.tables[table], table, columns) for batch in batches if table in batch.tables]
     rows = pa.concat_tables(parts) if parts else None
     return rows if rows is not None and rows.num_rows else None
+
+
+def _conform(rows: pa.Table, table: str, columns: tuple[Column, ...]) -> pa.Table:
+    """Return `rows` with the table's schema. Usually they differ from it only by their dictionaries."""
+    schema = arrow_schema(columns)
+    types = [type.value_type if pa.types.is_dictionary(type) else type for type in rows.schema.types]
+    if rows.column_names != schema.names or types != schema.types:
+        rows = conform_rows(rows, columns, table)
+    return pa.Table.from_arrays(rows.columns, schema=schema)  # This casts only the columns whose type differs.
 
 
 def find_appended_rows(earlier: pa.Table | None, rows: pa.Table) -> pa.Table | None:

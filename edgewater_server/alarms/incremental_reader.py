@@ -57,7 +57,7 @@ class IncrementalReader:
         if self.table not in snapshot.tables:
             return False
         has_new_files = not self._read_files.issuperset(snapshot.files(self.table))
-        if has_new_files or snapshot.uncommitted_file_names == self._uncommitted_names:
+        if has_new_files or snapshot.list_uncommitted_files(self.table) == self._uncommitted_names:
             return has_new_files
         return snapshot.uncommitted_rows(self.table) is not None
 
@@ -91,7 +91,7 @@ class IncrementalReader:
 
         The caller may pass them to `skip_appended()` instead of calling `select_new()`.
         """
-        if self.table not in snapshot.tables or snapshot.uncommitted_file_names == self._uncommitted_names:
+        if self.table not in snapshot.tables or snapshot.list_uncommitted_files(self.table) == self._uncommitted_names:
             return None
         rows = snapshot.uncommitted_rows(self.table)
         if rows is None or not self._read_files.issuperset(snapshot.files(self.table)):
@@ -104,8 +104,8 @@ class IncrementalReader:
         self._note_uncommitted(snapshot)
 
     def _note_uncommitted(self, snapshot: InternalSnapshot) -> None:
-        if snapshot.uncommitted_file_names != self._uncommitted_names:
-            self._uncommitted_names = snapshot.uncommitted_file_names
+        if snapshot.list_uncommitted_files(self.table) != self._uncommitted_names:
+            self._uncommitted_names = snapshot.list_uncommitted_files(self.table)
             self._uncommitted_rows = snapshot.uncommitted_rows(self.table)
 
     def select_read(self, snapshot: InternalSnapshot, suffix: str) -> Iterator[pa.RecordBatch]:

@@ -144,7 +144,8 @@ class ThresholdEvaluator:
     def get_input_version(self, snapshot: InternalSnapshot) -> object:
         """Return a value that changes when the readings, or a stream that a rule watches, may have new rows."""
         versions = snapshot.versions
-        return [versions.get(scan.rows.table) for scan in self._scans.values()], snapshot.uncommitted_file_names
+        tables = [scan.rows.table for scan in self._scans.values()]
+        return [versions.get(table) for table in tables], snapshot.list_uncommitted_files(*tables)
 
     def set_rules(self, alarms: Iterable[AlarmRule], device_details: DeviceDetails, registered: Iterable[str]) -> None:
         """Switch to these rules and registry values, and drop the state of rules that no longer apply."""

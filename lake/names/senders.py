@@ -49,7 +49,8 @@ class SenderIndex:
         newest = files[:FILES_MAX]
         unread = [file for file in newest if file not in self._searched]
         has_new_rows = (
-            snapshot.uncommitted_file_names != self._uncommitted and snapshot.uncommitted_rows(self.table) is not None
+            snapshot.list_uncommitted_files(self.table) != self._uncommitted
+            and snapshot.uncommitted_rows(self.table) is not None
         )
 
         if unread or has_new_rows:
@@ -62,7 +63,7 @@ class SenderIndex:
             self.is_partial |= len(chosen) < len(unread) or len(newest) < len(files)
 
         self._searched = set(newest)
-        self._uncommitted = snapshot.uncommitted_file_names
+        self._uncommitted = snapshot.list_uncommitted_files(self.table)
 
     def _choose_files(self, snapshot: InternalSnapshot, unread: list[str]) -> list[str]:
         """Return the summary of each file that has one, and the newest of the other files."""

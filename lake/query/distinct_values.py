@@ -54,8 +54,10 @@ def distinct_values(
     def read_file(file: str) -> tuple[str, ...]:
         return read_parquet(file, lambda: _read_values(file, filesystem, column))
 
-    with ThreadPoolExecutor(min(_THREADS, (os.cpu_count() or 1) * 2)) as pool:
-        read = dict(zip(new, pool.map(read_file, new), strict=True))
+    read = {}
+    if new:
+        with ThreadPoolExecutor(min(_THREADS, (os.cpu_count() or 1) * 2)) as pool:
+            read = dict(zip(new, pool.map(read_file, new), strict=True))
     if keep:
         _forget_other_files(cached, column)
         if len(_cache) + len(read) > FILES_CACHED:
