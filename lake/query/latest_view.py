@@ -12,7 +12,7 @@ newest of the others. The first wins only if it arrived strictly later. A row wi
 arrived at its `ts`.
 
 The candidates of a table are among those of its files. So a file's summary (see `file_summaries.py`) is read in place
-of the file, and the answer is exact for any snapshot.
+of the file, and the answer is exact for any snapshot. `latest_rows.py` applies the same rules without SQL.
 
 Limits: the cost is one row for each reading in each summary, and two passes over the files that have none.
 """

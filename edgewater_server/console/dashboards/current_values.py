@@ -6,14 +6,14 @@ from collections.abc import Collection, Sequence
 from datetime import UTC, datetime
 from typing import Any
 
-from edgewater.protocol.streams import READINGS
 from edgewater_server.alarms.table import ALARMS
 from edgewater_server.console.device_history import finite_or_none
 from edgewater_server.console.query_api import MEMORY_BYTES
 from lake.internal_snapshot import InternalSnapshot
-from lake.query.engine import QueryLimits, run_query
-from lake.query.future_rows import SEEN_AT_SQL
-from lake.query.latest_view import LATEST, WINNER_FIRST, build_candidates, build_latest_relations
+from lake.query.engine import QueryLimits
+from lake.query.latest_rows import LatestRow, read_latest_rows
+from lake.query.result import Result
+from lake.query.result_cache import query_if_changed
 
 from .fleet import Fleet
 from .urgency import Candidate, Urgency, compare_with_limits, measure_excess
@@ -21,7 +21,6 @@ from .urgency import Candidate, Urgency, compare_with_limits, measure_excess
 __all__ = ["LIMITS", "CurrentValues", "query_open_alarms"]
 
 LIMITS = QueryLimits(20.0, MEMORY_BYTES)
-_AT_SQL = "epoch(if(unset_clock IS NULL, ts, received_at))"
 
 _Reading = tuple[str, str]
 """A device and the name of one of its readings."""
@@ -31,8 +30,11 @@ def query_open_alarms(snapshot: InternalSnapshot) -> list[dict[str, Any]]:
     """Return the open alarms, the critical ones first."""
     if ALARMS not in snapshot.tables:
         return []
+
+    # The alarm service commits each change, so the table has no uncommitted rows.
     sql = f"FROM {ALARMS} WHERE state = 'raised' ORDER BY severity IS DISTINCT FROM 'critical', alarm DESC"
-    return [row for row in snapshot.query_with([], sql, [ALARMS], LIMITS).dicts() if not row.get("closed_by")]
+    rows = query_if_changed(sql, snapshot.files(ALARMS), lambda: snapshot.query_with([], sql, [ALARMS], LIMITS).arrow())
+    return [row for row in Result(rows).dicts() if not row.get("closed_by")]
 
 
 def _get_reading_name(alarm: dict[str, Any]) -> str:
@@ -40,9 +42,8 @@ def _get_reading_name(alarm: dict[str, Any]) -> str:
     return "" if alarm.get("stream") else alarm["reading"] or ""
 
 
-def _describe_value(row: dict[str, Any]) -> dict[str, Any]:
-    value = row["text"] if row["value"] is None else finite_or_none(row["value"])
-    return {"value": value, "at": finite_or_none(row["seen_at"])}
+def _describe_value(row: LatestRow) -> dict[str, Any]:
+    return {"value": finite_or_none(row.value), "at": row.seen_at_s}
 
 
 class CurrentValues:
@@ -51,8 +52,8 @@ class CurrentValues:
     def __init__(self, snapshot: InternalSnapshot, fleet: Fleet) -> None:
         self._snapshot = snapshot
         self._fleet = fleet
-        self._latest: dict[_Reading, dict[str, Any]] = {}
-        self._numbers: dict[_Reading, dict[str, Any]] = {}
+        self._latest: dict[_Reading, LatestRow] = {}
+        self._numbers: dict[_Reading, LatestRow] = {}
         self._open_alarms: dict[str, list[dict[str, Any]]] = {}
         self._earlier_alarms: set[_Reading] = set()
 
@@ -60,31 +61,10 @@ class CurrentValues:
         """Query the readings `names` of `devices`, and the open alarms."""
         if not devices or not names:
             return
-        sql = (
-            f"SELECT device, name, value, text, {_AT_SQL} AS at, "  # noqa: S608 - constants
-            f"epoch(if(unset_clock IS NULL, {SEEN_AT_SQL}, received_at)) AS seen_at "
-            f"FROM {LATEST} WHERE device IN ? AND name IN ?"
-        )
-        relations = build_latest_relations(self._snapshot)  # A user's table may have taken the name of the view.
-        rows = run_query(relations, sql, [sorted(devices), sorted(names)], LIMITS, is_checked=True).dicts()
-        self._latest = {(row["device"], row["name"]): row for row in rows}
-        self._numbers = {reading: row for reading, row in self._latest.items() if row["value"] is not None}
-        self._fetch_numbers_before_texts(self._latest.keys() - self._numbers.keys())
 
+        self._latest, self._numbers = read_latest_rows(self._snapshot, devices, names, LIMITS)
         for alarm in query_open_alarms(self._snapshot):
             self._open_alarms.setdefault(alarm["device"], []).append(alarm)
-
-    def _fetch_numbers_before_texts(self, readings: set[_Reading]) -> None:
-        if not readings:
-            return
-        relations, candidates = build_candidates(self._snapshot, READINGS, self._snapshot.files(READINGS))
-        sql = f"""SELECT device, name, value, {_AT_SQL} AS at FROM ({candidates})
-            WHERE value IS NOT NULL AND device IN ? AND name IN ?
-            QUALIFY row_number() OVER (PARTITION BY device, name ORDER BY {WINNER_FIRST}) = 1"""  # noqa: S608 - constants
-        devices = sorted({device for device, _ in readings})
-        names = sorted({name for _, name in readings})
-        for row in run_query(relations, sql, [devices, names], LIMITS, is_checked=True).dicts():
-            self._numbers.setdefault((row["device"], row["name"]), row)
 
     def fetch_earlier_alarms(self, start_s: int, end_s: int) -> None:
         """Query which readings had an alarm in a time range."""
@@ -100,7 +80,7 @@ class CurrentValues:
     def list_values(self, devices: Sequence[str], name: str, named: Collection[str] = ()) -> list[Candidate]:
         """Return a candidate for each device that has the reading. A retired device must be among those `named`."""
         return [
-            self._rank(device, name, self._latest[device, name]["value"])
+            self._rank(device, name, self._latest[device, name].number)
             for device in devices
             if (device, name) in self._latest and (device in named or not self._fleet.is_retired(device))
         ]
@@ -117,10 +97,10 @@ class CurrentValues:
             if row is None:
                 continue
             is_expected = has_kind and not self._fleet.is_retired(reading[0])
-            if (row["at"] or 0) < start_s and not is_expected:
+            if (row.at_s or 0) < start_s and not is_expected:
                 continue
             # The last value of a retired device is no reason for attention.
-            number = None if self._fleet.is_retired(reading[0]) else row["value"]
+            number = None if self._fleet.is_retired(reading[0]) else row.number
             candidate = self._rank(*reading, number)
             if reading in self._earlier_alarms:
                 candidate = candidate._replace(urgency=min(candidate.urgency, Urgency.EARLIER_ALARM))
@@ -136,7 +116,7 @@ class CurrentValues:
             urgency = Urgency.OUT_OF_LIMITS
         elif alarms:
             urgency = Urgency.OTHER_ALARM
-        elif self._latest[device, name]["value"] is None and (device, name) in self._numbers:
+        elif self._latest[device, name].number is None and (device, name) in self._numbers:
             urgency = Urgency.TEXT
         else:
             urgency = Urgency.NONE
@@ -149,7 +129,7 @@ class CurrentValues:
 
     def get_value(self, candidate: Candidate) -> float | None:
         """Return the current value if it is a finite number."""
-        value: float | None = finite_or_none(self._latest[candidate.device, candidate.name]["value"])
+        value: float | None = finite_or_none(self._latest[candidate.device, candidate.name].number)
         return value
 
     def describe(self, candidate: Candidate) -> dict[str, Any]:
@@ -163,7 +143,7 @@ class CurrentValues:
         description = {
             **reading,
             **_describe_value(row),
-            "state": compare_with_limits(row["value"], reading["low"], reading["high"]),
+            "state": compare_with_limits(row.number, reading["low"], reading["high"]),
         }
         if alarms := self._open_alarms.get(device):
             closest = min(alarms, key=lambda alarm: _get_reading_name(alarm) != name)

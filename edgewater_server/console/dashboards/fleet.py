@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Mapping
+from functools import cache
 from typing import Any
 
 from edgewater.errors import quote_value
@@ -32,7 +33,7 @@ class Fleet:
     def __init__(self, seen: set[str], registry: Mapping[str, RegistryEntry]) -> None:
         self._devices = (seen | registry.keys()) - {ALL_DEVICES}
         self._registry = registry
-        self._get_values = make_metadata_lookup(registry)
+        self._get_values = cache(make_metadata_lookup(registry))
 
     def __len__(self) -> int:
         return len(self._devices)

@@ -15,7 +15,7 @@ from typing import Any
 from edgewater.errors import EdgewaterError, RejectError, quote_value
 
 from .document import ChartPanel, Panel, SqlPanel, StatePanel, TotalPanel
-from .pacing import CURRENT_LANE, PAUSE_MIN_S
+from .pacing import CURRENT_LANE, PAUSE_MIN_S, choose_chart_pause
 
 __all__ = ["answer_in_groups"]
 
@@ -84,4 +84,9 @@ def _get_panel_result(task: asyncio.Future[Answer], position: int) -> Answer:
         answer = task.result()
     except EdgewaterError as error:
         return {"error": str(error), "refresh_s": PAUSE_MIN_S}
-    return {**{key: answer[key] for key in _GROUP_KEYS}, **answer["panels"][position]}
+
+    result: Answer = {key: answer[key] for key in _GROUP_KEYS} | answer["panels"][position]
+    if "lines" in result:
+        # The shared answer expires sooner, so a page that is opened or reloaded gets a current chart.
+        result["refresh_s"] = max(result["refresh_s"], choose_chart_pause(result))
+    return result

@@ -25,7 +25,7 @@ from weakref import WeakValueDictionary
 
 from edgewater.errors import RetryError
 
-__all__ = ["CURRENT_LANE", "RefreshPacer"]
+__all__ = ["CURRENT_LANE", "RefreshPacer", "choose_chart_pause"]
 
 RUNNING_MAX = 3
 RUNNING_PER_DASHBOARD_MAX = 2
@@ -37,6 +37,8 @@ PAUSE_MAX_S = 300.0
 CURRENT_LANE = "current"
 CURRENT_PAUSE_MAX_S = 30.0
 """One slow read, as in a short outage of the store, must not hide new values and alarms for minutes."""
+CHART_PAUSE_MAX_S = 30.0
+_CHART_PAUSE_PER_READING_S = 0.2
 _BUSY = "the console is busy with other dashboards; try again in a moment"
 
 Answer = dict[str, Any]
@@ -106,6 +108,15 @@ class RefreshPacer:
         finally:
             lane.pending -= 1
             refresh.expires_at_s = self._clock() + pause_s
+
+
+def choose_chart_pause(chart: Answer) -> float:
+    """Return the seconds for which a chart hardly changes: half a bucket, or less while it has few readings."""
+    if chart.get("counters") or chart.get("states"):
+        return 0.0  # They are shown with their current values.
+
+    readings = sum(sum(line["count"]) for line in chart["lines"])
+    return float(min(chart["step"] / 2, readings * _CHART_PAUSE_PER_READING_S, CHART_PAUSE_MAX_S))
 
 
 def _mark_error_as_seen(task: asyncio.Task[Answer]) -> None:

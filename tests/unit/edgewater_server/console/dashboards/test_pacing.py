@@ -10,6 +10,8 @@ import pytest
 
 from edgewater.errors import RejectError, RetryError
 from edgewater_server.console.dashboards import pacing
+from edgewater_server.console.dashboards.document import ChartPanel
+from edgewater_server.console.dashboards.groups import answer_in_groups
 from edgewater_server.console.dashboards.pacing import RefreshPacer
 from tests.support.wait import DEADLINE_S, until
 
@@ -139,3 +141,22 @@ def test_one_stalled_read_does_not_freeze_current_values(lane, temperature) -> N
         assert answer["temperature"] == temperature
 
     asyncio.run(run())
+
+
+@pytest.mark.parametrize(
+    ("chart", "step", "refresh_s"),
+    [
+        pytest.param({"lines": []}, 300, 2, id="empty"),
+        pytest.param({"lines": [{"count": [5]}]}, 300, 2, id="first readings"),
+        pytest.param({"lines": [{"count": [20, 20]}, {"count": [10]}]}, 300, 10, id="filling"),
+        pytest.param({"lines": [{"count": [999]}]}, 300, 30, id="a day"),
+        pytest.param({"lines": [{"count": [999]}]}, 10, 5, id="an hour"),
+        pytest.param({"lines": [{"count": [999]}], "states": [{}]}, 300, 2, id="with a current state"),
+    ],
+)
+def test_chart_is_paced_by_its_buckets_once_it_has_many_readings(chart, step, refresh_s) -> None:
+    async def query(*_: object) -> dict[str, Any]:
+        return {"from": 0, "to": 3600, "at": 3600, "step": step, "refresh_s": 2, "panels": [chart]}
+
+    answer = asyncio.run(answer_in_groups((ChartPanel(readings=("a",)),), "all", query))
+    assert answer["panels"][0]["refresh_s"] == refresh_s
