@@ -295,6 +295,10 @@ class Commits:
         """
         return self._snapshots.snapshot(at, held=held, merged=merged)
 
+    def read_change_marker(self) -> object:
+        """Return a value that changes whenever the latest snapshot does, and costs less than taking one."""
+        return self._snapshots.read_change_marker()
+
     def check_retention(self, retention_s: Mapping[str, int]) -> None:
         """Raise RejectError if `readings_1m` is a view, and these ages would keep minutes longer than readings."""
         from lake.maintenance.retention_policy import check_view_retention

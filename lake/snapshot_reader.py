@@ -75,6 +75,11 @@ class SnapshotReader:
             latest = self._latest = _LatestTables(log_state, log_state.number, transaction, tables)
         return latest.transaction, latest.tables
 
+    def read_change_marker(self) -> object:
+        """See `Commits.read_change_marker()`."""
+        names = {batch.name for batch in self._uncommitted.read()}
+        return names, self._coordinator.poll_state(lambda log_state: log_state.number)
+
     def expect_offsets(self, job: str, offsets: Mapping[int, float]) -> None:
         """See `Commits.expect_offsets()`."""
         if not self._uncommitted.is_polled or offsets == self._expected_offsets:

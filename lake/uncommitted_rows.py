@@ -132,11 +132,15 @@ class UncommittedRowStore:
     def _path(self, number: int) -> str:
         return f"{paths.HELD}/{self._holder}-{number}.rows"
 
-    def read(self, listed: Iterable[str] | None = None) -> list[UncommittedBatch]:
+    def read(self, listed: Sequence[str] | None = None) -> list[UncommittedBatch]:
         """Return the latest batch of each worker.
 
         Pass the folder's file names as `listed` if they are already known.
         """
+        cache = self._cache
+        if listed is not None and cache.keys() == set(listed):
+            return [*cache.values()]
+
         by_holder: dict[str, UncommittedBatch] = {}
         for _ in range(_READ_ATTEMPTS):
             by_holder = {}
@@ -230,7 +234,7 @@ def collect_uncommitted_rows(
 def _conform(rows: pa.Table, table: str, columns: tuple[Column, ...]) -> pa.Table:
     """Return `rows` with the table's schema. Usually they differ from it only by their dictionaries."""
     schema = arrow_schema(columns)
-    types = [type.value_type if pa.types.is_dictionary(type) else type for type in rows.schema.types]
+    types = [field.type.value_type if pa.types.is_dictionary(field.type) else field.type for field in rows.schema]
     if rows.column_names != schema.names or types != schema.types:
         rows = conform_rows(rows, columns, table)
     return pa.Table.from_arrays(rows.columns, schema=schema)  # This casts only the columns whose type differs.

@@ -66,14 +66,21 @@ def decode_status(name: str, data: bytes) -> Status:
         return make_unreadable_status(name, f"it is larger than {STATUS_BYTES_MAX:,} bytes")
 
     try:
-        # Unlike msgspec, `json` accepts the lone surrogates that a file name or an error text may contain.
-        document = json.loads(data)
+        document = _decode_json(data)
     except (ValueError, RecursionError):
         return make_unreadable_status(name, "it is not valid JSON")
 
     if not isinstance(document, dict):
         return make_unreadable_status(name, "it is not a JSON object")
     return parse_status(name, document)
+
+
+def _decode_json(data: bytes) -> object:
+    try:
+        return msgspec.json.decode(data)
+    except (msgspec.DecodeError, ValueError):
+        # `json` is slower, but accepts the lone surrogates that a file name or an error text may contain.
+        return json.loads(data)
 
 
 def make_unreadable_status(name: str, reason: str) -> Status:

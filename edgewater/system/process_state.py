@@ -35,7 +35,11 @@ def is_alive(pid: int, wrote_at_s: float) -> bool:
     if stat is None:
         return True
     state, started_at_s = stat
-    return state not in ("Z", "X") and started_at_s <= wrote_at_s + _TOLERANCE_S and not _is_before_init(wrote_at_s)
+    if state in ("Z", "X"):
+        return False
+    if started_at_s <= wrote_at_s:
+        return True  # PID 1 is older still.
+    return started_at_s <= wrote_at_s + _TOLERANCE_S and not _is_before_init(wrote_at_s)
 
 
 def _is_before_init(at_s: float) -> bool:

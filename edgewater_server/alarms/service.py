@@ -108,6 +108,7 @@ class AlarmService:
         self._committed_transaction: int | None = None
         """State from any other transaction is committed again before anything is sent, which fences its writer."""
         self._readings_version: object = None
+        self._idle_marker: object = None
         self._send_intervals: dict[str, float] = {}
         self._catch_up_target: tuple[datetime, dict[int, float]] | None = None
         self._next_status_check_s = self._saved_at_s = 0.0
@@ -357,7 +358,14 @@ class AlarmService:
             return True
         if self._readings_version is None:
             return True
-        return self._readings_version != self._thresholds.get_input_version(self._lake.snapshot())
+
+        marker = self._lake.read_change_marker()
+        if marker == self._idle_marker:
+            return False
+        if self._readings_version != self._thresholds.get_input_version(self._lake.snapshot()):
+            return True
+        self._idle_marker = marker
+        return False
 
     def get_status_fields(self) -> dict[str, Any]:
         """Return the fields for the status file. Call `run_once()` first."""

@@ -49,15 +49,24 @@ REMOTE_SOURCES: dict[Path, RemoteSource] = {}
 """The cluster that each directory stands for in this process; see `cluster_source.follow_cluster()`."""
 
 
-def _read_status_file(path: Path) -> Status | None:
+def _read_status_file(run_dir: Path, name: str) -> Status | None:
     """Return the status in a file, or None if the file is gone, as the target of a link is after a reboot."""
     try:
-        with path.open("rb") as file:
-            return decode_status(path.stem, file.read(STATUS_BYTES_MAX + 1))
+        # Services poll all these files, and a `Path` for each costs as much as reading it.
+        with open(f"{run_dir}/{name}.json", "rb", buffering=0) as file:
+            return decode_status(name, file.read(STATUS_BYTES_MAX + 1))
     except FileNotFoundError:
         return None
     except OSError as error:
-        return make_unreadable_status(path.stem, error.strerror or str(error))
+        return make_unreadable_status(name, error.strerror or str(error))
+
+
+def _list_status_names(run_dir: Path) -> list[str]:
+    try:
+        file_names = sorted(os.listdir(run_dir))
+    except (FileNotFoundError, NotADirectoryError, PermissionError):
+        return []
+    return [name.removesuffix(".json") for name in file_names if name.endswith(".json")][:_FILES_MAX]
 
 
 def read_status_files(directory: Path) -> tuple[dict[str, Status], dict[str, bool]]:
@@ -66,11 +75,8 @@ def read_status_files(directory: Path) -> tuple[dict[str, Status], dict[str, boo
     `directory` is a stack's data directory, or a folder that contains status files itself.
     """
     run_dir = directory / "run" if (directory / "run").is_dir() else directory
-    files = {
-        path.stem: status
-        for path in sorted(run_dir.glob("*.json"))[:_FILES_MAX]
-        if (status := _read_status_file(path)) is not None
-    }
+    names = _list_status_names(run_dir)
+    files = {name: status for name in names if (status := _read_status_file(run_dir, name)) is not None}
     return files, {name: is_alive(status.pid, status.at) for name, status in files.items() if status.pid > 0}
 
 

@@ -10,6 +10,8 @@ from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import replace
 
+import pyarrow as pa
+
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits
@@ -48,22 +50,34 @@ class SenderIndex:
         files = snapshot.files(self.table)
         newest = files[:FILES_MAX]
         unread = [file for file in newest if file not in self._searched]
-        has_new_rows = (
-            snapshot.list_uncommitted_files(self.table) != self._uncommitted
-            and snapshot.uncommitted_rows(self.table) is not None
-        )
-
-        if unread or has_new_rows:
-            chosen = self._choose_files(snapshot, unread) if unread else []
-            relation = snapshot.relation_with_files(self.table, chosen)
+        if unread:
+            chosen = self._choose_files(snapshot, unread)
+            relation = replace(snapshot.relation_with_files(self.table, chosen), rows=None)
             if self.table in (READINGS, READINGS_TEXT):
                 self._add_readings(snapshot, relation)
             else:
                 self._add_columns(snapshot, relation)
             self.is_partial |= len(chosen) < len(unread) or len(newest) < len(files)
-
         self._searched = set(newest)
-        self._uncommitted = snapshot.list_uncommitted_files(self.table)
+
+        uncommitted = snapshot.list_uncommitted_files(self.table)
+        if uncommitted != self._uncommitted and (rows := snapshot.uncommitted_rows(self.table)) is not None:
+            self._add_uncommitted(rows)
+        self._uncommitted = uncommitted
+
+    def _add_uncommitted(self, rows: pa.Table) -> None:
+        """Add rows that are in memory. They change all the time, and starting a query costs more than reading them."""
+        self.devices.update(_list_distinct(rows["device"]))
+        if self.table not in (READINGS, READINGS_TEXT):
+            for name in self.names.intersection(rows.column_names):
+                self.senders[name].update(_list_distinct(rows["device"].filter(rows[name].is_valid())))
+            return
+
+        columns = rows["device"].to_pylist(), rows["name"].to_pylist(), rows["value"].is_null().to_pylist()
+        for device, name, is_null in set(zip(*columns, strict=True)):
+            if device is not None and name in self.names:
+                senders = self.null_senders if is_null else self.senders
+                senders[name].add(device)
 
     def _choose_files(self, snapshot: InternalSnapshot, unread: list[str]) -> list[str]:
         """Return the summary of each file that has one, and the newest of the other files."""
@@ -108,3 +122,7 @@ class SenderIndex:
             for name, count in zip(names, row["counts"], strict=True):
                 if count:
                     self.senders[name].add(row["device"])
+
+
+def _list_distinct(devices: pa.ChunkedArray) -> list[str]:
+    return list(devices.unique().drop_null().to_pylist())

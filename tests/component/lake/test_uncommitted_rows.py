@@ -10,6 +10,7 @@ import lake
 from edgewater.errors import FencedError
 from lake.commits import Commits, open_commits
 from lake.devices.last_seen import list_seen_devices
+from lake.names.senders import SenderIndex
 from lake.stores import paths
 from lake.tables.staging import PositionUpdate
 from tests.support.data.lake_rows import readings
@@ -53,6 +54,28 @@ class TestReaders:
         worker.publish()
         assert count(place) == 7
         assert worker.snapshot().uncommitted_rows("readings") is None
+
+    def test_change_marker_changes_with_each_write_and_commit_and_only_then(self, worker: Commits) -> None:
+        with open_commits(worker.location) as reader:
+            for seq, write in enumerate([worker.expose_uncommitted] * 2 + [worker.write] * 2, start=2):
+                marker = reader.read_change_marker()
+                assert reader.read_change_marker() == marker
+                write({"readings": readings(1, seq=seq)}, [link(worker, seq)])
+                assert reader.read_change_marker() != marker
+
+    def test_senders_are_the_same_before_and_after_the_commit(self, worker: Commits) -> None:
+        worker.write({"stream": readings(1)}, [link(worker, 2)])
+        rows = readings(2, seq=2, names=("sent", "null"), device="new", values=[1.0, None])
+        for write in (worker.expose_uncommitted, worker.write):
+            assert write({"readings": rows, "stream": rows}, [link(worker, 3)])
+            names = SenderIndex("readings", ["sent", "null"])
+            columns = SenderIndex("stream", ["value", "unset_clock", "absent"])
+            names.update(worker.snapshot())
+            columns.update(worker.snapshot())
+
+            assert (names.senders, names.null_senders) == ({"sent": {"new"}}, {"null": {"new"}})
+            assert [name for name, devices in columns.senders.items() if "new" in devices] == ["value"]
+            assert "new" in names.devices & columns.devices
 
     def test_new_write_replaces_the_workers_previous_file(self, worker: Commits) -> None:
         for seq in range(2, 5):
