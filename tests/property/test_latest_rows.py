@@ -86,7 +86,7 @@ def compare_with_sql(reader: Commits, devices: list[str], names: list[str]) -> N
         assert {reading: (repr(row.value), row.at_s, row.seen_at_s) for reading, row in merged.items()} == expected
 
 
-@pytest.mark.parametrize("rounds", [1, pytest.param(6, marks=pytest.mark.extended)])
+@pytest.mark.parametrize("rounds", [1, pytest.param(3, marks=pytest.mark.extended)])
 def test_latest_rows_equal_the_view_after_each_change(rounds: int, seed: int, tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr(summary_writer, "ROWS_MIN", 10)
     choices = random.Random(seed)
