@@ -29,6 +29,8 @@ __all__ = ["CommittedOffset", "OffsetStore", "TopicCatalog", "TopicRow", "is_cat
 
 _PRODUCER_ID_BLOCK = 1000
 _VERSION = 2
+_OFFSETS_PAGE_BYTES = 1024
+"""Each commit appends a whole page to the write-ahead log. An existing file keeps the size that it has."""
 
 _CATALOG = """
 CREATE TABLE IF NOT EXISTS topics (
@@ -76,9 +78,10 @@ class CommittedOffset:
     metadata: str = ""
 
 
-def _open_database(path: Path, schema: str, *, journal: str, synchronous: str) -> sqlite3.Connection:
+def _open_database(path: Path, schema: str, *, journal: str, synchronous: str, page_bytes: int) -> sqlite3.Connection:
     try:
         connection = sqlite3.connect(path, isolation_level=None)
+        connection.execute(f"PRAGMA page_size = {page_bytes}")
         connection.execute(f"PRAGMA journal_mode = {journal}")
         connection.execute(f"PRAGMA synchronous = {synchronous}")
         connection.execute("PRAGMA cache_size = -256")
@@ -110,8 +113,8 @@ def is_catalog_lost(directory: Path) -> bool:
 class _Database:
     """A SQLite connection that remembers why its last transaction failed."""
 
-    def __init__(self, path: Path, schema: str, *, journal: str, synchronous: str) -> None:
-        self._connection = _open_database(path, schema, journal=journal, synchronous=synchronous)
+    def __init__(self, path: Path, schema: str, *, journal: str, synchronous: str, page_bytes: int = 4096) -> None:
+        self._connection = _open_database(path, schema, journal=journal, synchronous=synchronous, page_bytes=page_bytes)
         self._name = path.name
         self.write_error = ""
         """The error message of the last failed transaction. A successful transaction clears it."""
@@ -253,7 +256,9 @@ class OffsetStore(_Database):
     """The file `offsets.sqlite`, which holds the committed offsets of consumer groups."""
 
     def __init__(self, directory: Path) -> None:
-        super().__init__(directory / "offsets.sqlite", _OFFSETS, journal="WAL", synchronous="NORMAL")
+        super().__init__(
+            directory / "offsets.sqlite", _OFFSETS, journal="WAL", synchronous="NORMAL", page_bytes=_OFFSETS_PAGE_BYTES
+        )
 
     def commit(self, group: str, offsets: Iterable[CommittedOffset]) -> None:
         """Store the group's offsets for these partitions atomically."""

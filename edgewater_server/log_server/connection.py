@@ -202,7 +202,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
                 if key is None or not self._can_handle(key):
                     break
                 self._handle_request(self._frames.pop_frame())
-                if key != PRODUCE_KEY:
+                if key != PRODUCE_KEY and not self._frames.is_empty:
                     self._schedule_resume()
                     break
         except UnsupportedRequestError as error:

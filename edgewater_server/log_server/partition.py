@@ -270,6 +270,8 @@ class LogPartition:
         for segment, size in job.sizes:
             segment.synced_size = size
         self.synced_offset = job.next_offset
+        last_segment, _ = job.sizes[-1]
+        self._add_read_hint(last_segment)
         store_synced_offset(self.directory, self.synced_offset)
         self._finish_segments()
         self._delete_segments()
@@ -281,6 +283,9 @@ class LogPartition:
 
     def _finish_segments(self) -> None:
         """Write the summaries whose data is now synced, and close the segments that are complete."""
+        if not self._pending_summaries:
+            return
+
         ready = [summary for summary in self._pending_summaries if summary.next_offset <= self.synced_offset]
         self._pending_summaries = self._pending_summaries[len(ready) :]
         by_base = {segment.base_offset: segment for segment in self.segments}
@@ -352,7 +357,6 @@ class LogPartition:
         segment, position, base_offset = self._locate(offset)
         data = segment.read(base_offset, position, bytes_max, whole_first=whole_first)
         self._cache_index(segment)
-        self._update_read_hint(offset, segment, position, data)
         return data
 
     def _locate(self, offset: int) -> tuple[LogSegment, int, int]:
@@ -362,19 +366,11 @@ class LogPartition:
         segment = self._find_segment(offset)
         return segment, *segment.locate(offset)
 
-    def _update_read_hint(self, offset: int, segment: LogSegment, position: int, data: bytes) -> None:
-        """Cache the file position of a consumer's next read, if it has reached the synced end of the active segment."""
-        self._read_hints.pop(offset, None)
-        end = position + len(data)
-        if (
-            data
-            and segment is self.segments[-1]
-            and end == segment.synced_size
-            and segment.next_offset == self.synced_offset
-        ):
-            self._read_hints[self.synced_offset] = (segment, end)
-            if len(self._read_hints) > _MAX_READ_HINTS:
-                del self._read_hints[next(iter(self._read_hints))]
+    def _add_read_hint(self, segment: LogSegment) -> None:
+        """Remember the position of the synced offset, at which every consumer that keeps up will read next."""
+        self._read_hints[self.synced_offset] = (segment, segment.synced_size)
+        if len(self._read_hints) > _MAX_READ_HINTS:
+            del self._read_hints[next(iter(self._read_hints))]
 
     def find_offset_by_time(self, timestamp_ms: int) -> tuple[int, int] | None:
         """Return the offset and timestamp of the first synced record at or after `timestamp_ms`, or None.

@@ -11,7 +11,7 @@ from typing import Any
 
 from edgewater_server.log_server.batches import validate_batch
 from edgewater_server.log_server.error_codes import ErrorCode
-from edgewater_server.log_server.group_commit import GroupCommitter, run_sync_job
+from edgewater_server.log_server.group_commit import SYNCS_AT_ONCE, GroupCommitter, run_sync_job
 from edgewater_server.log_server.partition import LogPartition, SyncJob
 from tests.support.wait import DEADLINE_S
 
@@ -132,3 +132,24 @@ def test_sync_job_returns_the_error_instead_of_raising(tmp_path: Path) -> None:
     error = run_sync_job(job)
     assert error is not None
     assert error.errno == errno.EBADF
+
+
+def test_round_with_more_partitions_than_threads_gives_each_its_own_result(tmp_path: Path) -> None:
+    count = 3 * SYNCS_AT_ONCE
+    all_threads = threading.Barrier(SYNCS_AT_ONCE, timeout=DEADLINE_S)
+    codes: list[ErrorCode] = []
+
+    def fail_first_partition(job: SyncJob) -> OSError | None:
+        all_threads.wait()
+        return OSError(errno.EIO, "Input/output error") if job.partition.directory.name == "t-0" else None
+
+    async def main() -> None:
+        committer = GroupCommitter(asyncio.get_running_loop(), fail_first_partition)
+        for number in range(count):
+            append(partition_of(tmp_path / f"t-{number}", committer), codes)
+        await asyncio.wait_for(committer.drain(), DEADLINE_S)
+        committer.stop()
+        assert committer.counters.rounds == 1
+
+    asyncio.run(main())
+    assert codes == [ErrorCode.KAFKA_STORAGE_ERROR] + [ErrorCode.NONE] * (count - 1)

@@ -290,3 +290,19 @@ def test_only_the_first_round_syncs_an_unchanged_directory(tmp_path: Path) -> No
             assert job is not None
             assert job.directory == expected
         partition.close()
+
+
+def test_consumers_that_keep_up_read_without_searching_the_segment(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    partition = make_partition(tmp_path / "t-0")
+    for _ in range(40):
+        append(partition, make_batch([b"synced"]))
+        job = partition.begin_sync()
+        assert job is not None
+        append(partition, make_batch([b"appended during the sync"]))
+        partition.finish_sync(job, None)
+
+    monkeypatch.delattr(LogSegment, "locate")
+    for position in (77, 77, 71):
+        assert offsets(partition.read(position, 10_000, whole_first=True)) == list(range(position, 79))
