@@ -14,6 +14,7 @@ from typing import IO
 import pyarrow as pa
 
 from edgewater.errors import RejectError, RetryError
+from edgewater.system.temporary_files import choose_large_files_folder
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.batch_sizes import estimate_text_bytes, split_for_text
 from lake.query.excel_output import write_excel
@@ -40,7 +41,7 @@ def query_to_excel(snapshot: InternalSnapshot, sql: str) -> IO[bytes]:
         raise RetryError("another Excel download is being written; try again in a minute, or download CSV")
     with ExitStack() as cleanup, ExitStack() as on_error, ExitStack() as query:
         cleanup.callback(_excel_slot.release)
-        output = on_error.enter_context(tempfile.TemporaryFile())
+        output = on_error.enter_context(tempfile.TemporaryFile(dir=choose_large_files_folder()))
         result = query.enter_context(stream_query(snapshot, sql))
 
         def read_batches() -> Iterator[pa.RecordBatch]:

@@ -17,6 +17,7 @@ from typing import IO, TYPE_CHECKING, Any
 import pyarrow as pa
 
 from edgewater.errors import LimitError, RejectError, RetryError
+from edgewater.system.temporary_files import choose_large_files_folder
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.batch_sizes import split_for_text
 from lake.query.output_formats import format_cells, is_number, write_csv
@@ -119,7 +120,8 @@ def query_to_csv(snapshot: InternalSnapshot, sql: str) -> IO[str]:
 
     Strings are escaped so that spreadsheets do not run them as formulas. Raise RejectError if there are too many rows.
     """
-    output = tempfile.TemporaryFile("w+", encoding="utf-8", newline="")  # noqa: SIM115 - the caller closes it
+    folder = choose_large_files_folder()
+    output = tempfile.TemporaryFile("w+", encoding="utf-8", newline="", dir=folder)  # noqa: SIM115 - the caller closes it
     try:
         with stream_query(snapshot, sql) as result:
             write_csv(result.schema, _enforce_csv_limits(result, output), output, spreadsheet=True)

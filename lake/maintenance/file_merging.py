@@ -139,7 +139,7 @@ def _translate_errors(source: MergeInput) -> Iterator[None]:
     except OSError as error:
         raise RetryError(
             f"table {source.table}: writing temporary files failed: {error.strerror or error}; "
-            "free some space in the folder that TMPDIR names (by default /tmp)"
+            "free some space in /tmp and /var/tmp, or in the folder that TMPDIR names"
         ) from error
 
 

@@ -12,7 +12,6 @@ from __future__ import annotations
 import math
 import shutil
 import sys
-import tempfile
 from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from decimal import Decimal
@@ -28,6 +27,7 @@ from edgewater.errors import RejectError, StopError, quote_value
 from edgewater.system.time_zones import WORKBOOK_ZONE_PROPERTY
 from edgewater.system.zone_rules import load_zone
 from lake.query.output_formats import convert_for_csv
+from lake.query.spill import spill_folder
 from lake.tables.large_values import is_large_type
 
 __all__ = ["CELL_CHARACTERS_MAX", "COLUMNS_MAX", "ROWS_MAX", "write_excel"]
@@ -71,14 +71,14 @@ def write_excel(schema: pa.Schema, batches: Iterable[pa.RecordBatch], output: IO
     if len(schema) > COLUMNS_MAX:
         raise RejectError(f"the result has {len(schema):,} columns, and Excel holds {COLUMNS_MAX:,}; {_INSTEAD}")
 
-    with tempfile.TemporaryDirectory(prefix="edgewater-excel-") as directory:
+    with spill_folder() as directory:
         rows_path = Path(directory, "rows.arrow")
         book_path = Path(directory, "result.xlsx")
         try:
             # Writing cells is slow. Reading all rows first refuses too many at once, and lets the query end in time.
             _store_rows(schema, batches, rows_path)
 
-            options = {"constant_memory": True, "tmpdir": directory, "use_zip64": True}
+            options = {"constant_memory": True, "tmpdir": str(directory), "use_zip64": True}
             with pa.OSFile(str(rows_path)) as rows, xlsxwriter.Workbook(book_path, options) as book:
                 zones = {kind.tz for kind in schema.types if pa.types.is_timestamp(kind)} - {None}
                 if len(zones) == 1:
@@ -86,7 +86,7 @@ def write_excel(schema: pa.Schema, batches: Iterable[pa.RecordBatch], output: IO
                 _write_sheet(book, schema.names, pa.ipc.open_stream(rows))
         except (OSError, FileCreateError) as error:
             raise StopError(
-                f"cannot build the workbook in {tempfile.gettempdir()}: {error}; free up space, or set TMPDIR"
+                f"cannot build the workbook in {directory.parent}: {error}; free up space, or set TMPDIR"
             ) from error
 
         with book_path.open("rb") as file:

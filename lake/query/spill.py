@@ -17,6 +17,7 @@ from pathlib import Path
 
 from edgewater.system.file_locks import try_lock
 from edgewater.system.own_user import get_user_id
+from edgewater.system.temporary_files import choose_large_files_folder
 
 __all__ = ["delete_leftovers", "is_unused", "spill_folder"]
 
@@ -34,7 +35,7 @@ def spill_folder(path: Path | None = None) -> Iterator[Path]:
     """
     if path is None:
         delete_leftovers()
-        folder = Path(tempfile.mkdtemp(prefix=_PREFIX))
+        folder = Path(tempfile.mkdtemp(prefix=_PREFIX, dir=choose_large_files_folder()))
     else:
         folder = path
         folder.mkdir(0o700)
@@ -59,8 +60,11 @@ def is_unused(folder: Path) -> bool:
 
 def delete_leftovers() -> int:
     """Delete the folders whose query no longer runs, and return their number."""
+    parents = {choose_large_files_folder(), tempfile.gettempdir()}  # Earlier releases always used the second.
+    folders = [folder for parent in parents for folder in Path(parent).glob(f"{_PREFIX}*")]
+
     deleted = 0
-    for folder in Path(tempfile.gettempdir()).glob(f"{_PREFIX}*"):
+    for folder in folders:
         with suppress(OSError):
             stat = folder.lstat()
             if stat.st_uid == get_user_id() and _is_abandoned(folder, stat.st_mtime):

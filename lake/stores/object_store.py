@@ -36,6 +36,7 @@ from obstore.store import S3Store
 from edgewater.errors import LimitError, RetryError, StopError
 from edgewater.limits import MIB
 from edgewater.system.crash_points import crash_point
+from edgewater.system.temporary_files import choose_large_files_folder
 from edgewater.text.plurals import count_of
 from lake.stores import paths
 from lake.stores.object_store_errors import explain_unreachable, summarize_store_error, to_permanent_error
@@ -345,7 +346,8 @@ class _Upload(io.RawIOBase):
     def __init__(self, upload: Callable[[tempfile.SpooledTemporaryFile[bytes]], None]) -> None:
         super().__init__()
         self._upload = upload
-        self._content = tempfile.SpooledTemporaryFile(SPOOL_BYTES_MAX, prefix="edgewater-upload-")  # noqa: SIM115
+        self._folder = choose_large_files_folder()
+        self._content = tempfile.SpooledTemporaryFile(SPOOL_BYTES_MAX, prefix="edgewater-upload-", dir=self._folder)  # noqa: SIM115
         self._abandoned = False
 
     def writable(self) -> bool:
@@ -358,9 +360,7 @@ class _Upload(io.RawIOBase):
         try:
             return self._content.write(data)
         except OSError as error:
-            raise RetryError(
-                f"collecting an upload in {tempfile.gettempdir()}: {os.strerror(error.errno or 0)}"
-            ) from error
+            raise RetryError(f"collecting an upload in {self._folder}: {os.strerror(error.errno or 0)}") from error
 
     def __enter__(self) -> Self:
         return self
