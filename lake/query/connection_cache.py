@@ -30,7 +30,7 @@ from time import monotonic, sleep
 from typing import Any
 
 from lake.query.deadline import defer_ctrl_c
-from lake.query.spill import is_unused, spill_folder
+from lake.query.spill import is_unused, reserve_spill_path, share_spill_folder
 
 __all__ = [
     "AGE_MAX_S",
@@ -126,7 +126,7 @@ def borrow_database(
         entry = None if key is None else _pop_cached(accepts or (lambda other: other == key))
         if entry is not None:
             try:
-                folder.enter_context(spill_folder(entry.spill))
+                folder.enter_context(reserve_spill_path(entry.spill))
             except OSError:  # The folder cannot be created, or belongs to someone else.
                 entry.connection.close()
                 entry = None
@@ -134,7 +134,7 @@ def borrow_database(
         is_new = entry is None
         if entry is None:
             with defer_ctrl_c():
-                spill = folder.enter_context(spill_folder())
+                spill = folder.enter_context(reserve_spill_path())
                 entry = _CachedDatabase(key, connect(), spill, monotonic() + AGE_MAX_S)
 
         # A new instance lends its root connection. A cached one lends a fresh connection, so that per-connection
@@ -204,7 +204,11 @@ def open_shared_cursor(name: str, connect: Callable[[], Any]) -> Iterator[Any]:
 
 
 def start_closing_idle_databases() -> None:
-    """Start a thread that calls `close_idle_databases()` for the rest of the process's life. Services call this."""
+    """Start a thread that calls `close_idle_databases()` for the rest of the process's life. Services call this.
+
+    Their instances also share one temporary folder from then on.
+    """
+    share_spill_folder()
 
     def run() -> None:
         while True:

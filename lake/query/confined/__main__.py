@@ -6,6 +6,9 @@ import os
 import signal
 import socket
 import sys
+from pathlib import Path
+
+from lake.query.spill import share_spill_folder
 
 from . import landlock, memory_limit
 
@@ -17,6 +20,7 @@ def main() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is meant for the service.
     os.set_blocking(sys.stderr.fileno(), False)  # The service reads this pipe only after a crash.
 
+    share_spill_folder(Path(os.environ["TMPDIR"]))
     memory_limit.limit_mappings()
     if not landlock.explain_missing_landlock():
         landlock.forbid_writes(os.environ["TMPDIR"])

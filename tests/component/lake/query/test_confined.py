@@ -225,7 +225,8 @@ def test_failure_to_apply_landlock_runs_no_query(caplog) -> None:
 
 def test_busy_process_ends_when_its_service_is_killed(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setenv("TMPDIR", str(tmp_path))
-    program = f"from lake.query.engine import *; run_query([], '{ENDLESS_SUM}', None, QueryLimits(is_confined=True))"
+    limits = "QueryLimits(memory_bytes=100_000_000, threads=1, is_confined=True)"
+    program = f"from lake.query.engine import *; run_query([], '{ENDLESS_ROWS} ORDER BY hash(range)', None, {limits})"
 
     with subprocess.Popen([sys.executable, "-c", program]) as service:
         try:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -17,8 +18,9 @@ import pytest
 
 import lake
 from edgewater.errors import RejectError
-from lake.query import connection_cache
+from lake.query import connection_cache, spill
 from lake.query.engine import QueryLimits, Relation, run_internal_query, run_query
+from lake.query.instance_setup import configure_instance
 from lake.query.sql_parser import parse_sql_to_json
 from lake.tables.delta import read_file_list
 from tests.support.data.lake_rows import readings
@@ -227,6 +229,35 @@ def test_spill_folder_is_deleted_after_each_query_and_replaced_if_unavailable(
     taken.mkdir()
     assert _count(here) == 10
     assert os.listdir(place) == [taken.name]
+
+
+def test_queries_of_a_service_create_files_only_to_spill(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    monkeypatch.setattr(spill, "_shared_folder", spill._SharedFolder())
+    spill.share_spill_folder()
+
+    def list_files_after(sql: str) -> list[Path]:
+        with connection_cache.borrow_database("key", lambda: duckdb.connect(":memory:")) as instance:
+            if instance.is_new:
+                configure_instance(instance.connection, str(instance.spill), QueryLimits(9, 64_000_000, threads=1))
+            instance.connection.execute(sql).fetchall()
+            instance.is_reusable = True
+            return sorted(tmp_path.rglob("*"))
+
+    with spill._shared_folder.resources:
+        folder, lock = list_files_after("SELECT 1")
+        spill.delete_leftovers()
+        assert list_files_after("SELECT 2") == [folder, lock]
+        assert len(connection_cache._cached_databases) == 1
+
+        shutil.rmtree(folder)  # As systemd-tmpfiles does after 30 days.
+        assert len(list_files_after("SELECT 3")) == 2
+
+        spilling = "SELECT count(DISTINCT hash(range)) FROM range(4000000)"
+        for _ in range(2):
+            assert len(list_files_after(spilling)) > 2
+        assert [path.name for path in tmp_path.glob("*/*")] == ["lock"]
+    assert os.listdir(tmp_path) == []
 
 
 def test_forked_child_inherits_no_cached_instance(here: lake.Lake) -> None:
