@@ -1,4 +1,4 @@
-"""Define `edgewater init`, which writes a small project from the templates of `functions new` and `jobs new`.
+"""Define `edgewater init`, which writes a small project with a function, a job and an alarm rule.
 
 Guarantees: no file is overwritten. If one cannot be written, those before it are removed.
 """
@@ -87,14 +87,14 @@ def _run(arguments: argparse.Namespace) -> int:
 def _render_files() -> dict[str, tuple[str, str]]:
     """Return the text and the purpose of each file, by its name."""
     from edgewater.scripts.function_template import render_function_file, render_test_file
-    from stream_jobs.jobs.template import JOB_TEMPLATE, TEST_TEMPLATE
+    from stream_jobs.jobs.template import VIEWS_JOB_TEMPLATE, VIEWS_TEST_TEMPLATE
 
     return {
         SETTINGS_FILE.name: (_SETTINGS.format(timezone=find_machine_timezone()), "the files to run, and an alarm rule"),
         "boiler.py": (render_function_file("boiler"), "functions, which take readings"),
-        "heat.py": (JOB_TEMPLATE.format(name="heat", table="heat"), "a job, which derives tables"),
+        "heat.py": (VIEWS_JOB_TEMPLATE.format(name="heat", table="heat"), "a job, which derives tables"),
         "test_boiler.py": (render_test_file("boiler"), "tests of the functions, for pytest"),
-        "test_heat.py": (TEST_TEMPLATE.format(name="heat", table="heat"), "tests of the job"),
+        "test_heat.py": (VIEWS_TEST_TEMPLATE.format(name="heat", table="heat"), "tests of the job"),
         IGNORE_FILE: (IGNORED_IN_PROJECT, "keeps the data out of git"),
     }
 

@@ -1,8 +1,12 @@
-"""The templates that `edgewater jobs new` writes: a starter job and its test. Edgewater's own tests run both."""
+"""The starter jobs and their tests. Edgewater's own tests run all of them.
+
+`edgewater jobs new` writes a job with a step. `edgewater init` writes one with only views, because a step or a stored
+table would cost every new project another process of 100 MB.
+"""
 
 from __future__ import annotations
 
-__all__ = ["JOB_TEMPLATE", "TEST_TEMPLATE"]
+__all__ = ["JOB_TEMPLATE", "TEST_TEMPLATE", "VIEWS_JOB_TEMPLATE", "VIEWS_TEST_TEMPLATE"]
 
 JOB_TEMPLATE = '''"""Job {name}: compute 15-minute means, and collect the readings above a limit."""
 
@@ -38,7 +42,30 @@ def above_limit(rows: pa.Table) -> pa.Table:
 # Rows arrive in batches of any size, so a step must not depend on where a batch ends. See docs/steps.md.
 '''
 
-TEST_TEMPLATE = '''"""Tests of job {name}. They need no running service: python -m pytest test_{name}.py"""
+VIEWS_JOB_TEMPLATE = '''"""Job {name}: compute 15-minute means, and list the readings above a limit."""
+
+from edgewater import Job
+
+LIMIT = 90.0
+
+job = Job("{name}")
+
+# These are views: each query is evaluated on every read, over all rows that have arrived, including late ones.
+job.sql("{table}_means", """
+    SELECT device, name, time_bucket(INTERVAL '15 min', ts) AS start, avg(value) AS mean
+    FROM readings GROUP BY ALL
+""")
+
+job.sql("{table}", f"""
+    SELECT ts, device, name, value, {{LIMIT}}::DOUBLE AS "limit"
+    FROM readings WHERE value > {{LIMIT}}
+""")
+
+# Add stored=True to keep a query's results in a table. For what SQL cannot express, `edgewater jobs new NAME` writes a
+# job with a Python step. See docs/jobs.md.
+'''
+
+VIEWS_TEST_TEMPLATE = '''"""Tests of job {name}. They need no running service: python -m pytest test_{name}.py"""
 
 from datetime import datetime
 from pathlib import Path
@@ -61,9 +88,13 @@ def test_means_are_grouped_by_15_minutes():
     kit.feed("readings", [{{"ts": datetime(2026, 1, 1, 0, minute), "name": "temp", "value": value}}
                           for minute, value in ((0, 20.0), (10, 22.0), (20, 30.0))])
     assert sorted(row["mean"] for row in kit.tables["{table}_means"].to_pylist()) == [21.0, 30.0]
+'''
 
+_STEP_TEST = '''
 
 def test_results_do_not_depend_on_batch_boundaries():
     """After a crash, the same rows may arrive in different batches."""
     JobKit(JOB).assert_any_cut("readings", [{{"name": "temp", "value": value}} for value in (89.0, 91.0, 95.0)])
 '''
+
+TEST_TEMPLATE = VIEWS_TEST_TEMPLATE + _STEP_TEST

@@ -13,6 +13,7 @@ import pytest
 from edgewater.cli.dispatch import command_parser
 from edgewater.cli.main import main
 from stream_jobs.cli.jobs import _build_worker_settings
+from stream_jobs.jobs.loader import load_job
 from stream_jobs.worker.settings import WorkerSettings
 
 
@@ -146,3 +147,15 @@ def test_run_without_a_lake_exits_1(arguments: list[str], tmp_path: Path) -> Non
     assert found.returncode == 1
     assert "there is no lake in" in found.stderr
     assert "Traceback" not in found.stderr
+
+
+def test_job_of_init_needs_no_worker_or_engine_and_passes_its_tests(tmp_path: Path) -> None:
+    assert main(["init", str(tmp_path)]) == 0
+    job = load_job(str(tmp_path / "heat.py"))
+    assert not job.steps
+    assert not job.reads_from_lake
+
+    command = [sys.executable, "-P", "-m", "pytest", "-q", "-p", "no:cacheprovider", "test_heat.py"]
+    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stdout + result.stderr
+    assert "2 passed" in result.stdout
