@@ -11,7 +11,7 @@ Guarantees: an entry is done when the log has acknowledged it (acks=all) and no 
 truncated, devices get new producer sessions.
 
 Limits: the caller must limit `bytes`. Every call to the log has a timeout, and an unreachable log is retried with a
-backoff of 0.1 to 5 s. The shard tables are polled every TABLE_POLL_INTERVAL_S, and immediately if an append's offset
+backoff of 0.1 to 5 s. The shard tables are polled regularly, and immediately if an append's offset
 does not follow the previous one. Only one poll runs at a time.
 """
 
@@ -49,6 +49,8 @@ _log = logging.getLogger(__name__)
 _RETRY_S = (0.1, 5.0)
 APPENDS_IN_FLIGHT_MAX = 500
 TABLE_POLL_INTERVAL_S = 1.0
+APPENDING_POLL_INTERVAL_S = 10.0
+"""The poll interval while appends succeed. Their offsets reveal a move, and their failure an outage."""
 MOVING_POLL_INTERVAL_S = 0.1
 """The poll interval while entries are waiting for a shard to reach its new partition."""
 STUCK_MOVE_ALERT_S = 60.0
@@ -122,6 +124,7 @@ class MappingLogWriter(Wakeup):
         self._watcher: PlacementWatcher | None = None
         self._poll: Future[PlacementPoll] | None = None
         self._polled_at_s = 0.0
+        self._appended_at_s = float("-inf")
         self._results_before_poll = 0
         """The number of unverified results that had arrived when the current poll started."""
         self._tables_end = 0
@@ -315,6 +318,7 @@ class MappingLogWriter(Wakeup):
     def _on_success(self, result: _AppendOutcome) -> None:
         if not self._unverified and result.offset == self._verified.get(result.partition):
             # The offset directly follows a verified one, so no marker can lie between them.
+            self._appended_at_s = self._clock.monotonic_s()
             self._complete(result)
         else:
             self._unverified.append(result)
@@ -341,6 +345,8 @@ class MappingLogWriter(Wakeup):
             interval_s = 0.0
         elif self._blocked:
             interval_s = MOVING_POLL_INTERVAL_S
+        elif now_s - self._appended_at_s < TABLE_POLL_INTERVAL_S:
+            interval_s = APPENDING_POLL_INTERVAL_S
         else:
             interval_s = TABLE_POLL_INTERVAL_S
         if self._watcher is None or self._poll is not None or now_s - self._polled_at_s < interval_s:

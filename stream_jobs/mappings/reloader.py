@@ -5,7 +5,7 @@ Under `edgewater up`, the file that is read is the last good copy (see `edgewate
 Guarantees: a version that cannot be loaded or started leaves the last good one running, and is named in the status. A
 new reader of a Kafka topic shows only in its thread whether it can start, so a version is on trial until it has.
 
-Limits: a save is noticed within two POLL_INTERVAL_S. The sections in _RESTART_SECTIONS are read only at the start.
+Limits: a save is noticed within two polls. The sections in _RESTART_SECTIONS are read only at the start.
 """
 
 from __future__ import annotations
@@ -71,6 +71,11 @@ class MappingReloader:
     @property
     def is_under_up(self) -> bool:
         return locate(self._path) != self._path
+
+    @property
+    def is_reloading(self) -> bool:
+        """Whether a saved version is waiting to be loaded, is on trial, or is being rolled back."""
+        return self._load_at_s < math.inf or self._trial is not None or self._must_restore
 
     def tick(self, sources: MappingSources, now_s: float) -> None:
         """Apply the saved version if that is due. Raise the error of a failed source, unless it is on trial."""

@@ -157,28 +157,50 @@ class MappingService:
     def _run_once(self) -> None:
         now_s = self._clock.monotonic_s()
         if now_s >= self._tick_at_s:
-            self._tick_at_s = now_s + _TICK_INTERVAL_S
-            if self._reloader is None:
-                self._sources.raise_failure()
-            else:
-                self._reloader.tick(self._sources, now_s)
-            self._sources.tick(now_s)
-            if self._sources.uses_log_writer:
-                self._log_writer.tick(now_s)
-            if self._ownership is not None:  # This comes after the log's turn, which may take longer than a lease.
-                self._ownership.tick(is_log_ready=self._log_writer.ready)
-            self._tick_mqtt(now_s)
+            self._tick(now_s)
+
         self._serve_turns(self._poll_sockets(now_s))
         self._flush_if_due(self._clock.monotonic_s())
         self._append_and_acknowledge()
+
         now_s = self._clock.monotonic_s()
-        if now_s >= self._status_at_s or self._sources.is_ready != self._ready:
-            self._status_at_s = now_s + _STATUS_INTERVAL_S
+        if self._sources.is_ready != self._ready:
             self._ready = self._sources.is_ready
+            self._status_at_s = now_s
+            self._tick_at_s = min(self._tick_at_s, now_s + _TICK_INTERVAL_S)
+        if now_s >= self._status_at_s:
+            self._status_at_s = now_s + _STATUS_INTERVAL_S
             self._write_status("running")
         if now_s >= self._devices_at_s:
             self._devices_at_s = now_s + _DEVICES_INTERVAL_S
             self._write_devices()
+
+    def _tick(self, now_s: float) -> None:
+        if self._reloader is None:
+            self._sources.raise_failure()
+        else:
+            self._reloader.tick(self._sources, now_s)
+        self._sources.tick(now_s)
+        if self._sources.uses_log_writer:
+            self._log_writer.tick(now_s)
+        if self._ownership is not None:  # This comes after the log's turn, which may take longer than a lease.
+            self._ownership.tick(is_log_ready=self._log_writer.ready)
+        self._tick_mqtt(now_s)
+
+        self._tick_at_s = now_s + _TICK_INTERVAL_S
+        if self._is_steady():
+            self._tick_at_s = max(self._tick_at_s, self._status_at_s)  # The two then share a wake-up.
+
+    def _is_steady(self) -> bool:
+        """Return True if nothing waits for the next tick, as a connection, a reload, a lease or an HTTP request may."""
+        sources = self._sources
+        if self._reloader is not None and self._reloader.is_reloading:
+            return False
+        if self._ownership is not None and self._ownership.has_had_partner:
+            return False
+        if sources.http is not None or sources.is_draining or self._log_writer.pending_count:
+            return False
+        return sources.is_ready and all(session.connection.connected for session in sources.sessions)
 
     def _write_devices(self) -> None:
         """List the devices, except for those that another service hears now and that would look silent here."""

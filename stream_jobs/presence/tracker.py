@@ -475,12 +475,10 @@ class PresenceTracker:
         prioritized = list({device.name: device for device in prioritized}.values())
         names = {device.name for device in prioritized}
         recently_seen = (device for name, device in reversed(self._devices.items()) if name not in names)
-        entries: list[DeviceEntry] = []
-        bytes_left = SHOWN_BYTES_MAX
-        for device in itertools.islice(itertools.chain(prioritized, recently_seen), SHOWN_MAX):
-            fields = self._describe(device)
-            bytes_left -= len(json.dumps(fields)) + 1
-            if bytes_left < 0:
-                break
-            entries.append(fields)
+        devices = itertools.islice(itertools.chain(prioritized, recently_seen), SHOWN_MAX)
+        entries = [self._describe(device) for device in devices]
+
+        excess_bytes = len(json.dumps(entries)) - len(entries) - SHOWN_BYTES_MAX  # No space follows an entry's comma.
+        while excess_bytes > 0:
+            excess_bytes -= len(json.dumps(entries.pop())) + 1
         return entries

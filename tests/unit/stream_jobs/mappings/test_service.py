@@ -46,6 +46,17 @@ def test_rejected_subscription_raises_one_alert(service: MappingService, tmp_pat
     assert "edgewater-mapping-numbers" in found["alarms"][0]["text"]
 
 
+def test_ticks_slow_down_only_while_everything_is_connected(service: MappingService) -> None:
+    service._log_writer.state = "connected"
+    service._status_at_s = 0.5
+    service._tick(0.0)
+    assert service._tick_at_s == 0.1
+
+    service._sources.sessions[0].connection.state = "connected"
+    service._tick(0.1)
+    assert service._tick_at_s == 0.5
+
+
 def test_more_devices_than_devices_max_raise_one_alert(service: MappingService) -> None:
     def hear(devices: range) -> list[str]:
         service._record_devices(DeviceActivity(Counter(f"d{number}" for number in devices), mapping="numbers"))
