@@ -357,7 +357,7 @@ class PartitionDedup:
     def to_bytes(self, *, changed_later: bool = False) -> bytes:
         """Encode a full snapshot. Equal states give equal bytes. Pass `changed_later` if deltas may follow it."""
         shards = [
-            (number, shard.owned, shard.table_number, shard.out_offset, _entries(shard))
+            (number, shard.owned, shard.table_number, shard.out_offset, _entries(shard) if shard.devices else ())
             for number, shard in sorted(self._shards.items())
         ]
         version = _VERSION_WITH_DELTAS if changed_later else _VERSION

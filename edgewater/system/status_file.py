@@ -37,7 +37,15 @@ from edgewater.system.thread_failures import ThreadWatch
 if TYPE_CHECKING:
     from edgewater.status.base import Status
 
-__all__ = ["StatusFile", "StatusSink", "get_status_sink", "read_status", "remove_status", "set_status_sink"]
+__all__ = [
+    "StatusFile",
+    "StatusPace",
+    "StatusSink",
+    "get_status_sink",
+    "read_status",
+    "remove_status",
+    "set_status_sink",
+]
 
 _log = logging.getLogger("edgewater.system.status_file")
 
@@ -46,6 +54,8 @@ STALE_AFTER_S = 7 * 86_400.0
 _SHARED_MEMORY = Path("/dev/shm")  # noqa: S108 - a per-user folder with unguessable file names is used
 _DISK_COPY_SUFFIX = ".kept"
 _PROBLEM_STARTS_MAX = 100
+_UNCHANGED_INTERVAL_S = 1.9
+"""This is just under 2 s, so that a loop whose timer is slightly early does not wait for another round."""
 
 
 class StatusSink(Protocol):
@@ -68,6 +78,22 @@ def set_status_sink(sink: StatusSink | None) -> None:
 
 def get_status_sink() -> StatusSink | None:
     return _sink
+
+
+class StatusPace:
+    """Lets a loop that runs once or twice a second write its status when it has changed, and otherwise every 2 s."""
+
+    def __init__(self) -> None:
+        self._state: object = None
+        self._due_s = float("-inf")
+
+    def take_turn(self, state: object, now_s: float) -> bool:
+        """Return True if the caller must write now. `state` is the status, or the values that must show at once."""
+        if state == self._state and now_s < self._due_s:
+            return False
+        self._state = state
+        self._due_s = now_s + _UNCHANGED_INTERVAL_S
+        return True
 
 
 class StatusFile:

@@ -35,7 +35,7 @@ from edgewater.system.container import prepare_volume
 from edgewater.system.health import find_peer_problem, process_health
 from edgewater.system.last_good_files import copy_path
 from edgewater.system.service_environment import wants_json_logs
-from edgewater.system.status_file import StatusFile
+from edgewater.system.status_file import StatusFile, StatusPace
 from edgewater.system.stop_signals import SigtermInterrupt, accept_interrupt, interrupt_on_stop_signals
 from edgewater.text.escaping import escape_lines
 from edgewater_server.mqtt_broker.settings import MqttSettings
@@ -69,6 +69,9 @@ __all__ = ["UpCommand", "UpOptions", "name_job_workers"]
 _STATUS_INTERVAL_S = 1.0
 _ALERTS_INTERVAL_S = 2.0
 """Finding alerts reads the status of every service, which is most of the work of `up`."""
+_QUIET_ALERTS_INTERVAL_S = 5.0
+_QUIET_AFTER_S = 60.0
+"""After this long without an event, nobody is likely to watch the terminal. Alarms and `status` do not depend on it."""
 _POLL_INTERVAL_S = 0.5
 _INTERRUPTED = 130
 _FAILURE_CHARACTERS_MAX = 500
@@ -111,7 +114,9 @@ class UpCommand:
         self._failure = ""
         self._address_error = ""
         self._status_at_s = 0.0
+        self._status_pace = StatusPace()
         self._alerts_at_s = 0.0
+        self._quiet_at_s = time.monotonic() + _QUIET_AFTER_S
         self._live_alerts = LiveAlerts(options.directory)
         self._console_port = 0
         self._gateway = ""
@@ -384,7 +389,8 @@ class UpCommand:
             self._write_status()
             self._forward_logs()
         if now_s >= self._alerts_at_s:
-            self._alerts_at_s = now_s + _ALERTS_INTERVAL_S
+            is_quiet = now_s >= self._quiet_at_s
+            self._alerts_at_s = now_s + (_QUIET_ALERTS_INTERVAL_S if is_quiet else _ALERTS_INTERVAL_S)
             for line in self._live_alerts.poll(now_s, troubles=self._state == "running"):
                 self._log_event(line)
 
@@ -426,7 +432,8 @@ class UpCommand:
                 for service in self._stack.supervisor.services.values()
             ],
         )
-        self._status.write(status)
+        if self._state != "running" or self._status_pace.take_turn(status, time.monotonic()):
+            self._status.write(status)
 
     # Output
 
@@ -440,6 +447,7 @@ class UpCommand:
             print(text, file=self._out, flush=True)
 
     def _log_event(self, text: str) -> None:
+        self._quiet_at_s = time.monotonic() + _QUIET_AFTER_S
         text = escape_lines(text)
         if self._log_forwarder is None:
             self._print(f"{time.strftime('%H:%M:%S')}  {text}")

@@ -25,6 +25,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Protocol
 
@@ -44,6 +45,7 @@ from stream_jobs.kafka_connection import KafkaConnection
 from stream_jobs.lake_probe import LakeProbe
 
 from .faust_assignor import FailoverAssignor
+from .group_offsets import GroupOffsets
 from .log_trimming import get_consumer_group
 from .record_buffer import ConsumedRecord
 from .settings import WorkerSettings
@@ -115,7 +117,7 @@ class _LakeConsumer(Consumer):  # type: ignore[misc,unused-ignore]
         self._read_offset = _DiscardingOffsetMap()
         self._restore_lock = asyncio.Lock()
         self._restored_generation: int | None = None
-        self._group_offsets: dict[int, int] = {}
+        self._group_offsets = GroupOffsets(self.app.log_retention_s)  # type: ignore[attr-defined]
 
     def _new_consumer_thread(self) -> _CountingThread:
         return _CountingThread(self, loop=self.loop, beacon=self.beacon)
@@ -131,7 +133,7 @@ class _LakeConsumer(Consumer):  # type: ignore[misc,unused-ignore]
             positions = await self.taker.on_assigned(numbers)
             if positions:
                 self._restored_generation = generation
-                self._group_offsets = {}
+                self._group_offsets.clear()
                 await self.seek_all(positions)
 
     async def on_partitions_revoked(self, revoked: set[TP]) -> None:
@@ -153,18 +155,15 @@ class _LakeConsumer(Consumer):  # type: ignore[misc,unused-ignore]
         await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(seek(), self._thread.thread_loop))
 
     async def force_commit(self, *_: Any, **__: Any) -> bool:
-        """Commit the lake's offsets to the consumer group."""
+        """Commit the lake's offsets to the consumer group, if that is due."""
         assigned = {tp.partition: tp for tp in self.assignment() if tp.topic == LOG_BATCHES}
-        changed = {
-            number: offset
-            for number, offset in self.taker.get_consumed_offsets(list(assigned)).items()
-            if self._group_offsets.get(number) != offset
-        }
+        consumed = self.taker.get_consumed_offsets(list(assigned))
+        changed = self._group_offsets.select_due(consumed, time.monotonic(), is_last=self.app.should_stop)
 
         # The public `commit` would call this method again, and accepts no offsets.
         if not changed or not await self._commit({assigned[number]: offset for number, offset in changed.items()}):
             return False
-        self._group_offsets.update(changed)
+        self._group_offsets.record_commit(changed, time.monotonic())
         return True
 
     async def _drain_messages(self, fetcher: Any) -> None:
@@ -176,16 +175,8 @@ class _LakeConsumer(Consumer):  # type: ignore[misc,unused-ignore]
                 if not fetched:
                     continue
 
-                generation = self.app.consumer_generation_id
-                for tp, records in fetched.items():
-                    if not self.flow_active or generation != self.app.consumer_generation_id:
-                        break  # Another worker may own these partitions by now.
-                    chunk = [
-                        ConsumedRecord(tp.partition, message.offset, message.timestamp, message.value or b"")
-                        for message in records
-                    ]
-                    # A full buffer must not block a rebalance.
-                    await self.wait_first(self._offer(chunk), self.suspend_flow.wait())
+                # A full buffer must not block a rebalance.
+                await self.wait_first(self._offer(fetched, self.app.consumer_generation_id), self.suspend_flow.wait())
 
                 fetched_bytes = sum(len(message.value or b"") for records in fetched.values() for message in records)
                 if fetched_bytes < _SMALL_FETCH_BYTES:
@@ -195,9 +186,16 @@ class _LakeConsumer(Consumer):  # type: ignore[misc,unused-ignore]
             if not self.transport.app.should_stop:
                 raise
 
-    async def _offer(self, records: Sequence[ConsumedRecord]) -> None:
+    async def _offer(self, fetched: Mapping[TP, Sequence[Any]], generation: int) -> None:
         try:
-            await self.taker.offer(*records)
+            for tp, records in fetched.items():
+                if not self.flow_active or generation != self.app.consumer_generation_id:
+                    break  # Another worker may own these partitions by now.
+                chunk = [
+                    ConsumedRecord(tp.partition, message.offset, message.timestamp, message.value or b"")
+                    for message in records
+                ]
+                await self.taker.offer(*chunk)
         except Exception as error:
             self.app.failed(error)  # type: ignore[attr-defined]
             raise
@@ -253,6 +251,7 @@ class _WorkerApp(faust.App):  # type: ignore[misc,unused-ignore]
     taker: RecordSink
     failed: Callable[[BaseException], None]
     gather_s: float
+    log_retention_s: float
 
     def _create_directories(self) -> None:
         # Faust creates them even for a store in memory, and has no setting against it.
@@ -362,6 +361,7 @@ class FaustSource(_GroupMember):
     def __init__(self, settings: WorkerSettings, job: str, probe: LakeProbe | None = None) -> None:
         super().__init__(_create_app(settings, get_consumer_group(job), _POLL_INTERVAL_MAX_S), _LakeTransport, probe)
         self._app.gather_s = settings.micro_batch_intervals_s[0] * _LINGER_FRACTION
+        self._app.log_retention_s = settings.log_retention_s
 
     def attach(self, sink: RecordSink) -> None:
         """Set the sink. Call this once, before `run()`."""
@@ -429,4 +429,5 @@ def _create_app(settings: WorkerSettings, group: str, poll_interval_max_s: float
         value_serializer="raw",
     )
     app.boot_strategy.enable_kafka_producer = False
+    app.boot_strategy.enable_sensors = False  # Nothing reads the statistics that they compute every second.
     return app

@@ -27,28 +27,33 @@ class FreshnessTracker:
     """Computes latency quantiles over a sliding window of transactions."""
 
     def __init__(self) -> None:
-        self._window: deque[tuple[float, int, Any, Any]] = deque(maxlen=WINDOW_TRANSACTIONS)
+        self._window: deque[tuple[float, list[Any], list[Any]]] = deque(maxlen=WINDOW_TRANSACTIONS)
 
     def record_publication(self, at_us: int, now_s: float, samples: Sequence[tuple[Any, Any]]) -> None:
         """Record that rows became visible at `at_us`. `samples` has the (ts, received_at) columns of some of them."""
+        visible_us = pa.scalar(at_us, pa.int64())
         for ts, received_at in samples:
-            self._window.append((now_s, at_us, ts.cast(pa.int64()), received_at.cast(pa.int64())))
+            self._window.append((now_s, _compute_ages(visible_us, ts), _compute_ages(visible_us, received_at)))
 
     def compute_quantiles(self, now_s: float) -> FreshnessEntry:
         """Return p50 and p99 in seconds, measured from `ts` and from the append time. They are None without samples."""
         # Iterate over a copy, because another thread appends concurrently.
         recent = [entry for entry in tuple(self._window) if entry[0] >= now_s - WINDOW_S]
-        p50, p99 = _compute_age_quantiles([(at_us, ts) for _, at_us, ts, _ in recent])
-        log_p50, log_p99 = _compute_age_quantiles([(at_us, received) for _, at_us, _, received in recent])
+        p50, p99 = _compute_age_quantiles([chunk for _, ages, _ in recent for chunk in ages])
+        log_p50, log_p99 = _compute_age_quantiles([chunk for _, _, ages in recent for chunk in ages])
         return {"p50_s": p50, "p99_s": p99, "since_log_p50_s": log_p50, "since_log_p99_s": log_p99}
 
 
-def _compute_age_quantiles(parts: Sequence[tuple[int, Any]]) -> tuple[float | None, float | None]:
-    if not parts:
-        return None, None
+def _compute_ages(visible_us: Any, times: Any) -> list[Any]:
+    """Return the ages in microseconds, as Arrow arrays. There may be none: rows from an unset clock have no age."""
     # A device's clock can have any value. Unchecked arithmetic wraps around instead of raising.
-    chunks = [chunk for at_us, part in parts for chunk in pc.subtract(at_us, part).chunks]
-    ages = pa.chunked_array(chunks, type=pa.int64())  # Rows from an unset clock have no age, so `chunks` may be empty.
+    return list(pc.subtract(visible_us, times.cast(pa.int64())).chunks)
+
+
+def _compute_age_quantiles(chunks: Sequence[Any]) -> tuple[float | None, float | None]:
+    if not chunks:
+        return None, None
+    ages = pa.chunked_array(chunks, type=pa.int64())
     quantiles = pc.quantile(ages, q=[0.5, 0.99]).to_pylist()
     p50, p99 = (None if value is None else round(value / 1_000_000, 6) for value in quantiles)
     return p50, p99

@@ -23,7 +23,8 @@ from typing import Any
 
 from edgewater.errors import FencedError, RetryError, StopError
 from edgewater.system.clock import Clock, SystemClock
-from stream_jobs.jobs.outages import allow_waiting
+from edgewater.system.status_file import StatusPace
+from stream_jobs.jobs.outages import allow_waiting, describe_waiting_steps
 from stream_jobs.service_alerts import DataLoss, ServiceAlertLog
 
 from .assignment_wait import describe_assignment_wait
@@ -456,6 +457,7 @@ class WorkerService:
             self.write_status()  # The periodic checks, which write it otherwise, may be waiting for the lake.
 
     async def _tick_forever(self) -> None:
+        status_pace = StatusPace()
         previous_batches = None
         while True:
             has_work = self._buffer.bytes or self.writer.has_uncommitted or self._pending_handovers
@@ -470,7 +472,15 @@ class WorkerService:
                 self._schedule.make_due()
             # Publish even when idle: this worker may hold the lease while another worker's transactions are pending.
             self.writer.publish_pending()
-            self.write_status()
+            if status_pace.take_turn(self._summarize_state(), self._clock.monotonic_s()):
+                self.write_status()
+
+    def _summarize_state(self) -> tuple[object, ...]:
+        """Return the values whose changes must show at once. They cost far less than a whole status."""
+        writer = self.writer
+        progress = dict(self._written_offsets), writer.last_transaction, writer.applied_transaction
+        problems = writer.waiting_for, writer.publish_problem, self.idle_problem, describe_waiting_steps()
+        return progress, problems, self._generation, list(self._pending_handovers), self._alerts.get_status_fields()
 
     async def _check_rewound(self) -> None:
         if self._lock.locked():

@@ -160,7 +160,10 @@ def _encode_dedup_state(partition: AssignedPartition) -> tuple[bytes, bool]:
         if total_bytes <= partition.full_state_bytes * DELTAS_FRACTION_MAX and len(partition.delta_sizes) < DELTAS_MAX:
             return delta, True
 
-    full_state = partition.dedup.to_bytes(changed_later=True)
-    if len(full_state) < DELTA_THRESHOLD_BYTES:
-        return partition.dedup.to_bytes(), False  # No delta will follow a state this small.
+    # No delta follows a small state. The last size predicts this one, so the state is seldom encoded twice.
+    was_large = partition.full_state_bytes >= DELTA_THRESHOLD_BYTES
+    full_state = partition.dedup.to_bytes(changed_later=was_large)
+    is_large = len(full_state) >= DELTA_THRESHOLD_BYTES
+    if is_large != was_large:
+        full_state = partition.dedup.to_bytes(changed_later=is_large)
     return full_state, False

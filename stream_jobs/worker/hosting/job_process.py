@@ -15,6 +15,7 @@ import os
 import signal
 import sys
 import threading
+import time
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from edgewater.errors import EdgewaterError
@@ -22,7 +23,7 @@ from edgewater.status.jobs import WorkerStatus
 from edgewater.system.allocators import get_allocator_variables
 from edgewater.system.gc_tuning import tune_garbage_collector
 from edgewater.system.service_environment import apply_log_format, get_health_variables, start_health_server
-from edgewater.system.status_file import StatusFile
+from edgewater.system.status_file import StatusFile, StatusPace
 from edgewater.system.stop_signals import handle_stop_signals
 
 from .deletion_watch import DeletionWatch
@@ -115,11 +116,15 @@ def _main(
     engine = None if job_id is None else SharedEngine(run_dir, job_id)
     if engine is not None and steps is not None:
         _offer_steps(engine, **steps)
+
     deletion = DeletionWatch(*watched)
+    pace = StatusPace()
     while not (stopping.is_set() or deletion.should_exit):
         fields |= engine.fields() if engine else {}
-        status.write(WorkerStatus(**fields | deletion.check(read_catalogs(run_dir))))
+        if pace.take_turn(dict(fields), time.monotonic()):
+            status.write(WorkerStatus(**fields | deletion.check(read_catalogs(run_dir))))
         stopping.wait(_INTERVAL_S)
+
     if engine is not None:
         status.write(WorkerStatus(**fields | {"state": "stopped"}))
         engine.close()

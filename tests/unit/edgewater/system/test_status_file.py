@@ -11,8 +11,14 @@ import pytest
 from edgewater.errors import LimitError
 from edgewater.status.base import Status
 from edgewater.status.ingest import BridgeStatus
-from edgewater.system.status_file import STATUS_BYTES_MAX, StatusFile, read_status
+from edgewater.system.status_file import STATUS_BYTES_MAX, StatusFile, StatusPace, read_status
 from tests.support.faults.failing_files import Call, watch_files
+
+
+def test_pace_allows_a_changed_status_at_once_and_an_unchanged_one_every_two_seconds() -> None:
+    pace = StatusPace()
+    turns_s = [tick / 2 for tick in range(10) if pace.take_turn("running" if tick < 5 else "waiting", tick / 2)]
+    assert turns_s == [0, 2, 2.5, 4.5]
 
 
 def test_status_is_read_back_with_name_pid_and_times(tmp_path: Path) -> None:
