@@ -263,6 +263,10 @@ class Commits:
         """
         return self._uncommitted.expose(appends, links)
 
+    def open_uncommitted_writer(self) -> UncommittedAccess:
+        """Return a writer whose uncommitted rows are independent of those of `expose_uncommitted()`."""
+        return UncommittedAccess(self.storage, self.coordinator, self.clock, paths.new_id(), polls=False)
+
     def flush_uncommitted(self, chains: Collection[tuple[str, int]] | None = None) -> int:
         """Commit the uncommitted rows of all workers, or only those that advance a (job, partition) in `chains`.
 
@@ -317,8 +321,13 @@ class Commits:
 
     def read_commit_time_us(self, transaction: int) -> int | None:
         """Return when `transaction` was committed, or None if its record is no longer in the transaction log."""
+        record = self.read_record(transaction)
+        return None if record is None else record.at_us
+
+    def read_record(self, transaction: int) -> Record | None:
+        """Return the record of `transaction`, or None if it is no longer in the transaction log."""
         content = self.storage.read(paths.transaction_path(transaction))
-        return None if content is None else decode_record(content, transaction).at_us
+        return None if content is None else decode_record(content, transaction)
 
     def records(self) -> list[tuple[Record, str | None]]:
         """Return the records still in the transaction log, oldest first, each with the reason if it was rejected."""

@@ -6,7 +6,7 @@ Planning a query runs further queries on the same snapshot, so the snapshot is g
 from __future__ import annotations
 
 import copy
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import replace
 from datetime import datetime
@@ -92,6 +92,16 @@ class InternalSnapshot(SnapshotFiles):
             tracking,
             planner=self.planner,
         )
+
+    def without_uncommitted(self) -> InternalSnapshot:
+        """Return this snapshot with only its committed rows."""
+        return InternalSnapshot(
+            self._storage, self.transaction, self._tables, self._shared_cache, (), self._tracking, planner=self.planner
+        )
+
+    def find_uncommitted_batches(self, positions: Collection[tuple[str, int]]) -> list[UncommittedBatch]:
+        """Return the uncommitted batches that advance one of these consumer positions."""
+        return [batch for batch in self._uncommitted if not batch.position_keys.isdisjoint(positions)]
 
     def with_timezone(self, timezone: str | None) -> InternalSnapshot:
         """Return this snapshot with another default time zone, or unchanged for None. Raise RejectError if the zone is

@@ -4,7 +4,7 @@ A transaction costs about twenty disk flushes, so a worker with little traffic c
 between, it writes the rows and position updates of its next transaction to `held/<holder>-<number>.rows`. It writes a
 new file whenever a few rows arrive, without syncing it. Readers include a file only if its position updates continue
 from the published snapshot. Once the transaction is published, they no longer do, and the rows come from the tables'
-own files.
+own files. The results of stateful steps wait in the same way.
 
 Guarantees: a reader that reads these files first and the transaction log second sees each row exactly once, and never
 loses a row that it saw before. Any process may commit the rows (`Commits.flush_uncommitted()`) in order to change them;
@@ -110,6 +110,8 @@ class UncommittedRowStore:
         self._storage = storage
         self._holder = holder
         self._number = 0
+        self.file_name: str | None = None
+        """The name of the file that was written last, unless it has been deleted."""
         self._cache: dict[str, UncommittedBatch] = {}
 
     def write(self, tables: Mapping[str, pa.Table], links: Sequence[PositionUpdate], at_us: int) -> None:
@@ -118,7 +120,8 @@ class UncommittedRowStore:
         content = b"".join(parts.values())
         sizes = {name: len(part) for name, part in parts.items()}
         head = _FileHeader(_FORMAT, VERSION, at_us, tuple(links), sizes, zlib.crc32(content))
-        path = self._path(self._number + 1)
+        file_name = f"{self._holder}-{self._number + 1}.rows"
+        path = f"{paths.HELD}/{file_name}"
         try:
             with self._storage.open_output(path) as output:
                 output.write(encode_checksummed(head) + content)
@@ -126,11 +129,14 @@ class UncommittedRowStore:
             self._storage.delete(path)
             raise to_retry_error(error, f"writing {path}") from error
         self._number += 1
-        if self._number > 1:
-            self._storage.delete(self._path(self._number - 1))
+        self.delete_own()
+        self.file_name = file_name
 
-    def _path(self, number: int) -> str:
-        return f"{paths.HELD}/{self._holder}-{number}.rows"
+    def delete_own(self) -> None:
+        """Delete the file that was written last."""
+        if self.file_name is not None:
+            self._storage.delete(f"{paths.HELD}/{self.file_name}")
+            self.file_name = None
 
     def read(self, listed: Sequence[str] | None = None) -> list[UncommittedBatch]:
         """Return the latest batch of each worker.

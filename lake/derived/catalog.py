@@ -21,6 +21,7 @@ __all__ = [
     "encode_catalog",
     "find_job_id",
     "find_owners",
+    "find_reader_kinds",
     "find_view_zone",
     "sort_by_dependency",
 ]
@@ -110,6 +111,20 @@ def decode_catalog(rows: pa.Table) -> tuple[CatalogEntry, ...]:
 def find_owners(catalog: Iterable[CatalogEntry]) -> dict[str, CatalogEntry]:
     """Return the entries of the tables that only the engine writes, by table."""
     return {entry.name: entry for entry in catalog if entry.kind in _OWNED_KINDS}
+
+
+def find_reader_kinds(catalog: Iterable[CatalogEntry], tables: Iterable[str]) -> set[Kind]:
+    """Return the kinds of the engine's tables that read one of `tables`, directly or through views and other tables."""
+    unvisited = [*catalog]
+    pending = [*tables]
+    kinds: set[Kind] = set()
+    while pending:
+        table = pending.pop()
+        readers = [entry for entry in unvisited if entry.reads_table(table)]
+        unvisited = [entry for entry in unvisited if not entry.reads_table(table)]
+        kinds.update(entry.kind for entry in readers if entry.kind in _OWNED_KINDS)
+        pending += [entry.name for entry in readers]
+    return kinds
 
 
 def find_view_zone(catalog: Iterable[CatalogEntry], name: str) -> str:

@@ -18,7 +18,7 @@ from edgewater.protocol.decoding_types import prepare_type
 from lake.commits import Commits
 from lake.derived.catalog import CATALOG_POSITION, CatalogEntry, encode_catalog
 from lake.derived.catalog_listing import list_entries
-from lake.derived.progress import REFRESH, Progress
+from lake.derived.progress import REFRESH, Progress, list_step_positions
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.saved_queries import SCHEMA
 from lake.tables.schema import JOB_CATALOG, JOB_TABLES
@@ -87,6 +87,13 @@ def _commit_change(lake: Commits, change: CatalogChange) -> None:
     before = list_entries(snapshot)
     if entries == before and not edits and not change.states:
         return
+
+    # Fencing a step would discard its waiting results, and one that is removed would never compute them again.
+    edited_steps = [entry.progress_name for entry in before if entry.kind == "keyed" and entry not in entries]
+    fenced = {position for position in change.states if position[0].endswith(REFRESH)}
+    if (positions := fenced | list_step_positions(edited_steps)) and lake.flush_uncommitted(positions):
+        raise FencedError("a step had uncommitted results")
+
     if entries != [*snapshot.catalog]:
         edits[JOB_CATALOG] = TableEdits(None, [encode_catalog(entries)])
     if (views := _list_view_rows(entries)) != _list_view_rows(before):

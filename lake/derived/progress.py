@@ -17,7 +17,7 @@ An empty state means that there is none: positions cannot be removed.
 from __future__ import annotations
 
 import zlib
-from collections.abc import Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import TypeVar
 
 import msgspec
@@ -46,6 +46,7 @@ __all__ = [
     "Retention",
     "Wait",
     "find_slot",
+    "list_step_positions",
 ]
 
 SLOTS = 16
@@ -97,6 +98,7 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             replaced by a full refresh.
         order_dependent: The fingerprint of a plan whose results the self-check found to depend on the order of rows.
         backfill: How far a step is in a long backlog. It is only displayed.
+        batch_id: Identifies a step's uncommitted results, so that it recognizes their commit by another process.
     """
 
     definition: str = ""
@@ -124,6 +126,7 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     distrusted: str = ""
     order_dependent: str = ""
     backfill: Backfill | None = None
+    batch_id: str = ""
 
 
 class Retention(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -156,6 +159,11 @@ class Wait(msgspec.Struct, frozen=True, omit_defaults=True):
 def find_slot(name: str) -> int:
     """Return the slot of a table, a device or a key."""
     return zlib.crc32(name.encode(errors="surrogatepass")) % SLOTS
+
+
+def list_step_positions(steps: Iterable[str], slots: Collection[int] = range(SLOTS)) -> set[tuple[str, int]]:
+    """Return the consumer positions that have the progress of the steps with these ids."""
+    return {(step + REFRESH, slot) for step in steps for slot in slots}
 
 
 class ProgressStore:

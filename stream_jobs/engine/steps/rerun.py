@@ -35,7 +35,7 @@ from lake.commits import Commits
 from lake.derived.catalog import find_job_id
 from lake.derived.frozen_results import find_excluded_before, has_results
 from lake.derived.horizons import find_keep_from, find_lost_horizon, read_retentions
-from lake.derived.progress import REFRESH, SLOTS, Progress
+from lake.derived.progress import SLOTS, Progress, list_step_positions
 from lake.derived.replacement import Replacement, commit_replacements
 from lake.derived.slicing import find_uncommitted_region
 from lake.internal_snapshot import InternalSnapshot
@@ -66,6 +66,7 @@ __all__ = ["LetterChanges", "Rerun"]
 
 _ATTEMPTS_MAX = 30
 _PAUSE_MIN_S = 120.0
+_CHECKPOINT_TIMEOUT_S = 5.0
 _PERIOD_ROWS = 50_000
 """Results are compared and written for about this many input rows at a time."""
 
@@ -112,6 +113,8 @@ class Rerun:
         self._job = self._runner.describe()
         self._journal = journal
         self._since = BEFORE_ALL if since is None else datetime_to_us(since)
+        if since is not None:
+            self._wait_for_checkpoints()
         snapshot = self._take_snapshot()
         self._job_id = find_job_id(snapshot.catalog, job.name) or job.name
         self._identity = f"{lake.lake_id} {version} {self._describe_origin(snapshot)}"
@@ -197,15 +200,34 @@ class Rerun:
 
     def _take_snapshot(self) -> InternalSnapshot:
         """Return a snapshot whose tables match the progress of the steps."""
+        positions = list_step_positions(step.id for step in self._job.steps)
+        self._lake.flush_uncommitted(positions)
+
         backoff = Backoff(0.05, 1.0)
         for _ in range(_ATTEMPTS_MAX):
             self._lake.publish()
             snapshot = self._lake.snapshot(merged=False)
-            positions = [(step.id + REFRESH, slot) for step in self._job.steps for slot in range(SLOTS)]
             if all(snapshot.progress.get_transaction(*key) <= snapshot.transaction for key in positions):
                 return snapshot
             time.sleep(backoff.next_s())
         raise RetryError(f"the last transaction of job {self._job.name} is not visible yet")
+
+    def _wait_for_checkpoints(self) -> None:
+        """Commit the waiting results, and give the live job a moment to follow that with a checkpoint.
+
+        The rows after the last checkpoint count as its backlog, whose results are replaced even before `since`.
+        """
+        steps = [step.id for step in self._job.steps]
+        self._lake.flush_uncommitted(list_step_positions(steps))
+
+        deadline_s = time.monotonic() + _CHECKPOINT_TIMEOUT_S
+        backoff = Backoff(0.05, 0.2)
+        while time.monotonic() < deadline_s:
+            self._lake.publish()
+            slots = self._lake.snapshot(held=False).progress.list_progress()
+            if not any(progress.batch_id for (name, _), progress in slots.items() if name in steps):
+                return
+            time.sleep(backoff.next_s())
 
     def _list_sources(self, snapshot: InternalSnapshot) -> list[StepInput]:
         sources = [StepInput(snapshot, step, QueryLimits()) for step in self._job.steps]

@@ -30,6 +30,7 @@ __all__ = [
     "Range",
     "compare_results",
     "conform_results",
+    "drop_results",
     "list_result_keys",
     "plan_results",
 ]
@@ -113,7 +114,7 @@ def list_result_keys(source: StepInput, span: Span) -> set[str]:
     """Return the keys that have results for rows from the times of `span`."""
     keys: set[str] = set()
     for table in source.step.tables:
-        if names := _list_result_columns(source.snapshot, table):
+        if names := _list_result_columns(source.committed, table):
             where = span_condition(span, ROW_TS_COLUMN, None)
             sql = f"SELECT DISTINCT {source.name_result_key(names)} FROM {quote_identifier(table)} WHERE {where}"  # noqa: S608
             keys.update(_query(source, table, sql)[0].to_pylist())
@@ -132,6 +133,20 @@ def plan_results(source: StepInput, table: str, rows: pa.Table | None, ranges: S
     return Replacement(appended, obsolete.plan_removal(source, table))
 
 
+def drop_results(source: StepInput, rows: pa.Table, ranges: Sequence[Range]) -> pa.Table:
+    """Return the results among `rows` that are outside `ranges`, in their order."""
+    times_by_key: dict[str, list[range]] = {}
+    for key, start, end in ranges:
+        times_by_key.setdefault(key, []).append(range(start, end))
+
+    sql = f'SELECT {source.name_result_key(rows.column_names)}, {_ROW_US} FROM "edgewater rows"'  # noqa: S608 - quoted
+    labels = source.query(sql, rows=rows)
+    is_kept = []
+    for key, time_us in zip(labels[0].to_pylist(), labels[1].to_pylist(), strict=True):
+        is_kept.append(not any(time_us in times for times in times_by_key.get(key, ())))
+    return rows.filter(pa.array(is_kept, pa.bool_()))
+
+
 def compare_results(source: StepInput, table: str, rows: pa.Table | None, ranges: Sequence[Range]) -> Difference:
     """Compare `rows` with the stored results in `ranges`. Equal rows are matched one for one."""
     if not _has_results(source, table, ranges):
@@ -143,7 +158,7 @@ def compare_results(source: StepInput, table: str, rows: pa.Table | None, ranges
         tables["rows"] = rows
         both += f' UNION ALL BY NAME SELECT *, 1 AS "{_SURPLUS}" FROM "edgewater rows"'  # noqa: S608 - a constant
 
-    key = source.name_result_key(_list_result_columns(source.snapshot, table))
+    key = source.name_result_key(_list_result_columns(source.committed, table))
     sql = f"""SELECT *, {key} AS "{KEY}"
         FROM (SELECT * EXCLUDE ("{_SURPLUS}"), sum("{_SURPLUS}")::BIGINT AS "{_SURPLUS}" FROM ({both}) GROUP BY ALL)
         WHERE "{_SURPLUS}" <> 0 ORDER BY {ROW_TS_COLUMN}, "{KEY}" """  # noqa: S608 - names are quoted
@@ -164,7 +179,7 @@ def _repeat_rows(rows: pa.Table, counts: pa.ChunkedArray) -> pa.Table:
 
 def _has_results(source: StepInput, table: str, ranges: Sequence[Range]) -> bool:
     """A backfill has none, and this is much cheaper than comparing its rows with none."""
-    if not ranges or not _list_result_columns(source.snapshot, table):
+    if not ranges or not _list_result_columns(source.committed, table):
         return False
     sql = f"SELECT 1 {_select_stored(source, table, ranges)} LIMIT 1"
     return bool(_query(source, table, sql, ranges=_to_table(ranges)).num_rows)
@@ -178,7 +193,7 @@ def _list_result_columns(snapshot: InternalSnapshot, table: str) -> list[str]:
 
 def _query(source: StepInput, table: str, sql: str, **tables: pa.Table) -> pa.Table:
     relations = [make_relation(f"edgewater {name}", rows) for name, rows in tables.items()]
-    return source.snapshot.query_with(relations, sql, [table], source.limits).arrow()
+    return source.committed.query_with(relations, sql, [table], source.limits).arrow()
 
 
 def _to_table(ranges: Sequence[Range]) -> pa.Table:
@@ -191,14 +206,14 @@ def _bound_times(ranges: Sequence[Range]) -> str:
 
 
 def _select_stored(source: StepInput, table: str, ranges: Sequence[Range]) -> str:
-    key = source.name_result_key(_list_result_columns(source.snapshot, table))
+    key = source.name_result_key(_list_result_columns(source.committed, table))
     return f"""FROM (FROM {quote_identifier(table)} WHERE {_bound_times(ranges)}) SEMI JOIN "edgewater ranges"
         ON {key} = range_key_ AND {_ROW_US} >= range_start_ AND {_ROW_US} < range_end_"""
 
 
 def _plan_removal(source: StepInput, table: str, ranges: Sequence[Range]) -> Removal | None:
     """Plan the deletion of `ranges`, which has each key at most once."""
-    columns = source.snapshot.stored_columns(table)
+    columns = source.committed.stored_columns(table)
     position = f"list_position(?, {source.name_result_key([column.name for column in columns])})"
     where = f"{_ROW_US} >= list_extract(?, {position}) AND {_ROW_US} < list_extract(?, {position})"
     predicates = []
@@ -206,7 +221,7 @@ def _plan_removal(source: StepInput, table: str, ranges: Sequence[Range]) -> Rem
         keys, starts, ends = map(list, zip(*group, strict=True))
         condition = f"{_bound_times(group)} AND {where}"
         predicates.append(parse_predicate(table, condition, [starts, keys, ends, keys], columns))
-    deletion = plan_deletion(source.snapshot, table, predicates) if predicates else None
+    deletion = plan_deletion(source.committed, table, predicates) if predicates else None
     return None if deletion is None else deletion.removal
 
 

@@ -18,10 +18,10 @@ from edgewater.protocol.time_units import datetime_to_us
 from edgewater.status.jobs import FailureEntry, StepsEntry
 from edgewater.system.clock import Clock
 from lake.commits import Commits
-from lake.derived.catalog import find_owners
+from lake.derived.catalog import find_owners, find_reader_kinds
 from lake.derived.horizons import read_retentions
 from lake.derived.plan import Plan
-from lake.derived.progress import REFRESH, SLOTS, Progress
+from lake.derived.progress import REFRESH, SLOTS, Progress, list_step_positions
 from lake.derived.replacement import commit_replacements
 from lake.derived.stored_tables import ERROR_CHARACTERS_MAX
 from lake.internal_snapshot import InternalSnapshot
@@ -61,7 +61,8 @@ class StepEngine:
     """Runs the steps of `runner` that are in the lake's catalog. Only `slots` and `fields` are thread-safe.
 
     `watermark` returns a time such that a snapshot has every row received before it, or None. `retention_s` has the
-    ages from the settings, by table. `limits` applies to each query.
+    ages from the settings, by table. `limits` applies to each query. New results stay uncommitted for at most
+    `commit_delay_max_s`.
     """
 
     def __init__(
@@ -72,6 +73,7 @@ class StepEngine:
         watermark: Callable[[InternalSnapshot], datetime | None] = lambda _: None,
         retention_s: Mapping[str, int] | None = None,
         limits: QueryLimits = DEFAULT_LIMITS,
+        commit_delay_max_s: float = 0.0,
     ) -> None:
         self.slots: Collection[int] = range(SLOTS)
         self._lake = lake
@@ -80,12 +82,15 @@ class StepEngine:
         self._watermark = watermark
         self._retention_s = retention_s or {}
         self._limits = limits
+        self._commit_delay_max_s = commit_delay_max_s
         self._slots: frozenset[int] = frozenset()
         self._shares: dict[StepDescription, list[StepShare]] = {}
         self._schemas: dict[str, dict[Plan, pa.Schema]] = {}
         self._reads = get_shared_reads(lake)
         self._watermark_us: int | None = None
         self._retry_s: dict[StepDescription, float] = {}
+        self._deferring: set[str] = set()
+        """The ids of the steps that have had uncommitted results."""
         self._results = 0
         self._keys: dict[str, int] = {}
         self._dead_letters = 0
@@ -132,17 +137,28 @@ class StepEngine:
         return has_more
 
     def close(self) -> None:
-        """Store a checkpoint of every changed key. The engine can be used again afterwards."""
+        """Commit all results and a checkpoint of every changed key. The engine can be used again afterwards."""
         shares, self._shares = self._shares, {}
         for step, share in ((step, share) for step, items in shares.items() for share in items):
             try:
                 if share.has_unsaved_progress:
                     self._lake.publish()
                     snapshot = self._lake.snapshot(merged=False)
+                    share.follow_commits(snapshot)
                     if share.is_current(snapshot) and self._is_published(snapshot, step):
                         share.save(StepInput(snapshot, step, self._limits), {})
+                if share.uncommitted.file_name is not None:
+                    share.uncommitted.delete_unused_file(self._lake.snapshot(merged=False))
             except EdgewaterError as error:
                 _log.warning("step %s has no new checkpoint, so some rows will be read again: %s", step.name, error)
+
+        try:
+            # A step that has failed may have left results behind.
+            if self._deferring and self._lake.flush_uncommitted(list_step_positions(self._deferring, self._slots)):
+                self._lake.publish()
+            self._deferring.clear()
+        except EdgewaterError as error:
+            _log.warning("some results stay uncommitted until their step runs again: %s", error)
 
     def fields(self) -> StepsEntry:
         """Return the fields for the status file."""
@@ -172,14 +188,23 @@ class StepEngine:
     def _run(self, snapshot: InternalSnapshot, job: str, step: StepDescription) -> bool:
         # The shares are put back only if nothing fails, because a failure leaves them ahead of the lake.
         shares = self._shares.pop(step, [])
+        for share in shares:
+            share.follow_commits(snapshot)
+        if not all(share.is_current(snapshot) for share in shares):
+            shares = []
+        self._commit_abandoned_results(snapshot, step, shares)
+
         source = StepInput(snapshot, step, self._limits, self._schemas.setdefault(step.id, {}), self._reads)
         retentions = read_retentions(snapshot.progress, source.plan.tables, self._retention_s)
         check_step_input(step, source.plan, retentions)
         if source.plan.missing:
             return False
-        if not shares or not all(share.is_current(snapshot) for share in shares):
+        if not shares:
             groups = group_slots(snapshot.progress, step.id, self._slots).values()
-            shares = [StepShare(self._lake, self._clock, self._runner, source, job, slots) for slots in groups]
+            shares = [
+                StepShare(self._lake, self._clock, self._runner, source, job, slots, self._commit_delay_max_s)
+                for slots in groups
+            ]
         if step.idle_us is not None:
             self._update_watermark(snapshot)
         reports = [share.run(source, retentions, self._watermark_us) for share in shares]
@@ -187,7 +212,27 @@ class StepEngine:
         self._keys[step.id] = sum(len(share.histories) for share in shares)
         self._results += sum(report.results for report in reports)
         self._report_passes(step, reports)
-        return any(share.is_behind for share in shares) or any(report.has_committed for report in reports)
+        if any(share.uncommitted for share in shares):
+            self._deferring.add(step.id)
+
+        if any(share.is_behind for share in shares) or any(report.has_committed for report in reports):
+            return True
+        return any(report.results for report in reports) and bool(find_reader_kinds(snapshot.catalog, step.tables))
+
+    def _commit_abandoned_results(
+        self, snapshot: InternalSnapshot, step: StepDescription, shares: Collection[StepShare] = ()
+    ) -> None:
+        """Commit the waiting results that are not those of `shares`, so that readers keep seeing them.
+
+        Raise FencedError if there were any, because `snapshot` is then out of date.
+        """
+        positions = list_step_positions([step.id], self._slots)
+        own_files = {share.uncommitted.file_name for share in shares}
+        if all(batch.name in own_files for batch in snapshot.find_uncommitted_batches(positions)):
+            return
+        if self._lake.flush_uncommitted(positions):
+            self._lake.publish()
+            raise FencedError("an earlier owner has left uncommitted results")
 
     def _update_watermark(self, snapshot: InternalSnapshot) -> None:
         try:
@@ -201,6 +246,7 @@ class StepEngine:
 
     def _stop(self, snapshot: InternalSnapshot, step: StepDescription, error: str) -> None:
         """Record why the step cannot go on, and try again later."""
+        self._commit_abandoned_results(snapshot, step)
         self._retry_s[step] = self._clock.monotonic_s() + _RETRY_INTERVAL_S
         self._report(step, error)
         store = snapshot.progress

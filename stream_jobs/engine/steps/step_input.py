@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property
 from itertools import pairwise
 
@@ -38,6 +38,7 @@ from .protocol import StepDescription, encode_rows
 from .row_labels import HASH, KEY, TIME, finish_hash, hash_columns, name_key
 from .rows_ahead import RowsAhead
 from .shared_reads import SharedReads
+from .uncommitted_input import can_label, label_rows, select_uncommitted_rows
 from .wide_rows import read_wide_rows
 
 __all__ = ["StepInput", "check_step_input", "create_history", "make_relation", "plan_step_input"]
@@ -110,6 +111,11 @@ class StepInput:
         self._wide_columns = self._list_wide_columns()
         """The columns for `wide_rows.py`. There are none for another input, or once the rows were too many."""
 
+    @cached_property
+    def committed(self) -> InternalSnapshot:
+        """The snapshot in which results are compared and deleted. The step's next commit discards uncommitted ones."""
+        return self.snapshot.without_uncommitted()
+
     @property
     def definition(self) -> str:
         """A value that changes whenever rows or keys can differ without a change to a table."""
@@ -161,16 +167,25 @@ class StepInput:
 
     def _query_shared(self, sql: str, **tables: pa.Table) -> pa.Table:
         """Like `query()`, but take the result of another step that has asked the same of the same rows."""
+        return self._share(lambda: self.query(sql, **tables), sql, *tables.values())
+
+    def _share(self, read: Callable[[], pa.Table], request: str, *tables: pa.Table) -> pa.Table:
         if self._reads is None:
-            return self.query(sql, **tables)
+            return read()
 
         # The version of `devices` is in the definition. The snapshot's number would change with each step's results.
         versions = [*map(self.snapshot.versions.get, self.plan.tables)]
-        question = sql, self.definition, versions, self.snapshot.uncommitted_file_names, self.limits
+        question = (
+            request,
+            self.definition,
+            versions,
+            self.snapshot.list_uncommitted_files(*self.plan.tables),
+            self.limits,
+        )
         digest = hashlib.sha256(repr(question).encode())
-        for rows in tables.values():
+        for rows in tables:
             digest.update(encode_rows(rows))
-        return self._reads.read(digest.digest(), lambda: self.query(sql, **tables))
+        return self._reads.read(digest.digest(), read)
 
     def is_long(self, region: Region) -> bool:
         """Return True if one query should not read all of `region`. A view needs memory for each row that it groups."""
@@ -202,7 +217,7 @@ class StepInput:
         onward = Span(span.start, AFTER_ALL, span.devices)
         if self._wide_columns:
             rows = read_wide_rows(self._query_shared, self._wide_columns, self.step.key, onward, rows_max)
-        else:
+        elif (rows := self._read_uncommitted(onward)) is None:
             select = f"{self.select((onward,))} LIMIT {rows_max + 1}"
             rows = self._query_shared(f'FROM ({select}) ORDER BY "{KEY}", "{TIME}", {self._order_ties()}')
 
@@ -211,6 +226,17 @@ class StepInput:
             return None
         self._ahead = RowsAhead(span, rows, rows[KEY].to_pylist(), rows[TIME].to_pylist())
         return self._ahead
+
+    def _read_uncommitted(self, span: Span) -> pa.Table | None:
+        """Return the labelled and sorted rows of `span`, if the input is a table and none of them is committed."""
+        source = self.plan.sources.get(self.step.input)
+        if source is None or not can_label(self.schema, self.step.key):
+            return None
+
+        rows = select_uncommitted_rows(self.snapshot, source, span)
+        if rows is None or rows.schema != self.schema:
+            return None
+        return self._share(lambda: label_rows(rows, self.step.key, self.time_column, self._list_ties()), repr(span))
 
     @property
     def _is_wide(self) -> bool:
@@ -307,5 +333,9 @@ class StepInput:
     def _order_ties(self) -> str:
         if self._is_wide:
             return "device"  # It has one row for each device and time.
+        return ", ".join(map(quote_identifier, self._list_ties()))
+
+    def _list_ties(self) -> list[str]:
         names = self.schema.names
-        return ", ".join(map(quote_identifier, dict.fromkeys([*(n for n in _TIE_COLUMNS if n in names), *names])))
+        leading = [name for name in _TIE_COLUMNS if name in names]
+        return leading + [name for name in names if name not in leading]

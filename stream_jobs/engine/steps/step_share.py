@@ -1,7 +1,8 @@
 """Keep the tables of one stateful step up to date, for the keys in some slots.
 
-Results are committed at once, and checkpoints when the budget for writing them allows. `Progress.processed` advances
-only with checkpoints, so after a crash the rows since then are processed again, and results that differ are replaced.
+New results may wait for their commit (see `uncommitted_results.py`), and other changes are committed at once.
+Checkpoints are written when the budget for them allows. `Progress.processed` advances only with checkpoints, so after a
+crash the rows since then are processed again, and results that differ are replaced.
 
 Guarantees: every transaction advances the progress of the slots that it concerns, which fences a former owner.
 
@@ -21,6 +22,7 @@ from edgewater.limits import KIB, MIB
 from edgewater.protocol.streams import DEAD_LETTERS
 from edgewater.system.clock import Clock
 from lake.commits import Commits
+from lake.derived.catalog import find_reader_kinds
 from lake.derived.frozen_results import find_excluded_before, find_unapplied_changes, has_results
 from lake.derived.future_horizons import find_reopening_range, lower_horizon
 from lake.derived.horizons import find_keep_from, find_lost_horizon
@@ -46,6 +48,7 @@ from .state_entries import StateTable, encode_history, load_histories, mark_rewo
 from .status import REPORTED_SPANS_MAX, combine_progress
 from .step_input import StepInput, create_history
 from .step_letters import StepLetters, combine_letter_edits
+from .uncommitted_results import UncommittedResults
 from .verification import verify_keys
 
 __all__ = ["CHECKPOINT_BYTES_PER_DAY", "CHECKPOINT_INTERVAL_S", "PassReport", "StepShare"]
@@ -72,7 +75,14 @@ class StepShare:
     """The keys of a step in `slots`, which all have the same horizon."""
 
     def __init__(
-        self, lake: Commits, clock: Clock, runner: StepRunner, source: StepInput, job: str, slots: Collection[int]
+        self,
+        lake: Commits,
+        clock: Clock,
+        runner: StepRunner,
+        source: StepInput,
+        job: str,
+        slots: Collection[int],
+        commit_delay_max_s: float,
     ) -> None:
         step = source.step
         store = source.snapshot.progress
@@ -100,10 +110,19 @@ class StepShare:
         self._swept_horizon = BEFORE_ALL
         self._saved_s = self._credited_s = self._fed_s = clock.monotonic_s()
         self._credit_bytes = float(_BURST_BYTES)
+        self.uncommitted = UncommittedResults(lake, step.id, commit_delay_max_s)
 
     @property
     def is_behind(self) -> bool:
         return bool(self._pending)
+
+    def follow_commits(self, snapshot: InternalSnapshot) -> None:
+        """Note a commit of the waiting results by another process, such as a backup. It needs no replay."""
+        if (number := self.uncommitted.find_commit(snapshot)) is not None:
+            self._transactions |= dict.fromkeys(self.uncommitted.progress, number)
+            self._stored |= self.uncommitted.progress
+            self.uncommitted.clear()
+        self.uncommitted.delete_unused_file(snapshot)
 
     def is_current(self, snapshot: InternalSnapshot) -> bool:
         """Return False if another process has written this step's slots."""
@@ -134,11 +153,15 @@ class StepShare:
         freed = self._free_ended_keys()
 
         is_urgent = bool(freed) or _extract_facts(before) != _extract_facts(self._progress)
-        if is_urgent or self._is_checkpoint_due(has_results=bool(changes), is_backfill=bool(counted_slots)):
+        slots = {history.slot for history in keys.values()} | counted_slots | self.uncommitted.progress.keys()
+        if not (is_urgent or marks or counted_slots) and self._defer_commit(source.snapshot, changes, slots):
+            return report
+
+        has_changes = bool(changes or self.uncommitted)
+        if is_urgent or self._is_checkpoint_due(has_results=has_changes, is_backfill=bool(counted_slots)):
             report.part.warning = self.save(source, changes, freed) or report.part.warning
-        elif changes or marks or counted_slots:
-            fed_slots = {history.slot for history in keys.values()}
-            self._commit_results(source.snapshot, changes, marks, fed_slots | counted_slots)
+        elif has_changes or marks or counted_slots:
+            self._commit(source.snapshot, changes, marks, self._build_result_progress(slots))
         else:
             return report
         report.has_committed = True
@@ -163,8 +186,12 @@ class StepShare:
 
     @property
     def has_unsaved_progress(self) -> bool:
-        processed = self._progress.processed
-        return bool(self._unsaved) or any(stored.processed < processed for stored in self._stored.values())
+        return bool(self._unsaved) or self._has_new_commits
+
+    @property
+    def _has_new_commits(self) -> bool:
+        """Whether a transaction has changed the input since the last checkpoint."""
+        return any(stored.processed < self._progress.processed for stored in self._stored.values())
 
     def save(self, source: StepInput, changes: Mapping[str, Replacement], freed: Collection[str] = ()) -> str:
         """Commit `changes`, a checkpoint of each changed key, and the deletion of `freed`. Return a warning, if any."""
@@ -229,11 +256,12 @@ class StepShare:
         progress = self._progress
         tables = source.plan.tables
         committed = {table: snapshot.journal.find_changes(table, progress.processed) for table in tables}
+        files = snapshot.list_uncommitted_files(*tables)
         is_new = progress.definition != source.definition
-        if not (is_new or any(committed.values())) and self._seen_files == snapshot.uncommitted_file_names:
+        if not (is_new or any(committed.values())) and self._seen_files == files:
             return ()
         appended = None if is_new or any(committed.values()) else self._find_appended(source)
-        self._seen_files = snapshot.uncommitted_file_names
+        self._seen_files = files
         self._seen_rows = {table: snapshot.uncommitted_rows(table) for table in tables if table in snapshot.tables}
         uncommitted = {table: find_uncommitted_region(snapshot, table) for table in tables}
         provisional = source.slicer.find_affected(uncommitted.__getitem__)
@@ -373,6 +401,9 @@ class StepShare:
 
     def _plan_changes(self, source: StepInput, report: PassReport) -> dict[str, Replacement]:
         part = report.part
+        if part.replaced:
+            self.uncommitted.drop(source, part.replaced)
+
         changes = {}
         for table in self._step.tables:
             rows = conform_results(self._lake, table, part.results.get(table, ()), part.failures)
@@ -396,6 +427,8 @@ class StepShare:
             return False
         if self._unsaved_bytes > _UNSAVED_BYTES_MAX:
             return True
+
+        has_results |= any(stored.batch_id for stored in self._stored.values())  # Another process has committed them.
         is_wanted = (has_results and not self._step.has_codec) or now_s >= self._saved_s + CHECKPOINT_INTERVAL_S
         return (is_wanted or is_backfill) and self._credit_bytes > 0
 
@@ -403,17 +436,34 @@ class StepShare:
         checkpoints = (item for key in self._unsaved for item in self.histories[key].checkpoints)
         return sum(len(item.state or b"") for item in checkpoints if item.stored is None)
 
-    def _commit_results(
-        self, snapshot: InternalSnapshot, changes: Mapping[str, Replacement], marks: StateEntries, slots: Iterable[int]
-    ) -> None:
-        """Commit results without a checkpoint. The progress notes which of their rows a power loss could take back."""
+    def _defer_commit(
+        self, snapshot: InternalSnapshot, changes: Mapping[str, Replacement], slots: Iterable[int]
+    ) -> bool:
+        """Let `changes` wait with the earlier uncommitted results. Return False if all must be committed now."""
+        if self._pending or not self.uncommitted.can_wait(snapshot):
+            return False
+        if DEAD_LETTERS in changes or any(change.removal is not None for change in changes.values()):
+            return False
+
+        # Once the input is committed, `status` says that the step is behind until it has a checkpoint.
+        follows_input = self._has_new_commits and bool(changes or self.uncommitted)
+        if self._is_checkpoint_due(has_results=follows_input, is_backfill=False):
+            return False
+
+        # After a power cut, a final table could close a window before the lost results are computed again.
+        if "final" in find_reader_kinds(snapshot.catalog, self._step.tables):
+            return False
+        return not changes or self.uncommitted.expose(snapshot, changes, self._build_result_progress(slots))
+
+    def _build_result_progress(self, slots: Iterable[int]) -> dict[int, Progress]:
+        """Return the progress for results without a checkpoint. It notes which rows a power loss could take back."""
         now_us = self._clock.time_us()
         progress = {}
         for slot in slots:
-            stored = self._stored[slot]
+            stored = self.uncommitted.progress.get(slot, self._stored[slot])
             provisional = merge_spans((*stored.provisional, *self._progress.provisional), REPORTED_SPANS_MAX)
-            progress[slot] = replace(stored, provisional=provisional, refreshed_us=now_us, error="")
-        self._commit(snapshot, changes, marks, progress)
+            progress[slot] = replace(stored, provisional=provisional, refreshed_us=now_us, error="", batch_id="")
+        return progress
 
     def _commit(
         self,
@@ -423,6 +473,7 @@ class StepShare:
         progress: Mapping[int, Progress],
         freed: Collection[str] = (),
     ) -> None:
+        changes = self.uncommitted.prepend_to(changes)
         rows = self._states.build_rows(snapshot, entries) if entries else None
         if states := Replacement(rows, self._states.plan_removal(snapshot, freed)):
             changes = {**changes, JOB_MEMORY: states}
@@ -431,6 +482,7 @@ class StepShare:
         links = [snapshot.progress.update_progress(self._step.id, item, slot) for slot, item in progress.items()]
         self._transactions |= dict.fromkeys(progress, commit_replacements(self._lake, changes, links))
         self._stored |= progress
+        self.uncommitted.clear()
 
 
 def _extract_facts(progress: Progress) -> tuple[object, ...]:

@@ -98,7 +98,15 @@ def start_steps(
     retention_s = parse_retention(settings.retention)
 
     def create() -> StepEngine:
-        return StepEngine(lake, SystemClock(), runner, tracker.get_watermark, retention_s, _get_limits(settings))
+        return StepEngine(
+            lake,
+            SystemClock(),
+            runner,
+            tracker.get_watermark,
+            retention_s,
+            _get_limits(settings),
+            settings.commit_delay_max_s,
+        )
 
     def finish(engine: StepEngine) -> None:
         engine.close()

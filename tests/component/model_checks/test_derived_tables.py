@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from collections import Counter
 
 import pytest
@@ -11,10 +12,12 @@ from tests.property.derived.sabotages import SABOTAGES
 from tests.property.derived.scenarios import generate_scenario
 from tests.property.derived.stored_step_scenarios import generate_stored_step_scenario
 from tests.property.derived.templates import BOUNDED_TEMPLATES, SERIES_TEMPLATES, TEMPLATES
+from tests.property.derived.uncommitted_scenarios import EVENTS, build_uncommitted_scenario
 from tests.simulation.lake_transaction.sabotages import Edit, edited
 
 CI_SEEDS = 24
 BOUNDED_IN_CI = ("lag and moving sum", "full join using", "rollup")
+EVENTS_IN_CI = ("rerun", "replay", "two owners", "power cut that spares the results")
 
 
 @pytest.mark.parametrize("number", range(CI_SEEDS))
@@ -88,6 +91,31 @@ def test_stored_steps_equal_a_recomputation_despite_kills_edits_reruns_and_reten
 def test_a_sabotage_of_stored_steps_is_noticed(target: str, old: str, new: str, error: str) -> None:
     with edited([Edit(f"stream_jobs.engine.steps.{target}", old, new)]), pytest.raises(AssertionError, match=error):
         run_scenario(generate_stored_step_scenario(0))
+
+
+@pytest.mark.parametrize(
+    "event", [pytest.param(event, marks=[] if event in EVENTS_IN_CI else pytest.mark.extended) for event in EVENTS]
+)
+def test_uncommitted_results_are_neither_lost_nor_doubled(event: str) -> None:
+    assert run_scenario(build_uncommitted_scenario([event]))["equal"] >= 9
+
+
+@pytest.mark.extended
+def test_uncommitted_results_survive_all_events_in_any_order(seed: int) -> None:
+    run_scenario(build_uncommitted_scenario(random.Random(seed).sample([*EVENTS], len(EVENTS))))
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("event", ["rerun", "handover", "two owners"])
+def test_taking_uncommitted_results_for_stored_ones_is_noticed(event: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    # Results can appear just after a flush, so the tables must be right without it.
+    monkeypatch.setattr("lake.commits.Commits.flush_uncommitted", lambda *_: 0)
+    operations = build_uncommitted_scenario([event])
+    run_scenario(operations)
+
+    monkeypatch.setattr("lake.internal_snapshot.InternalSnapshot.without_uncommitted", lambda snapshot: snapshot)
+    with pytest.raises(AssertionError, match="differs from a recomputation"):
+        run_scenario(operations)
 
 
 @pytest.mark.extended

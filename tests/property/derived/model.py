@@ -27,7 +27,7 @@ from deltalake import DeltaTable
 
 from edgewater.errors import RejectError, StopError
 from lake.derived.planner import _build_plan
-from lake.derived.progress import Progress, ProgressStore, find_slot
+from lake.derived.progress import Progress, ProgressStore, find_slot, list_step_positions
 from lake.derived.status import TableStatus
 from lake.derived.stored_tables import INTERVAL_S
 from lake.devices.erasure import erase_device
@@ -99,6 +99,7 @@ class Model:
         self._reshaped: set[str] = set()
         self._job_names: dict[str, str] = {}
         self._versions: dict[str, Versions] = {}
+        self._waiting_since_s: dict[str, float] = {}
 
     # Operations
 
@@ -123,8 +124,13 @@ class Model:
         self.world.worker.write(hold=False)
 
     @apply.register
-    def _(self, _: op.LoseHeld) -> None:
-        first = self.world.worker.lose_held_rows(self.world.folder)
+    def _(self, delay: op.SetCommitDelay) -> None:
+        self.world.commit_delay_max_s = delay.seconds
+        self.world.restart(is_clean=True)
+
+    @apply.register
+    def _(self, loss: op.LoseHeld) -> None:
+        first = self.world.worker.lose_held_rows(self.world.folder, spares_results=loss.spares_results)
         for stream in STREAMS:
             self.oracle.delete(stream, lambda row: row["offset"] >= first)
 
@@ -217,7 +223,7 @@ class Model:
         journal.unlink()
 
         for name, table in self.oracle.tables.items():
-            if table.job == operation.job:
+            if table.job == operation.job and table.definition.version:
                 horizon = max((start for start, _ in table.withheld_by_key.values()), default=NEVER)
                 self._versions[name].rerun_from[table.definition.version] = horizon
 
@@ -478,7 +484,9 @@ class Model:
         comparable = self._versions[name].check(rows) if table.definition.version else rows
         _assert_equal(name, comparable, expected, unknown, table.optional_before)
         if is_idle and name in snapshot.tables:
-            _assert_equal(f"{name} in Delta", self._read_delta(name), rows, [], NEVER)
+            _assert_equal(
+                f"{name} in Delta", self._read_delta(name) + self._read_waiting(name, snapshot), rows, [], NEVER
+            )
         if table.definition.kind == "final" and not self._has_had_retention:
             late = Counter(_identify(row) for row in self.oracle.inputs["readings"] if not table.counts(row))
             listed = Counter(map(_identify, snapshot.query(f"FROM {name}_late").dicts()))
@@ -494,6 +502,16 @@ class Model:
             return snapshot.query(sql, timezone=self._timezone).dicts()
         # This also merges on read. It is quicker, because it needs no new DuckDB instance.
         return snapshot.query_with([], sql, [name], QueryLimits()).dicts()
+
+    def _read_waiting(self, name: str, snapshot: InternalSnapshot) -> list[Row]:
+        """Return the results that a plain Delta reader may still lack."""
+        rows = []
+        now_s = self.world.clock.monotonic_s()
+        for batch in snapshot.find_uncommitted_batches(list_step_positions([name])):
+            since_s = self._waiting_since_s.setdefault(batch.name, now_s)
+            assert now_s - since_s < self.world.commit_delay_max_s, f"results of {name} stay uncommitted for too long"
+            rows += batch.tables[name].to_pylist()
+        return rows
 
     def _read_delta(self, name: str) -> list[Row]:
         files = DeltaTable(self.world.folder / paths.table_folder(name)).file_uris()

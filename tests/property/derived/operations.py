@@ -66,7 +66,16 @@ class CommitHeld:
 
 @dataclass(frozen=True)
 class LoseHeld:
-    """A power loss takes the uncommitted rows, and their records in the message log."""
+    """A power loss takes the uncommitted rows, and their records in the message log. It may spare steps' results."""
+
+    spares_results: bool = False
+
+
+@dataclass(frozen=True)
+class SetCommitDelay:
+    """Restart everything with this `commit_delay_max_s` for the results of steps."""
+
+    seconds: int
 
 
 @dataclass(frozen=True)
@@ -191,6 +200,7 @@ Operation = (
     Send
     | CommitHeld
     | LoseHeld
+    | SetCommitDelay
     | Delete
     | Erase
     | SetSites

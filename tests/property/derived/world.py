@@ -123,10 +123,14 @@ class Worker:
         self.lake.publish()
         self.lake.close()
 
-    def lose_held_rows(self, folder: Path) -> int:
+    def lose_held_rows(self, folder: Path, *, spares_results: bool) -> int:
         """Lose the uncommitted rows and their records, and return the first lost offset."""
+        batches = self.lake.open_uncommitted_writer().read() if spares_results else []
+        spared = {batch.name for batch in batches if (default_job.name, 0) not in batch.position_keys}
         for file in (folder / paths.HELD).glob("*"):
-            file.unlink()
+            if file.name not in spared:
+                file.unlink()
+
         offset = self.lake.read_position(default_job.name, 0).offset
         self._log.truncate(LOG_BATCHES, 0, offset)
         self._losses += 1  # The devices start new epochs, so they leave no gaps.
@@ -155,7 +159,14 @@ class Engine:
         world, real_snapshot, real_commit = self._world, self.lake.snapshot, self.lake.commit
         for name, job in world.jobs.items():
             if job.stateful_steps and (name not in self._steps or self._steps[name][0] is not job):
-                steps = StepEngine(self.lake, world.clock, LocalRunner(job), world.get_watermark, world.retention_s)
+                steps = StepEngine(
+                    self.lake,
+                    world.clock,
+                    LocalRunner(job),
+                    world.get_watermark,
+                    world.retention_s,
+                    commit_delay_max_s=world.commit_delay_max_s,
+                )
                 self._steps[name] = job, steps
 
         def take_snapshot(**options: Any) -> InternalSnapshot:
@@ -183,6 +194,7 @@ class World:
         self.folder = folder
         self.clock = ManualClock(START_US)
         self.clock_error_s = 0
+        self.commit_delay_max_s = 300
         self.retention_s: dict[str, int] = {}
         self.jobs: dict[str, Job] = {}
         self.masks = (0x5555, 0xAAAA)

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from lake.query.row_expressions import evaluate_expressions
 from stream_jobs.engine.steps.step_input import StepInput
 from tests.support.data.keyed_steps import StepHarness
 
@@ -29,5 +30,10 @@ def input_queries(monkeypatch: pytest.MonkeyPatch) -> list[str]:
         queries.append(sql)
         return query(source, sql, **tables)
 
+    def record_expressions(rows: Any, expressions: list[str]) -> Any:
+        queries.append(", ".join(expressions))
+        return evaluate_expressions(rows, expressions)
+
     monkeypatch.setattr(StepInput, "query", record)
+    monkeypatch.setattr("stream_jobs.engine.steps.uncommitted_input.evaluate_expressions", record_expressions)
     return queries
