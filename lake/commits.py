@@ -264,8 +264,10 @@ class Commits:
         return self._uncommitted.expose(appends, links)
 
     def open_uncommitted_writer(self) -> UncommittedAccess:
-        """Return a writer whose uncommitted rows are independent of those of `expose_uncommitted()`."""
-        return UncommittedAccess(self.storage, self.coordinator, self.clock, paths.new_id(), polls=False)
+        """Return a writer for a step's uncommitted results, which are independent of `expose_uncommitted()`."""
+        # The prefix hides the files from earlier releases, whose steps would take the results for committed ones.
+        holder = f"step-{paths.new_id()}"
+        return UncommittedAccess(self.storage, self.coordinator, self.clock, holder, polls=False)
 
     def flush_uncommitted(self, chains: Collection[tuple[str, int]] | None = None) -> int:
         """Commit the uncommitted rows of all workers, or only those that advance a (job, partition) in `chains`.

@@ -43,7 +43,7 @@ __all__ = [
 
 UNCOMMITTED_BYTES_MAX = MIB
 _FORMAT = "edgewater-held-rows"
-_FILE_NAME = re.compile(r"([0-9a-f]{32})-(\d{1,18})\.rows")
+_FILE_NAME = re.compile(r"((?:step-)?[0-9a-f]{32})-(\d{1,18})\.rows")
 _READ_ATTEMPTS = 5
 _GRACE_PERIOD_US = 60_000_000
 # With so few rows, waking a thread for each column costs more than its compression.

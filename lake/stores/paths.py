@@ -6,6 +6,7 @@
     transactions/staging/                       temporary files that have no final name yet
     states/<staging id>-<n>.state               job states that are too large for a record
     held/<holder>-<n>.rows                      a worker's uncommitted rows (see `uncommitted_rows.py`)
+    held/step-<holder>-<n>.rows                 a step's uncommitted results
     tables/<table>/<staging id>-<n>.parquet     data
     tables/<table>/_delta_log/                  the table's own Delta log
     summaries/<table>/v2-<data file's name>     a data file's summary (see `query/file_summaries.py`)

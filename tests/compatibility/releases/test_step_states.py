@@ -89,3 +89,19 @@ def test_states_of_the_release_continue_and_the_release_stops_at_a_counter(tmp_p
         harness.send(4, name="u")
         assert run_release(tmp_path).startswith("step counted has stored its state in another form")
         assert harness.column("SELECT count(*) FROM counted") == [3]
+
+
+def test_release_that_takes_over_after_a_kill_loses_no_uncommitted_result(tmp_path: Path) -> None:
+    first_step, _, _ = JOB.partition('@job.step(stream="readings", table="counted"')
+    (tmp_path / "old.py").write_text(first_step)
+    harness = StepHarness(tmp_path / "lake", now=10)
+    with harness.lake:
+        harness.send(1)
+        engine = harness.start(load_job(tmp_path / "old.py"), commit_delay_max_s=300)
+        catch_up(engine)
+        harness.hold(harness.make_rows(2))
+        catch_up(engine)
+        assert harness.lake.snapshot().uncommitted_rows("plain") is not None
+
+    assert run_release(tmp_path) == ""
+    assert harness.column("SELECT count(*) FROM plain") == [2]

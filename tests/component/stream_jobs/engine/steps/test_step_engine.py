@@ -7,7 +7,6 @@ import random
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
-from unittest.mock import patch
 
 import pyarrow as pa
 import pytest
@@ -23,7 +22,7 @@ from stream_jobs.engine.steps.local_runner import LocalRunner
 from stream_jobs.engine.steps.protocol import StepDescription
 from stream_jobs.engine.steps.rerun import Rerun
 from stream_jobs.engine.steps.step_engine import StepEngine
-from stream_jobs.engine.steps.step_input import StepInput, check_step_input, plan_step_input
+from stream_jobs.engine.steps.step_input import check_step_input, plan_step_input
 from tests.support.data.keyed_steps import (
     FIRST,
     TOTALS,
@@ -97,16 +96,20 @@ def test_results_of_a_row_that_a_power_loss_takes_back_are_removed(
     assert harness.column(TOTALS) == [1, 2]
 
 
-def test_uncommitted_rows_take_one_query_and_are_checked_again_only_if_they_have_changed(harness: StepHarness) -> None:
+def test_uncommitted_rows_take_one_query_and_are_checked_again_only_if_they_have_changed(
+    harness: StepHarness, input_queries: list[str]
+) -> None:
     harness.send(0)
     catch_up(engine := harness.start(Totals().job))
-    with patch.object(StepInput, "query", autospec=True, side_effect=StepInput.query) as query:
-        for minute in (1, 2, 3):
-            others = [row for n in (1, 2, 3) for row in harness.make_rows(minute + n / 600, device=f"other-{n}")]
-            harness.hold(harness.make_rows(minute) + others)
-            catch_up(engine)
-        assert harness.column(TOTALS) == [1, 2, 3, 4, *[1, 2, 3] * 3]
-        assert query.call_count == 3
+
+    input_queries.clear()
+    for minute in (1, 2, 3):
+        others = [row for n in (1, 2, 3) for row in harness.make_rows(minute + n / 600, device=f"other-{n}")]
+        harness.hold(harness.make_rows(minute) + others)
+        catch_up(engine)
+    assert harness.column(TOTALS) == [1, 2, 3, 4, *[1, 2, 3] * 3]
+    assert len(input_queries) == 3
+
     harness.hold(harness.make_rows(1.5, value=10.0))
     catch_up(engine)
     assert harness.column(TOTALS) == [1, 2, 12, 13, 14, *[1, 2, 3] * 3]
