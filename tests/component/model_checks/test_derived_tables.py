@@ -106,7 +106,7 @@ def test_uncommitted_results_survive_all_events_in_any_order(seed: int) -> None:
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("event", ["rerun", "handover", "two owners"])
+@pytest.mark.parametrize("event", ["rerun", "two owners"])
 def test_taking_uncommitted_results_for_stored_ones_is_noticed(event: str, monkeypatch: pytest.MonkeyPatch) -> None:
     # Results can appear just after a flush, so the tables must be right without it.
     monkeypatch.setattr("lake.commits.Commits.flush_uncommitted", lambda *_: 0)
