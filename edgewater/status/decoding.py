@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.system.status_file import STATUS_BYTES_MAX, read_status
 
@@ -78,7 +79,7 @@ def decode_status(name: str, data: bytes) -> Status:
 def _decode_json(data: bytes) -> object:
     try:
         return msgspec.json.decode(data)
-    except (msgspec.DecodeError, ValueError):
+    except DECODE_ERRORS:
         # `json` is slower, but accepts the lone surrogates that a file name or an error text may contain.
         return json.loads(data)
 
