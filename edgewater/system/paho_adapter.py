@@ -253,4 +253,8 @@ class PacketFedPahoClient(BasePahoClient):
         acknowledgements = b"".join(_PUBACK.pack(0x40, 2, packet_id) for packet_id in packet_ids)
         if acknowledgements:
             # paho's `ack()` makes one system call per PUBACK, which is a quarter of the cost of a message.
-            self._packet_queue(0x40, acknowledgements, 0, 0)
+            self.send_packets(acknowledgements)
+
+    def send_packets(self, packets: bytes) -> None:
+        """Send encoded packets that get no answer, in one write. paho's public methods write each packet separately."""
+        self._packet_queue(paho.PUBACK, packets, 0, 0)  # paho does nothing more after writing this type of packet.

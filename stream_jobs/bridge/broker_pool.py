@@ -111,6 +111,11 @@ class BrokerPool:
         """Whether any connection has buffered messages. These do not wake up `poll`."""
         return any(connection.unread for connection in self._connections)
 
+    @property
+    def may_have_more(self) -> bool:
+        """Whether messages may be waiting in a buffer or at a broker, so that a pause would lower the rate."""
+        return any(connection.unread or connection.window_may_be_full for connection in self._connections)
+
     def exchange(self, ready: dict[int, int], messages_max: int, has_capacity: Callable[[], bool]) -> None:
         """Read and write the sockets that are ready, starting with a different connection each time.
 
@@ -139,6 +144,15 @@ class BrokerPool:
         """
         connection = self._connections[source]
         return not connection.connected or connection.publish(topic, payload)
+
+    def collect(self, source: int, topic: str, payload: bytes) -> bool:
+        """Like `publish()`, but the message may wait for `send_collected()`, and may have QoS 0."""
+        connection = self._connections[source]
+        return not connection.connected or connection.collect(topic, payload)
+
+    def send_collected(self) -> None:
+        for connection in self._connections:
+            connection.send_collected()
 
     def publish_to_all(self, shard: int, topic: str, payload: bytes) -> bool:
         """Publish through every broker, for a device whose broker is unknown. Return False if any queue is full."""

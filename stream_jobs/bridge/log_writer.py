@@ -75,6 +75,7 @@ class BridgeLogWriter:
         self._mover = ShardMover(counters.alert)
         self._moves = self._mover.moves
         self._follow_at_s = 0.0
+        self._activity_at_reload = (0, 0)
 
         self._partitions: list[PartitionReader] = []
         self._checkpoints: list[CheckpointScheduler] = []
@@ -169,10 +170,10 @@ class BridgeLogWriter:
         else:
             crash_point("bridge.append.started")
 
-    def set_backlogged(self, has_unread: bool) -> None:
-        """While the window has room, let appends wait if more messages are unread or many devices are sending."""
+    def set_backlogged(self, expects_more: bool) -> None:
+        """While the window has room, let appends wait if more messages are expected or many devices are sending."""
         if self._connections.producer is not None:
-            expects_more = has_unread or self._has_many_senders()
+            expects_more = expects_more or self._has_many_senders()
             self._connections.producer.set_backlogged(expects_more and not self._window.half_full)
 
     def _has_many_senders(self) -> bool:
@@ -244,7 +245,7 @@ class BridgeLogWriter:
         client, producer = self._connections.open()
         if self._mover.first_table is None:
             client.ensure_tables(client.partition_count(LOG_BATCHES), producer)
-        self._mover.reload_tables(client, producer)
+        self._reload_tables(client, producer)
 
         for number in range(len(self._partitions), self._mover.partition_count):
             reader = PartitionReader(number, self._connections, self._moves, self._counters)
@@ -255,6 +256,17 @@ class BridgeLogWriter:
         if self._connections.has_reconnected():
             self._suspect_truncation()
         return client, producer
+
+    def _reload_tables(self, client: ServiceLogClient, producer: Producer) -> None:
+        """Reload the shard tables. An idle bridge only looks for new ones, until a message arrives or it reconnects."""
+        received, connections = self._activity_at_reload
+        is_idle = self.ready and self._counters.received == received and not self._shards_to_catch_up
+        # The connections are compared last, because it is the request that makes the client reconnect.
+        if is_idle and self._mover.has_same_end(client) and client.connections == connections:
+            return
+
+        self._activity_at_reload = self._counters.received, client.connections
+        self._mover.reload_tables(client, producer)
 
     def _update_state(self, reader: PartitionReader, *, to_end: bool) -> None:
         """Verify that the log still has the state's records, and with `to_end` read the later ones.

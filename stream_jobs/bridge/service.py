@@ -2,7 +2,7 @@
 
 A single thread runs an event loop. It reads from MQTT only while the log is connected, every partition is restored and
 the in-flight window has capacity; otherwise the brokers get backpressure. kafka-python sends in its own thread, and
-wakes the loop through a pipe when results arrive.
+wakes the loop through a pipe when results arrive. While many devices are sending, it works in rounds (`rounds.py`).
 
 Guarantees: a batch is acknowledged to its device once the log has acknowledged it and deduplication has accepted it.
 `kill -9` loses nothing, because devices keep unacknowledged batches and duplicates are harmless. After SIGTERM the
@@ -50,6 +50,7 @@ from .in_flight import InFlightWindow
 from .log_writer import BridgeLogWriter
 from .message_handler import BridgeMessageHandler
 from .pinging_connection import PingingConnection
+from .rounds import READ_PAUSE_S, RoundSchedule
 from .settings import BridgeSettings
 from .shard_assignment import ShardAssignment
 
@@ -92,6 +93,7 @@ class BridgeService:
         self._acknowledgements = AcknowledgementQueue(settings.devices_max, settings.repeat_interval_s)
         self._hellos = HelloQueue(self._bridge_log, self._acknowledgements, self._counters)
         self._hello_requests = HelloRequests()
+        self._rounds = RoundSchedule()
         self._devices = PresenceTracker(settings.devices_max)
         self.receive = BridgeMessageHandler(
             self._bridge_log,
@@ -151,16 +153,24 @@ class BridgeService:
         accepting = self._bridge_log.ready and self._window.has_capacity
         if accepting:
             self._last_accepting_at_s = now_s
+        received_before = self._counters.received
         self._poll_sockets(accepting, now_s)
-        self._bridge_log.set_backlogged(self._mqtt.unread)
-        self._process_results()
 
         # Polling may have slept, so read the clock again.
         now_s = self._clock.monotonic_s()
+        in_rounds = self._rounds.update(now_s, self._window.bytes) and self._settings.linger_s > 0
+        self._bridge_log.set_backlogged(self._mqtt.unread or in_rounds)
+        self._process_results()
         if now_s >= self._flush_at_s and self._acknowledgements.pending_count:
             self._flush()
             self._flush_at_s = now_s + self._settings.flush_interval_s
+        self._write_due_files(now_s)
 
+        has_received = self._counters.received > received_before
+        if in_rounds and has_received and not self._mqtt.may_have_more:
+            time.sleep(READ_PAUSE_S)
+
+    def _write_due_files(self, now_s: float) -> None:
         ready = self.ready
         if now_s >= self._status_at_s or ready != self._ready:
             self._status_at_s = now_s + _STATUS_INTERVAL_S
@@ -269,6 +279,7 @@ class BridgeService:
         self._counters.acknowledgements += self._acknowledgements.flush(
             self._get_acknowledged_seq, self._clock.time_us(), self._send_acknowledgement
         )
+        self._mqtt.send_collected()
         crash_point("bridge.watermark.after")
 
     def _get_acknowledged_seq(self, device: str, epoch: int) -> int | None:
@@ -278,8 +289,10 @@ class BridgeService:
             return None
         return bridge.acknowledged_seq(device, epoch)
 
-    def _send_acknowledgement(self, device: str, source: int, acknowledgements: Acknowledgement) -> bool:
-        return self._mqtt.publish(source, ack_topic(device), encode(acknowledgements))
+    def _send_acknowledgement(self, device: str, source: int, message: Acknowledgement) -> bool:
+        for epoch, seq in message.acknowledgements:
+            self._rounds.record_acknowledgement(device, epoch, seq)
+        return self._mqtt.collect(source, ack_topic(device), encode(message))
 
     # Shutdown
 

@@ -44,6 +44,10 @@ class ShardMover:
         """The end offset of the shard-table topic and the checksum of its last record, as of the last reload."""
         self._reported_too_large: set[tuple[int, int]] = set()
 
+    def has_same_end(self, client: ServiceLogClient) -> bool:
+        """Return True if the tables' topic ends where it did at the last reload. This reads no record."""
+        return self._loaded_at is not None and self._loaded_at[0] == client.end(LOG_TABLES, 0)
+
     def reload_tables(self, client: ServiceLogClient, producer: Producer) -> None:
         """Reload the shard tables and the partition count if the tables have changed. Raise the log client's errors."""
         end = _read_tables_end(client)

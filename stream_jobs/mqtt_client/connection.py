@@ -1,6 +1,6 @@
 """An MQTT connection that is driven by its owner's event loop, and reads from the socket only when asked to.
 
-It uses MQTT 3.1.1 or 5, a clean session and QoS 1. There is no network thread. `read()` passes each message straight to
+It uses MQTT 3.1.1 or 5 and a clean session. There is no network thread. `read()` passes each message straight to
 the receiver and stops when the receiver is full, so a slow log applies backpressure to the broker instead of filling
 memory. Only the socket is opened in a separate thread, because an unreachable host takes seconds and must not delay
 other brokers.
@@ -105,6 +105,11 @@ class MqttConnection:
         self.state = "disconnected"
         self.unread = False
         """Whether `read()` stopped early. Buffered messages may then remain, and they do not wake up `poll`."""
+        self.window_may_be_full = False
+        """Whether the last read was so large that the broker may have held messages back until its PUBACKs."""
+        self._largest_read = 0
+        self._is_collecting = False
+        self._collected: list[tuple[str, bytes]] = []
         self.connects = 0
         tls = None
         if address.tls:
@@ -200,6 +205,8 @@ class MqttConnection:
 
     def _on_disconnect(self, _client: Any, _userdata: Any, _flags: Any, code: Any, _properties: Any) -> None:
         self._log.record_disconnect(self)
+        self._largest_read = 0
+        self.window_may_be_full = False
         if self.state in ("connected", "subscribing") and self._pending_subscribes:
             # This is how AWS IoT Core refuses a subscription with MQTT 3.1.1.
             self._log_unanswered_subscription("closed the connection instead of confirming")
@@ -293,6 +300,11 @@ class MqttConnection:
         except DecodeError as error:
             self._log_problem(f"sends data that is not MQTT {self._version} ({error}); check the setting mqtt")
             self._drop("disconnected")
+
+        if client.socket() is not None:
+            # MQTT does not tell the size of the broker's window, but no read can exceed it.
+            self._largest_read = max(self._largest_read, len(self._to_acknowledge))
+            self.window_may_be_full = 2 * len(self._to_acknowledge) > self._largest_read
         if self._to_acknowledge:
             client.acknowledge(self._to_acknowledge)
             self._to_acknowledge.clear()
@@ -379,6 +391,26 @@ class MqttConnection:
         if not sent and self._stuck_since_s is None:
             self._stuck_since_s = time.monotonic()
         return sent
+
+    def collect(self, topic: str, payload: bytes) -> bool:
+        """Publish one of several messages whose loss does no harm. Call `send_collected()` after the last one.
+
+        The first goes through `publish()`, so that a broker that refuses or ignores messages is noticed. So do all of
+        them while the socket is full, which bounds the queue. The others get QoS 0. Return False as `publish()` does.
+        """
+        if self._is_collecting and not self.wants_write:
+            self._collected.append((topic, payload))
+            return True
+
+        self._is_collecting = self.publish(topic, payload)
+        return self._is_collecting
+
+    def send_collected(self) -> None:
+        """Send the collected messages in one write."""
+        if self._collected and self.connected:
+            self._client.send_together(self._collected)
+        self._collected.clear()
+        self._is_collecting = False
 
     def publish_qos0(self, topic: str, payload: bytes) -> None:
         """Publish with QoS 0 if connected. Nothing is queued for a later connection."""

@@ -18,7 +18,7 @@ import msgspec
 from edgewater.errors import DecodeError
 from edgewater.limits import LOG_RECORD_BYTES_MAX, MIB
 
-__all__ = ["PACKET_BYTES_MAX", "PacketBuffer", "Publish", "encode_arrival"]
+__all__ = ["PACKET_BYTES_MAX", "PacketBuffer", "Publish", "encode_arrival", "encode_qos0_publish"]
 
 PACKET_BYTES_MAX = MIB + 128 * 1024
 _TOPIC_BYTES_MAX = 65_535
@@ -49,6 +49,21 @@ class Publish(msgspec.Struct, frozen=True, gc=False):
 
 def encode_arrival(arrived_us: int) -> bytes:
     return _ARRIVAL_PREFIX + b"%0*d" % (_ARRIVAL_DIGITS, arrived_us)
+
+
+def encode_qos0_publish(topic: str, payload: bytes, *, version_5: bool) -> bytes:
+    """Return a PUBLISH packet that is not retained and has no properties."""
+    name = topic.encode()
+    properties = b"\0" if version_5 else b""
+    body = len(name).to_bytes(2) + name + properties + payload
+
+    header = [_PUBLISH]
+    length = len(body)
+    while length > 0x7F:
+        header.append(length & 0x7F | 0x80)
+        length >>= 7
+    header.append(length)
+    return bytes(header) + body
 
 
 class PacketBuffer:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import secrets
 import ssl
 import threading
+from collections.abc import Iterable
 from typing import Any
 
 import paho.mqtt.client as paho
@@ -14,7 +15,7 @@ from paho.mqtt.properties import Properties
 
 from edgewater.system.paho_adapter import PacketFedPahoClient
 
-from .packets import PacketBuffer
+from .packets import PacketBuffer, encode_qos0_publish
 
 __all__ = ["KEEPALIVE_S", "ConnectAttempt", "PahoClient"]
 
@@ -77,6 +78,11 @@ class PahoClient(PacketFedPahoClient):
             properties = Properties(PacketTypes.PUBLISH)  # type: ignore[no-untyped-call]
             properties.MessageExpiryInterval = _MESSAGE_EXPIRY_S
         return self.publish(topic, payload, qos=1, properties=properties).rc == MQTTErrorCode.MQTT_ERR_SUCCESS
+
+    def send_together(self, messages: Iterable[tuple[str, bytes]]) -> None:
+        """Publish each (topic, payload) with QoS 0, all in one write."""
+        packets = [encode_qos0_publish(topic, payload, version_5=self._version_5) for topic, payload in messages]
+        self.send_packets(b"".join(packets))
 
 
 class ConnectAttempt(threading.Thread):

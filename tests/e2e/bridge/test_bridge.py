@@ -6,7 +6,7 @@ import random
 import signal
 import time
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +16,7 @@ from edgewater.protocol.dead_letter_records import decode_dead_letter, partition
 from edgewater.protocol.dedup import Outcome, PartitionDedup
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, batch_topic
 from edgewater.protocol.wire import GapReason, Kind
+from stream_jobs.bridge.rounds import FLEET_DEVICES
 from stream_jobs.checkpoints.records import decode_checkpoint
 from stream_jobs.checkpoints.restore import try_decode_header
 from stream_jobs.kafka_client import LogClient
@@ -230,3 +231,22 @@ def test_bridge_with_too_many_shards_exits_1_and_names_the_setting(tmp_path: Pat
     bridge = Product(tmp_path, "bridge", edgewater("bridge", "run", "--shards", "300")).start()
     assert bridge.wait() == 1
     assert "shards is '300'" in bridge.tail()
+
+
+@pytest.mark.parametrize("version", [pytest.param("3.1.1", marks=pytest.mark.extended), "5"])
+def test_fleet_gets_every_acknowledgement_that_the_bridge_sends(services: Services, version: str) -> None:
+    with _bridge(services, "bridge", "--mqtt-version", version) as bridge, ExitStack() as stack:
+        _ready(bridge)
+        devices = [stack.enter_context(ScriptedDevice(services.mqtt_url, f"pump-{n}")) for n in range(FLEET_DEVICES)]
+        for _ in range(3):
+            for device in devices:
+                device.accept(1)
+            _drained(devices)
+
+        def count_received() -> int:
+            return sum(device.acknowledgement_messages for device in devices)
+
+        until(lambda: _status(bridge)["durable_batches"] == 3 * FLEET_DEVICES, what="a recent status")
+        until(lambda: _status(bridge)["acknowledgements"] == count_received(), what="all acknowledgements")
+        assert _status(bridge)["mqtt_connects"] == 1
+    _check(services, devices)

@@ -23,6 +23,7 @@ class _FakeBrokerPool:
     state = "connected"
     source = 0
     unread = False
+    may_have_more = False
     quiet_s = 0.0
 
     def __init__(self, send: Callable[[tuple[str, bytes]], None]) -> None:
@@ -48,6 +49,12 @@ class _FakeBrokerPool:
 
     def publish_to_all(self, shard: int, topic: str, payload: bytes) -> bool:
         return self.publish(0, topic, payload)
+
+    def collect(self, source: int, topic: str, payload: bytes) -> bool:
+        return self.publish(source, topic, payload)
+
+    def send_collected(self) -> None:
+        pass
 
     def publish(self, source: int, topic: str, payload: bytes) -> bool:
         self._send((topic, payload))

@@ -7,7 +7,7 @@ from unittest import mock
 
 import pytest
 
-from edgewater.protocol.topics import hello_topic
+from edgewater.protocol.topics import LOG_TABLES, hello_topic
 from tests.support.fakes.bridge_harness import BridgeHarness
 
 Sleep = Callable[..., float]
@@ -62,3 +62,22 @@ def test_bridge_keeps_ticking_until_a_hello_is_answered(harness: BridgeHarness, 
     assert sleep() <= 0.1
     assert harness.to_devices
     assert sleep() > 0.1
+
+
+@pytest.mark.parametrize("event", ["message", "restart of the log"])
+def test_idle_bridge_reads_the_shard_tables_only_after_an_event(
+    harness: BridgeHarness, sleep: Sleep, event: str
+) -> None:
+    bridge, device = harness.bridges[0], harness.devices[0]
+    client = bridge._bridge_log._connections.client
+    with mock.patch.object(client, "read", wraps=client.read) as read:
+        sleep()
+        sleep()
+        read.assert_not_called()
+
+        if event == "message":
+            bridge.receive(hello_topic(device.name), device.connect())
+        else:
+            harness.log.starts += 1
+        sleep()
+        assert read.call_args_list[0].args[0] == LOG_TABLES

@@ -16,7 +16,7 @@ import pytest
 
 from edgewater.tls.identity import server_context
 from stream_jobs.mqtt_client.connection import MqttConnection
-from stream_jobs.mqtt_client.paho_client import ConnectAttempt
+from stream_jobs.mqtt_client.paho_client import PUBLISHES_MAX, ConnectAttempt
 from stream_jobs.mqtt_client.persistent_session import PersistentConnection
 from tests.support.data.certificates import Authority
 from tests.support.wait import DEADLINE_S, until
@@ -114,6 +114,37 @@ def test_publishes_respect_the_brokers_receive_maximum(broker: Broker) -> None:
     broker.socket.setblocking(False)
     sent = broker.socket.recv(1000)
     assert (sent.count(b"\x32\x06\x00\x01a"), sent[-1]) == (3, 2)
+
+
+def test_only_the_first_collected_message_has_qos_1(broker: Broker) -> None:
+    for _ in range(2):
+        for payload in (b"x", b"y", bytes(200)):
+            assert broker.connection.collect("a", payload)
+        broker.connection.send_collected()
+
+        sent = broker.socket.recv(220, socket.MSG_WAITALL)
+        assert sent[:5] == b"\x32\x06\x00\x01a"
+        assert sent[7:] == b"x" + b"\x30\x04\x00\x01ay" + b"\x30\xcb\x01\x00\x01a" + bytes(200)
+
+
+def test_broker_that_reads_no_collected_messages_gets_a_bounded_queue_and_is_dropped(broker: Broker) -> None:
+    connection = broker.connection
+    connection._client.socket().setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
+    for _ in range(2000):
+        assert connection.collect("a", bytes(1000))
+    connection.send_collected()
+    assert connection.wants_write
+
+    assert sum(connection.collect("a", b"x") for _ in range(1000)) < PUBLISHES_MAX
+    connection.tick(math.inf)
+    assert "has acknowledged nothing" in connection.problem
+
+
+def test_window_may_be_full_unless_the_broker_has_sent_twice_as_much_before(broker: Broker) -> None:
+    for count, expected in ((1, True), (1, True), (20, True), (20, True), (10, False), (11, True)):
+        broker.socket.sendall(b"".join(publish(number + 1) for number in range(count)))
+        assert broker.turn() == count
+        assert broker.connection.window_may_be_full is expected
 
 
 def test_read_stops_at_its_limit_and_reports_unread_messages(broker: Broker) -> None:
