@@ -1,20 +1,26 @@
-"""Measure the mapping process on the same payloads over HTTP and over MQTT.
+"""Measure the mapping process on the same payloads over HTTP and over MQTT, beside Telegraf.
 
-    python benchmarks/mapping_http.py
+    python benchmarks/mapping_http.py [--runs 3] [--telegraf PATH]
     python benchmarks/mapping_http.py --quick
 
 The payloads are line protocol with 1 to 5,000 lines, and JSON with one reading. A line has one field of a known
 series, unless the case says otherwise. MQTT goes through Mosquitto where that is installed, with a window of 10,000
-messages. The output shows medians of rows per second until all are durable, and of the CPU time per row in the mapping
-process, the broker and the log together.
+messages. The output shows medians of rows per second, and of the CPU time per row in the mapping process, the broker
+and the log together. Telegraf gets the same line protocol over HTTP. It needs the plugins influxdb_v2_listener and
+file, and is left out if it is not installed.
 
-The exit status is 1 unless the log holds each value exactly once. A run times out after 120 s.
+A run over HTTP ends with the last response, which follows the log's sync. One over MQTT ends at the append time of the
+log's last record, and Telegraf's with the last write to its file. The last rows of those two may wait for a flush, so
+both programs flush every 0.1 s.
+
+The exit status is 1 unless both programs store each value exactly once. A run times out after 120 s.
 """
 
 from __future__ import annotations
 
 import argparse
 import selectors
+import shutil
 import socket
 import struct
 import sys
@@ -22,15 +28,18 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import NamedTuple
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from benchmarks.mapping import TIMEOUT_S, landed_numbers
+from benchmarks.mapping import PARTITIONS, TIMEOUT_S, landed_numbers
 from benchmarks.mqtt_broker import Client, packet, text
 from benchmarks.support.measure import Meter, median, row
+from benchmarks.support.telegraf_listener import TelegrafListener
+from edgewater.protocol.topics import LOG_BATCHES
+from stream_jobs.kafka_client import LogClient
 from tests.support.processes import Product, edgewater
 from tests.support.required import mosquitto_binary
 from tests.support.services.mosquitto import Mosquitto
@@ -53,6 +62,10 @@ class Case(NamedTuple):
     fields: int = 1
     has_new_series: bool = False
 
+    @property
+    def rows(self) -> int:
+        return self.payloads * self.rows_per_payload
+
 
 class Result(NamedTuple):
     rows_per_s: float
@@ -60,13 +73,13 @@ class Result(NamedTuple):
 
 
 CASES = (
-    Case("5,000 lines", "influx", 5000, 20, 16),
-    Case("1,000 lines", "influx", 1000, 100, 32),
-    Case("100 lines", "influx", 100, 1000, 200),
-    Case("1 line", "influx", 1, 5000, 200),
-    Case("500 lines of 10 fields", "influx", 5000, 20, 16, fields=10),
-    Case("1,000 lines of new series", "influx", 1000, 20, 16, has_new_series=True),
-    Case("JSON with one reading", "json", 1, 5000, 200),
+    Case("5,000 lines", "influx", 5000, 80, 16),
+    Case("1,000 lines", "influx", 1000, 400, 32),
+    Case("100 lines", "influx", 100, 3000, 200),
+    Case("1 line", "influx", 1, 10_000, 200),
+    Case("500 lines of 10 fields", "influx", 5000, 100, 16, fields=10),
+    Case("1,000 lines of new series", "influx", 1000, 30, 16, has_new_series=True),
+    Case("JSON with one reading", "json", 1, 10_000, 200),
 )
 
 
@@ -92,7 +105,7 @@ def make_line(case: Case, first: int) -> bytes:
 
 def make_messages(case: Case, first: int) -> Iterator[tuple[str, bytes]]:
     """Yield topics and payloads, whose values count up from `first`."""
-    for start in range(first, first + case.payloads * case.rows_per_payload, case.rows_per_payload):
+    for start in range(first, first + case.rows, case.rows_per_payload):
         if case.format == "json":
             yield f"json/device-{start % DEVICES}", b'{"at":1790000000000,"temperature":%d}' % start
         else:
@@ -139,74 +152,124 @@ def send_over_mqtt(port: int, packets: list[bytes], in_flight: int) -> None:
     client.socket.close()
 
 
-def measure(case: Case, transport: str, first: int, process: Product, port: int, pids: dict[str, int]) -> Result:
-    """Send the payloads of one run. `first` rows have been sent before."""
-    messages = make_messages(case, first)
-    if transport == "HTTP":
-        send = send_over_http
-        encoded = [encode_request(case, topic, payload) for topic, payload in messages]
-    else:
-        send = send_over_mqtt
-        encoded = [
+class MappingStack:
+    """A broker, a log and a mapping process, which run until `cleanup` closes. `sent` counts the rows of all runs."""
+
+    def __init__(self, folder: Path, cleanup: ExitStack) -> None:
+        run_dir = folder / "run"
+        if mosquitto_binary():
+            self._broker = Mosquitto(folder / "broker", in_flight_max=10_000, queue_messages_max=100_000)
+        else:
+            self._broker = EmbeddedMqtt(run_dir)
+        cleanup.enter_context(self._broker)
+        log = cleanup.enter_context(EmbeddedLog(folder / "log", run_dir))
+        self.servers = log.bootstrap_servers
+
+        command = edgewater(
+            "mapping", "run", "--config", write_config(folder), "--mqtt", self._broker.url, "--http-port", "0",
+            "--bootstrap-servers", self.servers, "--run-dir", run_dir, "--flush-interval-s", "0.1",
+        )  # fmt: skip
+        self._process = cleanup.enter_context(Product(run_dir, "mapping", command))
+        until(lambda: (self._process.status() or {}).get("ready"), what="the mapping")
+        self._http_port = int(self._process.ready()["http"]["url"].rpartition(":")[2])
+        self._pids = {"mapping": self._process.pid, "broker": self._broker.pid, "log": log.pid}
+        self.sent = 0
+
+    def measure_http(self, case: Case) -> Result:
+        requests = [encode_request(case, topic, payload) for topic, payload in make_messages(case, self.sent)]
+        self.sent += case.rows
+
+        meter = Meter(self._pids)
+        start_s = time.monotonic()
+        send_over_http(self._http_port, requests, case.in_flight)
+        return Result(case.rows / (time.monotonic() - start_s), read_cpu_us(meter) / case.rows)
+
+    def measure_mqtt(self, case: Case) -> Result:
+        packets = [
             packet(0x32, text(topic) + struct.pack("!H", number) + payload)
-            for number, (topic, payload) in enumerate(messages, 1)
+            for number, (topic, payload) in enumerate(make_messages(case, self.sent), 1)
         ]
-    rows = case.payloads * case.rows_per_payload
+        self.sent += case.rows
 
-    def is_durable() -> bool:
-        return (process.status() or {}).get("durable_rows") == first + rows
+        meter = Meter(self._pids)
+        start_s = time.time()
+        send_over_mqtt(self._broker.port, packets, case.in_flight)
+        until(lambda: (self._process.status() or {}).get("durable_rows") == self.sent, TIMEOUT_S, "all rows durable")
+        cpu_us = read_cpu_us(meter)
 
-    meter = Meter(pids)
-    start_s = time.monotonic()
-    send(port, encoded, case.in_flight)
-    # The status file is up to half a second late. Both transports are timed by it, so that neither has an advantage.
-    until(is_durable, TIMEOUT_S, "all rows durable", poll_s=0.01)
-    seconds = time.monotonic() - start_s
-    return Result(rows / seconds, sum(cost.cpu_s for cost in meter.stop().values()) / rows * 1e6)
+        # The status file is written on a timer, so it does not tell when the run ended.
+        return Result(case.rows / (self._read_last_append_s() - start_s), cpu_us / case.rows)
+
+    def _read_last_append_s(self) -> float:
+        last_records = []
+        with closing(LogClient(self.servers)) as client:
+            for partition in range(PARTITIONS):
+                end = client.end(LOG_BATCHES, partition)
+                last_records += client.read(LOG_BATCHES, partition, max(0, end - 1), end)
+        return max(record.append_time_ms for record in last_records) / 1000
 
 
-def report(case: Case, http: list[Result], mqtt: list[Result]) -> None:
-    http_rate, http_cpu_us = map(median, zip(*http, strict=True))
-    mqtt_rate, mqtt_cpu_us = map(median, zip(*mqtt, strict=True))
-    print(row(case.title, f"{http_rate:,.0f}", f"{mqtt_rate:,.0f}", http_rate / mqtt_rate, http_cpu_us, mqtt_cpu_us))
+def read_cpu_us(meter: Meter) -> float:
+    return sum(cost.cpu_s for cost in meter.stop().values()) * 1e6
 
 
-def main() -> int:
+def measure_telegraf(case: Case, telegraf: TelegrafListener, first: int) -> Result:
+    """Send the payloads of one run. `first` rows have been sent before."""
+    requests = [encode_request(case, "api/v2/write", payload) for _, payload in make_messages(case, first)]
+
+    meter = Meter({"telegraf": telegraf.pid})
+    start_s = time.time()
+    send_over_http(telegraf.port, requests, case.in_flight)
+    end_s = telegraf.wait_for_lines((first + case.rows) // case.fields)
+    return Result(case.rows / (end_s - start_s), read_cpu_us(meter) / case.rows)
+
+
+def run_case(case: Case, runs: int, telegraf_program: str | None) -> None:
+    """Let HTTP, MQTT and Telegraf take turns, and print the case's row."""
+    http, mqtt, peer = [], [], []
+    with ExitStack() as cleanup:
+        folder = Path(cleanup.enter_context(tempfile.TemporaryDirectory()))
+        stack = MappingStack(folder, cleanup)
+        telegraf = None
+        if telegraf_program and case.format == "influx":
+            telegraf = TelegrafListener(telegraf_program, folder, make_token(case.format), case.rows, cleanup)
+
+        for run in range(runs):
+            http.append(stack.measure_http(case))
+            mqtt.append(stack.measure_mqtt(case))
+            if telegraf:
+                peer.append(measure_telegraf(case, telegraf, run * case.rows))
+
+        check_values("the log", landed_numbers(stack.servers), stack.sent)
+        if telegraf:
+            check_values("Telegraf's file", telegraf.count_values(), runs * case.rows)
+
+    rates = [median(result.rows_per_s for result in results) for results in (http, mqtt, peer)]
+    costs = [median(result.cpu_us_per_row for result in results) for results in (http, mqtt, peer)]
+    print(row(case.title, *rates, rates[0] / rates[2], *costs), flush=True)
+
+
+def check_values(place: str, counts: Counter[float], rows: int) -> None:
+    if counts.total() != rows or not all(value in counts for value in range(rows)):
+        raise SystemExit(f"WRONG: {place} does not have each value once")
+
+
+def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--runs", type=int, default=3)
+    parser.add_argument("--telegraf", metavar="PATH", default=shutil.which("telegraf"))
     parser.add_argument("--quick", action="store_true", help="a twentieth, once, to see that it works")
     arguments = parser.parse_args()
     cases = [case._replace(payloads=case.payloads // 20) for case in CASES] if arguments.quick else CASES
-    with ExitStack() as stack:
-        folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        run_dir = folder / "run"
-        if mosquitto_binary():
-            broker = stack.enter_context(Mosquitto(folder / "broker", in_flight_max=10_000, queue_messages_max=100_000))
-        else:
-            broker = stack.enter_context(EmbeddedMqtt(run_dir))
-        log = stack.enter_context(EmbeddedLog(folder / "log", run_dir))
-        command = edgewater(
-            "mapping", "run", "--config", write_config(folder), "--mqtt", broker.url, "--http-port", "0",
-            "--bootstrap-servers", log.bootstrap_servers, "--run-dir", run_dir,
-        )  # fmt: skip
-        process = stack.enter_context(Product(run_dir, "mapping", command))
-        until(lambda: (process.status() or {}).get("ready"), what="the mapping")
-        ports = {"HTTP": int(process.ready()["http"]["url"].rpartition(":")[2]), "MQTT": broker.port}
-        pids = {"mapping": process.pid, "broker": broker.pid, "log": log.pid}
-        print(row("payload", "HTTP rows/s", "MQTT rows/s", "ratio", "HTTP CPU us a row", "MQTT CPU us a row"))
-        print(row(*["---"] * 6))
-        sent = 0
-        for case in cases:
-            results: dict[str, list[Result]] = {"HTTP": [], "MQTT": []}
-            for _ in range(1 if arguments.quick else arguments.runs):
-                for transport, port in ports.items():
-                    results[transport].append(measure(case, transport, sent, process, port, pids))
-                    sent += case.payloads * case.rows_per_payload
-            report(case, results["HTTP"], results["MQTT"])
-        is_right = landed_numbers(log.bootstrap_servers) == Counter(range(sent))
-    print("each value is in the log exactly once" if is_right else "WRONG: the log does not have each value once")
-    return 0 if is_right else 1
+    if not arguments.telegraf:
+        print("Telegraf is not installed, and is left out")
+
+    print(row("payload", "HTTP, rows/s", "MQTT", "Telegraf", "HTTP / Telegraf", "HTTP, CPU us", "MQTT", "Telegraf"))
+    print(row(*["---"] * 8))
+    for case in cases:
+        run_case(case, 1 if arguments.quick else arguments.runs, arguments.telegraf)
+    print("each value is in the log exactly once")
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()
