@@ -48,11 +48,10 @@ RIGHT = """
 class Simulators:
     """The processes of the devices."""
 
-    def __init__(self, port: int, devices: int, arguments: argparse.Namespace) -> None:
+    def __init__(self, port: int, devices: int, arguments: argparse.Namespace, first: int = 0) -> None:
         script = Path(__file__).parent / "support" / "simulated_devices.py"
         self._each = []
-        first = 0
-        for number in range(PROCESSES):
+        for number in range(min(PROCESSES, devices)):
             count = devices // PROCESSES + (number < devices % PROCESSES)
             command = [
                 sys.executable, str(script), "--port", str(port), "--first", str(first), "--count", str(count),

@@ -89,9 +89,8 @@ def decoding_rate(config: Path, messages: int, devices: int) -> float:
     return messages / (time.perf_counter() - start)
 
 
-def landed_numbers(servers: str) -> Counter[float]:
-    """Each value that the dedup state of the log accepts, and how often."""
-    found: Counter[float] = Counter()
+def read_accepted_batches(servers: str) -> Iterator[tuple[Any, Any]]:
+    """Yield the header and the body of each record of the log that deduplication accepts."""
     with closing(LogClient(servers, client_id="bench-check")) as client:
         tables = client.tables()
         assert tables is not None
@@ -101,10 +100,17 @@ def landed_numbers(servers: str) -> Counter[float]:
                 header, body = try_decode_header(record.value)
                 verdict = dedup.apply(record.offset, record.append_time_ms, header)
                 if verdict.outcome is Outcome.ACCEPTED and header is not None:
-                    batch = build_batch(header, decode_columns(header, body), 1)
-                    types = {column.name: column.type for column in batch.columns}
-                    found.update(build_arrow_table([batch], types).column("value").to_pylist())
-    return found
+                    yield header, body
+
+
+def landed_numbers(servers: str) -> Counter[float]:
+    """Return how often each value is in the accepted batches."""
+    counts: Counter[float] = Counter()
+    for header, body in read_accepted_batches(servers):
+        batch = build_batch(header, decode_columns(header, body), 1)
+        types = {column.name: column.type for column in batch.columns}
+        counts.update(build_arrow_table([batch], types).column("value").to_pylist())
+    return counts
 
 
 def mapping_run(process: Product, port: int, pids: dict[str, int], numbers: range, arguments: Any) -> dict[str, Any]:
