@@ -1,8 +1,8 @@
-"""Group commit: background threads sync files, and one round covers everything appended before it started.
+"""Group commit: a background thread syncs files, and one round covers everything appended before it started.
 
     1. The event loop appends a batch and marks the partition as dirty.
-    2. When no round is running, the loop collects a job from each dirty partition and passes them to the threads.
-    3. The threads sync new directory entries and files. They sync several partitions in parallel, so that the file
+    2. When no round is running, the loop collects a job from each dirty partition and passes them to the thread.
+    3. The thread syncs new directory entries and files. It syncs several partitions in parallel, so that the file
        system's journal commits them together (measured on ext4: 8 files in 1-3 ms, against 18-32 ms in sequence).
     4. Back in the loop, each partition advances its synced offset and calls its waiters. Then the next round starts.
 
@@ -20,6 +20,7 @@ import queue
 import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
 from edgewater.system.crash_points import crash_point
@@ -30,6 +31,7 @@ from .partition import LogPartition, SyncJob
 __all__ = ["GroupCommitter", "SyncCounters", "run_sync_job"]
 
 SYNCS_AT_ONCE = 8
+Results = list[OSError | None]
 
 
 @dataclass
@@ -59,7 +61,7 @@ def run_sync_job(job: SyncJob) -> OSError | None:
 
 
 class GroupCommitter:
-    """Schedules sync rounds and runs them in threads. Call its methods only from the event loop."""
+    """Schedules sync rounds and runs them in a thread. Call its methods only from the event loop."""
 
     def __init__(
         self, loop: asyncio.AbstractEventLoop, sync: Callable[[SyncJob], OSError | None] = run_sync_job
@@ -71,31 +73,19 @@ class GroupCommitter:
         self._round_began_s = 0.0
         self._scheduled = False
         self._drain_waiters: list[asyncio.Future[None]] = []
-        self._queue: queue.SimpleQueue[SyncJob | None] = queue.SimpleQueue()
-        self._threads: list[threading.Thread] = []
-        self._results: dict[LogPartition, OSError | None] = {}
-        self._results_lock = threading.Lock()
+        self._queue: queue.SimpleQueue[list[SyncJob] | None] = queue.SimpleQueue()
+        self._thread = threading.Thread(target=self._run, name="log-sync", daemon=True)
+        self._thread.start()
         self.counters = SyncCounters()
 
     def _run(self) -> None:
-        """Run sync jobs. An executor's futures would cost more CPU time than the syncs of small batches."""
-        while (job := self._queue.get()) is not None:
-            error = self._sync(job)
-            with self._results_lock:
-                self._results[job.partition] = error
-                is_last = len(self._results) == len(self._round)
-
-            if is_last:
+        with ThreadPoolExecutor(SYNCS_AT_ONCE, "log-sync") as pool:
+            while (jobs := self._queue.get()) is not None:
+                results = [self._sync(jobs[0])] if len(jobs) == 1 else list(pool.map(self._sync, jobs))
                 try:
-                    self._loop.call_soon_threadsafe(self._finish_round)
+                    self._loop.call_soon_threadsafe(self._finish_round, results)
                 except RuntimeError:
                     return  # The loop is closed, so nothing waits for this round.
-
-    def _start_threads(self, count: int) -> None:
-        while len(self._threads) < count:
-            thread = threading.Thread(target=self._run, name="log-sync", daemon=True)
-            thread.start()
-            self._threads.append(thread)
 
     def mark_dirty(self, partition: LogPartition) -> None:
         """Include `partition` in the next round."""
@@ -111,23 +101,20 @@ class GroupCommitter:
         if jobs:
             self._round = jobs
             self._round_began_s = time.monotonic()
-            for job in jobs:
-                self._queue.put(job)
-            self._start_threads(min(len(jobs), SYNCS_AT_ONCE))
+            self._queue.put(jobs)
         else:
             self._notify_drained()
 
-    def _finish_round(self) -> None:
-        results, self._results = self._results, {}
+    def _finish_round(self, results: Results) -> None:
         jobs, self._round = self._round, []
         seconds = time.monotonic() - self._round_began_s
         self.counters.rounds += 1
         self.counters.files += sum(len(job.files) for job in jobs)
-        self.counters.failures += sum(error is not None for error in results.values())
+        self.counters.failures += sum(error is not None for error in results)
         self.counters.seconds_total += seconds
         self.counters.seconds_max = max(self.counters.seconds_max, seconds)
-        for job in jobs:
-            job.partition.finish_sync(job, results[job.partition])
+        for job, error in zip(jobs, results, strict=True):
+            job.partition.finish_sync(job, error)
         if self._dirty and not self._scheduled:
             self._start_round()
         elif not self._scheduled:
@@ -152,6 +139,5 @@ class GroupCommitter:
             await future
 
     def stop(self) -> None:
-        """Stop the threads after the current round."""
-        for _ in self._threads:
-            self._queue.put(None)
+        """Stop the thread after the current round."""
+        self._queue.put(None)

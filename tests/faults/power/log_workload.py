@@ -73,6 +73,7 @@ class LogWorkload:
             store = LogStore(settings, durability)
         except BaseException:
             durability.stop()
+            durability._thread.join()
             loop.close()
             raise
         return store, durability, loop, LogMaintenance(store, settings, self._clock)
@@ -82,6 +83,7 @@ class LogWorkload:
         store, durability, loop, maintenance = running
         maintenance.close()
         durability.stop()
+        durability._thread.join()
         store.close()
         loop.close()
 
