@@ -61,6 +61,7 @@ __all__ = [
     "Relation",
     "ResultStream",
     "build_select",
+    "evaluate_expressions",
     "open_in_memory_session",
     "read_all",
     "read_small_table",
@@ -320,6 +321,16 @@ def read_small_table(relation: Relation) -> pa.Table:
             register_arrow_sources(connection, [relation])
             reader = query.start()
         return read_all(_stream_reader(query, reader), _NO_LIMITS)
+
+
+def evaluate_expressions(rows: pa.Table, expressions: Sequence[str]) -> pa.Table:
+    """Return a column for each expression, in the order of `rows`, at a fraction of the fixed cost of a query.
+
+    The instance has no limits and the machine's time zone. Never pass a user's SQL, or any that depends on the zone.
+    """
+    with open_shared_cursor("parser", lambda: duckdb.connect(":memory:")) as connection:
+        connection.register("given_rows", rows)
+        return connection.sql(f"SELECT {', '.join(expressions)} FROM given_rows").to_arrow_table()  # noqa: S608
 
 
 def read_all(result: BatchStream, limits: QueryLimits) -> pa.Table:

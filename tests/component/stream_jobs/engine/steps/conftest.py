@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from lake.query.row_expressions import evaluate_expressions
+from lake.query.engine import evaluate_expressions
 from stream_jobs.engine.steps.step_input import StepInput
 from tests.support.data.keyed_steps import StepHarness
 
