@@ -159,7 +159,7 @@ def test_dashboard_built_in_the_editor_is_saved_and_updates_live(browser: Browse
     assert (document["name"], document["last_s"]) == ("Boiler house", 3600)
     assert [panel["kind"] for panel in document["panels"]] == ["value", "chart", "sql"]
     assert list_texts(browser, "#board .figure") == ["41.5 <b>", "71.5 °C"]
-    assert list_texts(browser, "#board .about > span") == ["above 35", "50 to 90"]
+    assert list_texts(browser, "#board .about > span:not(.age)") == ["above 35", "50 to 90"]
     assert "71.5" in list_texts(browser, "#board td.number")
     write_temperatures(stack.directory, "boiler", [95.5])
     browser.until("document.querySelectorAll('#board .outside').length === 2")
