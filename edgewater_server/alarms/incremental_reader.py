@@ -104,8 +104,9 @@ class IncrementalReader:
         self._note_uncommitted(snapshot)
 
     def _note_uncommitted(self, snapshot: InternalSnapshot) -> None:
-        if snapshot.list_uncommitted_files(self.table) != self._uncommitted_names:
-            self._uncommitted_names = snapshot.list_uncommitted_files(self.table)
+        names = snapshot.list_uncommitted_files(self.table)
+        if names != self._uncommitted_names:
+            self._uncommitted_names = names
             self._uncommitted_rows = snapshot.uncommitted_rows(self.table)
 
     def select_read(self, snapshot: InternalSnapshot, suffix: str) -> Iterator[pa.RecordBatch]:
