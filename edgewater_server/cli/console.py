@@ -17,7 +17,15 @@ from edgewater.system.container import prepare_volume
 from edgewater.system.durable_folders import make_folder
 from edgewater.system.listen_addresses import is_loopback
 from edgewater_server.console.settings import ConsoleSettings
-from edgewater_server.console.users import NO_USERS_LEFT, has_users, remove_user, set_password
+from edgewater_server.console.users import (
+    NO_USERS_LEFT,
+    ConsoleUser,
+    has_users,
+    read_users,
+    remove_user,
+    set_limit,
+    set_password,
+)
 from edgewater_server.stack.data_folder import ignore_data_in_git
 from edgewater_server.status.cluster_source import find_cluster, follow_cluster
 from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
@@ -35,6 +43,9 @@ examples:
   edgewater console --url https://example.com/edgewater/ --trusted-proxies 127.0.0.1
   edgewater console password anna --role viewer
   edgewater console password anna < password.txt
+  edgewater console password oak --role viewer --devices site=oak
+  edgewater console limit oak --devices "site=oak site=elm"
+  edgewater console users
   edgewater console revoke anna
 """
 
@@ -51,9 +62,10 @@ def add_console_command(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "what",
         nargs="?",
-        choices=("password", "revoke"),
-        metavar="password|revoke",
-        help="set NAME's password (from a prompt or standard input), or remove NAME; both sign NAME out",
+        choices=("password", "limit", "revoke", "users"),
+        metavar="password|limit|revoke|users",
+        help="set NAME's password (from a prompt or standard input), change only NAME's --devices, or remove NAME, "
+        "all of which sign NAME out; or list the users",
     )
     parser.add_argument("name", nargs="?", default="", metavar="NAME", help="the user name")
     parser.add_argument(
@@ -63,6 +75,12 @@ def add_console_command(parser: argparse.ArgumentParser) -> None:
         default="",
         metavar="ROLE",
         help="with password: viewer (read and query) or editor (default: unchanged; editor for a new user)",
+    )
+    parser.add_argument(
+        "--devices",
+        metavar="SELECTOR",
+        help="with password or limit: NAME is a viewer who sees only these devices, such as site=oak, and cannot use "
+        "SQL; all removes the limit (default: unchanged)",
     )
     parser.add_argument(
         "--dir", type=Path, default=DIRECTORY_DEFAULT, help="the stack's directory (default: %(default)s)"
@@ -83,6 +101,10 @@ def add_console_command(parser: argparse.ArgumentParser) -> None:
 
 
 def _run(arguments: argparse.Namespace) -> int:
+    if arguments.devices is not None and arguments.what not in ("password", "limit"):
+        raise SettingsError("--devices limits a user: edgewater console password NAME --devices SELECTOR")
+    if arguments.what == "users":
+        return _list_users(arguments.dir)
     if arguments.what:
         return _manage_user(arguments)
     prepare_volume(arguments.dir)
@@ -140,8 +162,24 @@ def _run(arguments: argparse.Namespace) -> int:
         )
 
 
+def _list_users(directory: Path) -> int:
+    users = read_users(directory)
+    for name, user in sorted(users.items()):
+        print(_describe_user(name, user))
+    if not users:
+        print(f"the console of {directory} has no users; add one with `edgewater console password NAME`")
+    return 0
+
+
+def _describe_user(name: str, user: ConsoleUser) -> str:
+    text = f"{name} has the role {_ROLE_NAMES[user.role]}"
+    if user.limit is not None:
+        text += f", limited to {user.limit}"
+    return text
+
+
 def _manage_user(arguments: argparse.Namespace) -> int:
-    """Run `console password` or `console revoke`."""
+    """Run `console password`, `console limit` or `console revoke`."""
     name = arguments.name
     if not name:
         raise SettingsError(f"the user name is missing: edgewater console {arguments.what} NAME")
@@ -151,10 +189,19 @@ def _manage_user(arguments: argparse.Namespace) -> int:
         if not has_users(arguments.dir):
             print(NO_USERS_LEFT)
         return 0
+
+    if arguments.what == "limit":
+        if arguments.devices is None or arguments.role == "editor":
+            raise SettingsError(f"name the devices of a viewer: edgewater console limit {name} --devices site=oak")
+        print(_describe_user(name, set_limit(arguments.dir, name, arguments.devices)))
+        return 0
+
     make_folder(arguments.dir)
     ignore_data_in_git(arguments.dir)
-    user = set_password(arguments.dir, name, _read_password(name), _STORED_ROLES.get(arguments.role, ""))
-    print(f"{name} has the role {_ROLE_NAMES[user.role]}, and can sign in with the new password")
+    user = set_password(
+        arguments.dir, name, _read_password(name), _STORED_ROLES.get(arguments.role, ""), arguments.devices
+    )
+    print(f"{_describe_user(name, user)}, and can sign in with the new password")
     return 0
 
 

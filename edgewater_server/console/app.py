@@ -37,7 +37,7 @@ Every request that changes something is a POST below /api/do/:
     POST /api/do/plan/ID        preview it again with {"device": ..., "options": {...}}
     POST /api/do/import/ID      import it with the options of the last preview
 
-The routes of dashboards are listed in `dashboards/routes.py`.
+The routes of dashboards are listed in `dashboards/routes.py`. `access/routes.py` says who may use each route.
 
 Errors are returned as `{"error": ...}`, with the same messages as on the command line. Modules that need the lake's
 libraries are imported on first use, because those take 100 MB of memory.
@@ -66,6 +66,9 @@ from edgewater.status.services import AlarmsStatus, GatewayStatus
 from edgewater_server.status.alarm_summary import find_alarm_status
 from edgewater_server.status.reader import get_lake_location, observe_services, observe_stack
 
+from .access.middleware import LimitedViewerMiddleware
+from .access.routes import LIMITED_PAGES
+from .access.visible_devices import VisibleDevices
 from .arrow_api import ArrowApi
 from .dashboards.routes import DashboardHandler, DashboardRequest, list_dashboard_routes
 from .deployments_api import change_rollout, fetch_deployment, fetch_deployments, fetch_device_status
@@ -107,7 +110,8 @@ class ConsoleApp:
         self._lake: Lake | None = None
         self._commits: Commits | None = None
         self._lock = threading.Lock()
-        routes = [
+        self._visible = VisibleDevices(self.get_snapshot)
+        self.routes = [
             Route("/settings.js", self._get_page_settings),
             Route("/api/overview", self._get_overview),
             Route("/api/live", self._stream_overview),
@@ -154,7 +158,8 @@ class ConsoleApp:
             Route(ASSETS_PREFIX + "{address:path}", self._get_asset),
         ]
         handlers: Any = {EdgewaterError: _build_error_response}
-        self.app = SecurityMiddleware(Starlette(routes=routes, exception_handlers=handlers))
+        router = Starlette(routes=self.routes, exception_handlers=handlers)
+        self.app = SecurityMiddleware(LimitedViewerMiddleware(router, self._visible))
 
     def get_snapshot(self) -> InternalSnapshot:
         """Return the lake's latest snapshot. Raise StopError if there is no lake or nothing has been written yet."""
@@ -192,8 +197,11 @@ class ConsoleApp:
         content, media_type = file
         return Response(content, headers={"cache-control": "max-age=31536000, immutable"}, media_type=media_type)
 
-    async def _get_page_settings(self, _: Request) -> Response:
-        script = f"globalThis.consoleSettings = {json.dumps({'timezone': self.timezone})};\n"
+    async def _get_page_settings(self, request: Request) -> Response:
+        settings: dict[str, object] = {"timezone": self.timezone}
+        if request.scope["limit"] is not None:
+            settings.update(limited=True, pages=LIMITED_PAGES)
+        script = f"globalThis.consoleSettings = {json.dumps(settings)};\n"
         return Response(script, media_type="text/javascript")
 
     # Starlette runs the handlers that are not coroutines in a thread pool.

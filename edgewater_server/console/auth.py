@@ -1,6 +1,6 @@
 """Authenticate and authorize console requests, and serve the sign-in routes.
 
-    GET    /api/me         returns {"user": name or null, "role": "look" or "change"}
+    GET    /api/me         returns {"user": name or null, "role": "look" or "change"}, and perhaps "limited": true
     POST   /api/session    sign in with {"name": ..., "password": ...}
     DELETE /api/session    sign out
 
@@ -8,6 +8,9 @@ A console that never had users serves only this machine and allows everything, e
 forwarded. Otherwise a viewer (stored as `look`) may read and run queries, and everything else needs an editor
 (`change`). Clients of /metrics, /grafana/ and /api/arrow may use HTTP basic authentication. Their password is verified
 once, and then they have a session like a browser. Sign-ins and changes go to the log of `audit.py`.
+
+A limited viewer may use only the routes that `access/routes.py` lists for them, however they have signed in. The app
+finds their selector in `scope["limit"]`, which is None for other users.
 
 Limits: passwords are verified one at a time, outside the event loop. A wrong password is followed by a delay of
 FAILURE_DELAY_S. At most WAITING_MAX sign-ins may wait, and each address may fail FAILURES_MAX times a minute.
@@ -35,9 +38,9 @@ from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater_server.ca.rate_limit import FailureRateLimiter
 
+from .access.routes import Audience, get_audience
 from .asgi_types import App, Message, Receive, Send
 from .audit import AuditLog
-from .pages import ASSETS_PREFIX
 from .proxy import ProxyConfig, looks_forwarded
 from .sessions import LIFETIME_S, ConsoleSession, SessionStore
 from .users import NO_USERS_LEFT, ConsoleUser, ConsoleUsers, verify_password
@@ -48,7 +51,10 @@ FAILURES_MAX = 10
 WAITING_MAX = 8
 FAILURE_DELAY_S = 0.5
 BODY_BYTES_MAX = 4096
-_QUERY_PATHS = {"/api/arrow", "/api/ask", "/api/csv", "/api/xlsx"}
+_REQUIRED_ROLES = {Audience.PUBLIC: "", Audience.LIMITED: "look", Audience.VIEWER: "look", Audience.EDITOR: "change"}
+_ANYBODY = ConsoleUser("change", "")
+"""The user of a console that needs no sign-in."""
+_LIMITED = "this account can only view and download the data of its own devices in the console"
 _FORWARDED_WITHOUT_USERS = (
     "this request came through a proxy, and the console has no users; run `edgewater console password NAME`, and set "
     "[console] url and trusted_proxies"
@@ -57,9 +63,7 @@ _FORWARDED_WITHOUT_USERS = (
 
 def get_required_role(method: str, path: str) -> str:
     """Return the role that a request needs: "look", "change", or "" for a public path."""
-    if method in ("GET", "HEAD"):
-        return "" if path == "/signin.html" or path.startswith(ASSETS_PREFIX) else "look"
-    return "look" if method == "POST" and path in _QUERY_PATHS else "change"
+    return _REQUIRED_ROLES[get_audience(method, path)]
 
 
 def _allows_basic_auth(path: str) -> bool:
@@ -111,13 +115,13 @@ class Authenticator:
             if path == "/api/session":
                 await self._handle_session_request(scope, receive, send, token)
                 return
-            role = self._get_role(token) or await self._authenticate_basic(scope, token)
+            account = self._find_user(token) or await self._authenticate_basic(scope, token)
         except EdgewaterError as error:
             await _send_error(scope, send, 429 if isinstance(error, RetryError) else 401, str(error))
             return
 
-        if role:
-            await self._serve_user(app, scope, receive, send, token, role)
+        if account is not None:
+            await self._serve_user(app, scope, receive, send, token, account)
         elif not get_required_role(scope["method"], path):
             await app(scope, receive, send)
         elif path == "/" or path.endswith(".html"):
@@ -125,24 +129,31 @@ class Authenticator:
         else:
             await _send_error(scope, send, 401, self._explain_refusal("sign in first"))
 
-    async def _serve_user(self, app: App, scope: Message, receive: Receive, send: Send, token: str, role: str) -> None:
+    async def _serve_user(
+        self, app: App, scope: Message, receive: Receive, send: Send, token: str, account: ConsoleUser
+    ) -> None:
         """Serve a client that has signed in, or that does not need to."""
         if mark_signed_in := scope.get("state", {}).get("mark_signed_in"):
             mark_signed_in()
 
         session = self._get_session(token)
         user = scope["user"] = session.name if session else "somebody at the console"
+        scope["limit"] = account.limit
         address = self.proxy.find_client(scope)
         if session and _has_basic_auth(scope):
             self._audit.record_sign_in(user, address, "program")
 
         method, path = scope["method"], scope["path"]
-        is_change = get_required_role(method, path) == "change"
-        if is_change and role != "change":
+        audience = get_audience(method, path)
+        is_change = audience is Audience.EDITOR
+        if account.limit is not None and audience > Audience.LIMITED:
+            self._audit.record_refusal(f"{user} at {address}: {method} {path} was refused to a limited viewer")
+            await _refuse_limited_viewer(scope, send)
+        elif is_change and account.role != "change":
             self._audit.record_refusal(f"{user} at {address}: {method} {path} was refused to a viewer")
             await _send_error(scope, send, 403, "viewers cannot make changes; ask an editor")
         elif path == "/api/me":
-            await _send_json(send, 200, {"user": session and session.name, "role": role})
+            await _send_json(send, 200, _describe_user(session, account))
         elif is_change:
             await self._audit.serve_change(app, scope, receive, self._wrap_send(token, send), address)
         else:
@@ -166,11 +177,11 @@ class Authenticator:
     def _get_session(self, token: str) -> ConsoleSession | None:
         return self._sessions.find(token, self._users.get_current(), time.time())
 
-    def _get_role(self, token: str) -> str:
+    def _find_user(self, token: str) -> ConsoleUser | None:
         if not self._elsewhere and not self._users.has_had_users():
-            return "change"
+            return _ANYBODY
         session = self._get_session(token)
-        return self._get_user(session).role if session else ""
+        return self._get_user(session) if session else None
 
     def _get_user(self, session: ConsoleSession) -> ConsoleUser:
         """Return the user of a session. Raise RejectError if the user has been removed in the meantime."""
@@ -179,24 +190,31 @@ class Authenticator:
             raise RejectError("the name or the password is wrong")
         return user
 
-    async def _authenticate_basic(self, scope: Message, token: str) -> str:
-        """Return the role for the request's basic authentication, or "" if it has none. Raise as `_start_session`."""
+    async def _authenticate_basic(self, scope: Message, token: str) -> ConsoleUser | None:
+        """Return the user of the request's basic authentication, if it has any. Raise as `_start_session`."""
         scheme, _, encoded = _get_header(scope, b"authorization").partition(" ")
         if not _allows_basic_auth(scope["path"]) or scheme.lower() != "basic":
-            return ""
+            return None
         try:
             name, _, password = base64.b64decode(encoded, validate=True).decode().partition(":")
         except (binascii.Error, UnicodeDecodeError):
-            return ""
+            return None
         await self._start_session("program", self.proxy.find_client(scope), name, password, token)
-        return self._get_role(token)
+        return self._find_user(token)
 
     async def sign_in_sql_client(self, address: str, name: str, password: str) -> ConsoleUser:
-        """Return the user of a connection to the PostgreSQL port. Raise as `_start_session`."""
+        """Return the user of a connection to the PostgreSQL port.
+
+        Raise as `_start_session`, and RejectError for a limited viewer.
+        """
         token = hmac.new(self._secret, json.dumps(["sql", name, password]).encode(), hashlib.sha256).hexdigest()
         # An address that is locked out must not be able to go on guessing against the sessions.
         session = self._get_session(token) if self._attempts.is_allowed(f"SQL {address}", time.monotonic()) else None
         user = self._get_user(session or await self._start_session("SQL", address, name, password, token))
+        if user.limit is not None:
+            self._audit.record_refusal(f"{name} at {address}: SQL was refused to a limited viewer")
+            raise RejectError(_LIMITED)
+
         self._audit.record_sign_in(name, address, "SQL")
         return user
 
@@ -257,7 +275,7 @@ class Authenticator:
         self._sessions.end(token)
         self._audit.record_sign_in(session.name, address, "browser")
         cookie = self._format_cookie(scope, new_token, int(LIFETIME_S))
-        await _send_json(send, 200, {"user": session.name, "role": self._get_role(new_token)}, ("set-cookie", cookie))
+        await _send_json(send, 200, _describe_user(session, self._get_user(session)), ("set-cookie", cookie))
 
     def _format_cookie(self, scope: Message, token: str, life_s: int) -> str:
         url = self.proxy.find_public_url(scope)
@@ -283,13 +301,27 @@ class Authenticator:
             nonlocal is_event_stream, is_closed
             if message["type"] == "http.response.start":
                 is_event_stream = any(value.startswith(b"text/event-stream") for _, value in message.get("headers", ()))
-            elif is_event_stream and not is_closed and not self._get_role(token):
+            elif is_event_stream and not is_closed and self._find_user(token) is None:
                 is_closed = True
                 await send({"type": "http.response.body", "body": b""})
             if not is_closed:
                 await send(message)
 
         return checked_send
+
+
+def _describe_user(session: ConsoleSession | None, user: ConsoleUser) -> dict[str, Any]:
+    document: dict[str, Any] = {"user": session and session.name, "role": user.role}
+    if user.limit is not None:
+        document["limited"] = True
+    return document
+
+
+async def _refuse_limited_viewer(scope: Message, send: Send) -> None:
+    if scope["method"] == "GET" and scope["path"].endswith(".html"):
+        await _send_json(send, 303, {}, ("location", "./"))
+    else:
+        await _send_error(scope, send, 403, _LIMITED)
 
 
 def _get_header(scope: Message, header_name: bytes) -> str:

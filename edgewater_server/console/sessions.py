@@ -1,7 +1,7 @@
 """Keep the console's sessions, and store those of browsers so that they survive a restart.
 
 A session has a digest of its user's record from the time of sign-in. It ends as soon as that record changes: with a new
-password, a new role, or the user's removal. The caller passes the time, in Unix seconds.
+password, role or limit, or the user's removal. The caller passes the time, in Unix seconds.
 
 Guarantees: the file has only hashes of tokens, and only its owner can read it. A session that `end()` has removed is
 gone from the disk too. A file that is damaged or cannot be written only makes users sign in again.
@@ -132,7 +132,10 @@ def _digest(text: str) -> str:
 
 
 def _digest_user(user: ConsoleUser) -> str:
-    return _digest(f"{user.role} {user.scrypt}")
+    record = f"{user.role} {user.scrypt}"
+    if user.limit is not None:
+        record += f" {user.limit}"
+    return _digest(record)
 
 
 def _delete_file(file: Path) -> None:

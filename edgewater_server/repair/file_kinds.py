@@ -125,6 +125,13 @@ FILE_KINDS = (
         may_be_deleted=True,
     ),
     FileKind(
+        "console-limited-users",
+        Response.REPORT,
+        "limited viewers must be added again (`edgewater console password NAME --devices SELECTOR`)",
+        _is_password_file,
+        may_be_deleted=True,
+    ),
+    FileKind(
         "ports.json", Response.STOP, "ports are chosen again, and clients may need them", _is_json, may_be_deleted=True
     ),
     FileKind(

@@ -32,6 +32,7 @@ _OWN_ENTRIES = (
     "ca/",
     "console/",
     "console-had-users",
+    "console-limited-users*",
     "console-sessions/",
     "console-users*",
     "controller/",

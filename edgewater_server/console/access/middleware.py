@@ -1,0 +1,87 @@
+"""Give each API request its visible devices, and bound the work that a limited viewer can cause.
+
+`scope["visible"]` is None for a user without a limit. Otherwise it is a frozenset of device ids, which may be empty.
+
+Limits: each limited viewer has at most PENDING_MAX unfinished requests, of which RUNNING_MAX run at once. A download
+runs until its last byte is sent. An event stream never finishes, so it has a separate limit of STREAMS_MAX.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from dataclasses import dataclass
+
+from starlette.concurrency import run_in_threadpool
+from starlette.responses import JSONResponse, Response
+
+from edgewater.errors import EdgewaterError
+from edgewater_server.console.asgi_types import App, Message, Receive, Send
+
+from .visible_devices import VisibleDevices
+
+__all__ = ["LimitedViewerMiddleware", "conceal_error"]
+
+RUNNING_MAX = 4
+PENDING_MAX = 64
+STREAMS_MAX = 8
+
+log = logging.getLogger("edgewater.console")
+
+
+@dataclass(slots=True)
+class _RequestQueue:
+    running: asyncio.Semaphore
+    pending: int = 0
+
+
+class LimitedViewerMiddleware:
+    """Runs between `Authenticator`, which has checked the route and set `scope["limit"]`, and the routes."""
+
+    def __init__(self, app: App, visible: VisibleDevices) -> None:
+        self._app = app
+        self._visible = visible
+        self._queues: dict[tuple[str, bool], _RequestQueue] = {}
+
+    async def __call__(self, scope: Message, receive: Receive, send: Send) -> None:
+        """Handle one ASGI request."""
+        if scope["type"] != "http" or not scope["path"].startswith("/api/"):
+            await self._app(scope, receive, send)
+        elif scope["limit"] is None:
+            scope["visible"] = None
+            await self._app(scope, receive, send)
+        else:
+            await self._serve_in_turn(scope, receive, send)
+
+    async def _serve_in_turn(self, scope: Message, receive: Receive, send: Send) -> None:
+        is_stream = scope["path"] == "/api/live"
+        running_max, pending_max = (STREAMS_MAX, STREAMS_MAX) if is_stream else (RUNNING_MAX, PENDING_MAX)
+        key = (scope["user"], is_stream)
+        queue = self._queues.setdefault(key, _RequestQueue(asyncio.Semaphore(running_max)))
+        if queue.pending >= pending_max:
+            message = f"this account has {queue.pending} unfinished requests; close some pages, or try again later"
+            await JSONResponse({"error": message}, 429)(scope, receive, send)
+            return
+
+        queue.pending += 1
+        try:
+            async with queue.running:
+                await self._serve(scope, receive, send)
+        finally:
+            queue.pending -= 1
+            if not queue.pending:
+                del self._queues[key]
+
+    async def _serve(self, scope: Message, receive: Receive, send: Send) -> None:
+        try:
+            scope["visible"] = await run_in_threadpool(self._visible.select, scope["limit"])
+        except EdgewaterError as error:
+            await conceal_error(scope, error)(scope, receive, send)
+        else:
+            await self._app(scope, receive, send)
+
+
+def conceal_error(scope: Message, error: Exception) -> Response:
+    """Log a failure of the server, which may name files and others' data, and return a limited viewer's response."""
+    log.warning("%s failed for %s: %s", scope["path"], scope["user"], error)
+    return JSONResponse({"error": "the data cannot be read now; try again later, or choose a shorter time range"}, 503)

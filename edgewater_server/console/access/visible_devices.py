@@ -1,0 +1,61 @@
+"""Find the ids of the devices that a limited viewer may see.
+
+Guarantees: each call uses the registry of the lake's latest snapshot. Retired devices stay visible with their history.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cache
+from typing import TYPE_CHECKING, NamedTuple
+
+from lake.devices.selector import Selector
+
+if TYPE_CHECKING:
+    from lake.internal_snapshot import InternalSnapshot
+
+__all__ = ["VisibleDevices"]
+
+
+class _Matcher(NamedTuple):
+    """Selects among the devices of one `version` of the fleet."""
+
+    version: object
+    select: Callable[[Selector], frozenset[str]]
+
+
+class VisibleDevices:
+    """Matches a selector again only when the registry or the set of devices has changed. It is thread-safe."""
+
+    def __init__(self, get_snapshot: Callable[[], InternalSnapshot]) -> None:
+        self._get_snapshot = get_snapshot
+        self._matcher: _Matcher | None = None
+
+    def select(self, limit: Selector) -> frozenset[str]:
+        """Return the devices that match `limit`, among those that are registered or have stored rows."""
+        snapshot = self._get_snapshot()
+        from lake.devices.registry import ALL_DEVICES, get_registry_version, make_metadata_lookup, read_registry
+
+        stored = _list_stored_devices(snapshot)
+        version = (get_registry_version(snapshot), stored)
+        matcher = self._matcher
+        if matcher is None or matcher.version != version:
+            registry = read_registry(snapshot)
+            devices = (stored | registry.keys()) - {"", ALL_DEVICES}
+            get_values = make_metadata_lookup(registry)
+            matcher = _Matcher(version, cache(lambda selector: frozenset(selector.select(devices, get_values))))
+            self._matcher = matcher
+        return matcher.select(limit)
+
+
+def _list_stored_devices(snapshot: InternalSnapshot) -> set[str]:
+    from edgewater.protocol.streams import READINGS, READINGS_TEXT
+    from edgewater_server.alarms.value_sources import is_stream
+    from lake.tables.schema import STORED_HOURS
+
+    devices: set[str] = set()
+    for table in snapshot.tables:
+        # The hours also have the devices whose readings have expired.
+        if table in (READINGS, READINGS_TEXT, STORED_HOURS) or is_stream(snapshot, table):
+            devices.update(snapshot.distinct_values(table, "device"))
+    return devices
