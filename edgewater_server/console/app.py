@@ -4,7 +4,7 @@
     GET  /settings.js           the settings that the pages need before they draw anything
     GET  /api/overview          current problems, delays and throughput
     GET  /api/live              the overview as a stream of server-sent events
-    GET  /api/devices           the device list; ?q= &state= &rows=
+    GET  /api/devices           the device list; ?q= &state= &rows= &sort= (name, site or id)
     GET  /api/values            the latest readings of the same devices; with ?times each is {"value": ..., "at": ...}
     GET  /api/device            one device; ?id=
     GET  /api/tracebacks        the tracebacks of one device's functions, fetched from the device; ?id=
@@ -49,7 +49,7 @@ import asyncio
 import json
 import threading
 import time
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterator, Mapping
 from datetime import UTC, datetime
 from functools import partial
 from typing import IO, TYPE_CHECKING, Any, AnyStr
@@ -66,7 +66,8 @@ from edgewater.status.services import AlarmsStatus, GatewayStatus
 from edgewater_server.status.alarm_summary import find_alarm_status
 from edgewater_server.status.reader import get_lake_location, observe_services, observe_stack
 
-from .access.middleware import LimitedViewerMiddleware
+from .access.middleware import LimitedViewerMiddleware, conceal_error, may_reveal
+from .access.overview import build_limited_overview
 from .access.routes import LIMITED_PAGES
 from .access.visible_devices import VisibleDevices
 from .arrow_api import ArrowApi
@@ -206,14 +207,30 @@ class ConsoleApp:
 
     # Starlette runs the handlers that are not coroutines in a thread pool.
 
-    def _get_overview(self, _: Request) -> Response:
+    def _build_overview(self, visible: frozenset[str] | None) -> Mapping[str, object]:
+        overview = self._poller.get_overview()
+        if visible is None:
+            return overview
+
+        from .access.alarms import list_open_alarms
+
+        devices = [] if "nothing" in overview else self._devices.list_visible(visible)
+        return build_limited_overview(overview, devices, list_open_alarms(self.get_snapshot(), visible))
+
+    def _get_overview(self, request: Request) -> Response:
         # From `served_at` a page learns the server's clock, and how old the status is.
-        return JSONResponse({**self._poller.get_overview(), "served_at": time.time()})
+        return JSONResponse({**self._build_overview(request.scope["visible"]), "served_at": time.time()})
 
     async def _stream_overview(self, request: Request) -> Response:
+        def build_event() -> str:
+            # A stream outlasts changes of the registry, so each event counts as a request.
+            limit = request.scope["limit"]
+            visible = None if limit is None else self._visible.select(limit)
+            return f"data: {json.dumps(self._build_overview(visible), allow_nan=False)}\n\n"
+
         async def events() -> AsyncIterator[str]:
             while not self.ending.is_set() and not await request.is_disconnected():
-                yield f"data: {json.dumps(await run_in_threadpool(self._poller.get_overview), allow_nan=False)}\n\n"
+                yield await run_in_threadpool(build_event)
                 try:
                     async with asyncio.timeout(POLL_INTERVAL_S):
                         await self.ending.wait()
@@ -226,7 +243,9 @@ class ConsoleApp:
     def _search_devices(self, request: Request) -> DeviceSearchResult:
         params = request.query_params
         rows = int(_get_number_param(request, "rows", DEVICES_SHOWN))
-        return self._devices.search(params.get("q", ""), params.get("state", ""), rows)
+        return self._devices.search(
+            params.get("q", ""), params.get("state", ""), rows, params.get("sort", ""), request.scope["visible"]
+        )
 
     def _get_devices(self, request: Request) -> Response:
         return JSONResponse(self._search_devices(request))
@@ -244,13 +263,17 @@ class ConsoleApp:
         from .device_history import query_last_values
 
         name = request.query_params.get("id", "")
-        device = self._devices.get_device(name)
+        device = self._devices.get_device(name, request.scope["visible"])
         if device is None:
             return _build_unknown_device_response(name)
+
+        values = query_last_values(self.get_snapshot(), name) if device["readings"] else []
+        if request.scope["visible"] is not None:
+            return JSONResponse({**device, "heard": None, "functions": [], "values": values})
+
         document = self._poller.get_status()
         live_status = [item for item in document["devices"]["devices"] if item["device"] == name] if document else []
         functions = [item for item in document["functions"] if item["device"] == name] if document else []
-        values = query_last_values(self.get_snapshot(), name) if device["readings"] else []
         stats = live_status[0] if live_status else self._devices.get_stats(name)
         return JSONResponse({**device, "heard": stats, "functions": functions, "values": values})
 
@@ -262,12 +285,25 @@ class ConsoleApp:
     def _get_newest_values(self, request: Request) -> Response:
         from .large_values import query_newest_values
 
-        return JSONResponse(query_newest_values(self.get_snapshot(), request.query_params.get("id", "")))
+        name = request.query_params.get("id", "")
+        if _is_hidden(request, name):
+            return _build_unknown_device_response(name)
+
+        snapshot = self.get_snapshot()
+        values = query_newest_values(snapshot, name)
+        if request.scope["visible"] is not None:
+            # A row of a job's table can hold the data of many devices.
+            derived = {entry.name for entry in snapshot.catalog}
+            values = [value for value in values if value["table"] not in derived]
+        return JSONResponse(values)
 
     def _get_series(self, request: Request) -> Response:
         from .device_history import POINTS_MAX, query_series
 
         params = request.query_params
+        if _is_hidden(request, params.get("device", "")):
+            return _build_unknown_device_response(params.get("device", ""))
+
         start_s, end_s = _get_number_param(request, "from"), _get_number_param(request, "to")
         points = int(_get_number_param(request, "points", POINTS_MAX))
         chart = query_series(
@@ -283,7 +319,7 @@ class ConsoleApp:
         name = request.query_params.get("device", "")
         span = _get_number_param(request, "from"), _get_number_param(request, "to")
         points = int(_get_number_param(request, "points", POINTS_MAX))
-        device = self._devices.get_device(name)
+        device = self._devices.get_device(name, request.scope["visible"])
         if device is None:
             return _build_unknown_device_response(name)
 
@@ -297,7 +333,7 @@ class ConsoleApp:
 
         name = request.query_params.get("device", "")
         span = _get_number_param(request, "from"), _get_number_param(request, "to")
-        device = self._devices.get_device(name)
+        device = self._devices.get_device(name, request.scope["visible"])
         if device is None:
             return _build_unknown_device_response(name)
 
@@ -309,6 +345,8 @@ class ConsoleApp:
     def _get_alarms(self, request: Request) -> Response:
         from edgewater_server.alarms.table import LISTED_MAX, list_alarms
 
+        from .access.alarms import list_visible_alarms
+
         services = observe_services(self._poller.directory)
         status = find_alarm_status(services)
         is_alive = bool(services.select_alive(AlarmsStatus))
@@ -316,7 +354,13 @@ class ConsoleApp:
         now_s = time.time()
         since_s = min(max(_get_number_param(request, "from", now_s - ALARMS_SHOWN_S), 0), now_s)
         since = datetime.fromtimestamp(since_s, UTC)
-        alarms = list_alarms(self.get_snapshot(), since, request.query_params.get("device"))
+        device = request.query_params.get("device")
+        if request.scope["visible"] is None:
+            alarms = list_alarms(self.get_snapshot(), since, device)
+        else:
+            alarms = list_visible_alarms(self.get_snapshot(), since, device, request.scope["visible"])
+            status = AlarmsStatus()  # The rules and receivers are those of all customers.
+
         document = {"alarms": alarms, "more": len(alarms) == LISTED_MAX, "judged": is_alive}
         lists = {"rules": list(status.rules), "failing_receivers": list(status.failing_receivers)}
         return _encode_response({**document, **lists, "rule_count": status.alarms_watched})
@@ -422,6 +466,11 @@ async def _serve_dashboard_request(handler: DashboardHandler, request: Request) 
     return Response(response.body, response.status, response.headers, "application/json")
 
 
+def _is_hidden(request: Request, device: str) -> bool:
+    visible = request.scope["visible"]
+    return visible is not None and device not in visible
+
+
 def _build_unknown_device_response(name: str) -> Response:
     return JSONResponse({"error": f"no device called {quote_value(name)} has ever sent data"}, 404)
 
@@ -470,5 +519,7 @@ async def _read_sql(request: Request) -> str:
     return sql
 
 
-async def _build_error_response(_: Request, error: Exception) -> Response:
+async def _build_error_response(request: Request, error: Exception) -> Response:
+    if request.scope.get("limit") is not None and not may_reveal(error):
+        return conceal_error(request.scope, error)
     return JSONResponse({"error": str(error)}, 503 if isinstance(error, RetryError) else 400)

@@ -10,12 +10,13 @@ STALE_MAX_S ago. A search returns at most READINGS_MAX names of each device, fir
 
 from __future__ import annotations
 
+import re
 import threading
 import time
 from pathlib import Path
 from typing import NamedTuple, TypedDict
 
-from edgewater.errors import EdgewaterError
+from edgewater.errors import EdgewaterError, RejectError, quote_value
 from edgewater_server.status.device_list import ListedDevice, device_list
 from edgewater_server.status.device_stats import collect_all_devices
 from edgewater_server.status.reader import observe_stack
@@ -29,6 +30,8 @@ REBUILD_WAIT_S = 0.5
 STALE_MAX_S = 60.0
 ROWS_MAX = 1000
 READINGS_MAX = 1000
+SORT_ORDERS = ("name", "site", "id")
+_NUMBER = re.compile(r"[0-9]+")
 
 
 class _CachedDeviceList(NamedTuple):
@@ -73,6 +76,10 @@ class DeviceListCache:
         """Return all devices, in the format of `edgewater devices --json`. Raise StopError if there is no stack."""
         return [*self._get_list().devices.values()]
 
+    def list_visible(self, visible: frozenset[str]) -> list[ListedDevice]:
+        """Return the devices of a limited viewer."""
+        return _match_devices(self._get_list(), [], visible)
+
     def _get_list(self) -> _CachedDeviceList:
         cached = self._cached
         now_s = time.monotonic()
@@ -113,20 +120,25 @@ class DeviceListCache:
                 )
             return cached
 
-    def search(self, text: str, state: str, rows: int) -> DeviceSearchResult:
+    def search(
+        self, text: str, state: str, rows: int, sort: str = "", visible: frozenset[str] | None = None
+    ) -> DeviceSearchResult:
         """Return the first matching devices, and the number of matches in each state.
 
         A device matches if every word of `text` occurs in its name, readings or registry values. `state` is "trouble"
         (which includes silent devices), "silent", or "" for all. `rows` is the maximum number of devices to return, and
-        is capped at ROWS_MAX.
+        is capped at ROWS_MAX. `sort` is one of SORT_ORDERS, or "" for the most relevant first. With `visible`, no other
+        device is returned or counted.
         """
+        if sort and sort not in SORT_ORDERS:
+            raise RejectError(f"sort={quote_value(sort)} is not one of {', '.join(SORT_ORDERS)}")
+
         cached = self._get_list()
         words = text.casefold().split()
-        matches = [
-            device
-            for device, search_text in zip(cached.devices.values(), cached.texts, strict=True)
-            if all(word in search_text for word in words)
-        ]
+        matches = _match_devices(cached, words, visible)
+        if sort:
+            matches.sort(key=lambda device: _make_sort_key(device, sort))
+
         states = {
             "": matches,
             "trouble": [device for device in matches if device["silent"] or device["trouble"]],
@@ -156,8 +168,43 @@ class DeviceListCache:
     def get_stats(self, name: str) -> DeviceStats | None:
         return self._get_list().stats.get(name)
 
-    def get_device(self, name: str) -> ListedDevice | None:
-        return self._get_list().devices.get(name)
+    def get_device(self, name: str, visible: frozenset[str] | None = None) -> ListedDevice | None:
+        """Return a device, or None if it is unknown or not among a limited viewer's `visible` ones."""
+        return _get_visible_device(self._get_list(), name, visible)
+
+
+def _get_visible_device(cached: _CachedDeviceList, name: str, visible: frozenset[str] | None) -> ListedDevice | None:
+    device = cached.devices.get(name)
+    if device is None or visible is None:
+        return device
+    if name not in visible:
+        return None
+
+    # The text of an error is like a log: that of a gateway can name any of its children.
+    stats = cached.stats.get(name)
+    if stats is not None and stats["problem"]:
+        return device | {"trouble": device["trouble"].replace(stats["problem"], "reports a problem", 1)}
+    return device
+
+
+def _match_devices(cached: _CachedDeviceList, words: list[str], visible: frozenset[str] | None) -> list[ListedDevice]:
+    matches = []
+    for name, search_text in zip(cached.devices, cached.texts, strict=True):
+        if all(word in search_text for word in words) and (device := _get_visible_device(cached, name, visible)):
+            matches.append(device)
+    return matches
+
+
+def _make_sort_key(device: ListedDevice, sort: str) -> tuple[bool, str, str, str]:
+    values = {} if sort == "id" else device.get("register", {})
+    site = values.get("site", "") if sort == "site" else ""
+    name = values.get("name") or device["device"]
+    return not site, _pad_numbers(site), _pad_numbers(name), device["device"]
+
+
+def _pad_numbers(text: str) -> str:
+    """Return a text by which "pump 2" sorts before "Pump 10"."""
+    return _NUMBER.sub(lambda number: number[0].zfill(20), text.casefold())
 
 
 def _limit_readings(device: ListedDevice, words: list[str]) -> ListedDevice:

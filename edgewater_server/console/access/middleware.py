@@ -15,12 +15,12 @@ from dataclasses import dataclass
 from starlette.concurrency import run_in_threadpool
 from starlette.responses import JSONResponse, Response
 
-from edgewater.errors import EdgewaterError
+from edgewater.errors import EdgewaterError, LimitError, RejectError
 from edgewater_server.console.asgi_types import App, Message, Receive, Send
 
 from .visible_devices import VisibleDevices
 
-__all__ = ["LimitedViewerMiddleware", "conceal_error"]
+__all__ = ["LimitedViewerMiddleware", "conceal_error", "may_reveal"]
 
 RUNNING_MAX = 4
 PENDING_MAX = 64
@@ -79,6 +79,11 @@ class LimitedViewerMiddleware:
             await conceal_error(scope, error)(scope, receive, send)
         else:
             await self._app(scope, receive, send)
+
+
+def may_reveal(error: Exception) -> bool:
+    """Return True if the error is about the request. Subclasses, such as that for damaged files, are about the lake."""
+    return type(error) in (RejectError, LimitError)
 
 
 def conceal_error(scope: Message, error: Exception) -> Response:

@@ -1,0 +1,109 @@
+"""Choose the alarms that a limited viewer sees, and remove from them what may be about other devices.
+
+They see the alarms of their devices, and that of a silent site if all its devices are theirs. They never see built-in
+alarms, receivers, notes, or the names of other users.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from datetime import datetime
+from functools import cache
+from itertools import islice
+from typing import Any
+
+from edgewater_server.alarms.config_types import RuleKind
+from edgewater_server.alarms.silent_buses import is_bus_alarm
+from edgewater_server.alarms.table import ALARMS, LISTED_MAX, remove_start_time
+from lake.devices.registry import read_registry
+from lake.internal_snapshot import InternalSnapshot
+
+__all__ = ["list_open_alarms", "list_visible_alarms", "restrict_alarms"]
+
+_SOMEBODY = "an operator"
+_STATE_COLUMNS = ("alarm", "state", "rule", "kind", "severity", "device")
+_TIME_COLUMNS = ("changed_at", "since", "until", "confirmed", "closed", "muted_until")
+_DETAIL_COLUMNS = ("text", "subject", "reading", "stream", "value", "bound")
+
+
+def list_visible_alarms(
+    snapshot: InternalSnapshot, since: datetime, device: str | None, visible: frozenset[str]
+) -> list[dict[str, Any]]:
+    """Return a limited viewer's version of `list_alarms()`. Hidden alarms do not count towards its limit."""
+    return list(islice(_query_alarms(snapshot, since, device, visible), LISTED_MAX))
+
+
+def list_open_alarms(snapshot: InternalSnapshot, visible: frozenset[str]) -> list[dict[str, Any]]:
+    """Return all of a limited viewer's open alarms, the critical ones first."""
+    return [alarm for alarm in _query_alarms(snapshot, None, None, visible) if alarm["state"] == "raised"]
+
+
+def _query_alarms(
+    snapshot: InternalSnapshot, since: datetime | None, device: str | None, visible: frozenset[str]
+) -> Iterator[dict[str, Any]]:
+    if ALARMS not in snapshot.tables:
+        return
+
+    # The list of devices only saves work. It is `restrict_alarms()` that decides.
+    devices = ["", *visible] if device is None else [device]
+    sql = f"""FROM {ALARMS} WHERE (state = 'raised' OR changed_at > ?::TIMESTAMPTZ) AND device IN ?
+        ORDER BY state != 'raised', state = 'raised' AND severity != 'critical', alarm DESC"""
+    batches = snapshot.query(sql, [since, devices]).arrow().to_batches(LISTED_MAX)
+    rows = (row for batch in batches for row in batch.to_pylist())
+
+    for alarm in restrict_alarms(snapshot, rows, visible):
+        if alarm["state"] == "raised" and alarm["closed_by"]:  # The service has not ended it yet.
+            alarm.update(state="ended", until=alarm["closed"])
+        alarm["text"] = remove_start_time(alarm["text"] or "")
+        yield alarm
+
+
+def restrict_alarms(
+    snapshot: InternalSnapshot, rows: Iterable[Mapping[str, Any]], visible: frozenset[str]
+) -> Iterator[dict[str, Any]]:
+    """Yield redacted copies of those rows of the table of alarms that a viewer of the `visible` devices may see."""
+    get_own_groups = cache(lambda: _list_own_groups(snapshot, visible))
+    for row in rows:
+        if row["kind"] == RuleKind.BUILT_IN:
+            continue
+
+        if row["device"]:
+            is_visible = row["device"] in visible
+        else:
+            is_visible = row["kind"] == RuleKind.NO_DATA and _get_group(row) in get_own_groups()
+        if is_visible:
+            yield _redact(row)
+
+
+def _get_group(row: Mapping[str, Any]) -> tuple[str, str]:
+    # A rule may group by a label instead of the site. Only the first word of the subject says which.
+    key = (row["subject"] or "site").partition(" ")[0]
+    return key.lower(), row["site"]
+
+
+def _list_own_groups(snapshot: InternalSnapshot, visible: frozenset[str]) -> set[tuple[str, str]]:
+    """Return the registry's keys and values that only visible devices have."""
+    own: set[tuple[str, str]] = set()
+    foreign: set[tuple[str, str]] = set()
+    for device, entry in read_registry(snapshot).items():
+        groups = own if device in visible else foreign
+        groups.update((key.removeprefix("label."), value) for key, value in entry.values.items())
+    return own - foreign
+
+
+def _redact(row: Mapping[str, Any]) -> dict[str, Any]:
+    alarm = dict.fromkeys(row) | {column: row.get(column) for column in (*_STATE_COLUMNS, *_TIME_COLUMNS)}
+    alarm["told"] = ""
+    alarm["site"] = "" if row["device"] else row["site"]  # A device may have had another customer's site then.
+    alarm["reason"] = f"closed by {_SOMEBODY}" if row.get("closed_by") else row.get("reason")
+    for column in ("confirmed_by", "closed_by"):
+        alarm[column] = _SOMEBODY if row.get(column) else None
+
+    if row["kind"] not in (RuleKind.THRESHOLD, RuleKind.NO_DATA):
+        # A query can return anything, and a problem names all the devices on which it began together.
+        text = f"{row['device']}: {row['rule']}"
+    elif is_bus_alarm(row["device"], row["reading"] or ""):
+        text = f"{row['device']}: devices behind it are silent"
+    else:
+        return alarm | {column: row.get(column) for column in _DETAIL_COLUMNS}
+    return alarm | {"text": text, "subject": text, "reading": ""}
