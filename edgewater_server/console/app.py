@@ -24,6 +24,7 @@
     POST /api/ask, /api/csv     run {"sql": ...} and return the first rows, or all rows as CSV
     POST /api/arrow             the queries of `edgewater.open("https://...")`; see arrow_api.py
     POST /api/xlsx              run {"sql": ...} and return all rows as an Excel workbook
+    GET  /api/download          readings as a file; ?format=csv|xlsx &stream=, and a dashboard's range and devices
     GET  /api/import/ID         the progress of a file import
 
 Every request that changes something is a POST below /api/do/:
@@ -51,7 +52,7 @@ import threading
 import time
 from collections.abc import AsyncIterator, Iterator, Mapping
 from datetime import UTC, datetime
-from functools import partial
+from functools import cached_property, partial
 from typing import IO, TYPE_CHECKING, Any, AnyStr
 
 import msgspec
@@ -63,6 +64,7 @@ from starlette.routing import Route
 
 from edgewater.errors import EdgewaterError, LimitError, RejectError, RetryError, StopError, quote_value
 from edgewater.status.services import AlarmsStatus, GatewayStatus
+from edgewater.system.time_zones import check_timezone
 from edgewater_server.status.alarm_summary import find_alarm_status
 from edgewater_server.status.reader import get_lake_location, observe_services, observe_stack
 
@@ -85,6 +87,8 @@ if TYPE_CHECKING:
     from lake import Lake
     from lake.commits import Commits
     from lake.internal_snapshot import InternalSnapshot
+
+    from .readings_download import ReadingDownloads
 
 __all__ = ["ConsoleApp"]
 
@@ -143,10 +147,11 @@ class ConsoleApp:
             Route("/api/ask", self._post_query, methods=["POST"]),
             Route("/api/csv", self._post_csv_query, methods=["POST"]),
             Route("/api/xlsx", self._post_excel_query, methods=["POST"]),
+            Route("/api/download", self._get_download),
             Route("/api/arrow", ArrowApi(self._get_lake), methods=["POST"]),
             *build_monitoring_routes(self._poller, self._devices, self.get_snapshot),
             *(
-                Route(path, partial(_serve_dashboard_request, handler), methods=[method])
+                Route(path, partial(self._serve_dashboard_request, handler), methods=[method])
                 for method, path, handler in list_dashboard_routes(watch.directory, self._get_local_snapshot)
             ),
             Route("/api/import/{id}", self._get_import_progress),
@@ -187,6 +192,16 @@ class ConsoleApp:
     def _get_local_snapshot(self) -> InternalSnapshot:
         """Return the latest snapshot, whose queries and calendar days are in the configured zone."""
         return self.get_snapshot().with_timezone(self.timezone or "UTC")
+
+    def _choose_timezone(self, request: Request) -> str:
+        """Return the zone in which the page shows times, so that its days and months begin at midnight."""
+        try:
+            return self.timezone or check_timezone(request.query_params.get("zone") or "UTC")
+        except RejectError:  # A browser that cannot tell its zone reports Etc/Unknown, and shows UTC.
+            return "UTC"
+
+    def _get_page_snapshot(self, request: Request) -> InternalSnapshot:
+        return self.get_snapshot().with_timezone(self._choose_timezone(request))
 
     async def _get_page(self, name: str, _: Request) -> Response:
         return HTMLResponse(self._pages.build_page(name))
@@ -307,7 +322,7 @@ class ConsoleApp:
         start_s, end_s = _get_number_param(request, "from"), _get_number_param(request, "to")
         points = int(_get_number_param(request, "points", POINTS_MAX))
         chart = query_series(
-            self._get_local_snapshot(), params.get("device", ""), start_s, end_s, points, params.getlist("name")
+            self._get_page_snapshot(request), params.get("device", ""), start_s, end_s, points, params.getlist("name")
         )
         units = self._devices.get_units(params.get("device", ""))
         return JSONResponse({**chart, "units": units} if units else chart)
@@ -323,7 +338,7 @@ class ConsoleApp:
         if device is None:
             return _build_unknown_device_response(name)
 
-        snapshot = self._get_local_snapshot()
+        snapshot = self._get_page_snapshot(request)
         streams = list_streams(snapshot, device["readings"])
         return JSONResponse(query_stream_columns(snapshot, name, streams, device.get("register", {}), span, points))
 
@@ -337,7 +352,7 @@ class ConsoleApp:
         if device is None:
             return _build_unknown_device_response(name)
 
-        snapshot = self._get_local_snapshot()
+        snapshot = self._get_page_snapshot(request)
         streams = list_streams(snapshot, device["readings"])
         registered = device.get("register", {})
         return JSONResponse(query_counters_and_states(snapshot, name, streams, registered, span, time.time()))
@@ -439,6 +454,28 @@ class ConsoleApp:
         output = await run_in_threadpool(lambda: query_to_excel(self._get_local_snapshot(), sql))
         return StreamingResponse(_read_chunks(output), media_type=MEDIA_TYPE)
 
+    @cached_property
+    def _downloads(self) -> ReadingDownloads:
+        from .readings_download import ReadingDownloads
+
+        return ReadingDownloads()
+
+    def _get_download(self, request: Request) -> Response:
+        snapshot = self._get_page_snapshot(request)
+        with self._lock:
+            downloads = self._downloads
+
+        user, visible = request.scope["user"], request.scope["visible"]
+        download = downloads.write(snapshot, request.query_params, user, visible, time.time())
+        headers = {"content-disposition": f'attachment; filename="{download.name}"'}
+        return StreamingResponse(_read_chunks(download.file), headers=headers, media_type=download.media_type)
+
+    async def _serve_dashboard_request(self, handler: DashboardHandler, request: Request) -> Response:
+        user, visible = request.scope["user"], request.scope["visible"]
+        timezone = self._choose_timezone(request)
+        response = await handler(DashboardRequest(request.query_params, request.stream(), user, visible, timezone))
+        return Response(response.body, response.status, response.headers, "application/json")
+
     async def _get_import_progress(self, request: Request) -> Response:
         return JSONResponse(self._imports.get_progress(request.path_params["id"]))
 
@@ -459,11 +496,6 @@ class ConsoleApp:
     async def _start_import(self, request: Request) -> Response:
         self._imports.start_import(request.path_params["id"], await _read_body(request))
         return JSONResponse({})
-
-
-async def _serve_dashboard_request(handler: DashboardHandler, request: Request) -> Response:
-    response = await handler(DashboardRequest(request.query_params, request.stream(), request.scope["user"]))
-    return Response(response.body, response.status, response.headers, "application/json")
 
 
 def _is_hidden(request: Request, device: str) -> bool:

@@ -28,11 +28,12 @@ CELLS_MAX = 5_000_000
 """Writing this many takes a minute or two, during which the browser and any proxy wait for the first byte."""
 TEXT_BYTES_MAX = 4_000_000_000
 """This estimate corresponds to 500 MB of text. The rows wait in the temporary folder, which may be in memory."""
+_ADVICE = "select fewer rows or columns, download CSV, or use `edgewater query --output FILE.xlsx`"
 
 _excel_slot = threading.Lock()
 
 
-def query_to_excel(snapshot: InternalSnapshot, sql: str) -> IO[bytes]:
+def query_to_excel(snapshot: InternalSnapshot, sql: str, advice: str = _ADVICE) -> IO[bytes]:
     """Return a temporary Excel workbook with all rows, which is deleted when it is closed.
 
     Raise RejectError if the result is too large, and RetryError if another workbook is being written.
@@ -45,7 +46,7 @@ def query_to_excel(snapshot: InternalSnapshot, sql: str) -> IO[bytes]:
         result = query.enter_context(stream_query(snapshot, sql))
 
         def read_batches() -> Iterator[pa.RecordBatch]:
-            yield from _enforce_limits(result)
+            yield from _enforce_limits(result, advice)
             query.close()  # Other queries can have the slot while the cells are written.
 
         write_excel(result.schema, read_batches(), output)
@@ -54,8 +55,7 @@ def query_to_excel(snapshot: InternalSnapshot, sql: str) -> IO[bytes]:
         return output
 
 
-def _enforce_limits(result: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
-    advice = "select fewer rows or columns, download CSV, or use `edgewater query --output FILE.xlsx`"
+def _enforce_limits(result: Iterable[pa.RecordBatch], advice: str) -> Iterator[pa.RecordBatch]:
     cells = 0
     text_bytes = 0
     for batch in split_for_text(result):

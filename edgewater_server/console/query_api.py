@@ -42,6 +42,7 @@ CELL_CHARACTERS_MAX = 1000
 SHOWN_CHARACTERS_MAX = 5_000_000
 SQL_CHARACTERS_MAX = 100_000
 BATCH_ROWS = 2048
+_CSV_ADVICE = "write it with `edgewater query --output FILE.csv`, which has no such limit"
 
 
 _query_slots = threading.BoundedSemaphore(CONCURRENT_QUERIES_MAX)
@@ -115,7 +116,7 @@ def preview_result(
     }
 
 
-def query_to_csv(snapshot: InternalSnapshot, sql: str) -> IO[str]:
+def query_to_csv(snapshot: InternalSnapshot, sql: str, advice: str = _CSV_ADVICE) -> IO[str]:
     """Return a temporary CSV file with all rows, which is deleted when it is closed.
 
     Strings are escaped so that spreadsheets do not run them as formulas. Raise RejectError if there are too many rows.
@@ -124,7 +125,7 @@ def query_to_csv(snapshot: InternalSnapshot, sql: str) -> IO[str]:
     output = tempfile.TemporaryFile("w+", encoding="utf-8", newline="", dir=folder)  # noqa: SIM115 - the caller closes it
     try:
         with stream_query(snapshot, sql) as result:
-            write_csv(result.schema, _enforce_csv_limits(result, output), output, spreadsheet=True)
+            write_csv(result.schema, _enforce_csv_limits(result, output, advice), output, spreadsheet=True)
         output.seek(0)
     except BaseException:
         output.close()
@@ -132,8 +133,7 @@ def query_to_csv(snapshot: InternalSnapshot, sql: str) -> IO[str]:
     return output
 
 
-def _enforce_csv_limits(result: ResultStream, output: IO[str]) -> Iterator[pa.RecordBatch]:
-    advice = "write it with `edgewater query --output FILE.csv`, which has no such limit"
+def _enforce_csv_limits(result: ResultStream, output: IO[str], advice: str) -> Iterator[pa.RecordBatch]:
     rows = 0
     for batch in split_for_text(result):
         rows += batch.num_rows

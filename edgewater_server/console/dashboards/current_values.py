@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 from edgewater_server.alarms.table import ALARMS
+from edgewater_server.console.access.alarms import restrict_alarms
 from edgewater_server.console.device_history import finite_or_none
 from edgewater_server.console.query_api import MEMORY_BYTES
 from lake.internal_snapshot import InternalSnapshot
@@ -26,15 +27,16 @@ _Reading = tuple[str, str]
 """A device and the name of one of its readings."""
 
 
-def query_open_alarms(snapshot: InternalSnapshot) -> list[dict[str, Any]]:
-    """Return the open alarms, the critical ones first."""
+def query_open_alarms(snapshot: InternalSnapshot, visible: frozenset[str] | None) -> list[dict[str, Any]]:
+    """Return the open alarms that the viewer may see, the critical ones first."""
     if ALARMS not in snapshot.tables:
         return []
 
     # The alarm service commits each change, so the table has no uncommitted rows.
     sql = f"FROM {ALARMS} WHERE state = 'raised' ORDER BY severity IS DISTINCT FROM 'critical', alarm DESC"
     rows = query_if_changed(sql, snapshot.files(ALARMS), lambda: snapshot.query_with([], sql, [ALARMS], LIMITS).arrow())
-    return [row for row in Result(rows).dicts() if not row.get("closed_by")]
+    alarms = [row for row in Result(rows).dicts() if not row.get("closed_by")]
+    return alarms if visible is None else list(restrict_alarms(snapshot, alarms, visible))
 
 
 def _get_reading_name(alarm: dict[str, Any]) -> str:
@@ -63,7 +65,7 @@ class CurrentValues:
             return
 
         self._latest, self._numbers = read_latest_rows(self._snapshot, devices, names, LIMITS)
-        for alarm in query_open_alarms(self._snapshot):
+        for alarm in query_open_alarms(self._snapshot, self._fleet.visible):
             self._open_alarms.setdefault(alarm["device"], []).append(alarm)
 
     def fetch_earlier_alarms(self, start_s: int, end_s: int) -> None:
@@ -121,6 +123,9 @@ class CurrentValues:
         else:
             urgency = Urgency.NONE
         return Candidate(device, name, urgency, excess)
+
+    def has_value_since(self, reading: _Reading, start_s: int) -> bool:
+        return reading in self._latest and (self._latest[reading].at_s or 0) >= start_s
 
     def get_latest(self, reading: _Reading) -> dict[str, Any] | None:
         """Return the latest `value` of a reading and its time `at`, or None if it has no rows."""

@@ -29,7 +29,7 @@ __all__ = [
     "decode_dashboard",
 ]
 
-VERSION = 4
+VERSION = 5
 PANELS_MAX = 24
 LINES_MAX = 12
 
@@ -102,12 +102,14 @@ Panel = ChartPanel | ValuePanel | GaugePanel | StatePanel | TotalPanel | SqlPane
 class Dashboard(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A page of panels, and the time range and selection with which it opens."""
 
-    version: Literal[1, 2, 3, 4]
+    version: Literal[1, 2, 3, 4, 5]
     name: Annotated[str, Meta(max_length=100)]
     last_s: Annotated[int, Meta(ge=60, le=3660 * 86_400)] = 86_400
     device: _Name = ""
     site: _Name = ""
     devices: _SelectorText = UNSET
+    shared: bool | UnsetType = UNSET
+    """Whether limited viewers see it. False is not stored, because releases before version 5 refuse the key."""
     panels: Annotated[tuple[Panel, ...], Meta(max_length=PANELS_MAX)] = ()
 
     def __post_init__(self) -> None:
@@ -136,6 +138,8 @@ def _check_selections(dashboard: Dashboard) -> None:
 
 
 def _get_version(dashboard: Dashboard) -> int:
+    if dashboard.shared:
+        return 5
     own_version = 3 if dashboard.devices else 1
     return max([own_version, *map(_get_panel_version, dashboard.panels)])
 
@@ -166,4 +170,4 @@ def decode_dashboard(text: bytes | str) -> Dashboard:
         raise RejectError(f"this is not a valid dashboard: {error}") from None
 
     _check_selections(dashboard)
-    return msgspec.structs.replace(dashboard, version=_get_version(dashboard))
+    return msgspec.structs.replace(dashboard, version=_get_version(dashboard), shared=dashboard.shared or UNSET)

@@ -28,27 +28,33 @@ LABELS_LISTED_MAX = 200
 
 
 class Fleet:
-    """The devices that have readings or are registered."""
+    """The devices that have readings or are registered. For a limited viewer, only those that are `visible` exist."""
 
-    def __init__(self, seen: set[str], registry: Mapping[str, RegistryEntry]) -> None:
-        self._devices = (seen | registry.keys()) - {ALL_DEVICES}
+    def __init__(
+        self, seen: set[str], registry: Mapping[str, RegistryEntry], visible: frozenset[str] | None = None
+    ) -> None:
+        self.visible = visible
+        self._devices = set(filter(self._is_visible, seen | registry.keys())) - {ALL_DEVICES}
         self._registry = registry
         self._get_values = cache(make_metadata_lookup(registry))
 
     def __len__(self) -> int:
         return len(self._devices)
 
+    def _is_visible(self, device: str) -> bool:
+        return self.visible is None or device in self.visible
+
     def select(self, selector: Selector) -> list[str]:
         """Return the selected devices in the order of their labels. Those that it names need not be known."""
         members = selector.select(selector.devices or self._devices, self._get_values)
-        return sorted(members, key=lambda name: self.get_label(name).casefold())
+        return sorted(filter(self._is_visible, members), key=lambda name: self.get_label(name).casefold())
 
     def count(self, selector: Selector) -> int:
         """Return the number of known devices that are selected."""
         return sum(self.is_selected(selector, device) for device in self._devices)
 
     def is_selected(self, selector: Selector, device: str) -> bool:
-        return selector.matches(device, self._get_values(device))
+        return self._is_visible(device) and selector.matches(device, self._get_values(device))
 
     def explain(self, selection: Selection) -> str:
         """Return the reason why a selection, or a device that it names, has no current data, or "" if none is known."""
@@ -67,6 +73,9 @@ class Fleet:
 
     def list_labels(self) -> list[str]:
         """Return a selector for each value of each label, such as `label.kind=pump`, up to LABELS_LISTED_MAX."""
+        if self.visible is not None:
+            return []  # The labels of a device that several customers see may name them.
+
         labels = {item for item in self._iterate_registry() if item[0].startswith("label.")}
         counts = Counter(key for key, _ in labels)
         # A label with a value for each device, such as a serial number, must not push out those that form groups.
@@ -83,15 +92,21 @@ class Fleet:
         return sorted(key.removesuffix(".kind") for key in keys - {"label.kind"})
 
     def _iterate_registry(self) -> Iterator[tuple[str, str]]:
-        for entry in self._registry.values():
-            yield from entry.values.items()
+        if self.visible is None:
+            for entry in self._registry.values():
+                yield from entry.values.items()
+        else:
+            for device in self._devices:
+                yield from self._get_values(device).items()
 
     def list_sites(self) -> list[str]:
         return sorted({self._get_values(name).get("site", "") for name in self._devices} - {""})
 
     def get_label(self, device: str) -> str:
         """Return the device's name in the registry, or else its id."""
-        return self._registry[device].values.get("name", device) if device in self._registry else device
+        if device not in self._registry or not self._is_visible(device):
+            return device
+        return self._registry[device].values.get("name", device)
 
     def is_retired(self, device: str) -> bool:
         return is_retired(self._get_values(device))
@@ -120,11 +135,12 @@ class FleetReader:
     def __init__(self) -> None:
         self._cached: tuple[object, Mapping[str, RegistryEntry]] = None, {}
 
-    def read(self, snapshot: InternalSnapshot) -> Fleet:
+    def read(self, snapshot: InternalSnapshot, visible: frozenset[str] | None = None) -> Fleet:
         version, registry = self._cached
         if version != get_registry_version(snapshot):
             registry = read_registry(snapshot)
             self._cached = get_registry_version(snapshot), registry
         # The hours also have the devices whose readings have expired.
         tables = [table for table in (READINGS, READINGS_TEXT, STORED_HOURS) if table in snapshot.tables]
-        return Fleet({device for table in tables for device in snapshot.distinct_values(table, "device")}, registry)
+        seen = {device for table in tables for device in snapshot.distinct_values(table, "device")}
+        return Fleet(seen, registry, visible)

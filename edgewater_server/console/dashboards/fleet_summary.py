@@ -11,8 +11,9 @@ from typing import Any
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from lake.devices.selector import ALL
 from lake.internal_snapshot import InternalSnapshot
+from lake.query.latest_rows import read_latest_rows
 
-from .current_values import CurrentValues
+from .current_values import LIMITS, CurrentValues
 from .fleet import Fleet
 from .urgency import Candidate, Urgency, choose_most_urgent, count_urgent
 
@@ -26,8 +27,7 @@ VALUES_READ_MAX = 100_000
 
 def summarize_fleet(snapshot: InternalSnapshot, fleet: Fleet) -> dict[str, Any]:
     """Return the most urgent readings, the number of `more` of them, and that of the devices `out_of_limits`."""
-    tables = [table for table in (READINGS, READINGS_TEXT) if table in snapshot.tables]
-    all_names = {name for table in tables for name in snapshot.distinct_values(table)}
+    all_names = _list_reading_names(snapshot, fleet)
     limited = fleet.list_limited_readings()
     names_max = max(1, min(NAMES_MAX, VALUES_READ_MAX // max(1, len(fleet))))
     names = sorted(all_names, key=lambda name: (name not in limited, name))[:names_max]
@@ -47,6 +47,15 @@ def summarize_fleet(snapshot: InternalSnapshot, fleet: Fleet) -> dict[str, Any]:
         "more": len(readings[READINGS_SHOWN:]) + len(all_names) - len(names),
         "out_of_limits": len({item.device for candidates in readings for item in candidates if item.excess}),
     }
+
+
+def _list_reading_names(snapshot: InternalSnapshot, fleet: Fleet) -> set[str]:
+    tables = [table for table in (READINGS, READINGS_TEXT) if table in snapshot.tables]
+    names = {name for table in tables for name in snapshot.distinct_values(table)}
+    if fleet.visible is None:
+        return names
+    # The readings of other customers must neither be counted nor take the places of the viewer's.
+    return {name for _, name in read_latest_rows(snapshot, fleet.visible, names, LIMITS).values}
 
 
 def _describe_reading(fleet: Fleet, current: CurrentValues, candidates: list[Candidate]) -> dict[str, Any]:

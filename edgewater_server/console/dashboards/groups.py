@@ -15,6 +15,7 @@ from typing import Any
 from edgewater.errors import EdgewaterError, RejectError, quote_value
 
 from .document import ChartPanel, Panel, SqlPanel, StatePanel, TotalPanel
+from .errors import describe_panel_error
 from .pacing import CURRENT_LANE, PAUSE_MIN_S, choose_chart_pause
 
 __all__ = ["answer_in_groups"]
@@ -27,7 +28,7 @@ Query = Callable[[tuple[Panel, ...], str], Awaitable[Answer]]
 """Returns the answer for a dashboard that has only the given panels. The second argument names a lane of the pacer."""
 
 
-async def answer_in_groups(panels: tuple[Panel, ...], wanted: str, query: Query) -> Answer:
+async def answer_in_groups(panels: tuple[Panel, ...], wanted: str, query: Query, *, is_limited: bool = False) -> Answer:
     """Return the answer for the panels `wanted`, which is "all" or their indexes with commas. The others are None.
 
     Raise RejectError if `wanted` or the time range is invalid.
@@ -45,7 +46,7 @@ async def answer_in_groups(panels: tuple[Panel, ...], wanted: str, query: Query)
             await asyncio.wait(tasks, timeout=WAIT_S)
         for task, members in tasks.items():
             for position, index in enumerate(members):
-                results[index] = _get_panel_result(task, position)
+                results[index] = _get_panel_result(task, position, is_limited=is_limited)
     finally:
         for task in tasks:
             task.cancel()
@@ -77,16 +78,19 @@ def _group_panels(panels: tuple[Panel, ...], counters_and_states: set[str]) -> d
     return groups
 
 
-def _get_panel_result(task: asyncio.Future[Answer], position: int) -> Answer:
+def _get_panel_result(task: asyncio.Future[Answer], position: int, *, is_limited: bool) -> Answer:
     if not task.done():
         return {"pending": True}
     try:
         answer = task.result()
     except EdgewaterError as error:
-        return {"error": str(error), "refresh_s": PAUSE_MIN_S}
+        return {"error": describe_panel_error(error, is_limited=is_limited), "refresh_s": PAUSE_MIN_S}
 
     result: Answer = {key: answer[key] for key in _GROUP_KEYS} | answer["panels"][position]
     if "lines" in result:
+        # The charts of a group are computed together, so an empty one must not keep the others refreshing.
+        filled = [chart for chart in answer["panels"] if chart.get("lines")]
+        pace_setter = result | filled[0] if filled and not result["lines"] else result
         # The shared answer expires sooner, so a page that is opened or reloaded gets a current chart.
-        result["refresh_s"] = max(result["refresh_s"], choose_chart_pause(result))
+        result["refresh_s"] = max(result["refresh_s"], choose_chart_pause(pace_setter))
     return result

@@ -6,7 +6,8 @@ total, however many displays there are, and a slow dashboard does not make the o
 
 Limits: answers wait only for others of their lane, so that users' SQL cannot hold up readings. A lane computes
 RUNNING_MAX answers at a time, and RUNNING_PER_DASHBOARD_MAX of one dashboard. They do not use the query slots of the
-SQL page. At most PENDING_MAX of a lane are running or waiting.
+SQL page. At most PENDING_MAX of a lane are running or waiting. All dashboards of a limited viewer count as one,
+which may have PENDING_PER_VIEWER_MAX of them.
 A request waits for up to WAIT_MAX_S, without a thread.
 """
 
@@ -25,11 +26,14 @@ from weakref import WeakValueDictionary
 
 from edgewater.errors import RetryError
 
+from .document import PANELS_MAX
+
 __all__ = ["CURRENT_LANE", "RefreshPacer", "choose_chart_pause"]
 
 RUNNING_MAX = 3
 RUNNING_PER_DASHBOARD_MAX = 2
 PENDING_MAX = 64
+PENDING_PER_VIEWER_MAX = PANELS_MAX
 WAIT_MAX_S = 30.0
 BUSY_SHARE = 0.25
 PAUSE_MIN_S = 2.0
@@ -47,9 +51,10 @@ Answer = dict[str, Any]
 @dataclass(slots=True)
 class _Lane:
     slots: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(RUNNING_MAX))
-    dashboard_slots: WeakValueDictionary[str, asyncio.Semaphore] = field(default_factory=WeakValueDictionary)
+    owner_slots: WeakValueDictionary[str, asyncio.Semaphore] = field(default_factory=WeakValueDictionary)
     threads: ThreadPoolExecutor = field(default_factory=lambda: ThreadPoolExecutor(RUNNING_MAX, "panels"))
-    pending: int = 0
+    pending: list[str] = field(default_factory=list)
+    """The owner of each answer that is running or waiting: a dashboard or a limited viewer."""
 
 
 @dataclass(slots=True)
@@ -67,27 +72,32 @@ class RefreshPacer:
         self._lanes: defaultdict[str, _Lane] = defaultdict(_Lane)
 
     async def get_answer(
-        self, dashboard_id: str, key: Hashable, compute: Callable[[], Answer], lane: str = ""
+        self, dashboard_id: str, key: Hashable, compute: Callable[[], Answer], lane: str = "", viewer: str | None = None
     ) -> Answer:
         """Return the result of `compute`, or a recent one with an equal `key`, with the pause as `refresh_s`.
 
+        `viewer` is the name of the user if that is a limited viewer.
         Raise the error of `compute`, or RetryError if too many other answers are being computed.
         """
         now_s = self._clock()
         self._refreshes = {other: item for other, item in self._refreshes.items() if item.expires_at_s > now_s}
         if key not in self._refreshes:
-            if self._lanes[lane].pending >= PENDING_MAX:
+            owner = dashboard_id if viewer is None else f"viewer {viewer}"
+            pending = self._lanes[lane].pending
+            has_used_share = viewer is not None and pending.count(owner) >= PENDING_PER_VIEWER_MAX
+            if has_used_share or len(pending) >= PENDING_MAX:
                 raise RetryError(_BUSY)
-            self._lanes[lane].pending += 1
+
+            pending.append(owner)
             refresh = self._refreshes[key] = _Refresh()
-            refresh.task = asyncio.create_task(self._run(refresh, lane, dashboard_id, compute))
+            refresh.task = asyncio.create_task(self._run(refresh, lane, owner, compute))
             refresh.task.add_done_callback(_mark_error_as_seen)
         return await asyncio.shield(self._refreshes[key].task)
 
-    async def _run(self, refresh: _Refresh, lane_name: str, dashboard_id: str, compute: Callable[[], Answer]) -> Answer:
+    async def _run(self, refresh: _Refresh, lane_name: str, owner: str, compute: Callable[[], Answer]) -> Answer:
         lane = self._lanes[lane_name]
         pause_s = PAUSE_MIN_S
-        own_slots = lane.dashboard_slots.setdefault(dashboard_id, asyncio.Semaphore(RUNNING_PER_DASHBOARD_MAX))
+        own_slots = lane.owner_slots.setdefault(owner, asyncio.Semaphore(RUNNING_PER_DASHBOARD_MAX))
         try:
             async with AsyncExitStack() as held:
                 try:
@@ -106,7 +116,7 @@ class RefreshPacer:
                     pause_s = min(max(fair_s, PAUSE_MIN_S), PAUSE_MAX_S)
             return {**answer, "refresh_s": pause_s}
         finally:
-            lane.pending -= 1
+            lane.pending.remove(owner)
             refresh.expires_at_s = self._clock() + pause_s
 
 

@@ -3,7 +3,7 @@
 All lines share their queries, and so do all current values. A panel whose query fails gets an `error`, and the others
 are not affected. A panel that has no room for all its devices shows the most urgent ones (see `urgency.py`).
 
-Limits: a chart has LINES_MAX lines of about POINTS_MAX buckets, and the other panels list VALUES_MAX values or
+Limits: a chart has LINES_MAX lines of about POINTS_MAX buckets, and the other panels list `View.rows` values or
 ALARMS_MAX alarms. An SQL panel may take SQL_TIMEOUT_S, and all of a dashboard's together SQL_TOTAL_S. Of that,
 SQL_RESERVED_S is kept for each panel, so that slow ones cannot use up the time of those after them.
 """
@@ -19,6 +19,7 @@ from edgewater.errors import EdgewaterError, RejectError
 from edgewater_server.alarms.table import remove_start_time
 from edgewater_server.console.device_history import choose_step, query_lines, round_range
 from edgewater_server.console.query_api import BATCH_ROWS, MEMORY_BYTES, preview_result
+from edgewater_server.console.reading_kinds.alarm_states import query_alarm_states
 from edgewater_server.console.reading_kinds.counters import choose_bar_width, query_use
 from edgewater_server.console.reading_kinds.macro_input import Series
 from edgewater_server.console.reading_kinds.periods import Period
@@ -34,6 +35,7 @@ from lake.query.syntax_tree import list_parameters
 
 from .current_values import LIMITS, CurrentValues, query_open_alarms
 from .document import LINES_MAX, AlarmsPanel, ChartPanel, Dashboard, Panel, SqlPanel, StatePanel, TotalPanel, ValuePanel
+from .errors import describe_panel_error
 from .fleet import Fleet
 from .timelines import STEP_MIN_S, query_timelines
 from .urgency import Candidate, choose_most_urgent, count_urgent
@@ -42,7 +44,6 @@ from .view import View
 __all__ = ["query_dashboard"]
 
 POINTS_MAX = 400
-VALUES_MAX = 12
 ALARMS_MAX = 50
 SQL_CHART_ROWS_MAX = 5000
 """Enough for LINES_MAX lines with a point at every `$step`."""
@@ -90,7 +91,8 @@ class _PanelReader:
     ) -> None:
         start, end = span
         self.step = choose_step(end - start, POINTS_MAX)
-        self._snapshot = snapshot
+        self._snapshot = snapshot.with_timezone(view.timezone)
+        self._sql_snapshot = snapshot
         self._fleet = fleet
         self._view = view
         self._start, self._end = start, end
@@ -110,12 +112,12 @@ class _PanelReader:
         try:
             self._fetch_latest(need_latest)
         except EdgewaterError as error:
-            self._errors |= dict.fromkeys(need_latest, str(error))
+            self._errors |= dict.fromkeys(need_latest, self._describe_error(error))
         charts = [panel for panel in readers if isinstance(panel, ChartPanel)]
         try:
             self._fetch_lines(charts)
         except EdgewaterError as error:
-            self._errors |= dict.fromkeys(charts, str(error))
+            self._errors |= dict.fromkeys(charts, self._describe_error(error))
 
     def read(self, panel: Panel) -> dict[str, Any]:
         """Return the data of a panel, or its error."""
@@ -136,10 +138,18 @@ class _PanelReader:
                 case AlarmsPanel():
                     return self._read_alarms(panel)
         except EdgewaterError as error:
-            return {"error": str(error)}
+            return {"error": self._describe_error(error)}
+
+    def _describe_error(self, error: EdgewaterError) -> str:
+        return describe_panel_error(error, is_limited=self._fleet.visible is not None)
 
     def _get_selector(self, panel: Panel) -> Selector:
         return (panel.selection or self._view.selection).to_selector()
+
+    def _explain(self, panel: Panel) -> str:
+        if self._fleet.visible is not None:
+            return ""  # The explanation quotes the panel's selector.
+        return self._fleet.explain(panel.selection)
 
     def _get_devices(self, panel: Panel) -> list[str]:
         selector = self._get_selector(panel)
@@ -196,8 +206,14 @@ class _PanelReader:
             result["counters"] = self._describe_histories(uses, "last_at")
         if states := self._choose_lines(panel, ReadingKind.STATE):
             histories = query_states(self._snapshot, Series(states), self._period, self.step)
+            self._add_alarm_states(histories)
             result["states"] = self._describe_histories(histories, "durations")
         return result
+
+    def _add_alarm_states(self, items: dict[_Reading, dict[str, Any]]) -> None:
+        states = query_alarm_states(self._snapshot, list(items), self._period)
+        for reading, item in items.items():
+            item["alarm_states"] = sorted(states[reading])
 
     def _query_use(self, counters: list[_Reading], every: str = "") -> dict[_Reading, dict[str, Any]]:
         width = choose_bar_width(self._end - self._start, every)
@@ -222,20 +238,28 @@ class _PanelReader:
 
     def _read_values(self, panel: ValuePanel) -> dict[str, Any]:
         named = self._get_selector(panel).devices
-        candidates = self._current.list_values(self._get_devices(panel), panel.reading, named)
-        values = [self._current.describe(item) for item in choose_most_urgent(candidates, VALUES_MAX)]
-        return {"values": values, **self._describe_cut(panel, candidates, VALUES_MAX)}
+        devices = self._get_devices(panel)
+        if isinstance(panel, TotalPanel):
+            # A meter that has been retired since then has still counted in this range.
+            named |= {
+                device for device in devices if self._current.has_value_since((device, panel.reading), self._start)
+            }
+
+        candidates = self._current.list_values(devices, panel.reading, named)
+        values = [self._current.describe(item) for item in choose_most_urgent(candidates, self._view.rows)]
+        return {"values": values, **self._describe_cut(panel, candidates, self._view.rows)}
 
     def _describe_cut(self, panel: Panel, candidates: list[Candidate], shown_max: int) -> dict[str, Any]:
         return {
             "more": len(candidates[shown_max:]),
             "urgent": count_urgent(candidates),
-            "note": self._fleet.explain(panel.selection),
+            "note": self._explain(panel),
         }
 
     def _read_states(self, panel: StatePanel) -> dict[str, Any]:
         result = self._read_values(panel)
         items = {(item["device"], panel.reading): item for item in result["values"]}
+        self._add_alarm_states(items)
         held = [reading for reading in items if self._fleet.get_kind(*reading) == ReadingKind.STATE]
         for reading, history in query_states(self._snapshot, Series(held), self._period, self.step).items():
             items[reading]["history"] = history
@@ -258,7 +282,7 @@ class _PanelReader:
         try:
             check_tree_size(panel.sql, QueryLimits(timeout_s))
             parameters = self._choose_parameters(panel)
-            with self._snapshot.stream(
+            with self._sql_snapshot.stream(
                 panel.sql,
                 parameters,
                 timeout_s=timeout_s,
@@ -267,7 +291,7 @@ class _PanelReader:
                 is_confined=True,
             ) as result:
                 preview = preview_result(result, SQL_CHART_ROWS_MAX)
-            return {**preview, "parameters": list(parameters), "note": self._fleet.explain(panel.selection)}
+            return {**preview, "parameters": list(parameters), "note": self._explain(panel)}
         except QueryTimeoutError:
             raise RejectError(
                 f"the query ran out of time: a panel has {SQL_TIMEOUT_S:g} s, and all SQL panels together "
@@ -278,7 +302,7 @@ class _PanelReader:
 
     def _choose_parameters(self, panel: SqlPanel) -> dict[str, object]:
         # Only in UTC does every day have the same length.
-        step = FixedInterval(self.step) if self._snapshot.timezone == "UTC" else timedelta(seconds=self.step)
+        step = FixedInterval(self.step) if self._sql_snapshot.timezone == "UTC" else timedelta(seconds=self.step)
         offered = {
             "from": datetime.fromtimestamp(self._start, UTC),
             "to": datetime.fromtimestamp(self._end, UTC),
@@ -295,7 +319,8 @@ class _PanelReader:
 
     def _read_alarms(self, panel: AlarmsPanel) -> dict[str, Any]:
         selector = self._get_selector(panel)
-        rows = [row for row in query_open_alarms(self._snapshot) if self._is_alarm_selected(selector, row)]
+        open_alarms = query_open_alarms(self._snapshot, self._fleet.visible)
+        rows = [row for row in open_alarms if self._is_alarm_selected(selector, row)]
         alarms = [
             {
                 **{column: row[column] for column in _ALARM_COLUMNS},
@@ -305,7 +330,7 @@ class _PanelReader:
             }
             for row in rows[:ALARMS_MAX]
         ]
-        return {"alarms": alarms, "more": len(rows) - len(alarms), "note": self._fleet.explain(panel.selection)}
+        return {"alarms": alarms, "more": len(rows) - len(alarms), "note": self._explain(panel)}
 
     def _is_alarm_selected(self, selector: Selector, alarm: dict[str, Any]) -> bool:
         if alarm["device"]:

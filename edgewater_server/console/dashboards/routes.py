@@ -5,12 +5,14 @@
     GET  /api/dashboard-export     the document as a file; ?id=
     GET  /api/dashboard-data       the document and its panels' data; ?id= &last= or &from= &to=, and one of
                                    &device= &site= &devices=; with &panels= only some, without waiting for slow ones;
-                                   see groups.py
+                                   see groups.py. &rows= is the number of devices in a panel, and &zone= the page's zone
     GET  /api/selection            the number of devices that a selector matches, or its `problem`; ?devices=
     GET  /api/current-values       the values that the overview shows; see fleet_summary.py
     POST /api/dashboard-preview    the same for the unsaved {"dashboard": ...}
     POST /api/do/save-dashboard    create or import {"dashboard": ...}, or replace it if "id" and "revision" are given
     POST /api/do/delete-dashboard  delete {"id": ..., "revision": ...}
+
+A limited viewer gets only the shared dashboards, as `sharing.py` reduces them.
 
 An unknown id has the status 404, and a revision that is not the current one 409. The modules that need the lake's
 libraries are imported on first use.
@@ -22,6 +24,7 @@ import asyncio
 import time
 from collections.abc import AsyncIterable, Awaitable, Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from datetime import UTC, datetime
 from functools import cached_property
 from pathlib import Path
@@ -40,12 +43,13 @@ from .files import decode_file_text, make_file_stem
 from .groups import answer_in_groups
 from .pacing import CURRENT_LANE, RefreshPacer
 from .selection import Selection
+from .sharing import hide_selectors, is_shared, reduce_dashboard
 from .view import parse_view
 
 if TYPE_CHECKING:
     from lake.internal_snapshot import InternalSnapshot
 
-    from .fleet import FleetReader
+    from .fleet import Fleet, FleetReader
     from .store import DashboardCache, StoredDashboard
 
 __all__ = ["DashboardHandler", "DashboardRequest", "DashboardResponse", "list_dashboard_routes"]
@@ -57,11 +61,18 @@ T = TypeVar("T")
 
 
 class DashboardRequest(NamedTuple):
-    """The query parameters of a request, the chunks of its body, and the name of its user."""
+    """The parameters of a request, the chunks of its body, its user, and the devices to which they are limited."""
 
     params: Mapping[str, str]
     body: AsyncIterable[bytes]
     user: str
+    visible: frozenset[str] | None
+    timezone: str
+    """The zone in which days and months begin."""
+
+    @property
+    def limited_viewer(self) -> str | None:
+        return None if self.visible is None else self.user
 
 
 class DashboardResponse(NamedTuple):
@@ -123,25 +134,41 @@ class _DashboardApi:
 
         return FleetReader()
 
-    def _read_all(self) -> Mapping[str, StoredDashboard]:
+    def _read_fleet(self, request: DashboardRequest) -> Fleet:
         snapshot = self._newest()
-        return self._cache.read(snapshot)
+        return self._fleet_reader.read(snapshot, request.visible)
+
+    def _read_all(self, request: DashboardRequest) -> Mapping[str, StoredDashboard]:
+        snapshot = self._newest()
+        dashboards = self._cache.read(snapshot)
+        if request.visible is None:
+            return dashboards
+        return {row.id: replace(row, changed_by="") for row in dashboards.values() if is_shared(row.document)}
 
     def _read_one(self, request: DashboardRequest) -> StoredDashboard:
-        dashboards = self._read_all()
+        dashboards = self._read_all(request)
         from .store import get_dashboard
 
         return get_dashboard(dashboards, request.params.get("id", ""))
 
-    async def get_list(self, _: DashboardRequest) -> DashboardResponse:
-        rows = sorted(
-            (await self._run_in_thread(self._read_all)).values(), key=lambda row: (row.name.casefold(), row.id)
-        )
-        return _respond({"dashboards": [*map(_summarize, rows)]})
+    def _open(self, request: DashboardRequest) -> tuple[StoredDashboard, Dashboard]:
+        stored = self._read_one(request)
+        dashboard = decode_dashboard(stored.document)
+        if request.visible is not None:
+            dashboard = reduce_dashboard(dashboard, self._read_fleet(request))
+        return stored, dashboard
+
+    async def get_list(self, request: DashboardRequest) -> DashboardResponse:
+        def summarize_all() -> list[dict[str, Any]]:
+            rows = sorted(self._read_all(request).values(), key=lambda row: (row.name.casefold(), row.id))
+            limited_fleet = None if request.visible is None else self._read_fleet(request)
+            return [_summarize(row, limited_fleet) for row in rows]
+
+        return _respond({"dashboards": await self._run_in_thread(summarize_all)})
 
     async def get_document(self, request: DashboardRequest) -> DashboardResponse:
-        stored = await self._run_in_thread(lambda: self._read_one(request))
-        return _respond({**_describe_revision(stored), "dashboard": decode_dashboard(stored.document)})
+        stored, dashboard = await self._run_in_thread(lambda: self._open(request))
+        return _respond({**_describe_revision(stored), "dashboard": _present(request, dashboard)})
 
     async def get_file(self, request: DashboardRequest) -> DashboardResponse:
         stored = await self._run_in_thread(lambda: self._read_one(request))
@@ -150,8 +177,8 @@ class _DashboardApi:
         return DashboardResponse(msgspec.json.format(stored.document.encode()) + b"\n", 200, headers)
 
     async def get_data(self, request: DashboardRequest) -> DashboardResponse:
-        stored = await self._run_in_thread(lambda: self._read_one(request))
-        answer = await self._query(request, stored.id, decode_dashboard(stored.document))
+        stored, dashboard = await self._run_in_thread(lambda: self._open(request))
+        answer = await self._query(request, stored.id, dashboard)
         return _respond({**_describe_revision(stored), **answer})
 
     async def get_selection(self, request: DashboardRequest) -> DashboardResponse:
@@ -161,18 +188,19 @@ class _DashboardApi:
             return _respond({"count": 0, "problem": str(error)})
 
         def count() -> int:
-            return self._fleet_reader.read(self._newest()).count(selector)
+            return self._read_fleet(request).count(selector)
 
         return _respond({"count": await self._run_in_thread(count), "problem": ""})
 
-    async def get_current_values(self, _: DashboardRequest) -> DashboardResponse:
+    async def get_current_values(self, request: DashboardRequest) -> DashboardResponse:
         def compute() -> dict[str, Any]:
             snapshot = self._newest()
             from .fleet_summary import summarize_fleet
 
-            return summarize_fleet(snapshot, self._fleet_reader.read(snapshot))
+            return summarize_fleet(snapshot, self._fleet_reader.read(snapshot, request.visible))
 
-        return _respond(await self._pacer.get_answer("overview", "overview", compute, CURRENT_LANE))
+        key = "overview", request.visible
+        return _respond(await self._pacer.get_answer("overview", key, compute, CURRENT_LANE, request.limited_viewer))
 
     async def post_preview(self, request: DashboardRequest) -> DashboardResponse:
         return _respond(
@@ -180,23 +208,27 @@ class _DashboardApi:
         )
 
     async def _query(self, request: DashboardRequest, dashboard_id: str, dashboard: Dashboard) -> dict[str, Any]:
-        view = parse_view(request.params, dashboard)
+        view = replace(parse_view(request.params, dashboard), timezone=request.timezone)
 
         def compute(part: Dashboard) -> dict[str, Any]:
             snapshot = self._newest()
             from .panels import query_dashboard
 
-            return query_dashboard(snapshot, self._fleet_reader.read(snapshot), part, view, time.time())
+            fleet = self._fleet_reader.read(snapshot, request.visible)
+            return query_dashboard(snapshot, fleet, part, view, time.time())
 
         async def query(panels: tuple[Panel, ...], lane: str) -> dict[str, Any]:
             part = msgspec.structs.replace(dashboard, panels=panels)
-            return await self._pacer.get_answer(dashboard_id, (panels, view), lambda: compute(part), lane)
+            key = panels, view, request.visible
+            return await self._pacer.get_answer(dashboard_id, key, lambda: compute(part), lane, request.limited_viewer)
 
         if "panels" in request.params:
-            answer = await answer_in_groups(dashboard.panels, request.params["panels"], query)
+            answer = await answer_in_groups(
+                dashboard.panels, request.params["panels"], query, is_limited=request.visible is not None
+            )
         else:
             answer = await query(dashboard.panels, "sql")
-        return {"dashboard": dashboard, **answer}
+        return {"dashboard": _present(request, dashboard), **answer}
 
     async def post_save(self, request: DashboardRequest) -> DashboardResponse:
         change = await _read_change(request)
@@ -231,14 +263,20 @@ def _describe_revision(stored: StoredDashboard) -> dict[str, Any]:
     return {"id": stored.id, "revision": stored.revision, **changed}
 
 
-def _summarize(stored: StoredDashboard) -> dict[str, Any]:
+def _present(request: DashboardRequest, dashboard: Dashboard) -> Dashboard:
+    return dashboard if request.visible is None else hide_selectors(dashboard)
+
+
+def _summarize(stored: StoredDashboard, limited_fleet: Fleet | None) -> dict[str, Any]:
+    summary = {**_describe_revision(stored), "name": stored.name}
     try:
-        panels = len(decode_dashboard(stored.document).panels)
-        problem = ""
+        dashboard = decode_dashboard(stored.document)
     except RejectError as error:
-        panels = 0
-        problem = str(error)
-    return {**_describe_revision(stored), "name": stored.name, "panels": panels, "error": problem}
+        return {**summary, "panels": 0, "shared": False, "error": str(error)}
+
+    if limited_fleet is not None:
+        dashboard = reduce_dashboard(dashboard, limited_fleet)
+    return {**summary, "panels": len(dashboard.panels), "shared": bool(dashboard.shared), "error": ""}
 
 
 async def _read_change(request: DashboardRequest) -> _Change:

@@ -10,6 +10,7 @@ from edgewater_server.console.stream_columns import describe_column
 from lake.devices.reading_settings import ReadingKind, get_reading_kind
 from lake.internal_snapshot import InternalSnapshot
 
+from .alarm_states import query_alarm_states
 from .counters import choose_bar_width, query_use
 from .macro_input import Series
 from .periods import Period
@@ -54,6 +55,9 @@ def query_counters_and_states(
         counters += [describe_column(registry_values, stream, name) | use for (_, name), use in uses.items()]
 
         histories = query_states(snapshot, select(stream, ReadingKind.STATE), period, step)
+        if not stream:
+            for reading, names in query_alarm_states(snapshot, list(histories), period).items():
+                histories[reading]["alarm_states"] = sorted(names)
         states += [describe_column(registry_values, stream, name) | item for (_, name), item in histories.items()]
 
     more = len(registered) - len(shown)

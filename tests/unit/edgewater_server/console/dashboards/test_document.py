@@ -16,7 +16,7 @@ from tests.repository.sources import ROOT
 SAMPLE = Path(ROOT, "tests/compatibility/golden/dashboards/version-1.json")
 
 
-@pytest.mark.parametrize("version", [1, 2, 3, 4])
+@pytest.mark.parametrize("version", [1, 2, 3, 4, 5])
 def test_sample_of_each_version_is_read_and_written_unchanged(version: int) -> None:
     sample = SAMPLE.with_name(f"version-{version}.json").read_bytes()
     assert json.loads(msgspec.json.encode(decode_dashboard(sample))) == json.loads(sample)
@@ -25,7 +25,7 @@ def test_sample_of_each_version_is_read_and_written_unchanged(version: int) -> N
 @pytest.mark.parametrize(
     ("change", "message"),
     [
-        ({"version": 5, "theme": "dark"}, "has version 5, and this release reads up to 4; upgrade"),
+        ({"version": 6, "theme": "dark"}, "has version 6, and this release reads up to 5; upgrade"),
         ({"version": 0}, "version"),
         ({"name": " "}, "needs a name"),
         ({"last_s": 0}, "last_s"),

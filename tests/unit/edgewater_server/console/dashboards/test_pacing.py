@@ -160,3 +160,23 @@ def test_chart_is_paced_by_its_buckets_once_it_has_many_readings(chart, step, re
 
     answer = asyncio.run(answer_in_groups((ChartPanel(readings=("a",)),), "all", query))
     assert answer["panels"][0]["refresh_s"] == refresh_s
+
+
+def test_empty_chart_follows_the_pace_of_the_charts_that_are_computed_with_it() -> None:
+    async def query(*_: object) -> dict[str, Any]:
+        charts = [{"lines": []}, {"lines": [{"count": [999]}]}]
+        return {"from": 0, "to": 3600, "at": 3600, "step": 300, "refresh_s": 2, "panels": charts}
+
+    answer = asyncio.run(answer_in_groups((ChartPanel(readings=("a",)),) * 2, "all", query))
+    assert [panel["refresh_s"] for panel in answer["panels"]] == [30, 30]
+
+
+def test_limited_viewer_cannot_fill_a_lane_with_many_dashboards() -> None:
+    async def run() -> list[Any]:
+        pacer = RefreshPacer()
+        flood = [pacer.get_answer(str(key), key, dict, viewer="oak") for key in range(pacing.PENDING_MAX)]
+        return await asyncio.gather(*flood, pacer.get_answer("0", "other", dict, viewer="elm"), return_exceptions=True)
+
+    *flood, other = asyncio.run(run())
+    assert sum(isinstance(answer, dict) for answer in flood) == pacing.PENDING_PER_VIEWER_MAX
+    assert isinstance(other, dict)
