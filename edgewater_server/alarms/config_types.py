@@ -186,6 +186,8 @@ class Receiver:
     json: Mapping[str, Any] | None = None
     quiet: WeeklySchedule | None = None
     keep_s: float = 86_400.0
+    built_in: bool = True
+    """Whether it gets alarms about Edgewater itself (see `audiences.py`)."""
     headers: Mapping[str, str] = field(default_factory=dict)
     user: str = ""
     password: str = ""

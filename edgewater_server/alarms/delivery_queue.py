@@ -21,15 +21,14 @@ import logging
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock
 
-from .config import AlarmConfig
-from .config_types import AlarmRule, Receiver, RuleKind
+from .config_types import Receiver
 from .destinations import Destination
 from .notification import Notification, Outcome
 from .outbox import NotificationOutbox
@@ -38,7 +37,7 @@ from .receivers.failures import RetryLaterError, describe_delivery_error
 from .receivers.payloads import format_topic
 from .tracker import AlarmTracker
 
-__all__ = ["BACKOFF_RANGE_S", "DeliveryAttempt", "NotificationSender", "choose_substitutes", "run_in_thread"]
+__all__ = ["BACKOFF_RANGE_S", "DeliveryAttempt", "NotificationSender", "run_in_thread"]
 
 _log = logging.getLogger("edgewater.alarms")
 
@@ -271,27 +270,6 @@ class NotificationSender:
                 for message in queue.attempt.messages:
                     message.is_untried = False
                 self._start(queue.attempt)
-
-
-def choose_substitutes(rules: AlarmConfig, name: str) -> set[str]:
-    """Return the receivers to notify when the receiver `name` keeps failing.
-
-    They are the other receivers of its rules, or those of all rules if there are none, and those of the rules for
-    problems. A mail or chat receiver with several addresses is notified itself too, because the others may work.
-    """
-
-    def list_others(alarms: Iterable[AlarmRule]) -> set[str]:
-        names = {other for alarm in alarms for other in alarm.to} & rules.receivers.keys()
-        return {other for other in names - {name} if not rules.receivers[other].over}
-
-    alarms = rules.alarms.values()
-    others = list_others(alarm for alarm in alarms if alarm.kind == RuleKind.PROBLEM)
-    own_rules = [alarm for alarm in alarms if name in alarm.to]
-    if own_rules or not others:
-        others |= list_others(own_rules) or list_others(alarms)
-
-    receiver = rules.receivers.get(name)
-    return others | {name} if receiver is not None and receiver.is_person and len(receiver.places) > 1 else others
 
 
 def _set_reason(destination: Destination, retry: _Retry, reason: str) -> None:

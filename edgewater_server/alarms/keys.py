@@ -88,6 +88,8 @@ RECEIVER_OPTIONS = {
     "per_hour": "The most messages in an hour; the rest goes into the next one. The default is 6 for mail and chat, "
     "and otherwise no limit.",
     "keep": 'How long a message is retried after its alarm is over (`"1d"`).',
+    "built_in": "With `false`, it gets no [alarms about Edgewater itself](alarms.md#built-in-alarms), which can name "
+    "any device or address. Set that for a customer.",
     "secret": 'The key, as `"env:NAME"` or `"file:PATH"`, that signs a webhook as '
     "[Standard Webhooks](https://www.standardwebhooks.com).",
     "quiet": 'A schedule such as `"22:00-06:00"`, during which only critical alarms are sent.',

@@ -107,7 +107,7 @@ class LakeOutageNotifier:
         for receiver in receivers:
             for label, settings in split_receiver(receiver):
                 destination = Destination(receiver.name, label)
-                if not receiver.over and destination not in outage.starts:
+                if receiver.built_in and not receiver.over and destination not in outage.starts:
                     start = Notification(f"{outage.id}-raised", destination, read_utc(self._clock), fields)
                     outage.starts[destination] = start
                     self._queues.setdefault(destination, _Queue(settings)).messages.append(start)

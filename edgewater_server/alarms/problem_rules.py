@@ -7,7 +7,8 @@ Problems of a device and its children that begin together share one alarm, which
 damaged files. A single loss of data is raised at once.
 
 Guarantees: nothing is raised that a `silent` rule or a built-in alarm tells the same receivers. Problems of receivers
-are left to the built-in alarms, so that a message cannot keep its own cause alive.
+are left to the built-in alarms, so that a message cannot keep its own cause alive. A receiver with `built_in = false`
+gets only the problems of the rule's devices.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from edgewater.text.plurals import count_of
 from lake.devices.expectation import may_be_silent
 from stream_jobs.jobs.state_store import TOMBSTONE, StateEntries
 
+from .audiences import choose_for_outage, list_excluded
 from .config import AlarmConfig
 from .config_types import AlarmRule, DeviceDetails, RuleKind
 from .ingest_status import IngestStatus, list_disconnected_services
@@ -76,6 +78,8 @@ class _Stack:
     """The status of one evaluation, with the indexes that the rules need."""
 
     def __init__(self, document: IngestStatus, rules: AlarmConfig, device_details: DeviceDetails) -> None:
+        self._rules = rules
+        self.excluded = list_excluded(rules)
         self._listing = document["problems"]
         self._is_list_complete = document["devices"]["known"] <= len(document["devices"]["devices"])
         self._device_details = device_details
@@ -114,7 +118,7 @@ class _Stack:
         is_reported = problem.kind == "service" and is_disconnection and problem.part in self._disconnected
         is_gap = (problem.part, problem.cause) in (("log", "unreachable"), ("bridge", "missing"))
         if is_reported or (is_gap and self._disconnected):
-            return {name for rule in self._silence_rules for name in rule.to}
+            return {name for rule in self._silence_rules for name in rule.to} | choose_for_outage(self._rules)
         return set()
 
     def has_cleared(self, tracked: _Tracked) -> bool:
@@ -279,8 +283,10 @@ def _raise(rule: AlarmRule, tracked: _Tracked, family: list[_Tracked], stack: _S
         tracked.alarm = alarm  # Silence is noticed later than its cause.
         return None
 
-    informed = stack.list_informed(stack.problems[tracked.key])
-    receivers = tuple(name for name in rule.to if name not in informed)
+    skipped = stack.list_informed(stack.problems[tracked.key])
+    if not tracked.device:
+        skipped |= stack.excluded
+    receivers = tuple(name for name in rule.to if name not in skipped)
     if rule.to and not receivers:
         return None
 

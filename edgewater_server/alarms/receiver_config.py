@@ -39,7 +39,7 @@ _KEYS_BY_KIND = {
     "file": ("json",),
     "python": ("json",),
 }
-_COMMON_KEYS = ("per_hour", "keep", "secret")
+_COMMON_KEYS = ("per_hour", "keep", "secret", "built_in")
 _KEYS = (*RECEIVER_KINDS, *RECEIVER_OPTIONS)
 _URL_FIELDS = ("id", "time", *FIELDS)
 _HEADER_NAME = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
@@ -143,6 +143,7 @@ class ReceiverParser:
             "json": table.table("json").values or None,
             "quiet": self._parse_schedule(table, "quiet"),
             "keep_s": parse_seconds(table, "keep") or 86_400.0,
+            "built_in": table.flag("built_in") if "built_in" in table else True,
         }
         parsers: dict[str, Callable[[], dict[str, Any]]] = {
             "mail": lambda: self._parse_mail(table),

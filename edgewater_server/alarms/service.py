@@ -35,10 +35,11 @@ from stream_jobs.jobs.job import DEFAULT_JOB
 from stream_jobs.jobs.state_store import StateStore
 from stream_jobs.worker.threshold_watch import write_thresholds
 
+from .audiences import check_audiences, choose_for_outage, choose_substitutes, list_operators
 from .calls.queue import CallQueue
 from .config import HOME_ASSISTANT, AlarmConfig
 from .config_types import AlarmRule, RuleKind
-from .delivery_queue import NotificationSender, choose_substitutes
+from .delivery_queue import NotificationSender
 from .destinations import DESTINATIONS_FILE, DestinationBook
 from .home_assistant import HomeAssistantPublisher
 from .ingest_status import IngestStatus, StatusSource, allow_for_workers, list_disconnected_services, read_ingest_status
@@ -135,6 +136,7 @@ class AlarmService:
         self._outbox = NotificationOutbox(snapshot, self._destinations, self.rules.receivers, self._timeline)
         self._calls.load(snapshot, self.rules, self._tracker.open.values(), read_utc(self._clock))
         self._results = [ResultExporter(result, self._clock) for result in self.rules.results]
+        self._audience_notices = check_audiences(self.rules)
         self._registry_version: object = None
         self._alarms_table_version: int | None = None
 
@@ -280,10 +282,9 @@ class AlarmService:
                 yield Occurrence(rule, "", "", now - (steady - started), more={"why": text})
 
         alarms = self.rules.alarms.values()
-        receivers = self.rules.receivers
-        if disconnected and (silence_rules := [alarm for alarm in alarms if alarm.kind == RuleKind.NO_DATA]):
+        if disconnected and any(alarm.kind == RuleKind.NO_DATA for alarm in alarms):
             text = f"No data arrives through {', '.join(disconnected)}: silent devices cannot be detected"
-            to = {name for rule in silence_rules for name in rule.to if name in receivers and not receivers[name].over}
+            to = choose_for_outage(self.rules)
             yield from raise_after("Edgewater hears nothing", now, DISCONNECTED_ALARM_DELAY, to, text)
         for name, (since, reason) in self._sender.problems.items():
             if any(name in alarm.to or alarm.kind == RuleKind.PROBLEM for alarm in alarms):
@@ -295,7 +296,7 @@ class AlarmService:
             text = f"A call of {name} failed within the last hour: {reason}"
             yield from raise_after(f"Edgewater cannot call {name}", now, timedelta(0), to, text)
         for name, text in self._describe_deployment_problems(document).items():
-            to = {other for rule in alarms for other in rule.to if other in receivers and not receivers[other].over}
+            to = list_operators(self.rules, alarms)
             yield from raise_after(name, now, DEPLOYMENT_ALARM_DELAY, to, text)
 
     def _describe_deployment_problems(self, document: IngestStatus) -> dict[str, str]:
@@ -379,6 +380,7 @@ class AlarmService:
             *self._queries.problems.values(),
             *(item.problem for item in self._results),
         ]
+        notices = [*self._audience_notices, *self._no_data.notices, *self._queries.notices, *self._thresholds.notices]
         return {
             "alarms_watched": len(self.rules.alarms),
             "alarms_open": len(self._tracker.open),
@@ -386,7 +388,7 @@ class AlarmService:
             "messages_waiting": sum(map(len, self._outbox.waiting.values())),
             "waiting_for": "; ".join(filter(None, problems))[:2000],
             "failing_receivers": failing,
-            "notices": [*self._no_data.notices, *self._queries.notices, *self._thresholds.notices][:WARNINGS_MAX],
+            "notices": notices[:WARNINGS_MAX],
         }
 
     def _describe_open_alarms(self) -> list[OpenAlarm]:

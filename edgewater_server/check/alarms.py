@@ -7,6 +7,7 @@ from pathlib import Path
 
 from edgewater.settings.error_collection import collect_errors
 from edgewater.settings.toml_file import TomlFile
+from edgewater_server.alarms.audiences import check_audiences
 from edgewater_server.alarms.config import AlarmConfig
 from edgewater_server.alarms.coverage import measure_coverage
 from edgewater_server.alarms.rule_names import format_rule_setting, list_rule_references
@@ -33,6 +34,7 @@ def _load_and_measure(file: Path, directory: Path, lake: str | None, job_tables:
     rules = AlarmConfig(file)
     findings = Findings()
     findings.errors += rules.address_errors
+    findings.warnings += [f"{file}: {notice['text']}" for notice in check_audiences(rules)]
     findings.loaded["alarm rules"] = list(rules.alarms)
     findings.loaded["receivers"] = [*rules.receivers, *rules.calls]
     if lake is not None and (rules.alarms or rules.results):

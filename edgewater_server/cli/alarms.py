@@ -118,6 +118,7 @@ def _add_subcommand(
 
 
 def _check_rules(arguments: argparse.Namespace) -> int:
+    from edgewater_server.alarms.audiences import check_audiences, list_excluded, list_operators
     from edgewater_server.alarms.config import AlarmConfig
 
     rules = AlarmConfig(arguments.config)
@@ -131,7 +132,13 @@ def _check_rules(arguments: argparse.Namespace) -> int:
         print(f"  {alarm.name}: {alarm.condition}{watches} notifies {', '.join(alarm.to) or 'nobody'}")
     for result in rules.results:
         print(f"  rows of {result.table} go to {result.receiver}")
+    if list_excluded(rules):
+        operators = sorted(list_operators(rules, rules.alarms.values()))
+        print(f"  built-in alarms notify {', '.join(operators) or 'nobody'}")
+
     _print_coverage_warnings(coverages)
+    for notice in check_audiences(rules):
+        print(f"warning: {escape_text(notice['text'])}", file=sys.stderr)
     return 0
 
 

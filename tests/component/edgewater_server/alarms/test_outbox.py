@@ -11,8 +11,9 @@ import pyarrow as pa
 import pytest
 
 from edgewater.system.clock import ManualClock
+from edgewater_server.alarms.audiences import choose_substitutes
 from edgewater_server.alarms.config import AlarmConfig
-from edgewater_server.alarms.delivery_queue import BATCH_DELAY_S, NotificationSender, choose_substitutes
+from edgewater_server.alarms.delivery_queue import BATCH_DELAY_S, NotificationSender
 from edgewater_server.alarms.destinations import DestinationBook
 from edgewater_server.alarms.notification import SENT, Outcome
 from edgewater_server.alarms.outbox import NotificationOutbox
