@@ -71,6 +71,7 @@ def _remove(arguments: argparse.Namespace) -> int:
 
 
 def _replace(arguments: argparse.Namespace) -> int:
+    from edgewater_server.console.access.device_moves import describe_replacement
     from edgewater_server.status.expectations import change_registry
     from lake.devices.registry import read_registry
 
@@ -91,6 +92,8 @@ def _replace(arguments: argparse.Namespace) -> int:
             f"{device} has no certificate to replace. If it has a password: edgewater enroll {device} --password"
         )
     with open_stack_lake(arguments.dir) as lake:
+        for warning in describe_replacement(arguments.dir, lake.snapshot(), device):
+            print(f"warning: {warning}", file=sys.stderr)
         _confirm_revocation(arguments, lake, authority, f"Lock out the present hardware of {device}?")
         is_complete = _revoke(authority, device)
         entry = read_registry(lake.snapshot(), device).get(device)

@@ -11,6 +11,7 @@ import argparse
 import csv
 import itertools
 import re
+import sys
 from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -105,8 +106,6 @@ def add_subcommand(
 
 
 def _set(arguments: argparse.Namespace) -> int:
-    from edgewater_server.status.expectations import change_registry
-
     changes = {}
     for text in arguments.changes:
         key, equals, value = text.partition("=")
@@ -117,7 +116,7 @@ def _set(arguments: argparse.Namespace) -> int:
         devices = _choose_devices_to_set(arguments.dir, lake, arguments.device, is_new=arguments.new)
         if devices != [arguments.device] and changes.get("expected", "").lower() == RETIRED:
             raise RejectError("devices are retired one by one: edgewater devices remove NAME")
-        change_registry(arguments.dir, lake, dict.fromkeys(devices, changes))
+        _change_and_warn(arguments.dir, lake, dict.fromkeys(devices, changes))
 
     summary = f"{arguments.device}: {count_of(len(changes), 'change')}"
     if devices != [arguments.device]:
@@ -125,6 +124,16 @@ def _set(arguments: argparse.Namespace) -> int:
         summary += f" to {count_of(len(devices), 'device')} ({', '.join(devices[:_NAMES_SHOWN])}{more})"
     print(escape_text(summary))
     return 0
+
+
+def _change_and_warn(directory: Path, lake: Commits, changes: Mapping[str, Mapping[str, str]]) -> None:
+    from edgewater_server.console.access.device_moves import describe_moves
+    from edgewater_server.status.expectations import change_registry
+
+    warnings = describe_moves(directory, lake.snapshot(), changes)
+    change_registry(directory, lake, changes)
+    for warning in warnings:
+        print(f"warning: {escape_text(warning)}", file=sys.stderr)
 
 
 def _choose_devices_to_set(directory: Path, lake: Commits, text: str, *, is_new: bool) -> list[str]:
@@ -221,7 +230,6 @@ def _escape_formula(text: str) -> str:
 
 
 def _import(arguments: argparse.Namespace) -> int:
-    from edgewater_server.status.expectations import change_registry
     from lake.devices.registry import get_existing_labels, read_registry
 
     path: Path = arguments.file
@@ -238,7 +246,7 @@ def _import(arguments: argparse.Namespace) -> int:
             _check_values(positions[device], device, values, labels)
 
         changed = {device: values for device, values in changes.items() if values}
-        change_registry(arguments.dir, lake, changed)
+        _change_and_warn(arguments.dir, lake, changed)
     print(f"{len(changed):,} of {count_of(len(lines), 'device')} changed")
     return 0
 

@@ -388,12 +388,12 @@ class ConsoleApp:
         from .write_api import apply_change
 
         action = request.url.path.rpartition("/")[2]
-        await run_in_threadpool(
+        warnings = await run_in_threadpool(
             apply_change, self._poller.directory, action, await _read_body(request), request.scope["user"]
         )
         if action in ("register", "close"):
             await run_in_threadpool(self._devices.invalidate)
-        return JSONResponse({})
+        return JSONResponse({"warnings": warnings} if warnings else {})
 
     def _get_deployments(self, _: Request) -> Response:
         return _encode_response(fetch_deployments(self._poller.directory))

@@ -13,6 +13,8 @@ from edgewater_server.alarms.table import acknowledge_alarm, close_alarm, mute_a
 from edgewater_server.status.expectations import change_registry
 from edgewater_server.status.reader import open_stack_lake
 
+from .access.device_moves import describe_moves
+
 __all__ = ["apply_change"]
 
 _MUTE_DURATION_S = 8 * 3600.0
@@ -24,12 +26,17 @@ class _ChangeRequest(msgspec.Struct):
     values: dict[str, str] = {}
 
 
-def apply_change(directory: Path, action: str, body: bytes, user: str) -> None:
-    """Apply "confirm", "mute", "close" or "register" with the JSON in `body`. Raise RejectError if that is invalid."""
+def apply_change(directory: Path, action: str, body: bytes, user: str) -> list[str]:
+    """Apply "confirm", "mute", "close" or "register" with the JSON in `body`.
+
+    Return the warnings about the change. Raise RejectError if it is invalid.
+    """
     try:
         request = msgspec.json.decode(body, type=prepare_type(_ChangeRequest))
     except DECODE_ERRORS as error:
         raise RejectError(f"invalid change request: {error}") from None
+
+    warnings = []
     with open_stack_lake(directory) as lake:
         if action == "confirm":
             acknowledge_alarm(lake, request.alarm, user)
@@ -38,6 +45,9 @@ def apply_change(directory: Path, action: str, body: bytes, user: str) -> None:
         elif action == "close":
             close_alarm(lake, request.alarm, user)
         elif request.device:
-            change_registry(directory, lake, {request.device: request.values})
+            changes = {request.device: request.values}
+            warnings = describe_moves(directory, lake.snapshot(), changes)
+            change_registry(directory, lake, changes)
         else:
             raise RejectError("the change names no device")
+    return warnings

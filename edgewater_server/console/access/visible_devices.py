@@ -14,7 +14,7 @@ from lake.devices.selector import Selector
 if TYPE_CHECKING:
     from lake.internal_snapshot import InternalSnapshot
 
-__all__ = ["VisibleDevices"]
+__all__ = ["VisibleDevices", "list_stored_devices"]
 
 
 class _Matcher(NamedTuple):
@@ -36,7 +36,7 @@ class VisibleDevices:
         snapshot = self._get_snapshot()
         from lake.devices.registry import ALL_DEVICES, get_registry_version, make_metadata_lookup, read_registry
 
-        stored = _list_stored_devices(snapshot)
+        stored = list_stored_devices(snapshot)
         version = (get_registry_version(snapshot), stored)
         matcher = self._matcher
         if matcher is None or matcher.version != version:
@@ -48,7 +48,8 @@ class VisibleDevices:
         return matcher.select(limit)
 
 
-def _list_stored_devices(snapshot: InternalSnapshot) -> set[str]:
+def list_stored_devices(snapshot: InternalSnapshot) -> set[str]:
+    """Return the devices that have history."""
     from edgewater.protocol.streams import READINGS, READINGS_TEXT
     from edgewater_server.alarms.value_sources import is_stream
     from lake.tables.schema import STORED_HOURS
