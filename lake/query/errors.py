@@ -62,10 +62,9 @@ class QueryTooLargeError(RejectError):
 
 
 def build_timeout_error(limits: QueryLimits) -> QueryTimeoutError:
-    return QueryTimeoutError(
-        f"the query took longer than {limits.timeout_s:g} s; filter by device and time, aggregate, "
-        f"or allow more ({limits.timeout_option})"
-    )
+    # Most limits are fixed, as those of the console's pages are, so no option is named by default.
+    remedy = f", aggregate, or allow more ({limits.timeout_option})" if limits.timeout_option else ""
+    return QueryTimeoutError(f"the query took longer than {limits.timeout_s:g} s; filter by device and time{remedy}")
 
 
 def is_out_of_memory(reason: str) -> bool:

@@ -26,7 +26,7 @@ class QueryLimits:
     timeout_s: float | None = None
     memory_bytes: int | None = None
     threads: int | None = None
-    timeout_option: str = "--timeout-s, timeout_s="
+    timeout_option: str = ""
     memory_option: str = ""
     started_s: float | None = None
     cancel: threading.Event | None = None

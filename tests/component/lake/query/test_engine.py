@@ -280,7 +280,7 @@ def test_progress_bar_is_disabled(tmp_path: Path) -> None:
 
 
 def test_query_is_stopped_at_its_time_limit(snapshot: lake.Snapshot) -> None:
-    with pytest.raises(RejectError, match=r"took longer than 0\.2 s; filter by device and time"):
+    with pytest.raises(RejectError, match=r"took longer than 0\.2 s; filter by device and time$"):
         snapshot.query(_ENDLESS, timeout_s=0.2)
     assert len(snapshot.query("SELECT 1", timeout_s=DEADLINE_S)) == 1
 
