@@ -44,6 +44,8 @@ from .view import View
 __all__ = ["query_dashboard"]
 
 POINTS_MAX = 400
+TIMELINE_POINTS_MAX = 10_000
+"""For all timelines of a panel together, which is about 1 MB of JSON."""
 ALARMS_MAX = 50
 SQL_CHART_ROWS_MAX = 5000
 """Enough for LINES_MAX lines with a point at every `$step`."""
@@ -260,13 +262,16 @@ class _PanelReader:
         result = self._read_values(panel)
         items = {(item["device"], panel.reading): item for item in result["values"]}
         self._add_alarm_states(items)
+        points = TIMELINE_POINTS_MAX // max(1, len(items))
+        held_step = max(self.step, choose_step(self._end - self._start, points))
+
         held = [reading for reading in items if self._fleet.get_kind(*reading) == ReadingKind.STATE]
-        for reading, history in query_states(self._snapshot, Series(held), self._period, self.step).items():
+        for reading, history in query_states(self._snapshot, Series(held), self._period, held_step).items():
             items[reading]["history"] = history
 
         sampled = [item for item in result["values"] if "history" not in item]
         devices = [item["device"] for item in sampled]
-        step = max(self.step, STEP_MIN_S)
+        step = max(held_step, STEP_MIN_S)
         if devices:
             device_range = devices, self._start, self._end
             timelines = query_timelines(self._snapshot, device_range, step, panel.reading, LIMITS)

@@ -168,6 +168,14 @@ def test_state_that_raised_an_alarm_is_named_after_the_alarm_has_ended(page):
         assert {item["device"]: item["alarm_states"] for item in items} == {"oak-01": [], "oak-02": ["FAULT"]}
 
 
+def test_many_timelines_get_longer_steps_and_keep_their_durations(page, monkeypatch):
+    monkeypatch.setattr(panels, "TIMELINE_POINTS_MAX", 8)
+    shared = share(page, [{"kind": "state", "reading": "mode"}])
+    (panel,) = get(page, "oak", "dashboard-data", id=shared).json()["panels"]
+    history = by_device(panel["values"])["oak-02"]["history"]
+    assert (len(history["steps"]), dict(history["durations"])) == (4, {"RUN": 3540, "FAULT": 60})
+
+
 def test_failure_of_the_lake_is_not_quoted_to_a_customer(page, monkeypatch):
     def fail(*_):
         raise RetryError("cannot read elm.parquet")
