@@ -64,9 +64,6 @@ def restrict_alarms(
     """Yield redacted copies of those rows of the table of alarms that a viewer of the `visible` devices may see."""
     get_own_groups = cache(lambda: _list_own_groups(snapshot, visible))
     for row in rows:
-        if row["kind"] == RuleKind.BUILT_IN:
-            continue
-
         if row["device"]:
             is_visible = row["device"] in visible
         else:

@@ -51,6 +51,7 @@ def test_backup_of_a_running_stack_restores_each_row_exactly_once(
     try:
         running.start()
         set_password(directory, "anna", "plum kettle north")
+        set_password(directory, "oak", "plum kettle north", devices="site=oak")
         for count in (1, 2):
             rows = running.rows()
             until(lambda rows=rows: running.rows() > rows + 20, what="more rows")
@@ -73,7 +74,8 @@ def test_backup_of_a_running_stack_restores_each_row_exactly_once(
         gaps = commits.snapshot().query("SELECT device, rows, reason FROM skipped").dicts()
     assert gaps == [{"device": None, "rows": None, "reason": "restored"}]
     assert "more rows may be missing" in run(edgewater("lake", "status", "--dir", again), check=True).stdout
-    assert list(read_users(again)) == ["anna"]
+    assert list(read_users(again)) == ["anna", "oak"]
+    assert str(read_users(again)["oak"].limit) == "site=oak"
     assert len(list((again / "agent").glob("*/spool.sqlite"))) == 1
     restored = RunningStack(again, str(tmp_path / "busy.py"), "--mqtt-port", "0", "--http-port", "0")
     try:

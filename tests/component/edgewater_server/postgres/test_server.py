@@ -113,13 +113,15 @@ def test_connection_pool_signs_in_at_once_with_one_password_check(port, monkeypa
     assert len(checks) == 1
 
 
-@pytest.mark.parametrize("change", ["removed", "new password"])
+@pytest.mark.parametrize("change", ["removed", "new password", "limited"])
 def test_idle_and_busy_sessions_end_when_their_user_changes(port, tmp_path, change):
     with WireClient.sign_in(port) as idle, WireClient.sign_in(port) as busy:
         busy.send(query("BEGIN"), ENDLESS)
         busy.read_until_ready()
         if change == "removed":
             users.remove_user(tmp_path, port.user)
+        elif change == "limited":
+            users.set_limit(tmp_path, port.user, "site=oak")
         else:
             users.set_password(tmp_path, port.user, "another password")
         assert idle.read_until_ready() == ["FATAL 57P01", "closed"]

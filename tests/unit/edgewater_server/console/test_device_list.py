@@ -17,6 +17,7 @@ from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.latest_values import TEXT_CHARACTERS_MAX
 from edgewater_server.console.status_poller import StatusPoller
 from lake.commits import open_commits
+from lake.devices.registry import update_registry
 from lake.tables.aggregate import partials_from
 from lake.tables.schema import READINGS, READINGS_TEXT
 
@@ -103,3 +104,19 @@ def test_device_with_too_many_readings_gets_the_first_or_the_searched_ones(page,
     values = page.get("/api/values").json()
     assert ([*values["door"]], values["hot"]) == (["level", "note"], {"level": "sensor fault"})
     assert [*page.get("/api/values?q=door+state").json()["door"]] == ["level", "state"]
+
+
+@pytest.mark.parametrize(("sort", "expected"), [("id", "abc"), ("name", "cdb"), ("site", "dba")])
+def test_devices_are_sorted_before_the_list_is_cut_and_numbers_by_their_value(tmp_path, sort, expected):
+    registry = {
+        "a": {"name": "Pump 10", "site": "oak"},
+        "b": {"name": "pump 2", "site": "oak"},
+        "c": {"name": "Boiler"},
+        "d": {"site": "elm"},
+    }
+    with open_commits(tmp_path / "lake", create=True) as commits:
+        update_registry(commits, registry, START)
+    StatusFile(tmp_path / "run", "bridge").write(BridgeStatus(ready=True, state="running"))
+
+    result = device_list.DeviceListCache(tmp_path).search("", "", 3, sort)
+    assert [device["device"] for device in result["devices"]] == list(expected)

@@ -100,3 +100,14 @@ def test_damaged_record_of_checksums_accuses_no_file(tmp_path: Path) -> None:
     flip(tmp_path / "run" / "checksums", -10)
 
     assert start(tmp_path) == []
+
+
+def test_flipped_bit_in_the_limit_of_a_viewer_is_reported(tmp_path: Path) -> None:
+    users = tmp_path / "console-limited-users"
+    users.touch(0o600)
+    users.write_text("oak site=oak AAAA=\n")
+    os.utime(users, (1, 1))
+    assert start(tmp_path) == []
+
+    flip(users, 10)
+    assert start(tmp_path)
