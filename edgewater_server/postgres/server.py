@@ -1,7 +1,7 @@
 """Accept PostgreSQL clients, sign them in as users of the console, and serve each in a thread of its own.
 
 Guarantees: before a client has signed in, it can only cancel a query whose random key it knows. A session ends within
-about a second once its user is removed or gets a new password or role.
+about a second once its user is removed or gets a new password, role or limit.
 
 Limits: STARTING_MAX clients may be signing in, at most STARTING_PER_ADDRESS_MAX of them from one address, and each has
 STARTUP_TIMEOUT_S to send its password, which then waits for up to SIGN_IN_WAIT_S to be checked. SESSIONS_MAX clients

@@ -51,7 +51,7 @@ def _describe_problem(device: ListedDevice) -> OverviewProblem:
 
 def _restrict_delays(delays: Sequence[Delay], names: set[str]) -> list[Delay]:
     own = [delay for delay in delays if delay["device"] in names]
-    general = next((delay for delay in delays if not delay["device"]), None)
+    general = next((delay for delay in delays if not delay["device"] and not delay.get("only_results")), None)
     if general is None:
         return own
 
