@@ -553,5 +553,5 @@ async def _read_sql(request: Request) -> str:
 
 async def _build_error_response(request: Request, error: Exception) -> Response:
     if request.scope.get("limit") is not None and not may_reveal(error):
-        return conceal_error(request.scope, error)
+        return JSONResponse({"error": conceal_error(error)}, 503)
     return JSONResponse({"error": str(error)}, 503 if isinstance(error, RetryError) else 400)

@@ -41,6 +41,7 @@ from edgewater_server.ca.rate_limit import FailureRateLimiter
 from .access.routes import Audience, get_audience
 from .asgi_types import App, Message, Receive, Send
 from .audit import AuditLog
+from .json_response import send_json
 from .proxy import ProxyConfig, looks_forwarded
 from .sessions import LIFETIME_S, ConsoleSession, SessionStore
 from .users import NO_USERS_LEFT, ConsoleUser, ConsoleUsers, verify_password
@@ -125,7 +126,7 @@ class Authenticator:
         elif not get_required_role(scope["method"], path):
             await app(scope, receive, send)
         elif path == "/" or path.endswith(".html"):
-            await _send_json(send, 303, {}, ("location", _format_sign_in_location(scope)))
+            await send_json(send, 303, {}, ("location", _format_sign_in_location(scope)))
         else:
             await _send_error(scope, send, 401, self._explain_refusal("sign in first"))
 
@@ -153,7 +154,7 @@ class Authenticator:
             self._audit.record_refusal(f"{user} at {address}: {method} {path} was refused to a viewer")
             await _send_error(scope, send, 403, "viewers cannot make changes; ask an editor")
         elif path == "/api/me":
-            await _send_json(send, 200, _describe_user(session, account))
+            await send_json(send, 200, _describe_user(session, account))
         elif is_change:
             await self._audit.serve_change(app, scope, receive, self._wrap_send(token, send), address)
         else:
@@ -260,14 +261,14 @@ class Authenticator:
             self._sessions.end(token)
             if session:
                 self._audit.record_sign_out(session.name, address)
-            await _send_json(send, 200, {}, ("set-cookie", self._format_cookie(scope, "", 0)))
+            await send_json(send, 200, {}, ("set-cookie", self._format_cookie(scope, "", 0)))
             return
         if scope["method"] != "POST":
-            await _send_json(send, 405, {"error": "POST signs in, DELETE signs out"})
+            await send_json(send, 405, {"error": "POST signs in, DELETE signs out"})
             return
         credentials = await _read_credentials(receive)
         if credentials is None:
-            await _send_json(send, 400, {"error": 'to sign in send JSON: {"name": ..., "password": ...}'})
+            await send_json(send, 400, {"error": 'to sign in send JSON: {"name": ..., "password": ...}'})
             return
 
         new_token = secrets.token_urlsafe(32)
@@ -275,7 +276,7 @@ class Authenticator:
         self._sessions.end(token)
         self._audit.record_sign_in(session.name, address, "browser")
         cookie = self._format_cookie(scope, new_token, int(LIFETIME_S))
-        await _send_json(send, 200, _describe_user(session, self._get_user(session)), ("set-cookie", cookie))
+        await send_json(send, 200, _describe_user(session, self._get_user(session)), ("set-cookie", cookie))
 
     def _format_cookie(self, scope: Message, token: str, life_s: int) -> str:
         url = self.proxy.find_public_url(scope)
@@ -319,7 +320,7 @@ def _describe_user(session: ConsoleSession | None, user: ConsoleUser) -> dict[st
 
 async def _refuse_limited_viewer(scope: Message, send: Send) -> None:
     if scope["method"] == "GET" and scope["path"].endswith(".html"):
-        await _send_json(send, 303, {}, ("location", "./"))
+        await send_json(send, 303, {}, ("location", "./"))
     else:
         await _send_error(scope, send, 403, _LIMITED)
 
@@ -351,17 +352,4 @@ async def _read_credentials(receive: Receive) -> _Credentials | None:
 async def _send_error(scope: Message, send: Send, status: int, message: str) -> None:
     should_challenge = status == 401 and _allows_basic_auth(scope["path"])
     headers = [("www-authenticate", 'Basic realm="Edgewater", charset="UTF-8"')] if should_challenge else []
-    await _send_json(send, status, {"error": message}, *headers)
-
-
-async def _send_json(send: Send, status: int, document: dict[str, Any], *headers: tuple[str, str]) -> None:
-    body = json.dumps(document).encode()
-    all_headers = [("content-type", "application/json"), ("content-length", str(len(body))), *headers]
-    await send(
-        {
-            "type": "http.response.start",
-            "status": status,
-            "headers": [(name.encode(), value.encode("latin-1")) for name, value in all_headers],
-        }
-    )
-    await send({"type": "http.response.body", "body": body})
+    await send_json(send, status, {"error": message}, *headers)

@@ -10,13 +10,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-
-from starlette.concurrency import run_in_threadpool
-from starlette.responses import JSONResponse, Response
 
 from edgewater.errors import EdgewaterError, LimitError, RejectError
 from edgewater_server.console.asgi_types import App, Message, Receive, Send
+from edgewater_server.console.json_response import send_json
 
 from .visible_devices import VisibleDevices
 
@@ -41,6 +40,8 @@ class LimitedViewerMiddleware:
     def __init__(self, app: App, visible: VisibleDevices) -> None:
         self._app = app
         self._visible = visible
+        # While the lake is slow, these must not take the threads that verify passwords.
+        self._threads = ThreadPoolExecutor(2 * RUNNING_MAX, "visible-devices")
         self._queues: dict[tuple[str, bool], _RequestQueue] = {}
 
     async def __call__(self, scope: Message, receive: Receive, send: Send) -> None:
@@ -60,7 +61,7 @@ class LimitedViewerMiddleware:
         queue = self._queues.setdefault(key, _RequestQueue(asyncio.Semaphore(running_max)))
         if queue.pending >= pending_max:
             message = f"this account has {queue.pending} unfinished requests; close some pages, or try again later"
-            await JSONResponse({"error": message}, 429)(scope, receive, send)
+            await send_json(send, 429, {"error": message})
             return
 
         queue.pending += 1
@@ -74,9 +75,9 @@ class LimitedViewerMiddleware:
 
     async def _serve(self, scope: Message, receive: Receive, send: Send) -> None:
         try:
-            scope["visible"] = await run_in_threadpool(self._visible.select, scope["limit"])
+            scope["visible"] = await asyncio.wrap_future(self._threads.submit(self._visible.select, scope["limit"]))
         except EdgewaterError as error:
-            await conceal_error(scope, error)(scope, receive, send)
+            await send_json(send, 503, {"error": conceal_error(error)})
         else:
             await self._app(scope, receive, send)
 
@@ -86,7 +87,7 @@ def may_reveal(error: Exception) -> bool:
     return type(error) in (RejectError, LimitError)
 
 
-def conceal_error(scope: Message, error: Exception) -> Response:
-    """Log a failure of the server, which may name files and others' data, and return a limited viewer's response."""
-    log.warning("%s failed for %s: %s", scope["path"], scope["user"], error)
-    return JSONResponse({"error": "the data cannot be read now; try again later, or choose a shorter time range"}, 503)
+def conceal_error(error: Exception) -> str:
+    """Log a failure of the server, which may name files and others' data, and return a limited viewer's message."""
+    log.warning("a request of a limited viewer failed: %s", error)
+    return "the data cannot be read now; try again later, or choose a shorter time range"

@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-import logging
-
 from edgewater.errors import EdgewaterError, RejectError
-from edgewater_server.console.access.middleware import may_reveal
+from edgewater_server.console.access.middleware import conceal_error, may_reveal
 
 __all__ = ["StaleRevisionError", "UnknownDashboardError", "describe_panel_error"]
-
-log = logging.getLogger("edgewater.console")
 
 
 class UnknownDashboardError(RejectError):
@@ -24,6 +20,4 @@ def describe_panel_error(error: EdgewaterError, *, is_limited: bool) -> str:
     """Return what a failed panel says. A limited viewer gets no message that may name files or others' data."""
     if not is_limited or may_reveal(error):
         return str(error)
-
-    log.warning("a panel failed for a limited viewer: %s", error)
-    return "the data cannot be read now; try again later, or choose a shorter time range"
+    return conceal_error(error)

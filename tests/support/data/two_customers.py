@@ -99,6 +99,7 @@ def _make_stream(rows: list[dict[str, Any]]) -> pa.Table:
 
 def _make_alarms(other: str, has_zebra: bool) -> pa.Table:
     value = _MARKED_VALUE if has_zebra else 0.0
+    queried = "mode" if has_zebra else ""
     private = {"note": other, "told": other, "confirmed_by": other, "site": other}
     alarms: list[dict[str, Any]] = [
         {"kind": "limit", "device": "oak-1", "reading": "level", "text": "Freezer is too full", **private},
@@ -106,7 +107,7 @@ def _make_alarms(other: str, has_zebra: bool) -> pa.Table:
         {"kind": "silence", "site": "oak", "subject": "Site oak: silent", "text": "Site oak: silent"},
         {"kind": "silence", "device": "oak-1", "reading": f"oak-1~{other}", "text": other},
         {"kind": "problem", "device": "oak-1", "reading": other, "text": other, "subject": other},
-        {"kind": "asked", "device": "oak-1", "reading": "mode", "text": other, "value": value},
+        {"kind": "asked", "device": "oak-1", "reading": queried, "text": other, "value": value},
     ]
     if has_zebra:
         foreign: list[dict[str, Any]] = [

@@ -28,7 +28,7 @@ from edgewater_server.console import device_list
 from edgewater_server.console.access.routes import LIMITED_PAGES, ROUTES, Audience
 from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.auth import Authenticator
-from edgewater_server.console.dashboards import pacing
+from edgewater_server.console.dashboards import fleet_summary, pacing
 from edgewater_server.console.status_poller import StatusPoller
 from edgewater_server.console.users import ConsoleUsers, set_password
 from lake.commits import open_commits
@@ -162,9 +162,10 @@ def serve(directory: Path, *, has_zebra: bool) -> Iterator[Server]:
 
 
 @pytest.fixture(scope="module", autouse=True)
-def _lasting_caches() -> Iterator[None]:
+def _settings() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(password_files, "_SCRYPT_MEMORY", {"n": 2, "r": 1})
+        patch.setattr(fleet_summary, "NAMES_MAX", 4)  # oak has as many readings.
         for name in ("PAUSE_MIN_S", "PAUSE_MAX_S"):
             patch.setattr(pacing, name, 3600)
         for name in ("CACHE_TTL_S", "CACHE_TTL_MAX_S"):
@@ -211,9 +212,10 @@ def test_sign_in_of_the_postgres_port_is_refused(server: Server) -> None:
 @pytest.mark.parametrize("path", QUERIES)
 def test_answers_reveal_nothing_of_another_customer(server: Server, server_without_zebra: Server, path: str) -> None:
     # The other users go first, to warm the caches.
-    server.read("zebra", path, QUERIES[path][0])
+    for user in ("zebra", "admin"):
+        server.read(user, path, QUERIES[path][0])
+
     for query in QUERIES[path]:
-        server.read("admin", path, query)
         status, text = server.read("oak", path, query)
         assert not find_marks(text, query), query
 
@@ -245,6 +247,7 @@ def test_answers_reveal_nothing_of_another_customer(server: Server, server_witho
         ("/api/alarms", "", "Site oak: silent"),
         ("/api/current-values", "", "Freezer"),
         ("/api/dashboard-data", "id=Plain", "Freezer is too full"),
+        ("/api/dashboard-data", "id=Plain", '"labels": []'),
         ("/api/download", "format=xlsx", "oak-1~meter"),
     ],
 )
@@ -262,7 +265,7 @@ def test_each_customer_gets_their_own_data(server: Server, path: str, query: str
         ("access.visible_devices.VisibleDevices.select", "/api/devices", ""),
         ("device_history.query_series", "/api/series", "device=oak-1"),
         ("dashboards.panels._PanelReader._read_values", "/api/dashboard-data", "id=Plain&rows=7"),
-        ("dashboards.panels.query_dashboard", "/api/dashboard-data", "id=Plain&rows=8&panels=0"),
+        ("dashboards.panels._PanelReader.read", "/api/dashboard-data", "id=Plain&rows=8&panels=0"),
     ],
 )
 def test_failure_of_the_lake_names_no_file(
