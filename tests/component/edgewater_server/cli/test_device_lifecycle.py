@@ -15,6 +15,7 @@ from edgewater.tls.join_token import JoinToken
 from edgewater_server.ca.local_certificates import CertificateFolders
 from edgewater_server.ca.sensor_passwords import PASSWORDS, add_sensor, read_sensors
 from edgewater_server.ca.x509 import generate_key
+from edgewater_server.console.users import set_password
 from lake.devices.registry import update_registry
 from stream_jobs.presence.expectations import read_expectations
 from tests.component.edgewater_server.alarms import test_service as alarms
@@ -102,6 +103,12 @@ def test_replace_admits_one_new_machine_under_the_name_and_ends_its_retirement(
         site.ca.authority.enroll(secret, request_for(generate_key()), site.ca.now_s, "pump-7")
     assert site.describe() == (3, "yes")
     assert read_expectations(site.directory / "run").retired_us == {}
+
+
+def test_replace_warns_that_a_customer_will_see_the_new_hardware(site: Site, capsys: pytest.CaptureFixture) -> None:
+    set_password(site.directory, "oak", "three unrelated words", devices="pump-7")
+    assert site.run("replace", "pump-7", "--yes") == 0
+    assert "continues the history of pump-7, which oak can see" in capsys.readouterr().err
 
 
 def test_retirement_ends_open_alarms_and_raises_no_new_ones(tmp_path: Path) -> None:
