@@ -56,3 +56,19 @@ test("a URL without a usable range has none, and a zoom lasts at least ten minut
   }
   assert.deepEqual(zoomRange({ from: 1000, to: 1002 }), { from: 701, to: 1301 });
 });
+
+test("last month is a calendar month of the zone, also over a change of the clocks or of the year", () => {
+  const range = parseRange(new URLSearchParams("month=last"));
+  assert.deepEqual(resolveRange(range, at("2026-04-01T00:30+02:00"), BERLIN), {
+    from: at("2026-03-01T00:00+01:00"),
+    to: at("2026-04-01T00:00+02:00"),
+  });
+  assert.equal(resolveRange(range, at("2026-01-31T12:00Z"), BERLIN).from, at("2025-12-01T00:00+01:00"));
+});
+
+test("steps go from month to month whatever their lengths, and lead back to this month", () => {
+  const step = (range, direction) => stepRange(range, direction, at("2028-04-30T12:00Z"), BERLIN);
+  const february = step({ month: "last" }, -1);
+  assert.deepEqual(february, { from: at("2028-02-01T00:00+01:00"), to: at("2028-03-01T00:00+01:00") });
+  assert.deepEqual(step(step(february, 1), 1), { month: "this" });
+});

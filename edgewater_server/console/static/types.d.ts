@@ -3,7 +3,7 @@
 
 declare var preactHooks: typeof import("preact/hooks");
 declare var htm: { bind(h: typeof preact.h): (strings: TemplateStringsArray, ...values: unknown[]) => Children };
-declare var consoleSettings: { timezone: string | null } | undefined;
+declare var consoleSettings: { timezone: string | null; limited?: boolean; pages?: string[] } | undefined;
 
 type Children = import("preact").ComponentChildren;
 type InputEventOf<T extends Element> = Event & { currentTarget: T };
@@ -12,6 +12,7 @@ declare namespace Api {
   interface User {
     user: string | null;
     role: "look" | "change";
+    limited?: boolean;
   }
 
   // The overview
@@ -60,7 +61,7 @@ declare namespace Api {
     notes: { text: string }[];
     alarm_rules: number;
     alarms_open: number;
-    open_alarms: { alarm: number; severity: string; device: string; text: string }[];
+    open_alarms: { alarm: number; severity: string; device: string; text: string; rule?: string }[];
     has_lake: boolean;
     devices: Record<
       "known" | "silent" | "with_problem" | "with_stuck_call" | "with_backlog" | "backlog_batches",
@@ -182,6 +183,7 @@ declare namespace Api {
     durations: Durations;
     unknown_s: number;
     is_numeric: boolean;
+    alarm_states?: string[];
   }
   interface CountersAndStates extends Grid {
     counters: (ColumnDetails & Counter)[];
@@ -193,6 +195,7 @@ declare namespace Api {
 
   interface Alarm {
     alarm: number;
+    rule: string | null;
     state: string;
     severity: string | null;
     text: string | null;
@@ -281,6 +284,7 @@ declare namespace Api {
     device: string;
     site: string;
     devices?: string;
+    shared?: boolean;
     panels: Panel[];
   }
   interface StoredDashboard {
@@ -293,6 +297,7 @@ declare namespace Api {
     revision: number;
     name: string;
     panels: number;
+    shared: boolean;
     changed_at: number;
     changed_by: string;
     error: string;
@@ -315,6 +320,7 @@ declare namespace Api {
     alarm?: { rule: string | null; severity: string | null; is_other: boolean };
     timeline?: StateBucket[];
     history?: StateHistory;
+    alarm_states?: string[];
   }
   /** `urgent` counts all that are in alarm or out of limits, shown or not. */
   interface Cut {

@@ -299,7 +299,7 @@ def test_viewer_can_look_but_gets_no_controls_that_change_anything(browser: Brow
     click(browser, ".boards h2 a")
     wait_for_text(browser, "#board", "71.5")
     wait_for_text(browser, ".who", "anna")
-    assert browser.value("$('#viewing').innerText.split('\\n')") == ["Wall display", "Share"]
+    assert browser.value("$('#viewing').innerText.split('\\n')") == ["Wall display", "Download", "Share"]
 
 
 def test_text_stays_text_and_a_failing_panel_leaves_the_others_on_every_screen(

@@ -119,7 +119,8 @@ def list_violations(browser):
 def test_pages_and_dialogs_pass_the_checks_of_axe_core(browser, stack, board, size, theme):
     requires("node-modules")
     found = {page: list_violations(browser) for page in visit_pages(browser, stack, board, size, theme)}
-    for within, button in (("#steps", "Dates"), ("#viewing", "Share"), ("#controls", "Devices")):
+    dialogs = [("#steps", "Dates"), ("#viewing", "Download"), ("#viewing", "Share"), ("#controls", "Devices")]
+    for within, button in dialogs:
         choose(browser, within, button)
         found[button] = list_violations(browser)
         browser.value("$('dialog').close()")

@@ -1,6 +1,7 @@
 // The alarms page: open, acknowledged and ended alarms, who was notified, and the rules.
 
 import { get, submit } from "../shared/api.js";
+import { isLimited } from "../shared/audience.js";
 import { StackCommand, withDirectory } from "../shared/commands.js";
 import { Button, Choice, ErrorNotice } from "../shared/controls.js";
 import { useRequest } from "../shared/hooks.js";
@@ -10,7 +11,7 @@ import { showPage } from "../shared/page.js";
 import { html } from "../shared/preact.js";
 import { useIsEditor, useNoAlarmText } from "../shared/status.js";
 import { hiddenHeading, Table } from "../shared/table.js";
-import { moment, onPhone, safeText, severityMark, soft } from "../shared/text.js";
+import { alarmText, moment, onPhone, safeText, severityMark, soft } from "../shared/text.js";
 import { now } from "../shared/time.js";
 import { buildUrl, changeUrl, getDeviceUrl, useUrlParams } from "../shared/url.js";
 
@@ -18,7 +19,7 @@ import { buildUrl, changeUrl, getDeviceUrl, useUrlParams } from "../shared/url.j
 /** @typedef {keyof typeof TABS} Tab */
 
 const TABS = {
-  open: { name: "Open", empty: "No alarm needs to be acknowledged." },
+  open: { name: "Open", empty: isLimited ? "None." : "No alarm needs to be acknowledged." },
   confirmed: { name: "Acknowledged", empty: "None." },
   ended: { name: "Ended", empty: "None in the last 30 days." },
 };
@@ -59,14 +60,14 @@ function getTab(alarm) {
 }
 
 /** @param {Api.Alarm} alarm */
-function alarmLink({ device, site, state, severity, text }) {
+function alarmLink({ device, site, state, severity, rule, text }) {
   const siteUrl = site ? buildUrl("devices.html", { q: site }) : "./";
-  const link = html`<a href=${device ? getDeviceUrl(device) : siteUrl}>${safeText(text)}</a>`;
+  const link = html`<a href=${device ? getDeviceUrl(device) : siteUrl}>${alarmText({ rule, text })}</a>`;
   return html`<span class="line">${state === "raised" && severityMark(severity)}${link}</span>`;
 }
 
 /** @type {Column<Api.Alarm>[]} */
-const COLUMNS = [
+const ALL_COLUMNS = [
   { heading: "No.", isShort: true, cell: (alarm) => alarm.alarm },
   { heading: "Alarm", slot: "top-left", cell: alarmLink },
   { heading: "Site", cell: (alarm) => safeText(alarm.site) },
@@ -78,6 +79,7 @@ const COLUMNS = [
       soft([onPhone("notified "), safeText(alarm.told || "nobody"), parseTime(alarm.muted_until) > now() && ", muted"]),
   },
 ];
+const COLUMNS = ALL_COLUMNS.filter(({ heading }) => !isLimited || heading === "Alarm" || heading === "Since");
 
 /** @param {{ alarm: Api.Alarm, actions: (typeof CLOSE)[], onChanged: () => void }} props */
 function Actions({ alarm: { alarm }, actions, onChanged }) {
@@ -108,6 +110,9 @@ function buildColumns(tab, onChanged) {
       state === "ended" ? formatDuration(parseTime(until) - parseTime(since)) : "retracted";
     return [...COLUMNS, { heading: "Duration", slot: "bottom-right", cell: describe }];
   }
+  if (isLimited) {
+    return COLUMNS;
+  }
   const actions = tab === "open" ? [ACKNOWLEDGE, MUTE, CLOSE] : [CLOSE];
   /** @type {Column<Api.Alarm>} */
   const actionColumn = {
@@ -132,7 +137,8 @@ function AlarmList({ answer: { alarms, more }, onChanged }) {
   const tab = tabs.find((key) => key === requested) ?? "open";
   const listIn = (/** @type {Tab} */ key) => alarms.filter((alarm) => getTab(alarm) === key);
   const rows = listIn(tab);
-  const showsCommand = !useIsEditor() && tab === "open" && rows.length > 0;
+  const advice = isLimited ? "A device's page has its own." : "The table edgewater_alarms has all.";
+  const showsCommand = !useIsEditor() && !isLimited && tab === "open" && rows.length > 0;
   return html`
     <${Choice}
       id="which"
@@ -150,7 +156,7 @@ function AlarmList({ answer: { alarms, more }, onChanged }) {
         getKey=${(/** @type {Api.Alarm} */ alarm) => alarm.alarm}
         empty=${TABS[tab].empty}
       />
-      ${more && html`<p class="soft">Showing the first ${alarms.length}. The table edgewater_alarms has all.</p>`}
+      ${more && html`<p class="soft">Showing the first ${alarms.length}. ${advice}</p>`}
       ${showsCommand && html`<${StackCommand} text="edgewater alarms ack ${rows[0].alarm}" />`}
     </section>
   `;
@@ -182,7 +188,7 @@ function Title({ answer: { judged, alarms } }) {
   const open = tabs.filter((tab) => tab === "open").length;
   const acknowledged = tabs.filter((tab) => tab === "confirmed").length;
   if (!judged) {
-    return "The alarms service is not running";
+    return isLimited ? "Alarms are not being checked" : "The alarms service is not running";
   }
   if (open) {
     const total = countOf(open + acknowledged, "open alarm");
@@ -208,7 +214,7 @@ function AlarmsPage() {
     <h1 id="title"><${Title} answer=${answer} /></h1>
     ${answer.judged && answer.failing_receivers.length > 0 && failingReceivers}
     ${(answer.judged || answer.alarms.length > 0) && html`<${AlarmList} answer=${answer} onChanged=${reload} />`}
-    <section id="rules"><h2>Rules</h2><${Rules} answer=${answer} /></section>
+    ${!isLimited && html`<section id="rules"><h2>Rules</h2><${Rules} answer=${answer} /></section>`}
   `;
 }
 

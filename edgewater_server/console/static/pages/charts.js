@@ -1,6 +1,7 @@
 // The charts page: one plot for each reading name, for any devices and time range. The URL holds the whole selection.
 
 import { get } from "../shared/api.js";
+import { isLimited } from "../shared/audience.js";
 import { Button, ErrorNotice, handleSubmit, handleValue, Warnings } from "../shared/controls.js";
 import { useRequest } from "../shared/hooks.js";
 import { getValueAt, lineFromBuckets, mergeBuckets, NO_BUCKETS } from "../shared/lines.js";
@@ -20,7 +21,7 @@ import {
 import { listDeviceDelays, useOverview } from "../shared/status.js";
 import { hiddenHeading, Table } from "../shared/table.js";
 import { deviceLink, onPhone, safeText, soft } from "../shared/text.js";
-import { explainChart } from "../shared/time.js";
+import { explainChart, zone } from "../shared/time.js";
 import { parseRange } from "../shared/time_range.js";
 import { changeUrl, useUrlParams } from "../shared/url.js";
 
@@ -56,7 +57,7 @@ function nameReading({ device, name }) {
  * @returns {Promise<Charts>}
  */
 async function loadCharts(readings, range) {
-  const common = Object.entries({ ...resolveNow(range), points: clamp(innerWidth, 100, 800) });
+  const common = Object.entries({ ...resolveNow(range), zone, points: clamp(innerWidth, 100, 800) });
   const devices = [...new Set(readings.map(({ device }) => device))];
   /** @type {Api.Series[]} */
   const answers = await Promise.all(
@@ -221,7 +222,7 @@ function ChartsPage() {
     chooseReadings(readings.filter((other) => nameReading(other) !== nameReading(removed)));
   const hint =
     list.data?.count === 0 && !typed
-      ? html`No device has sent anything yet. <a href="./">Show the first steps</a>`
+      ? html`No device has sent anything yet. ${!isLimited && html`<a href="./">Show the first steps</a>`}`
       : "No line yet. Add a reading below.";
   return html`
     <div class="top"><h1>Charts</h1><p class="soft" id="span">${describeRange(range)}</p></div>

@@ -1,6 +1,7 @@
 // The list of dashboards. Editors can also import, duplicate and delete them here.
 
 import { get, submit } from "../shared/api.js";
+import { isLimited } from "../shared/audience.js";
 import { Button, Confirmation, ErrorNotice, handleFiles } from "../shared/controls.js";
 import { nameCopy } from "../shared/dashboard_documents.js";
 import { useRequest } from "../shared/hooks.js";
@@ -46,7 +47,10 @@ function EditorActions({ item: { id, name, revision, error }, onChanged }) {
     attempt("The dashboard was not duplicated.", async () => {
       /** @type {Api.StoredDashboard} */
       const { dashboard } = await get("dashboard", { id });
-      await submit("save-dashboard", { dashboard: { ...dashboard, name: nameCopy(dashboard.name) } });
+      // A copy is a draft, which customers should not see yet.
+      await submit("save-dashboard", {
+        dashboard: { ...dashboard, name: nameCopy(dashboard.name), shared: undefined },
+      });
       showToast("Duplicated");
       onChanged();
     });
@@ -77,10 +81,14 @@ function Card({ item, onChanged }) {
   const { id, name, error, panels, changed_at: changedAt, changed_by: user } = item;
   const facts = [countOf(panels, "panel"), ", saved ", moment(changedAt), user && [" by ", safeText(user)]];
   const exportUrl = buildUrl("api/dashboard-export", { id });
+  if (isLimited) {
+    return html`<li><h2><a href=${getDashboardUrl(id)}>${safeText(name)}</a></h2><p class="soft">${facts}</p></li>`;
+  }
   return html`
     <li>
       <h2>${error ? safeText(name) : html`<a href=${getDashboardUrl(id)}>${safeText(name)}</a>`}</h2>
       <p class=${error ? "bad" : "soft"}>${error ? safeText(error) : facts}</p>
+      ${item.shared && html`<p>Shared with customers</p>`}
       <div class="bar">
         <a class="button plain" href=${exportUrl} download="" aria-label="Export ${name}">Export</a>
         ${useIsEditor() && html`<${EditorActions} item=${item} onChanged=${onChanged} />`}
@@ -96,10 +104,11 @@ function DashboardsPage() {
   const isEditor = useIsEditor();
   const cards = data?.dashboards.map((item) => html`<${Card} key=${item.id} item=${item} onChanged=${reload} />`);
   const advice = isEditor ? "Create one, or import one from a file." : "A user with the role editor can create one.";
+  const explanation = `A dashboard is a saved page of charts, current values, SQL results and alarms. ${advice}`;
   const emptyNote = html`
     <div class="empty">
       <h2>No dashboards yet</h2>
-      <p class="soft">A dashboard is a saved page of charts, current values, SQL results and alarms. ${advice}</p>
+      <p class="soft">${isLimited ? "None has been shared with you." : explanation}</p>
     </div>
   `;
   return html`

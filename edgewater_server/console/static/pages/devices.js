@@ -2,6 +2,7 @@
 
 import { AddDevice } from "../shared/add_device.js";
 import { get } from "../shared/api.js";
+import { isLimited } from "../shared/audience.js";
 import { Button, Choice, ErrorNotice, handleValue, moveFocusByArrow, Warnings } from "../shared/controls.js";
 import { useRequest, useWindowEvent } from "../shared/hooks.js";
 import { countOf, formatDuration, formatFixed } from "../shared/numbers.js";
@@ -19,6 +20,12 @@ const STATES = [
   ["", "All"],
   ["trouble", "Needs attention"],
   ["silent", "Silent"],
+];
+const ORDERS = [
+  ["", "Problems first"],
+  ["name", "By name"],
+  ["site", "By site"],
+  ["id", "By id"],
 ];
 const ROWS_STEP = 100;
 const ROWS_MAX = 1000;
@@ -81,7 +88,7 @@ function keepOrder(devices, places) {
 }
 
 /**
- * @param {"q" | "state"} key
+ * @param {"q" | "state" | "sort"} key
  * @param {string} value
  */
 function setFilter(key, value) {
@@ -113,15 +120,16 @@ function DevicesPage() {
   const params = useUrlParams();
   const text = params.get("q") ?? "";
   const state = STATES.find(([key]) => key === params.get("state"))?.[0] ?? "";
+  const sort = ORDERS.find(([key]) => key === params.get("sort"))?.[0] ?? "";
   const [rows, setRows] = useState(ROWS_STEP);
-  const filter = { q: text.trim(), state, rows };
-  const dependencies = Object.values(filter);
+  const filter = { q: text.trim(), state, rows, ...(sort && { sort }) };
+  const dependencies = [JSON.stringify(filter)];
   const places = useMemo(() => new Map(), dependencies);
 
   /** @type {() => Promise<Api.DeviceList & { q: string }>} */
   const loadList = async () => {
     const found = await get("devices", filter);
-    return { ...found, q: filter.q, devices: keepOrder(found.devices, places) };
+    return { ...found, q: filter.q, devices: sort ? found.devices : keepOrder(found.devices, places) };
   };
   const { data: list, error, reload } = useRequest(loadList, dependencies, { refreshS: 10 });
   /** @type {() => Promise<LatestValues>} */
@@ -130,6 +138,9 @@ function DevicesPage() {
   useWindowEvent("keydown", (event) => moveFocusByArrow(event, document.querySelectorAll("#filter input, #list td a")));
 
   if (list && !list.q && !text && !list.states[""]) {
+    if (isLimited) {
+      return html`<h1>Devices</h1><p class="soft">None of your devices has sent anything yet.</p>`;
+    }
     return html`
       <h1>Devices</h1>
       <section id="start">
@@ -154,6 +165,9 @@ function DevicesPage() {
         value=${text}
         onInput=${handleValue((value) => setFilter("q", value))}
       />
+      <select id="sort" aria-label="Order" value=${sort} onChange=${handleValue((value) => setFilter("sort", value))}>
+        ${ORDERS.map(([key, name]) => html`<option value=${key}>${name}</option>`)}
+      </select>
       <span class="soft end" role="status">${list?.q && countOf(list.count, "device")}</span>
     </div>
     <section id="list">
@@ -168,7 +182,7 @@ function DevicesPage() {
       ${values.error && html`<p class="bad">The last values could not be loaded. ${values.error.message}</p>`}
       ${list && html`<${DeviceTable} list=${list} hasQuery=${!!list.q} values=${values.data ?? {}} onMore=${onMore} />`}
     </section>
-    <details id="add-device"><summary>Add a device</summary><${AddDevice} /></details>
+    ${!isLimited && html`<details id="add-device"><summary>Add a device</summary><${AddDevice} /></details>`}
   `;
 }
 

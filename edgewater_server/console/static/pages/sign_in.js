@@ -48,7 +48,10 @@ function SignInForm({ firstProblem }) {
       <div class="bar">
         <button class="main" disabled=${isSending}>${isSending ? "Signing in…" : "Sign in"}</button>
       </div>
-      <p class="soft small">No password? Set one on the server: <code>edgewater console password NAME</code></p>
+      <details class="soft small">
+        <summary>No password? Ask whoever runs this server.</summary>
+        <p>They can set one with <code>edgewater console password NAME</code>.</p>
+      </details>
     </form>
   `;
 }
@@ -64,8 +67,8 @@ function SignedIn({ user }) {
       location.reload();
     }
   };
-  const rights =
-    user.role === "look" ? "a viewer: you can read and run queries" : "an editor: you can also make changes";
+  const viewerRights = user.limited ? "see your devices and download their readings" : "read and run queries";
+  const rights = user.role === "look" ? `a viewer: you can ${viewerRights}` : "an editor: you can also make changes";
   return html`
     <section id="out">
       ${problem ? html`<p class="notice bad" role="alert">${problem}</p>` : html`<p>You are ${rights}.</p>`}

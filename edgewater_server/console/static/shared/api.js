@@ -1,5 +1,6 @@
 // Requests to the console's API.
 
+import { isLimited } from "./audience.js";
 import { Store } from "./store.js";
 import { buildUrl } from "./url.js";
 
@@ -84,7 +85,8 @@ function goToSignIn() {
  */
 export async function send(path, params, options) {
   const response = await fetch(buildUrl(`api/${path}`, params), options).catch((error) => {
-    throw explainFailure(error, "The console is not responding. Check that `edgewater up` is running.");
+    const advice = isLimited ? "Check your connection." : "Check that `edgewater up` is running.";
+    throw explainFailure(error, `The console is not responding. ${advice}`);
   });
   if (response.ok) {
     return response;
@@ -93,7 +95,8 @@ export async function send(path, params, options) {
     goToSignIn();
   }
   const { error } = await response.json().catch(() => ({})); // A proxy's error page is not JSON.
-  throw new ApiError(error || `The console failed (${response.status}); see its log: edgewater logs`, response.status);
+  const advice = isLimited ? "try again later." : "see its log: edgewater logs";
+  throw new ApiError(error || `The console failed (${response.status}); ${advice}`, response.status);
 }
 
 /**
@@ -155,6 +158,17 @@ export function submit(action, body) {
 export async function download(fileName, path, body) {
   const receive = async () => (await send(path, {}, describePost(body))).blob().catch(throwCutOff);
   saveFile(fileName, await whileLoading(receive()));
+}
+
+/**
+ * Save the answer to a GET under the name that the server gives it. A plain link could not show an error.
+ * @param {string} path
+ * @param {Params} params
+ */
+export async function downloadAttachment(path, params) {
+  const response = await whileLoading(send(path, params, {}));
+  const [, fileName = path] = /filename="?([^";]+)/.exec(response.headers.get("content-disposition") ?? "") ?? [];
+  saveFile(fileName, await whileLoading(response.blob().catch(throwCutOff)));
 }
 
 /**

@@ -51,6 +51,17 @@ export function getStartOfDay(at, zone, days = 0) {
 }
 
 /**
+ * Return the start of the month of `at`, or of the month that is `months` later.
+ * @param {number} at
+ * @param {string} zone
+ */
+export function getStartOfMonth(at, zone, months = 0) {
+  const local = new Date((at + getOffset(at, zone)) * 1000);
+  const first = new Date(Date.UTC(local.getUTCFullYear(), local.getUTCMonth() + months));
+  return fromWallClock(first.toISOString().slice(0, 16), zone);
+}
+
+/**
  * Return by how many seconds the zone's clocks are ahead of UTC.
  * @param {number} at
  * @param {string} zone

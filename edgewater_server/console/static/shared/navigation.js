@@ -1,5 +1,6 @@
 // The links to the pages: a side bar, or on a phone a bar at the bottom.
 
+import { canOpen } from "./audience.js";
 import { Button, handleValue } from "./controls.js";
 import { useNow } from "./hooks.js";
 import { formatFixed } from "./numbers.js";
@@ -12,7 +13,7 @@ import { formatSecond, zone } from "./time.js";
 /** @typedef {{ title: string, href: string, pages: string[] }} Link */
 
 /** @type {Link[]} */
-export const LINKS = [
+const ALL_LINKS = [
   { title: "Overview", href: "./", pages: ["index"] },
   { title: "Devices", href: "devices.html", pages: ["devices", "device"] },
   { title: "Alarms", href: "alarms.html", pages: ["alarms"] },
@@ -24,6 +25,7 @@ export const LINKS = [
   { title: "Calls", href: "calls.html", pages: ["calls"] },
   { title: "Import", href: "import.html", pages: ["import"] },
 ];
+export const LINKS = ALL_LINKS.filter((link) => link.pages.every(canOpen));
 const LINKS_ON_PHONE = 4;
 const THEMES = { auto: "System", light: "Light", dark: "Dark" };
 

@@ -1,20 +1,24 @@
 // The controls that choose the time range of a page with charts. The range is kept in the URL.
 
 import { fromWallClock, toWallClock } from "./calendar.js";
-import { Button, Choice, Dialog, GuardedButton, handleSubmit } from "./controls.js";
+import { Button, Choice, Dialog, GuardedButton, handleSubmit, handleValue } from "./controls.js";
 import { useWindowEvent } from "./hooks.js";
 import { clamp } from "./numbers.js";
 import { html, useState } from "./preact.js";
 import { formatDateAndTime, now, zone } from "./time.js";
-import { describeLength, PRESETS, RANGE_KEYS, resolveRange, stepRange, zoomRange } from "./time_range.js";
+import {
+  CALENDAR_RANGES,
+  describeLength,
+  PRESETS,
+  RANGE_KEYS,
+  resolveRange,
+  stepRange,
+  zoomRange,
+} from "./time_range.js";
 import { changeUrl, isZoomed } from "./url.js";
 
-/** @import { Day, Span, TimeRange } from "./time_range.js" */
-
-const DAYS = [
-  ["today", "Today"],
-  ["yesterday", "Yesterday"],
-];
+/** @import { Span, TimeRange } from "./time_range.js" */
+/** @typedef {[TimeRange, string][]} NamedRanges */
 
 /** @param {TimeRange} range */
 function chooseRange(range) {
@@ -101,6 +105,42 @@ function DatesDialog({ span, onClose }) {
 }
 
 /**
+ * @param {NamedRanges} options
+ * @param {TimeRange} range
+ */
+function findOption(options, range) {
+  return options.findIndex(([option]) => JSON.stringify(option) === JSON.stringify(range));
+}
+
+/** @param {{ id: string, label: string, options: NamedRanges, range: TimeRange }} props */
+function RangeButtons({ options, range, ...props }) {
+  return html`
+    <${Choice}
+      options=${options.map(([, text], index) => [index, text])}
+      chosen=${findOption(options, range)}
+      onChoose=${(/** @type {number} */ index) => chooseRange(options[index][0])}
+      ...${props}
+    />
+  `;
+}
+
+/**
+ * On a phone, this menu takes the place of the buttons.
+ * @param {{ options: NamedRanges, range: TimeRange, onDates?: () => void }} props
+ */
+function RangeMenu({ options, range, onDates }) {
+  const chosen = findOption(options, range);
+  const choose = handleValue((value) => (value === "dates" ? onDates?.() : chooseRange(options[Number(value)][0])));
+  return html`
+    <select id="range-menu" class="phone" aria-label="Time range" value=${chosen} onChange=${choose}>
+      ${chosen < 0 && html`<option value=${chosen} disabled>Custom</option>`}
+      ${options.map(([, text], index) => html`<option value=${index}>${text}</option>`)}
+      ${onDates && html`<option value="dates">Dates…</option>`}
+    </select>
+  `;
+}
+
+/**
  * @param {object} props
  * @param {TimeRange} props.range
  * @param {number} [props.usualLength] A length to offer beside the presets.
@@ -119,28 +159,17 @@ export function RangePicker({ range, usualLength, hasOnlyLengths = false }) {
     }
   });
 
-  const lengthChoice = html`
-    <${Choice}
-      id="range"
-      label="Time range"
-      options=${lengths.map((seconds) => [seconds, describeLength(seconds)])}
-      chosen=${length}
-      onChoose=${(/** @type {number} */ last) => chooseRange({ last })}
-    />
-  `;
+  /** @type {NamedRanges} */
+  const recent = lengths.map((last) => [{ last }, describeLength(last)]);
+  const lengthChoice = html`<${RangeButtons} id="range" label="Time range" options=${recent} range=${range} />`;
   if (hasOnlyLengths) {
-    return lengthChoice;
+    return html`${lengthChoice}<${RangeMenu} options=${recent} range=${range} />`;
   }
   const hasLater = length === undefined && span.to < now();
   return html`
     ${lengthChoice}
-    <${Choice}
-      id="days"
-      label="Day"
-      options=${DAYS}
-      chosen=${"day" in range ? range.day : undefined}
-      onChoose=${(/** @type {Day} */ day) => chooseRange({ day })}
-    />
+    <${RangeButtons} id="days" label="Day or month" options=${CALENDAR_RANGES} range=${range} />
+    <${RangeMenu} options=${[...recent, ...CALENDAR_RANGES]} range=${range} onDates=${() => setChoosingDates(true)} />
     <div class="choice" id="steps" role="group" aria-label="Other times">
       <${GuardedButton} aria-label="Earlier" isPossible=${span.from > 0} onClick=${() => step(-1)}>←<//>
       <${Button} aria-haspopup="dialog" onClick=${() => setChoosingDates(true)}>Dates…<//>

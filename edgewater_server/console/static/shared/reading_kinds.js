@@ -1,11 +1,12 @@
 // Counters and states as plain data: their lines, their timelines, and the words for what is not known.
 
 import { formatDuration, formatValue } from "./numbers.js";
-import { configuredZone, zone } from "./time.js";
 
 /** @import { Line } from "./lines.js" */
 
-const COLOURS = 6;
+export const ALARM_STYLE = { color: "var(--bad)" };
+/** The colours of lines, without the magenta that would look like an alarm. */
+const COLOURS = [1, 3, 5, 4, 6].map((number) => `var(--line-${number})`);
 const OFF_STATES = ["off", "false"];
 
 /**
@@ -99,9 +100,7 @@ export function describeGaps({ total, unknown_s: unknownS }) {
 export function explainPeriods({ counters = [], states = [] }) {
   const qualities = new Set(counters.flatMap(({ bars }) => bars.map(({ quality }) => quality)));
   const hasUnknownSteps = states.some((history) => history.is_numeric && history.unknown_s > 0);
-  const hasDays = counters.some(({ every }) => every === "day" || every === "month");
   const sentences = [
-    hasDays && !configuredZone && zone !== "UTC" && "Days are in UTC, because the project has no time zone.",
     qualities.has("estimated") && "Pale: spread evenly between two readings.",
     (qualities.has("unknown") || qualities.has("partial") || hasUnknownSteps) && "Grey: unknown, or known in part.",
   ];
@@ -146,6 +145,19 @@ export function isOffState(state) {
 }
 
 /**
+ * Return whether a state has raised an alarm on this reading, or is a number beyond its limits.
+ * @param {number | string | null} state
+ * @param {{ alarm_states?: string[], low?: number | null, high?: number | null }} reading
+ */
+export function isAlarmState(state, { alarm_states: alarmStates = [], low, high }) {
+  if (state == null || state === "") {
+    return false;
+  }
+  const number = Number(state);
+  return alarmStates.includes(String(state)) || number < (low ?? -Infinity) || number > (high ?? Infinity);
+}
+
+/**
  * Return the style of each state. In alphabetical order, a state keeps its colour while the range moves.
  * @param {string[]} states
  */
@@ -157,8 +169,9 @@ export function assignStyles(states) {
     if (index < 0) {
       return "var(--edge)";
     }
-    const colour = `var(--line-${(index % COLOURS) + 1})`;
-    return index < COLOURS ? colour : `color-mix(in srgb, ${colour} 55%, var(--page))`;
+    const colour = COLOURS[index % COLOURS.length];
+    const strength = index < 2 * COLOURS.length ? 55 : 30;
+    return index < COLOURS.length ? colour : `color-mix(in srgb, ${colour} ${strength}%, var(--page))`;
   };
   return new Map(names.map((name) => [name, { color: getColour(name) }]));
 }

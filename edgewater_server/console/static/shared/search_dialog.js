@@ -30,7 +30,6 @@ export function SearchDialog({ id, label, entries, suggest, hint, onChooseDevice
   const found = data?.query === query ? data : undefined;
   const matches = entries.filter((entry) => entry.name.toLowerCase().includes(query.toLowerCase()));
   const devices = (found?.devices ?? []).map((device) => describeDevice(device, () => onChooseDevice(device)));
-  devices.sort((a, b) => a.name.localeCompare(b.name));
   const { entry: suggested, problem } = found?.suggestion ?? {};
   const isSuggestionNew = suggested && !matches.some((entry) => entry.name === suggested.name);
   const listed = [...(isSuggestionNew ? [suggested] : []), ...matches.slice(0, LISTED_MAX), ...devices];
@@ -74,7 +73,10 @@ export function SearchDialog({ id, label, entries, suggest, hint, onChooseDevice
  * @returns {Promise<Api.DeviceList & { query: string, suggestion?: Suggestion }>}
  */
 async function search(query, suggest) {
-  const [list, suggestion] = await Promise.all([get("devices", { q: query, rows: LISTED_MAX }), suggest?.(query)]);
+  const [list, suggestion] = await Promise.all([
+    get("devices", { q: query, rows: LISTED_MAX, sort: "name" }),
+    suggest?.(query),
+  ]);
   return { ...list, query, suggestion };
 }
 

@@ -1,7 +1,15 @@
 // The timeline of a reading of the kind `state`, with the time that each state lasted.
 
 import { html } from "./preact.js";
-import { assignStyles, formatTimeInState, getUnknownTime, joinSteps, nameHeldState } from "./reading_kinds.js";
+import {
+  ALARM_STYLE,
+  assignStyles,
+  formatTimeInState,
+  getUnknownTime,
+  isAlarmState,
+  joinSteps,
+  nameHeldState,
+} from "./reading_kinds.js";
 import { safeText } from "./text.js";
 import { formatDateAndTime } from "./time.js";
 
@@ -38,7 +46,8 @@ export function StateTimeline({ history, grid, styles, isSwitch = false }) {
   const listShares = (/** @type {Api.Durations} */ durations, /** @type {number} */ unknownS) => {
     const shares = durations.map(([state, seconds]) => {
       const name = nameHeldState(state, isSwitch);
-      return { name, seconds, color: styles.get(name)?.color ?? UNKNOWN_COLOUR };
+      const style = isAlarmState(state, history) ? ALARM_STYLE : styles.get(name);
+      return { name, seconds, color: style?.color ?? UNKNOWN_COLOUR };
     });
     return unknownS ? [...shares, { name: "unknown", seconds: unknownS, color: UNKNOWN_COLOUR }] : shares;
   };

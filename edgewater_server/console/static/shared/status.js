@@ -3,6 +3,7 @@
 // The status is polled. An event stream would take one of a browser's six connections for each open window.
 
 import { get, pause, toApiError, whileLoading } from "./api.js";
+import { isLimited } from "./audience.js";
 import { clearFailure, reportFailure } from "./messages.js";
 import { formatDuration } from "./numbers.js";
 import { Store, useStore } from "./store.js";
@@ -104,6 +105,10 @@ export function useNoAlarmText() {
   const { overview, isOffline } = useStore(status);
   if (!overview || isOffline || listPipelineDelays(overview).length) {
     return { text: "Alarms are not being checked against current data", level: "warn" };
+  }
+  if (isLimited) {
+    // Whether a rule watches these devices is not known.
+    return { text: "No alarm is open", level: "idle" };
   }
   const hasRules = "alarm_rules" in overview && overview.alarm_rules > 0;
   return hasRules ? { text: "No alarm is open", level: "well" } : { text: "No alarm rule is defined", level: "idle" };

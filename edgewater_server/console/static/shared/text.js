@@ -51,6 +51,17 @@ export function severityMark(severity) {
 }
 
 /**
+ * An alarm's text, after the name of its rule unless it already ends with that.
+ * @param {{ rule?: string | null, text: string | null }} alarm
+ */
+export function alarmText({ rule, text }) {
+  if (!rule || text?.endsWith(`: ${rule}`)) {
+    return safeText(text);
+  }
+  return [html`<strong>${safeText(rule)}</strong>`, text && " – ", safeText(text)];
+}
+
+/**
  * Content for phones only, where tables have no header row.
  * @param {Children} content
  */

@@ -3,7 +3,7 @@
 import { DAY_S } from "./calendar.js";
 import { countOf, formatDuration } from "./numbers.js";
 
-/** The zone of the settings, in which SQL runs and the days of charts start. Without one, these use UTC. */
+/** The zone of the settings, in which SQL runs. Without one, it uses UTC. */
 export const configuredZone = globalThis.consoleSettings?.timezone ?? null;
 
 /** The zone of all times on the pages. */
@@ -88,7 +88,7 @@ export function explainChart(step) {
 /** @param {number} step */
 function describeStep(step) {
   if (step >= DAY_S) {
-    return `${countOf(step / DAY_S, "day")} (${configuredZone ?? "UTC"})`;
+    return `${countOf(step / DAY_S, "day")} (${zone})`;
   }
   if (step >= 3600) {
     return countOf(step / 3600, "hour");

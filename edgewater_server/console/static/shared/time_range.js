@@ -1,13 +1,13 @@
 // The time range of a page with charts, and its form in the URL.
 
-import { addDays, DAY_S, getOffset, getStartOfDay } from "./calendar.js";
+import { addDays, DAY_S, getOffset, getStartOfDay, getStartOfMonth } from "./calendar.js";
 import { countOf, formatFixed } from "./numbers.js";
 
 /** @typedef {{ from: number, to: number }} Span */
 /** @typedef {"today" | "yesterday"} Day */
-/** @typedef {{ last: number } | { day: Day } | Span} TimeRange The first two move with the clock. */
+/** @typedef {{ last: number } | { day: Day } | { month: "this" | "last" } | Span} TimeRange Only a span is fixed. */
 
-export const RANGE_KEYS = ["last", "day", "from", "to"];
+export const RANGE_KEYS = ["last", "day", "month", "from", "to"];
 const ZOOM_MIN_S = 600;
 
 export const PRESETS = new Map([
@@ -15,9 +15,17 @@ export const PRESETS = new Map([
   [8 * 3600, "8 h"],
   [DAY_S, "1 day"],
   [7 * DAY_S, "1 week"],
-  [30 * DAY_S, "1 month"],
+  [30 * DAY_S, "30 days"],
   [365 * DAY_S, "1 year"],
 ]);
+
+/** @type {[TimeRange, string][]} */
+export const CALENDAR_RANGES = [
+  [{ day: "today" }, "Today"],
+  [{ day: "yesterday" }, "Yesterday"],
+  [{ month: "this" }, "This month"],
+  [{ month: "last" }, "Last month"],
+];
 
 /**
  * @param {URLSearchParams} params
@@ -25,11 +33,15 @@ export const PRESETS = new Map([
  */
 export function parseRange(params) {
   const day = params.get("day");
+  const month = params.get("month");
   const from = Number(params.get("from"));
   const to = Number(params.get("to"));
   const last = Number(params.get("last"));
   if (day === "today" || day === "yesterday") {
     return { day };
+  }
+  if (month === "this" || month === "last") {
+    return { month };
   }
   if (from >= 0 && to > from && to < 2e11) {
     return { from, to };
@@ -51,11 +63,31 @@ export function resolveRange(range, now, zone) {
     const days = range.day === "today" ? 0 : -1;
     return { from: getStartOfDay(now, zone, days), to: getStartOfDay(now, zone, days + 1) };
   }
+  if ("month" in range) {
+    return getMonth(now, zone, range.month === "this" ? 0 : -1);
+  }
   return range;
 }
 
 /**
- * Return the range before or after this one. Whole days stay whole when the clocks change.
+ * Return the calendar month of `at`, or the one that is `months` later.
+ * @param {number} at
+ * @param {string} zone
+ */
+function getMonth(at, zone, months = 0) {
+  return { from: getStartOfMonth(at, zone, months), to: getStartOfMonth(at, zone, months + 1) };
+}
+
+/**
+ * @param {Span} first
+ * @param {Span} second
+ */
+function isSameSpan(first, second) {
+  return first.from === second.from && first.to === second.to;
+}
+
+/**
+ * Return the range before or after this one. A month stays a month, and days stay whole when the clocks change.
  * @param {TimeRange} range
  * @param {-1 | 1} direction
  * @param {number} now
@@ -69,11 +101,13 @@ export function stepRange(range, direction, now, zone) {
   const isWholeDays = days > 0 && Number.isInteger(days);
   const move = (/** @type {number} */ at) =>
     isWholeDays ? addDays(at, direction * days, zone) : at + direction * length;
-  const moved = { from: Math.max(0, move(span.from)), to: Math.max(60, move(span.to)) };
-  for (const day of /** @type {Day[]} */ (["today", "yesterday"])) {
-    const { from, to } = resolveRange({ day }, now, zone);
-    if (from === moved.from && to === moved.to) {
-      return { day };
+  const isMonth = isSameSpan(span, getMonth(span.from, zone));
+  const next = isMonth ? getMonth(span.from, zone, direction) : { from: move(span.from), to: move(span.to) };
+  const moved = { from: Math.max(0, next.from), to: Math.max(60, next.to) };
+
+  for (const [named] of CALENDAR_RANGES) {
+    if (isSameSpan(moved, resolveRange(named, now, zone))) {
+      return named;
     }
   }
   const hasCaughtUp = direction === 1 && moved.to <= now && now - moved.to < ZOOM_MIN_S;

@@ -1,6 +1,7 @@
 // The controls that choose what a dashboard shows, and the dialog that shares it.
 
 import { get } from "../../shared/api.js";
+import { isLimited } from "../../shared/audience.js";
 import { Button, Dialog, Field } from "../../shared/controls.js";
 import { settle } from "../../shared/hooks.js";
 import { countOf } from "../../shared/numbers.js";
@@ -23,7 +24,7 @@ const SELECTOR_SIGNS = /^all$|[*?[=,]/;
 export function useView() {
   const params = useUrlParams();
   const selection = Object.fromEntries([...params].filter(([key]) => SELECTION_KEYS.includes(key)));
-  return { range: parseRange(params), selection };
+  return { range: parseRange(params), selection, showsAll: params.has("all") };
 }
 
 /** @param {Api.DashboardData} answer */
@@ -70,8 +71,8 @@ export function DevicePicker({ id, text, noneText, answer, onChoose }) {
   const dialog = html`
     <${SearchDialog}
       id="devices"
-      label="Find a device, a site or a label"
-      hint=${SELECTOR_HINT}
+      label=${isLimited ? "Find a device or a site" : "Find a device, a site or a label"}
+      hint=${!isLimited && SELECTOR_HINT}
       suggest=${(/** @type {string} */ query) => suggestSelector(query, onChoose)}
       entries=${entries}
       onChooseDevice=${(/** @type {Api.ListedDevice} */ { device }) => onChoose({ device })}
@@ -121,20 +122,25 @@ function SharedLink({ name, href }) {
   `;
 }
 
-/** @param {{ id: string, onClose: () => void }} props */
-export function ShareDialog({ id, onClose }) {
-  const { range, selection } = useView();
-  const getLink = (more = {}) =>
-    new URL(buildUrl("dashboard.html", { id, ...range, ...selection, ...more }), location.href).href;
+/** @param {{ id: string, isShared?: boolean, onClose: () => void }} props */
+export function ShareDialog({ id, isShared, onClose }) {
+  const { range, selection, showsAll } = useView();
+  const params = { id, ...range, ...selection, ...(showsAll && { all: "" }) };
+  const exportUrl = buildUrl("api/dashboard-export", { id });
+  const audience = isShared
+    ? "Each customer sees their own devices."
+    : "Customers cannot open them until an editor shares the dashboard, under Edit.";
+  const getLink = (more = {}) => new URL(buildUrl("dashboard.html", { ...params, ...more }), location.href).href;
   return html`
     <${Dialog} id="sharing" class="sheet" aria-label="Share" onClose=${onClose}>
       <div class="fields">
         <h2>Share this dashboard</h2>
-        <p class="soft">The links keep the time range and the devices. They work for all who may open this console.</p>
+        <p class="soft">The links keep the time range and the devices. They do not replace signing in.</p>
+        ${!isLimited && html`<p class="soft">${audience}</p>`}
         <${SharedLink} name="Link" href=${getLink()} />
         <${SharedLink} name="Link for a wall display" href=${getLink({ wall: "" })} />
         <div class="bar">
-          <a class="button" href=${buildUrl("api/dashboard-export", { id })} download="">Export as a file</a>
+          ${!isLimited && html`<a class="button" href=${exportUrl} download="">Export as a file</a>`}
           <${Button} class="main end" onClick=${onClose}>Done<//>
         </div>
       </div>

@@ -6,11 +6,16 @@ import { getDataKey, NEW_DASHBOARD } from "../../shared/dashboard_documents.js";
 import { settle } from "../../shared/hooks.js";
 import { useLayoutEffect, useState } from "../../shared/preact.js";
 import { resolveNow } from "../../shared/range_picker.js";
+import { zone } from "../../shared/time.js";
+import { ROWS_MAX } from "./panels/show_all.js";
 
 /** @import { ApiError } from "../../shared/api.js" */
 /** @import { TimeRange } from "../../shared/time_range.js" */
 /** @typedef {{ device?: string, site?: string, devices?: string }} Selection */
-/** @typedef {{ range: TimeRange | null, selection: Selection }} View What is missing comes from the dashboard. */
+/**
+ * What is missing comes from the dashboard.
+ * @typedef {{ range: TimeRange | null, selection: Selection, showsAll?: boolean }} View
+ */
 /** @typedef {{ id: string } | { dataKeys: string[] }} Source A stored dashboard, or the panels of an unsaved one. */
 
 /**
@@ -30,8 +35,9 @@ const RETRY_S = 3;
  * @param {string} panels
  * @returns {Promise<Api.DashboardData>}
  */
-function request(source, { range, selection }, panels) {
-  const params = { ...(range && "day" in range ? resolveNow(range) : range), ...selection, panels };
+function request(source, { range, selection, showsAll }, panels) {
+  const times = range && !("last" in range) ? resolveNow(range) : range;
+  const params = { ...times, ...selection, ...(showsAll && { rows: ROWS_MAX }), zone, panels };
   if ("id" in source) {
     return get("dashboard-data", { id: source.id, ...params });
   }
@@ -62,7 +68,7 @@ function mergeAnswer(board, answer, viewKey) {
 class Schedule {
   /** @type {number[] | null} */
   #dueAtMs = null;
-  #revision = 0;
+  #document = "";
 
   /** Return the value of the request's parameter `panels`. */
   listDue() {
@@ -71,9 +77,11 @@ class Schedule {
   }
 
   /** @param {Api.DashboardData} answer */
-  update({ panels, revision }) {
-    const previous = revision === this.#revision ? this.#dueAtMs : null;
-    this.#revision = revision;
+  update({ panels, dashboard }) {
+    // A limited viewer's panels come and go with their devices, also while the revision stays.
+    const text = JSON.stringify(dashboard);
+    const previous = text === this.#document ? this.#dueAtMs : null;
+    this.#document = text;
     this.#dueAtMs = panels.map((result, index) => {
       if (!result) {
         return previous?.[index] ?? 0;

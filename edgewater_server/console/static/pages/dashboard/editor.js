@@ -11,6 +11,7 @@ import { ArrangeBar, EditablePanel } from "./arranging.js";
 import { useView, ViewControls } from "./controls.js";
 import { toDraftSource, useBoard } from "./data.js";
 import { PanelForm } from "./panel_form.js";
+import { SharingChoice } from "./sharing_choice.js";
 
 /** @import { PanelActions } from "./arranging.js" */
 /** @import { Selection } from "./data.js" */
@@ -159,6 +160,7 @@ function useDraftView({ last_s: lastS, device, site, devices }) {
 export function Editor({ original, onFinish }) {
   const draft = useDraft(original.dashboard.panels);
   const [name, setName] = useState(original.dashboard.name);
+  const [isShared, setShared] = useState(original.dashboard.shared);
   const [form, setForm] = useState(/** @type {Form | null} */ (null));
   const [refusal, setRefusal] = useState(/** @type {(Error & { status?: number }) | undefined} */ (undefined));
   const [isSaving, setSaving] = useState(false);
@@ -167,7 +169,14 @@ export function Editor({ original, onFinish }) {
   const panels = draft.items.map(({ panel }) => panel);
   const board = useBoard(toDraftSource(panels), view);
   const selection = { ...view.selection, devices: view.selection.devices || undefined };
-  const dashboard = { ...original.dashboard, name: name.trim(), last_s: view.range.last, ...selection, panels };
+  const dashboard = {
+    ...original.dashboard,
+    name: name.trim(),
+    last_s: view.range.last,
+    ...selection,
+    shared: isShared || undefined,
+    panels,
+  };
   const hasChanges = JSON.stringify(dashboard) !== JSON.stringify(original.dashboard);
 
   useBodyClass("editing", true);
@@ -240,6 +249,7 @@ export function Editor({ original, onFinish }) {
     </div>
     ${answer && html`<${ViewControls} answer=${answer} range=${view.range} usualLength=${usualLength} isEditing />`}
     <p class="soft">Select a panel to move or resize it. The time range and the devices are saved too.</p>
+    <${SharingChoice} dashboard=${dashboard} onChange=${setShared} />
     ${refusal && html`<${Refusal} error=${refusal} onSaveCopy=${saveCopy} onDiscard=${() => finish()} />`}
     <${ErrorNotice} error=${board.error} />
     <${Warnings} sentences=${answer?.note ? [answer.note] : []} />

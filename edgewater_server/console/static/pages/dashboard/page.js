@@ -2,21 +2,22 @@
 
 import { Button, ErrorNotice, Warnings } from "../../shared/controls.js";
 import { NEW_DASHBOARD } from "../../shared/dashboard_documents.js";
-import { useBodyClass, usePageTitle, useWindowEvent } from "../../shared/hooks.js";
+import { useBodyClass, usePageTitle, useRequest, useWindowEvent } from "../../shared/hooks.js";
 import { NOT_UPDATED, showToast } from "../../shared/messages.js";
 import { showPage } from "../../shared/page.js";
 import { html, useLayoutEffect, useRef, useState } from "../../shared/preact.js";
 import { describeRange, zoomTo } from "../../shared/range_picker.js";
+import { DownloadButton } from "../../shared/readings_download.js";
 import { useIsEditor, useUser } from "../../shared/status.js";
 import { safeText } from "../../shared/text.js";
 import { RANGE_KEYS } from "../../shared/time_range.js";
 import { changeUrl, useUrlParams } from "../../shared/url.js";
 import { describeSelection, SELECTION_KEYS, ShareDialog, useView, ViewControls } from "./controls.js";
 import { useBoard } from "./data.js";
-import { Editor } from "./editor.js";
 import { DelayBanner, WallStatus } from "./freshness.js";
 import { Panel } from "./panel.js";
 
+/** @import { TimeRange } from "../../shared/time_range.js" */
 /** @import { Original } from "./editor.js" */
 
 const POINTER_SHOWN_MS = 3000;
@@ -49,8 +50,9 @@ function LeaveWallButton() {
   return html`<${Button} id="leave" onClick=${leaveWall}>Leave wall display<//>`;
 }
 
-/** @param {{ id: string, focusesEdit: boolean, onEdit: () => void }} props */
-function ViewerButtons({ id, focusesEdit, onEdit }) {
+/** @param {{ answer: Api.DashboardData, range: TimeRange, focusesEdit: boolean, onEdit: () => void }} props */
+function ViewerButtons({ answer, range, focusesEdit, onEdit }) {
+  const { id, dashboard, device, site, devices } = answer;
   const [isSharing, setSharing] = useState(false);
   useLayoutEffect(() => {
     if (focusesEdit) {
@@ -60,9 +62,10 @@ function ViewerButtons({ id, focusesEdit, onEdit }) {
   return html`
     <div class="bar" id="viewing">
       <${Button} id="wall" onClick=${enterWall}>Wall display<//>
+      <${DownloadButton} range=${range} selection=${{ device, site, devices }} label=${describeSelection(answer)} />
       <${Button} id="share" onClick=${() => setSharing(true)}>Share<//>
       ${useIsEditor() && html`<${Button} id="edit" onClick=${onEdit}>Edit<//>`}
-      ${isSharing && html`<${ShareDialog} id=${id} onClose=${() => setSharing(false)} />`}
+      ${isSharing && html`<${ShareDialog} id=${id} isShared=${dashboard.shared} onClose=${() => setSharing(false)} />`}
     </div>
   `;
 }
@@ -101,9 +104,10 @@ function Viewer({ id, wasEdited, onEdit }) {
   }
   const { dashboard, revision, note } = answer;
   const range = view.range ?? { last: dashboard.last_s };
+  const edit = () => onEdit({ id, revision, dashboard });
   const buttons = isWall
     ? html`<div id="wall-status"><${LeaveWallButton} /><${WallStatus} board=${board} /></div>`
-    : html`<${ViewerButtons} id=${id} focusesEdit=${wasEdited} onEdit=${() => onEdit({ id, revision, dashboard })} />`;
+    : html`<${ViewerButtons} answer=${answer} range=${range} focusesEdit=${wasEdited} onEdit=${edit} />`;
   return html`
     <div class="board-head">
       <div class="top">
@@ -117,6 +121,19 @@ function Viewer({ id, wasEdited, onEdit }) {
     <${Warnings} sentences=${[note, error && !isWall && `${NOT_UPDATED} ${error.message}`].filter(Boolean)} />
     <${Grid} panels=${dashboard.panels} board=${board} isWall=${isWall} />
   `;
+}
+
+/**
+ * Most visits only look at a dashboard, so the editor's scripts are loaded when they are needed.
+ * @param {{ original: Original, onFinish: (id: string | undefined) => void }} props
+ */
+function LazyEditor(props) {
+  const { data: module, error } = useRequest(() => import("./editor.js"), []);
+  if (!module) {
+    // A browser remembers a failed import, and after an upgrade the scripts have other addresses.
+    return html`<${ErrorNotice} error=${error} reload=${() => location.reload()} />`;
+  }
+  return html`<${module.Editor} ...${props} />`;
 }
 
 function DashboardPage() {
@@ -146,7 +163,7 @@ function DashboardPage() {
   }, [role]);
 
   if (original) {
-    return role === "change" && html`<${Editor} original=${original} onFinish=${finishEditing} />`;
+    return role === "change" && html`<${LazyEditor} original=${original} onFinish=${finishEditing} />`;
   }
   return html`<${Viewer} key=${id} id=${id} wasEdited=${wasEdited} onEdit=${setEditing} />`;
 }

@@ -1,6 +1,7 @@
 // A device's newest pictures, arrays and other bytes, from any table.
 
 import { get } from "../../shared/api.js";
+import { isLimited } from "../../shared/audience.js";
 import { ErrorNotice } from "../../shared/controls.js";
 import { useRequest } from "../../shared/hooks.js";
 import { describeValue, ValueDownload, ValueView } from "../../shared/large_values.js";
@@ -35,7 +36,7 @@ function NewestValue({ device, value }) {
         <${Age} at=${value.at} />
         <p class="bar">
           <${ValueDownload} value=${value} name="${device}-${value.column}" />
-          <a href=${buildUrl("ask.html", { sql })}>Earlier ones</a>
+          ${!isLimited && html`<a href=${buildUrl("ask.html", { sql })}>Earlier ones</a>`}
         </p>
       </div>
       <${ValueView} value=${value} name=${value.column} />

@@ -1,6 +1,7 @@
 // The page of one device: its status, readings, alarms, deployments, functions and registry entry.
 
 import { get } from "../../shared/api.js";
+import { isLimited } from "../../shared/audience.js";
 import { ErrorNotice, Warnings } from "../../shared/controls.js";
 import { usePageTitle, useRequest } from "../../shared/hooks.js";
 import { countOf, formatDuration, formatFixed } from "../../shared/numbers.js";
@@ -61,11 +62,28 @@ function StatusLine({ device }) {
   return html`<p class="soft">${isSending && "Sending as expected. "}${seen}</p><${Warnings} sentences=${delays} />`;
 }
 
-/** @param {{ functions: Api.DeviceFunction[] }} props */
-function Functions({ functions }) {
-  const empty = gateway
-    ? "None. A function on its gateway reports this device."
-    : "Available only for devices on this machine. On the device, run: sudo edgewater agent doctor";
+/**
+ * A sensor that publishes plain MQTT has no agent, and neither has a device of an imported file.
+ * @param {Api.Device} device
+ */
+function hasKnownAgent({ heard, functions }) {
+  return !gateway && (functions.length > 0 || Boolean(heard?.agent_version) || heard?.backlog_batches != null);
+}
+
+/** @param {Api.Device} device */
+function explainNoFunctions(device) {
+  if (gateway) {
+    return "None. A function on its gateway reports this device.";
+  }
+  return hasKnownAgent(device)
+    ? "Available only for devices on this machine. On the device, run: sudo edgewater agent doctor"
+    : "None are known. No agent has reported from this device.";
+}
+
+/** @param {{ device: Api.Device }} props */
+function Functions({ device }) {
+  const { functions } = device;
+  const empty = explainNoFunctions(device);
   return html`
     <section id="functions">
       <h2>Functions</h2>
@@ -82,7 +100,8 @@ function Functions({ functions }) {
 function DeviceTracebacks({ device }) {
   const isFailing = /\bfunction .+: /.test(device.trouble) || device.functions.some((item) => item.last_error);
   const isAutomatic = isFailing && !device.heard?.send_interval_s;
-  return !gateway && html`<${Tracebacks} device=${id} isAutomatic=${isAutomatic} />`;
+  const canAnswer = hasKnownAgent(device) || (isFailing && !gateway);
+  return canAnswer && html`<${Tracebacks} device=${id} isAutomatic=${isAutomatic} />`;
 }
 
 /** @param {{ device: Api.Device }} props */
@@ -91,7 +110,8 @@ function Facts({ device: { register, rows, seen_at: seenAt, heard } }) {
   const intervalS = heard?.send_interval_s || heard?.usual_s;
   const facts = {
     id: register?.name && safeText(id),
-    gateway: gateway && deviceLink(gateway),
+    site: isLimited && register?.site && safeText(register.site),
+    gateway: !isLimited && gateway && deviceLink(gateway),
     rows: formatFixed(rows),
     seen: seenAt ? moment(seenAt) : "unknown",
     usually: intervalS && `every ${formatDuration(intervalS)}`,
@@ -141,22 +161,23 @@ function DevicePage() {
   /** @type {() => Promise<Api.DeviceDeployments | null>} */
   const loadDeployments = () => get("device-deployments", { id });
   const { data: device, error, reload } = useRequest(loadDevice, [], { refreshS: REFRESH_S });
-  const deployments = useRequest(loadDeployments, [], { refreshS: REFRESH_S });
+  const deployments = useRequest(isLimited ? null : loadDeployments, [], { refreshS: REFRESH_S });
   const name = device?.register?.name || id || "(no name)";
   usePageTitle(name);
 
   if (error?.status === 404) {
     return html`<${UnknownDevice} reason=${error.message} deployments=${deployments.data} />`;
   }
-  const sections =
-    device &&
-    html`
-    <${Readings} device=${device} />
-    <${NewestValues} device=${id} />
+  const operatorSections = html`
     <${Deployments} ...${deployments} />
-    <div class="split"><${Functions} functions=${device.functions} /><${Facts} device=${device} /></div>
+    <div class="split"><${Functions} device=${device} /><${Facts} device=${device} /></div>
     <${DeviceTracebacks} device=${device} />
     <div class="split"><${RegistryForm} device=${device} onSaved=${reload} /></div>
+  `;
+  const sections = html`
+    <${Readings} device=${device} />
+    <${NewestValues} device=${id} />
+    ${isLimited ? html`<${Facts} device=${device} />` : operatorSections}
   `;
   return html`
     <div class="top">
@@ -165,7 +186,7 @@ function DevicePage() {
       ${device && html`<${StatusLine} device=${device} />`}
     </div>
     <${ErrorNotice} error=${error} reload=${reload} />
-    ${sections}
+    ${device && sections}
   `;
 }
 

@@ -1,6 +1,7 @@
 // A device's last values and their charts, with the limits and the alarms of each reading and of each stream's column.
 
 import { get } from "../../shared/api.js";
+import { isLimited } from "../../shared/audience.js";
 import { ErrorNotice } from "../../shared/controls.js";
 import { useRequest } from "../../shared/hooks.js";
 import { NO_BUCKETS } from "../../shared/lines.js";
@@ -8,9 +9,10 @@ import { clamp, countOf } from "../../shared/numbers.js";
 import { html, useState } from "../../shared/preact.js";
 import { describeRange, getRefreshInterval, RangePicker, resolveNow } from "../../shared/range_picker.js";
 import { explainPeriods } from "../../shared/reading_kinds.js";
+import { DownloadButton } from "../../shared/readings_download.js";
 import { Table } from "../../shared/table.js";
-import { moment, onPhone, safeText, severityMark } from "../../shared/text.js";
-import { explainChart, formatAgo, now } from "../../shared/time.js";
+import { alarmText, moment, onPhone, safeText, severityMark } from "../../shared/text.js";
+import { explainChart, formatAgo, now, zone } from "../../shared/time.js";
 import { parseRange } from "../../shared/time_range.js";
 import { buildUrl, useUrlParams } from "../../shared/url.js";
 import { Reading } from "./reading.js";
@@ -24,7 +26,7 @@ const DEFAULT_LENGTH_S = 3600;
 const KINDS = ["counter", "state"];
 const CHARTS_MAX = 30;
 const LINKED_LINES_MAX = 12;
-const OTHER_TABLES = html`Its data may be in other tables; look for it with <a href="ask.html">SQL</a>.`;
+const OTHER_TABLES = !isLimited && html`Its data may be in other tables; look for it with <a href="ask.html">SQL</a>.`;
 
 /** @type {Column<NamedValue>[]} */
 const TEXT_COLUMNS = [
@@ -38,7 +40,7 @@ const ALARM_COLUMNS = [
   {
     heading: "Alarms in this time range",
     slot: "top-left",
-    cell: (alarm) => html`<span class="line">${severityMark(alarm.severity)}${safeText(alarm.text)}</span>`,
+    cell: (alarm) => html`<span class="line">${severityMark(alarm.severity)}<span>${alarmText(alarm)}</span></span>`,
   },
   { heading: "Since", slot: "top-right", isNumber: true, cell: (alarm) => moment(alarm.from) },
   {
@@ -72,7 +74,7 @@ function getDefaultRange({ values, seen_at: seenAt, register }) {
  */
 function buildChartParams(device, range) {
   const { from, to } = resolveNow(range);
-  return { device, from, to, points: clamp(innerWidth, 100, 800) };
+  return { device, from, to, zone, points: clamp(innerWidth, 100, 800) };
 }
 
 /**
@@ -111,7 +113,7 @@ function hasKind({ register = {} }, { stream, name }) {
  */
 function CountersAndStates({ device, range, alarms }) {
   /** @type {() => Promise<Api.CountersAndStates>} */
-  const load = () => get("kinds", { device: device.device, ...resolveNow(range) });
+  const load = () => get("kinds", { device: device.device, ...resolveNow(range), zone });
   const dependencies = [JSON.stringify([range, device.register])];
   const { data, error, reload } = useRequest(load, dependencies, { refreshS: getRefreshInterval(range) });
   if (!data) {
@@ -224,10 +226,16 @@ export function Readings({ device }) {
       </section>
     `;
   }
+
+  const label = device.register?.name || device.device;
+  const streams = device.readings.filter((name) => !device.values.some((item) => item.name === name));
   return html`
     <section id="readings">
       <div class="bar"><h2>Readings</h2><span class="soft small" id="span">${describeRange(range)}</span></div>
-      <div class="bar"><${RangePicker} range=${range} /></div>
+      <div class="bar">
+        <${RangePicker} range=${range} />
+        <${DownloadButton} range=${range} selection=${{ device: device.device }} label=${label} streams=${streams} />
+      </div>
       <${ErrorNotice} error=${error} reload=${reload} />
       ${data && html`<${History} device=${device} range=${range} ...${data} />`}
     </section>

@@ -1,6 +1,7 @@
 // The overview: first what needs attention, then current values and dashboards, and last the services behind them.
 
 import { get } from "../../shared/api.js";
+import { isLimited } from "../../shared/audience.js";
 import { StackCommand } from "../../shared/commands.js";
 import { Warnings } from "../../shared/controls.js";
 import { useRequest } from "../../shared/hooks.js";
@@ -19,6 +20,10 @@ const REFRESH_S = 10;
 
 /** @param {Api.Overview} overview */
 function isRunning({ state, parts }) {
+  if (isLimited) {
+    // A limited viewer learns of stopped services only as a delay.
+    return true;
+  }
   return state === "running" || (!state && parts.some((part) => part.state === "running"));
 }
 
@@ -34,7 +39,9 @@ function isUnused(overview) {
 function describeHealth(overview, outOfLimits) {
   const { needs, warnings, alarms_open: openAlarms } = overview;
   if (isUnused(overview)) {
-    return "Edgewater is running. No device has sent anything yet.";
+    return isLimited
+      ? "None of your devices has sent anything yet"
+      : "Edgewater is running. No device has sent anything yet.";
   }
   if (needs.length) {
     return `${countOf(needs.length, "problem needs", "problems need")} attention`;
@@ -80,6 +87,9 @@ function summarize(overview, troubled, outOfLimits) {
   if (isUnused(overview)) {
     return "This page updates automatically when the first row arrives.";
   }
+  if (isLimited) {
+    return describeDevices(overview, troubled, outOfLimits);
+  }
   if (["starting", "stopping"].includes(overview.state)) {
     return `Edgewater is ${overview.state}.`;
   }
@@ -96,7 +106,7 @@ function summarize(overview, troubled, outOfLimits) {
  * @param {Api.Overview} overview
  */
 function useTroubledDevices(overview) {
-  const { known, silent, with_problem: failing, with_stuck_call: stuck } = overview.devices;
+  const { known, silent, with_problem: failing, with_stuck_call: stuck = 0 } = overview.devices;
   const counted = Math.max(silent + failing, stuck);
   const isWanted = isRunning(overview) && (counted > 0 || overview.alarms_open > 0);
   /** @type {() => Promise<Api.DeviceList>} */
@@ -131,16 +141,16 @@ function StackOverview({ overview, isOffline }) {
       ${summarize(overview, troubled.count, outOfLimits)}
     <//>
     ${hasEnded && html`<section id="start"><${StackCommand} text="edgewater up" /></section>`}
-    ${isUnused(overview) && html`<${FirstSteps} mqttUrl=${mqttUrl} />`}
-    ${!overview.needs.length && html`<${Warnings} id="delays" sentences=${listPipelineDelays(overview)} />`}
+    ${!isLimited && isUnused(overview) && html`<${FirstSteps} mqttUrl=${mqttUrl} />`}
+    ${(isLimited || !overview.needs.length) && html`<${Warnings} id="delays" sentences=${listPipelineDelays(overview)} />`}
     <${OpenAlarms} overview=${overview} />
     <${NeedsAttention} problems=${overview.needs} alarms=${overview.open_alarms} troubled=${troubled} />
     <${Notices} id="warnings" title="Warnings" level="warn" notices=${overview.warnings} />
     <${CurrentValues} ...${fleet} />
     ${hasData && html`<${Dashboards} />`}
     <${Notices} id="notes" title="Notes" level="idle" notices=${overview.notes} />
-    ${isRunning(overview) && !isUnused(overview) && html`<${Throughput} overview=${overview} />`}
-    <${Services} overview=${overview} />
+    ${!isLimited && isRunning(overview) && !isUnused(overview) && html`<${Throughput} overview=${overview} />`}
+    ${!isLimited && html`<${Services} overview=${overview} />`}
   `;
 }
 

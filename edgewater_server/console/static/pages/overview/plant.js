@@ -6,7 +6,7 @@ import { ErrorNotice } from "../../shared/controls.js";
 import { useRequest } from "../../shared/hooks.js";
 import { countOf } from "../../shared/numbers.js";
 import { html } from "../../shared/preact.js";
-import { mark, moment, safeText, severityMark } from "../../shared/text.js";
+import { alarmText, mark, moment, safeText, severityMark } from "../../shared/text.js";
 import { getDashboardUrl, getDeviceUrl } from "../../shared/url.js";
 
 const TROUBLE_URL = "devices.html?state=trouble";
@@ -49,9 +49,9 @@ export function OpenAlarms({ overview }) {
     return null;
   }
   const unlisted = overview.alarms_open - overview.open_alarms.length;
-  const items = overview.open_alarms.map(({ alarm, severity, device, text }) => {
+  const items = overview.open_alarms.map(({ alarm, severity, device, rule, text }) => {
     const href = device ? getDeviceUrl(device) : "alarms.html";
-    return html`<li key=${alarm}>${severityMark(severity)}<a href=${href}>${safeText(text)}</a></li>`;
+    return html`<li key=${alarm}>${severityMark(severity)}<a href=${href}>${alarmText({ rule, text })}</a></li>`;
   });
   return html`
     <section id="open-alarms">

@@ -2,7 +2,7 @@
 
 import { html } from "../../../shared/preact.js";
 import { useNoAlarmText } from "../../../shared/status.js";
-import { mark, moment, safeText, severityMark, soft } from "../../../shared/text.js";
+import { alarmText, mark, moment, safeText, severityMark, soft } from "../../../shared/text.js";
 import { Body, emptyNote } from "./body.js";
 
 /** @param {Api.PanelAlarm} alarm */
@@ -12,7 +12,7 @@ function alarmItem({ severity, text, rule, confirmed_by: user, since }) {
       ${severityMark(severity)}
       <span>
         <span class="unseen">${safeText(severity)}: </span>
-        <a href=${user ? "alarms.html?which=confirmed" : "alarms.html"}>${safeText(text ?? rule)}</a>
+        <a href=${user ? "alarms.html?which=confirmed" : "alarms.html"}>${alarmText({ rule, text })}</a>
         ${user && soft([", acknowledged by ", safeText(user)])}
       </span>
       ${soft(moment(since))}

@@ -10,6 +10,7 @@ import { Age, mark, safeText, valueWithUnit } from "../../../shared/text.js";
 import { formatDateAndTime } from "../../../shared/time.js";
 import { isBeyond } from "../../../shared/value_tiles.js";
 import { Body, emptyNote } from "./body.js";
+import { ShowAll } from "./show_all.js";
 
 /** @import { Line } from "../../../shared/lines.js" */
 /** @import { PlotData } from "../../../shared/plot_options.js" */
@@ -181,5 +182,6 @@ export function ChartPanel({ panel, result, answer, onZoom }) {
       <${TextStates} result=${result} />
       ${!lines.length && emptyNote("No values in this time range")}
     <//>
+    <${ShowAll} result=${result} />
   `;
 }

@@ -2,12 +2,20 @@
 
 import { formatDuration } from "../../../shared/numbers.js";
 import { html } from "../../../shared/preact.js";
-import { assignStyles, isOffState, isUnavailable, nameHeldState } from "../../../shared/reading_kinds.js";
+import {
+  ALARM_STYLE,
+  assignStyles,
+  isAlarmState,
+  isOffState,
+  isUnavailable,
+  nameHeldState,
+} from "../../../shared/reading_kinds.js";
 import { StateTimeline } from "../../../shared/state_timeline.js";
 import { Age, deviceLink, safeText } from "../../../shared/text.js";
 import { formatDateAndTime } from "../../../shared/time.js";
 import { describeAlarm } from "../../../shared/value_tiles.js";
 import { Body, emptyNote } from "./body.js";
+import { ShowAll } from "./show_all.js";
 import { buildSegments, nameState } from "./timeline.js";
 
 /** @import { Segment } from "./timeline.js" */
@@ -74,27 +82,47 @@ export function StatePanel({ result }) {
   );
   const kinds = new Set(timelines.flat().map(({ kind }) => kind));
 
+  // Rules and limits differ between devices, so a state may be an alarm on only some of them.
+  const stylesByRow = values.map((item) => {
+    const own = new Map(styles);
+    for (const state of listStates(item)) {
+      if (isAlarmState(state, item)) {
+        own.set(getName(item, state), ALARM_STYLE);
+      }
+    }
+    return own;
+  });
+  const hasAlarms = stylesByRow.some((own) => [...own.values()].includes(ALARM_STYLE));
+  const calmNames = values.flatMap((item) =>
+    listStates(item)
+      .filter((state) => !isAlarmState(state, item))
+      .map((state) => getName(item, state)),
+  );
+
   const rows = values.map((item, index) => {
+    const own = stylesByRow[index];
     const state = item.value == null ? nameState(null, isSwitch) : getName(item, item.value);
     const isOff = isOffState(state) || !styles.has(state);
     const timeline = item.history
-      ? html`<${StateTimeline} history=${item.history} grid=${result} styles=${styles} isSwitch=${isSwitch} />`
-      : html`<${Timeline} segments=${timelines[index]} grid=${result} styles=${styles} />`;
+      ? html`<${StateTimeline} history=${item.history} grid=${result} styles=${own} isSwitch=${isSwitch} />`
+      : html`<${Timeline} segments=${timelines[index]} grid=${result} styles=${own} />`;
     return html`
       <li key=${item.device}>
-        <p><span class="lamp ${isOff ? "off" : ""}" style=${styles.get(state)} /><strong>${safeText(state)}</strong></p>
+        <p><span class="lamp ${isOff ? "off" : ""}" style=${own.get(state)} /><strong>${safeText(state)}</strong></p>
         <p class="about">${deviceLink(item.device, item.label)}<${Age} at=${item.at} />${describeAlarm(item)}</p>
         ${timeline}
       </li>
     `;
   });
   const keys = [...styles]
+    .filter(([state]) => calmNames.includes(state))
     .slice(0, LISTED_STATES_MAX)
     .map(([state, style]) => html`<li><span class="swatch" style=${style} />${safeText(state)}</li>`);
   const content = html`
     <ul class="state-rows rows">${rows}</ul>
     <ul class="legend">
       ${values.some((item) => !item.history) && keys}
+      ${hasAlarms && html`<li><span class="swatch" style=${ALARM_STYLE} />alarm state</li>`}
       ${kinds.has("mixed") && html`<li><span class="swatch mixed" />changing</li>`}
       ${kinds.has("held") && html`<li>pale: no report</li>`}
       <li class="end">${formatDateAndTime(result.from)} to ${formatDateAndTime(result.to)}</li>
@@ -104,5 +132,6 @@ export function StatePanel({ result }) {
     <${Body} source=${result} leftOut=${more} urgent=${urgent} shown=${values.length} notes=${[note]}>
       ${rows.length ? content : emptyNote("No value yet")}
     <//>
+    <${ShowAll} result=${result} />
   `;
 }

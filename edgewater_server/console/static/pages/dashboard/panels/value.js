@@ -3,6 +3,7 @@
 import { html } from "../../../shared/preact.js";
 import { valueTile } from "../../../shared/value_tiles.js";
 import { Body, emptyNote } from "./body.js";
+import { ShowAll } from "./show_all.js";
 
 /** @param {{ result: Api.ValuesResult, listClass: string, renderItem: (item: Api.CurrentValue) => Children }} props */
 export function DeviceList({ result, listClass, renderItem }) {
@@ -11,6 +12,7 @@ export function DeviceList({ result, listClass, renderItem }) {
     <${Body} source=${result} leftOut=${more} urgent=${urgent} shown=${values.length} notes=${[note]}>
       ${values.length ? html`<ul class="${listClass} rows">${values.map(renderItem)}</ul>` : emptyNote("No value yet")}
     <//>
+    <${ShowAll} result=${result} />
   `;
 }
 
