@@ -18,6 +18,7 @@ declare namespace Api {
   // The overview
 
   interface Delay {
+    only_results?: boolean;
     text: string;
     since: number | null;
     device: string;

@@ -26,6 +26,7 @@ from tests.support.services.browser import wait_for_download
 PASSWORD = "three plain words"  # noqa: S105 - for tests
 DEVICE_COUNTS = {"oakfield": 15, "elmwood": 2}
 DAYS = 70
+FAULT_AGE_S = 7200
 PANELS = [
     {"kind": "value", "title": "Flow temperature", "reading": "flow"},
     {"kind": "total", "title": "Energy", "reading": "energy"},
@@ -41,9 +42,8 @@ def list_devices(site):
     return [f"{site}-{number:02}" for number in range(1, DEVICE_COUNTS[site] + 1)]
 
 
-def write_heat_pumps(directory):
+def write_heat_pumps(directory, now_s):
     """Each uses 24 kWh a day, and the first of each site has a fault. Their names are in reverse order of their ids."""
-    now_s = time.time()
     entries = {"*": {"flow.unit": "°C", "energy.unit": "kWh", "energy.kind": "counter", "mode.kind": "state"}}
     numbers, texts = [], []
     for site in DEVICE_COUNTS:
@@ -51,7 +51,7 @@ def write_heat_pumps(directory):
             entries[device] = {"site": site, "name": f"House {30 - index}"}
             energy = [(now_s - 86400 * (DAYS - day), 24 * day) for day in range(DAYS + 1)]
             flow = [(now_s - 1800 * age, 35.5 + index + age % 3) for age in range(40)]
-            modes = [(now_s - 86400, "HEATING"), (now_s - 7200, "HEATING" if index else "FAULT")]
+            modes = [(now_s - 86400, "HEATING"), (now_s - FAULT_AGE_S, "HEATING" if index else "FAULT")]
             numbers += [build_points(device, "energy", energy), build_points(device, "flow", flow)]
             texts.append(build_points(device, "mode", modes))
 
@@ -63,15 +63,14 @@ def write_heat_pumps(directory):
     register(directory, entries)
 
 
-def raise_alarms(directory):
-    now = datetime.now(UTC)
+def raise_alarms(directory, since):
     alarms, rows = [], []
     for number, site in enumerate(DEVICE_COUNTS, 1):
         device = list_devices(site)[0]
         alarm = {"alarm": number, "rule": "pump stopped", "severity": "critical", "device": device}
         alarms.append(alarm | {"text": f"{device}: mode is FAULT"})
         details = {"state": "raised", "kind": RuleKind.THRESHOLD, "site": site, "reading": "mode"}
-        rows.append(alarms[-1] | details | {"since": now, "changed_at": now})
+        rows.append(alarms[-1] | details | {"since": since, "changed_at": since})
 
     with open_commits(directory / "lake") as commits:
         commits.write({ALARMS: pa.Table.from_pylist(rows, SCHEMA)})
@@ -81,8 +80,9 @@ def raise_alarms(directory):
 @pytest.fixture(scope="module")
 def stack(tmp_path_factory):
     directory = tmp_path_factory.mktemp("customers")
-    write_heat_pumps(directory)
-    raise_alarms(directory)
+    now_s = int(time.time())
+    write_heat_pumps(directory, now_s)
+    raise_alarms(directory, datetime.fromtimestamp(now_s - FAULT_AGE_S, UTC))
     with FakeStack(directory) as fake_stack:
         fake_stack.devices = [fake_stack.device(device) for site in DEVICE_COUNTS for device in list_devices(site)]
         fake_stack.write()

@@ -13,6 +13,7 @@ const POLL_S = 2;
 const TIMEOUT_S = 8;
 const OFFLINE_AFTER_S = 8;
 const STATUS_AGE_MAX_S = 20;
+const PAGES_WITH_RESULTS = ["index", "jobs", "ask"];
 
 /**
  * @typedef {object} Status
@@ -21,6 +22,8 @@ const STATUS_AGE_MAX_S = 20;
  */
 
 export const status = new Store(/** @type {Status} */ ({ overview: null, isOffline: false }));
+/** Whether the page can show a job's results. Only then does a job that is behind make it "Not live". */
+export const showsJobResults = new Store(PAGES_WITH_RESULTS.includes(document.body.dataset.page ?? ""));
 const user = new Store(/** @type {Api.User | null} */ (null));
 
 export async function followStatus() {
@@ -74,7 +77,7 @@ export function listPipelineDelays(overview) {
     return [`The console has not read the state of the services for ${formatDuration(statusAge)}.`];
   }
   return overview.delays
-    .filter((delay) => !delay.device)
+    .filter((delay) => !delay.device && (showsJobResults.value || !delay.only_results))
     .map(({ text, since }) => {
       const duration = since ? ` for ${formatDuration(Math.max(1, Math.round(overview.at - since)))}` : "";
       return `Data has been delayed${duration}: ${text}.`;
@@ -111,5 +114,8 @@ export function useNoAlarmText() {
     return { text: "No alarm is open", level: "idle" };
   }
   const hasRules = "alarm_rules" in overview && overview.alarm_rules > 0;
+  if (hasRules && overview.delays.some((delay) => delay.only_results)) {
+    return { text: "No alarm is open, but a job's results are delayed", level: "warn" };
+  }
   return hasRules ? { text: "No alarm is open", level: "well" } : { text: "No alarm rule is defined", level: "idle" };
 }

@@ -8,7 +8,7 @@ import { showPage } from "../../shared/page.js";
 import { html, useLayoutEffect, useRef, useState } from "../../shared/preact.js";
 import { describeRange, zoomTo } from "../../shared/range_picker.js";
 import { DownloadButton } from "../../shared/readings_download.js";
-import { useIsEditor, useUser } from "../../shared/status.js";
+import { showsJobResults, useIsEditor, useUser } from "../../shared/status.js";
 import { safeText } from "../../shared/text.js";
 import { RANGE_KEYS } from "../../shared/time_range.js";
 import { changeUrl, useUrlParams } from "../../shared/url.js";
@@ -95,6 +95,9 @@ function Viewer({ id, wasEdited, onEdit }) {
   const isWall = useUrlParams().has("wall") && Boolean(answer);
   useBodyClass("wall", isWall);
   usePageTitle(answer?.dashboard.name);
+  const hasQuery = answer?.dashboard.panels.some(({ kind }) => kind === "sql") ?? false;
+  useLayoutEffect(() => showsJobResults.set(hasQuery), [hasQuery]);
+
   if (!answer) {
     const failure = html`
       <${ErrorNotice} error=${error} reload=${error?.status !== 404 && board.reload} />

@@ -2,7 +2,7 @@
 
 import { submit } from "../../shared/api.js";
 import { quoteForShell, StackCommand, withDirectory } from "../../shared/commands.js";
-import { ErrorNotice, handleSubmit } from "../../shared/controls.js";
+import { ErrorNotice, handleSubmit, Warnings } from "../../shared/controls.js";
 import { settle } from "../../shared/hooks.js";
 import { showToast } from "../../shared/messages.js";
 import { html, useState } from "../../shared/preact.js";
@@ -40,6 +40,7 @@ function ValueInput({ name, value, isEditor }) {
 export function RegistryForm({ device: { device, register = {}, values }, onSaved }) {
   const isEditor = useIsEditor();
   const [error, setError] = useState(/** @type {Error | undefined} */ (undefined));
+  const [warnings, setWarnings] = useState(/** @type {string[]} */ ([]));
   const numbers = values.filter((item) => typeof item.value === "number").slice(0, UNITS_OFFERED);
   const units = numbers.map(({ name }) => `${name}.unit`);
   const texts = values.filter((item) => typeof item.value === "string").slice(0, UNITS_OFFERED);
@@ -64,6 +65,7 @@ export function RegistryForm({ device: { device, register = {}, values }, onSave
     }
     const outcome = await settle(submit("register", { device, values: Object.fromEntries(pairs) }));
     setError(outcome.error);
+    setWarnings(outcome.data?.warnings ?? []);
     if (!outcome.error) {
       form.reset();
       onSaved();
@@ -92,6 +94,7 @@ export function RegistryForm({ device: { device, register = {}, values }, onSave
       <form id="register" onSubmit=${save}>
         <dl class="facts edit">${rows}${isEditor && addedRow}</dl>
         <${ErrorNotice} error=${error} />
+        <${Warnings} sentences=${warnings} />
         ${isEditor ? html`<button class="main">Save</button>` : command}
       </form>
     </section>
