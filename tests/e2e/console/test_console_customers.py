@@ -10,7 +10,6 @@ from python_calamine import CalamineWorkbook
 
 import lake
 from edgewater.status.services import AlarmsStatus
-from edgewater.system.status_file import StatusFile
 from edgewater_server.alarms.config_types import RuleKind
 from edgewater_server.alarms.table import ALARMS, SCHEMA
 from edgewater_server.console.auth import Authenticator
@@ -74,7 +73,7 @@ def raise_alarms(directory, since):
 
     with open_commits(directory / "lake") as commits:
         commits.write({ALARMS: pa.Table.from_pylist(rows, SCHEMA)})
-    StatusFile(directory / "run", "alarms").write(AlarmsStatus(alarms_open=len(alarms), open_alarms=alarms))
+    return AlarmsStatus(alarms_open=len(alarms), open_alarms=alarms)
 
 
 @pytest.fixture(scope="module")
@@ -82,9 +81,10 @@ def stack(tmp_path_factory):
     directory = tmp_path_factory.mktemp("customers")
     now_s = int(time.time())
     write_heat_pumps(directory, now_s)
-    raise_alarms(directory, datetime.fromtimestamp(now_s - FAULT_AGE_S, UTC))
+    alarms = raise_alarms(directory, datetime.fromtimestamp(now_s - FAULT_AGE_S, UTC))
     with FakeStack(directory) as fake_stack:
         fake_stack.devices = [fake_stack.device(device) for site in DEVICE_COUNTS for device in list_devices(site)]
+        fake_stack.alarms = alarms
         fake_stack.write()
         yield fake_stack
 
@@ -142,7 +142,7 @@ def test_each_page_shows_a_customer_only_their_devices_and_what_works(browser, s
         browser.open(f"{stack.url}/{address}", width=size[0], height=size[1])
         for text in texts:
             wait_for_text(browser, "main", text)
-        browser.until("!$('[aria-busy]')")
+        browser.until("$('.who') && $('.live').textContent && !$('[aria-busy]')")
         browser.picture(stack.directory / f"{site}-{size[0]}-{address.partition('.')[0]}.png")
 
         markup = browser.value("document.body.innerHTML")
@@ -165,12 +165,13 @@ def test_customer_on_a_phone_sees_all_fifteen_devices_and_downloads_last_month(b
 
     colours = browser.value("[...document.querySelectorAll('.lamp')].map((lamp) => getComputedStyle(lamp).color)")
     assert colours == [RED] + [TEAL] * 14
-    assert browser.value("$('#controls').getBoundingClientRect().bottom + scrollY") < PHONE[1] / 5
+    assert browser.value("$('.board-head').offsetHeight + $('#controls').offsetHeight") < PHONE[1] / 7
 
     select_option(browser, "#range-menu", "Last month")
     browser.until("$('[data-kind=total] .digits').innerText >= 28 * 24")
     assert float(list_texts(browser, "[data-kind=total] .digits")[0]) <= 31 * 24 + 1
 
+    browser.picture(stack.directory / "oakfield-390-dashboard.png")
     browser.ask("Browser.setDownloadBehavior", behavior="allow", downloadPath=str(tmp_path))
     for button in ("CSV", "Excel"):
         click(browser, "#download")

@@ -18,7 +18,7 @@ import uvicorn
 
 from edgewater.status.ingest import DevicesStatus
 from edgewater.status.kinds import get_service_kind
-from edgewater.status.services import UpStatus
+from edgewater.status.services import AlarmsStatus, UpStatus
 from edgewater.system.status_file import StatusFile
 from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.status_poller import StatusPoller
@@ -43,6 +43,8 @@ class FakeStack:
         self.directory = directory
         self.devices: list[dict[str, Any]] = []
         self.warnings: list[dict[str, str]] = []
+        self.alarms: AlarmsStatus | None = None
+        """The status of the alarms service, if the stack has one."""
         self.writes = True
         """Set to False to stop the services from updating their status files."""
         self.hung: set[str] = set()
@@ -106,6 +108,8 @@ class FakeStack:
                 StatusFile(run, name).write(
                     status_type(**fields, **counted, warnings=self.warnings if name == "worker" else [])
                 )
+            if self.alarms is not None:
+                StatusFile(run, "alarms").write(self.alarms)
             listed_devices = sorted(self.devices, key=lambda device: not device.get("silent"))[:500]
             StatusFile(run, "bridge-devices").write(DevicesStatus(**counts, devices=listed_devices))
         self.watch.poll()

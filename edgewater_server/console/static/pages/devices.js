@@ -35,14 +35,15 @@ const LIST_AGE_MAX_S = 120;
 /**
  * @param {Api.ListedDevice} entry
  * @param {LatestValues} values
+ * @param {string} query A reading of this name comes first, so that it can be compared across the devices.
  */
-function lastValues({ device, readings, more_readings, register }, values) {
+function lastValues({ device, readings, more_readings, register }, values, query) {
   const known = new Map(Object.hasOwn(values, device) ? Object.entries(values[device]) : []);
-  const names = [...new Set(readings)];
+  const names = [...new Set(readings.includes(query) ? [query, ...readings] : readings)];
   const shown = names.slice(0, READINGS_SHOWN).map((name) => {
     const latest = known.get(name);
     const value = latest && html` ${valueWithUnit(latest.value, register?.[`${name}.unit`])}<${Age} at=${latest.at} />`;
-    return [soft(safeText(name)), value];
+    return html`<span class="last-value">${soft(safeText(name))}${value}</span>`;
   });
   const hidden = names.length - shown.length + (more_readings ?? 0);
   return [joinWith(", ", shown), hidden > 0 && soft(` and ${hidden} more`)];
@@ -50,9 +51,10 @@ function lastValues({ device, readings, more_readings, register }, values) {
 
 /**
  * @param {LatestValues} values
+ * @param {string} query
  * @returns {Column<Api.ListedDevice>[]}
  */
-function buildColumns(values) {
+function buildColumns(values, query) {
   const troubleLine = (/** @type {string} */ text) => html`<span class="line">${mark("warn")}${safeText(text)}</span>`;
   return [
     {
@@ -64,7 +66,7 @@ function buildColumns(values) {
       ],
     },
     { heading: "State", slot: "below", cell: ({ trouble }) => trouble && troubleLine(trouble) },
-    { heading: "Last values", slot: "bottom-left", cell: (entry) => lastValues(entry, values) },
+    { heading: "Last values", slot: "bottom-left", cell: (entry) => lastValues(entry, values, query) },
     {
       heading: "Rows",
       slot: "bottom-right",
@@ -95,23 +97,23 @@ function setFilter(key, value) {
   changeUrl([key], value ? { [key]: value } : {});
 }
 
-/** @param {{ list: Api.DeviceList, hasQuery: boolean, values: LatestValues, onMore: (() => void) | null }} props */
-function DeviceTable({ list, hasQuery, values, onMore }) {
+/** @param {{ list: Api.DeviceList, query: string, values: LatestValues, onMore: (() => void) | null }} props */
+function DeviceTable({ list, query, values, onMore }) {
   const hasMore = list.count > list.devices.length;
   const age = `This list is not live. It is ${formatDuration(list.age_s)} old, because the server is slow to build it.`;
   return html`
     <${Warnings} sentences=${list.age_s > LIST_AGE_MAX_S ? [age] : []} />
     <${Table}
       label="Devices"
-      columns=${buildColumns(values)}
+      columns=${buildColumns(values, query).filter(({ heading }) => !isLimited || heading !== "Rows")}
       rows=${list.devices}
       getKey=${(/** @type {Api.ListedDevice} */ entry) => entry.device}
-      empty=${hasQuery ? "No device matches." : "None."}
+      empty=${query ? "No device matches." : "None."}
     />
     ${hasMore && onMore && html`<p><${Button} onClick=${onMore}>Show more<//></p>`}
     <p class="soft small">
       ${hasMore && `${formatFixed(list.devices.length)} of ${formatFixed(list.count)} devices. `}
-      ${list.since && `Rows are counted since ${formatDate(list.since)}; there are older ones.`}
+      ${!isLimited && list.since && `Rows are counted since ${formatDate(list.since)}; there are older ones.`}
     </p>
   `;
 }
@@ -180,7 +182,7 @@ function DevicesPage() {
       />
       <${ErrorNotice} error=${error} reload=${reload} />
       ${values.error && html`<p class="bad">The last values could not be loaded. ${values.error.message}</p>`}
-      ${list && html`<${DeviceTable} list=${list} hasQuery=${!!list.q} values=${values.data ?? {}} onMore=${onMore} />`}
+      ${list && html`<${DeviceTable} list=${list} query=${list.q} values=${values.data ?? {}} onMore=${onMore} />`}
     </section>
     ${!isLimited && html`<details id="add-device"><summary>Add a device</summary><${AddDevice} /></details>`}
   `;

@@ -6,7 +6,7 @@ import { formatValue } from "../../shared/numbers.js";
 import { Plot } from "../../shared/plot.js";
 import { html, useMemo, useState } from "../../shared/preact.js";
 import { zoomTo } from "../../shared/range_picker.js";
-import { lineFromCounter, lineFromStates } from "../../shared/reading_kinds.js";
+import { isAlarmState, lineFromCounter, lineFromStates } from "../../shared/reading_kinds.js";
 import { StateTimeline, styleHistories } from "../../shared/state_timeline.js";
 import { Age, mark, safeText, valueWithUnit } from "../../shared/text.js";
 import { formatDateAndTime } from "../../shared/time.js";
@@ -61,7 +61,7 @@ export function Reading({ column, grid, alarms }) {
       ? html`<${StateTimeline} history=${column} grid=${grid} styles=${styleHistories([column])} />`
       : html`<${Plot} label="${title} over time" data=${data} onZoom=${zoomTo} onCursor=${onCursor} />`;
 
-  const isOutside = last && isBeyond(last.value, column);
+  const isOutside = last && ("steps" in column ? isAlarmState(last.value, column) : isBeyond(last.value, column));
   const lastValue = last && valueWithUnit(last.value, unit, limits);
   const limitTexts = limits.map((limit) => formatValue(limit)).join(" and ");
   return html`
