@@ -51,7 +51,7 @@ def test_every_route_that_is_not_known_to_be_read_only_is_logged_with_its_user(c
     caplog.clear()
 
     logged = set()
-    for route in client.app._app.routes:
+    for route in client.app._app._app.routes:
         path = route.path.replace("{id}", "7")
         for method in route.methods:
             if method in ("GET", "HEAD") and not path.startswith("/api/do/"):
