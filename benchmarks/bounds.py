@@ -28,9 +28,8 @@ from benchmarks.support.measure import row  # noqa: E402 - after the path is set
 from tests.faults.back_pressure import BOUNDS_MIB  # noqa: E402 - after the path is set
 
 LIMITS: dict[str, dict[str, float]] = {
-    "component/edge_agent/functions/test_fork_server_client.py::test_every_start_forks_from_the_same_fork_server": {
-        "function start, median, ms": 20
-    },
+    "component/edge_agent/functions/starting/test_fork_server_client.py"
+    "::test_every_start_forks_from_the_same_fork_server": {"function start, median, ms": 20},
     "e2e/agent/test_agent.py::test_connected_agent_with_tls_loads_no_native_package_except_msgspec": {
         "agent with TLS, PSS, MiB": 30
     },

@@ -37,14 +37,14 @@ from edgewater.protocol.health_reports import make_report
 from edgewater.protocol.names import new_epoch
 from edgewater.protocol.shard_tables import first_table
 from edgewater.protocol.wire import encode_batch, parse_message_header
+from edgewater.status.status_file import StatusFile
 from edgewater.system.clock import ManualClock
-from edgewater.system.status_file import StatusFile
-from edgewater_server.alarms.config import AlarmConfig
-from edgewater_server.alarms.no_data_rules import NoDataEvaluator
+from edgewater_server.alarms.definition.config import AlarmConfig
+from edgewater_server.alarms.silence.no_data_rules import NoDataEvaluator
 from edgewater_server.alarms.timeline import Timeline
 from edgewater_server.ca.authority import ANY_DEVICE, CertificateAuthority
 from edgewater_server.ca.x509 import generate_key
-from edgewater_server.console.device_list import DeviceListCache
+from edgewater_server.console.devices.device_list import DeviceListCache
 from edgewater_server.status.device_stats import collect_all_devices, collect_device_stats, read_presence_list
 from edgewater_server.status.reader import observe_stack
 from lake.commits import open_commits

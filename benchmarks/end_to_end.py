@@ -183,7 +183,7 @@ def limits_of(kind: str, seconds: float, batches: int) -> dict[str, Any]:
 
 def bare_run(rate: int, seconds: float) -> dict[str, Any]:
     """The alternative: the same readings by paho over the same broker straight into Parquet, with no promise."""
-    from edgewater.system.own_command import edgewater_command
+    from edgewater.system.processes.own_command import edgewater_command
     from edgewater_server.supervisor import Service, Supervisor
 
     with (

@@ -27,7 +27,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.support.measure import row
-from edge_agent.functions.readings_collector import encode_readings_batch
+from edge_agent.functions.rows.readings_collector import encode_readings_batch
 from edge_agent.spool.spool import NewBatch, Spool, SpoolSettings
 from edge_agent.uplink.mqtt_connection import Connected, MessageReceived
 from edge_agent.uplink.reconnect import ReconnectPolicy

@@ -25,8 +25,8 @@ import numpy as np
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from edge_agent.functions.function_collector import FunctionCollector
-from edgewater.system.status_file import read_status
+from edge_agent.functions.rows.function_collector import FunctionCollector
+from edgewater.status.status_file import read_status
 
 _ROWS = 20_000
 _CONTROL = """\

@@ -31,7 +31,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from benchmarks.support.measure import median, row
 from edgewater import Job
 from edgewater.protocol.time_units import us_to_datetime
-from edgewater.system.gc_tuning import tune_garbage_collector
+from edgewater.system.processes.gc_tuning import tune_garbage_collector
 from stream_jobs.engine.steps.step_engine import StepEngine
 from tests.support.data.keyed_steps import StepHarness, catch_up, expire
 

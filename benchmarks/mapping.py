@@ -39,8 +39,8 @@ from edgewater.protocol.wire import decode_columns
 from stream_jobs.checkpoints.restore import try_decode_header
 from stream_jobs.jobs.arrow_columns import build_arrow_table, build_batch
 from stream_jobs.kafka_client import LogClient
-from stream_jobs.mappings.config import load_mappings
-from stream_jobs.mappings.decode import MessageDecoder
+from stream_jobs.mappings.decoding.decode import MessageDecoder
+from stream_jobs.mappings.definition.config import load_mappings
 from tests.support.processes import Product, edgewater
 from tests.support.required import mosquitto_binary
 from tests.support.services.mosquitto import Mosquitto

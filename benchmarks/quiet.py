@@ -39,7 +39,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.flash_writes import disk
 from benchmarks.support.measure import group_usage, row
-from edgewater.system.status_file import read_status
+from edgewater.status.status_file import read_status
 from edgewater_server.status.reader import read_status_files
 from tests.support.data.lake_rows import landed_rows
 from tests.support.wait import until

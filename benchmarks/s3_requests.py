@@ -33,7 +33,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 import lake
 from benchmarks.quiet import FUNCTION
 from benchmarks.support.measure import row
-from edgewater.system.status_file import read_status
+from edgewater.status.status_file import read_status
 from tests.support.faults.fault_proxy import FaultProxy, Faults
 from tests.support.services.minio_server import Minio, missing_minio
 from tests.support.services.moto_server import environment

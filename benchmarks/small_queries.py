@@ -27,9 +27,9 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 import lake
 from benchmarks.remote_lake import fill_lake
 from benchmarks.support.measure import median, row
-from edgewater.system.allocators import get_allocator_variables
-from edgewater.system.own_command import edgewater_command
-from edgewater_server.console.users import set_password
+from edgewater.system.processes.allocators import get_allocator_variables
+from edgewater.system.processes.own_command import edgewater_command
+from edgewater_server.console.access.users import set_password
 from tests.support.services.postgres_port import PostgresPort
 from tests.support.services.released_wheels import unpacked_release
 

@@ -29,7 +29,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.support.measure import median, row
 from edgewater import Job
-from edgewater.system.gc_tuning import tune_garbage_collector
+from edgewater.system.processes.gc_tuning import tune_garbage_collector
 from lake.commits import open_commits
 from tests.support.data.keyed_steps import catch_up, start_steps
 

@@ -18,7 +18,8 @@ the user must fix it. If some sources load, they run and the others are retried.
 deployments (see `edge_agent/deployments/service.py`) keeps running even if nothing compiles or loads.
 
 Guarantees: see `edge_agent/spool/spool.py` and `edge_agent/uplink/send_window.py`. Messages are delivered to functions
-at most once (see `edge_agent/functions/supervisor.py`). The agent can be killed at any time and resumes from its spool.
+at most once (see `edge_agent/functions/supervision/supervisor.py`). The agent can be killed at any time and resumes
+from its spool.
 """
 
 from __future__ import annotations
@@ -39,9 +40,12 @@ from edge_agent.calls.handler import CallHandler
 from edge_agent.clock.system_clock import LinuxClocks
 from edge_agent.enrollment.client import fetch_ca_time_us
 from edge_agent.enrollment.renewal import create_renewer
-from edge_agent.functions.fork_server_client import ForkServerClient
 from edge_agent.functions.function_config import STATE_FOLDER
 from edge_agent.functions.ipc_messages import FunctionBatch
+from edge_agent.functions.starting.fork_server_client import ForkServerClient
+from edge_agent.functions.supervision.function_status import describe_stuck_call, list_hints
+from edge_agent.functions.supervision.supervisor import BatchToken, FunctionSource, FunctionSupervisor
+from edge_agent.functions.wsgi.http_ports import HttpSettings
 from edge_agent.uplink.mqtt_connection import ConnectionEvent, MessageCallback, UplinkConnection, ignore_message
 from edge_agent.uplink.send_window import SendWindow, SendWindowSettings
 from edge_agent.uplink.spool_writer import SubmittedBatch
@@ -50,12 +54,12 @@ from edgewater.protocol import acknowledgements, topics
 from edgewater.protocol.health_reports import join_problems
 from edgewater.protocol.mqtt_url import parse_mqtt_endpoints, parse_mqtt_url
 from edgewater.status.agent import AgentStatus
+from edgewater.status.health import process_health
+from edgewater.status.status_file import StatusFile
 from edgewater.system.clock import SystemClock
-from edgewater.system.health import process_health
-from edgewater.system.last_good_files import locate, modules_path
-from edgewater.system.restored_sessions import read_restored_epochs
-from edgewater.system.status_file import StatusFile
-from edgewater.system.stop_signals import handle_stop_signals
+from edgewater.system.processes.stop_signals import handle_stop_signals
+from edgewater.system.shared_files.last_good_files import locate, modules_path
+from edgewater.system.shared_files.restored_sessions import read_restored_epochs
 from edgewater.text.plurals import count_of
 from edgewater.tls.certificate_names import MQTT_SERVICE
 from edgewater.tls.http_proxy import parse_proxy
@@ -65,10 +69,7 @@ from edgewater.tls.server_check import create_anonymous_context
 
 from .clock.ca_time import CaTime
 from .clock.correction import create_clock_corrector
-from .functions.function_status import describe_stuck_call, list_hints
-from .functions.http_ports import HttpSettings
 from .functions.loader import check_syntax
-from .functions.supervisor import BatchToken, FunctionSource, FunctionSupervisor
 from .settings import (
     PRIORITY_DEFAULT,
     AgentSettings,

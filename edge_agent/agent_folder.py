@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from edgewater.system.git_ignore import ignore_in_git
-from edgewater.system.restored_sessions import RESTORED_FILE
+from edgewater.system.files.git_ignore import ignore_in_git
+from edgewater.system.shared_files.restored_sessions import RESTORED_FILE
 
 __all__ = ["KEEPALIVE_FILE", "ignore_agent_folder_in_git"]
 

@@ -19,8 +19,8 @@ from edgewater.protocol.load_balancing import STRATEGIES
 from edgewater.protocol.mqtt_url import MQTT_URL_DEFAULT, parse_mqtt_endpoints, parse_mqtt_url
 from edgewater.protocol.names import check_device, check_stream, sanitize_device_name
 from edgewater.settings.loading import setting
-from edgewater.system.container import get_stable_hostname
-from edgewater.system.listen_addresses import is_loopback
+from edgewater.system.network.listen_addresses import is_loopback
+from edgewater.system.processes.container import get_stable_hostname
 from edgewater.tls.http_proxy import parse_proxy
 from edgewater.tls.identity import read_certificate_info
 

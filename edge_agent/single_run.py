@@ -12,11 +12,11 @@ from __future__ import annotations
 import logging
 from collections.abc import Sequence
 
+from edge_agent.functions.supervision.process_handle import FunctionProcess
+from edge_agent.functions.supervision.supervisor import FunctionSupervisor
 from edgewater.system.clock import Clock
 
 from .functions.ipc_messages import CallOnce
-from .functions.process_handle import FunctionProcess
-from .functions.supervisor import FunctionSupervisor
 
 __all__ = ["RUN_S", "SingleRun"]
 

@@ -34,8 +34,8 @@ from pathlib import Path
 
 from edge_agent.spool.wal_recovery import find_last_commit_frame
 from edgewater.errors import EdgewaterError, RetryError, StopError, quote_value
-from edgewater.system.durable_folders import make_folder
-from edgewater.system.file_locks import try_lock
+from edgewater.system.files.durable_folders import make_folder
+from edgewater.system.files.file_locks import try_lock
 from edgewater.text.plurals import count_of
 
 __all__ = ["FILE_NAME", "SpoolFile", "has_rollback_journal", "has_tables", "read_ledger", "spool_path"]

@@ -1,9 +1,9 @@
 """Test device functions without services or subprocesses.
 
 A test advances a simulated clock, publishes MQTT messages and inspects the resulting rows. The kit calls functions and
-collects their rows with the same code as a device (`functions/invocation.py`). It also encodes and decodes every batch,
-so a test sees exactly what a table would receive. Each function has its own copy of its file, as it has its own process
-on a device.
+collects their rows with the same code as a device (`functions/runner/invocation.py`). It also encodes and decodes every
+batch, so a test sees exactly what a table would receive. Each function has its own copy of its file, as it has its own
+process on a device.
 
 Limits: all rows stay in memory, and nothing is sent anywhere. A chain of `on_stream` functions always terminates,
 because cycles are rejected when the kit is created.
@@ -26,8 +26,9 @@ from types import ModuleType
 from typing import Any, Self
 
 from edge_agent.functions.cycle_check import describe_cycle
-from edge_agent.functions.invocation import FunctionInvoker
 from edge_agent.functions.ipc_messages import FunctionBatch, StreamInput, TopicInput
+from edge_agent.functions.runner.invocation import FunctionInvoker
+from edge_agent.functions.supervision.mailbox import MESSAGE_BYTES_MAX
 from edge_agent.functions.user_errors import format_user_error, locate_error, locate_function
 from edgewater.errors import RejectError, StopError, quote_value
 from edgewater.protocol.batch_to_rows import decode_rows
@@ -35,7 +36,6 @@ from edgewater.system.clock import ManualClock
 
 from .functions import function_config
 from .functions.loader import FunctionModule, load_file, load_module
-from .functions.mailbox import MESSAGE_BYTES_MAX
 from .functions.topic_filter import check_topic, matches
 from .kit_checks import RealTimeLimit, SharedVariableCheck, list_helper_modules
 

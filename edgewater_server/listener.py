@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import socket
 
-from edgewater.system.listen_addresses import listen_error
+from edgewater.system.network.listen_addresses import listen_error
 
 __all__ = ["LISTENER_VARIABLE", "open_listener", "take_inherited_listener"]
 

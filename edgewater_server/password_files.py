@@ -24,7 +24,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from edgewater.errors import RetryError, StopError
-from edgewater.system.file_locks import HAS_LOCKS, try_lock
+from edgewater.system.files.file_locks import HAS_LOCKS, try_lock
 from edgewater.tls.identity_files import replace_file
 
 __all__ = [

@@ -39,9 +39,9 @@ from edgewater.settings.project import FOLDER_VARIABLE
 from edgewater.status.agent import AgentStatus
 from edgewater.status.base import Status
 from edgewater.status.decoding import load_status
-from edgewater.system import last_good_files
+from edgewater.status.status_file import remove_status
 from edgewater.system.backoff import Backoff
-from edgewater.system.status_file import remove_status
+from edgewater.system.shared_files import last_good_files
 
 __all__ = ["Service", "Supervisor", "exit_with_parent"]
 
@@ -154,7 +154,7 @@ class Supervisor:
     ) -> None:
         self.run_dir = run_dir
         self.copies_dir = run_dir.absolute() / "last-good"
-        """Holds a folder for each child with its copies of the user's files (`edgewater/system/last_good_files.py`)."""
+        """Holds a folder for each child with its copies of the user's files (see `last_good_files.py`)."""
         self.services: dict[str, Service] = {}
         self._on_event = on_event
         self._on_check = on_check

@@ -20,7 +20,7 @@ from pathlib import Path
 from pyarrow.fs import FileSystem
 
 from edgewater.errors import RetryError, StopError
-from edgewater.system.durable_copies import PIECE_BYTES, Checksum, compute_checksum, copy_file
+from edgewater.system.files.durable_copies import PIECE_BYTES, Checksum, compute_checksum, copy_file
 from lake.damage.inspection import LakeInspector
 from lake.devices.tombstone_position import HISTORY_DELETED, TOMBSTONES_POSITION
 from lake.doctor.table_checks import check_tables, get_expected_tables

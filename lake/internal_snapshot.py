@@ -181,7 +181,7 @@ class InternalSnapshot(SnapshotFiles):
     ) -> pa.Schema:
         """See `lake.Snapshot.describe()`. SQL from the network needs `is_confined`."""
         from lake.query.engine import stream_query
-        from lake.query.syntax_tree import name_macro_inputs
+        from lake.query.syntax.syntax_tree import name_macro_inputs
 
         limits = self._make_limits(timeout_s, memory_bytes, timezone, cancel)
         if is_confined:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from edgewater.status.decoding import load_status
 from edgewater.status.services import UpStatus
-from edgewater.system.process_state import is_alive
+from edgewater.system.processes.process_state import is_alive
 from lake.stores.object_store_url import is_url
 from lake.stores.paths import CHECKPOINTS, IDENTITY, TRANSACTIONS
 

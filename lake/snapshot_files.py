@@ -19,7 +19,7 @@ from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from edgewater.text.suggestions import find_closest_name
 from lake.query.relations import Relation
-from lake.query.wide_view import WideColumn, wide_columns
+from lake.query.views.wide_view import WideColumn, wide_columns
 from lake.stores import paths
 from lake.stores.storage import Storage
 from lake.tables.minute_view import MINUTES, convert_file_list, is_view
@@ -37,7 +37,7 @@ from lake.transaction_log.records import Column
 if TYPE_CHECKING:
     from lake.derived.catalog import CatalogEntry
     from lake.derived.progress import ProgressStore
-    from lake.query.saved_queries import SavedQuery
+    from lake.query.views.saved_queries import SavedQuery
     from lake.uncommitted_rows import UncommittedBatch
 
 __all__ = ["ChangeTracking", "SnapshotFiles", "TableVersion", "TableVersionCache", "sort_newest_first"]
@@ -206,10 +206,10 @@ class SnapshotFiles:
 
     @property
     def saved_queries(self) -> dict[str, SavedQuery]:
-        """The SQL views that jobs have saved, by name (see `query/saved_queries.py`)."""
+        """The SQL views that jobs have saved, by name (see `query/views/saved_queries.py`)."""
         if JOB_TABLES not in self._tables:
             return {}
-        from lake.query.saved_queries import load_saved_queries
+        from lake.query.views.saved_queries import load_saved_queries
 
         saved = self._decode_table(JOB_TABLES, load_saved_queries)
         return {name: query for name, query in saved.items() if name not in self._tables}
@@ -256,7 +256,7 @@ class SnapshotFiles:
 
     def distinct_values(self, table: str, column: str = "name") -> list[str]:
         """Return the sorted distinct values of a text column."""
-        from lake.query.distinct_values import distinct_values
+        from lake.query.caches.distinct_values import distinct_values
 
         uncommitted = self.uncommitted_rows(table)
         uncommitted_values = None if uncommitted is None else uncommitted[column]
@@ -265,7 +265,7 @@ class SnapshotFiles:
         return distinct_values(files, self._storage.filesystem(), uncommitted_values, column)
 
     def summaries(self, table: str) -> dict[str, str]:
-        """Return the location of each summary by that of its data file (see `query/file_summaries.py`)."""
+        """Return the location of each summary by that of its data file (see `query/caches/file_summaries.py`)."""
         folder = paths.summary_folder(table)
         names = self._storage.list(folder) if self.files(table) else []
         names.sort(key=lambda name: name.startswith(paths.SUMMARY_PREFIX))  # A new summary replaces an old one.

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from edgewater.errors import EdgewaterError
-from edgewater.system.background_threads import start_thread_without_signals
+from edgewater.system.processes.background_threads import start_thread_without_signals
 
 from .failover import BROKEN_AFTER_S
 

@@ -17,7 +17,7 @@ from edgewater.errors import RejectError, quote_value
 from edgewater.settings.project import SETTINGS_FILE, find_settings_file, has_project_table, read_project_timezone
 from edgewater.system.time_zones import check_timezone
 from edgewater.text.durations import parse_duration_seconds
-from lake.query.output_formats import is_number
+from lake.output.output_formats import is_number
 from lake.stores.paths import check_table_name
 from lake.tables.large_values import is_list_type
 from lake.tables.row_conversion import build_column, convert_rows, convert_to_records, is_frame

@@ -16,7 +16,7 @@ from pathlib import Path
 import lake
 from benchmarks.support.memory_limit import MemoryGroup
 from benchmarks.support.site_load import Browser, Sensors, repeat_in_background
-from edgewater.system.status_file import read_status
+from edgewater.status.status_file import read_status
 from edgewater_server.status.reader import read_status_files
 from tests.support.wait import DEADLINE_S, until
 

@@ -21,7 +21,7 @@ from collections.abc import Callable
 from dataclasses import asdict
 from typing import Any, NamedTuple
 
-from edge_agent.functions.secret_masking import SECRET_NAMES
+from edge_agent.functions.supervision.secret_masking import SECRET_NAMES
 from edge_agent.functions.tracebacks import TRACEBACKS_MAX
 from edge_agent.settings import AgentSettings
 from edgewater.cli.dispatch import version_text

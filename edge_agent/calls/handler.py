@@ -10,9 +10,9 @@ import logging
 from collections.abc import Callable
 from typing import Any
 
-from edge_agent.functions.http_server import THREADS
-from edge_agent.functions.process_handle import FunctionProcess
-from edge_agent.functions.supervisor import FunctionSupervisor
+from edge_agent.functions.supervision.process_handle import FunctionProcess
+from edge_agent.functions.supervision.supervisor import FunctionSupervisor
+from edge_agent.functions.wsgi.http_server import THREADS
 from edge_agent.settings import AgentSettings, accepts_gateway_calls, resolve_device_name
 from edge_agent.uplink.sender import Sender
 from edgewater.protocol.call_messages import Call

@@ -12,8 +12,8 @@ from edge_agent.install.launch import LAUNCH_VARIABLE, record_clean_stop
 from edge_agent.settings import AgentSettings
 from edgewater.errors import SettingsError
 from edgewater.settings.loading import add_options, flags_from, load_settings
-from edgewater.system.container import prepare_volume
-from edgewater.system.stop_signals import exit_on_sigterm
+from edgewater.system.processes.container import prepare_volume
+from edgewater.system.processes.stop_signals import exit_on_sigterm
 
 from .enroll import add_identity_commands
 from .install import add_install_command

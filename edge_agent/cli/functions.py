@@ -137,7 +137,6 @@ def _load_in_subprocess(file: Path, config: dict[str, Any]) -> Loaded:
     """Load `file` in a function process and return what it declares. Raise StopError if loading fails or times out."""
     import tempfile
 
-    from edge_agent.functions.exit_causes import describe_exit_status
     from edge_agent.functions.ipc_messages import (
         FrameReader,
         FunctionFailure,
@@ -146,7 +145,8 @@ def _load_in_subprocess(file: Path, config: dict[str, Any]) -> Loaded:
         decode_from_function,
         encode,
     )
-    from edge_agent.functions.process_start import start_process
+    from edge_agent.functions.starting.process_start import start_process
+    from edge_agent.functions.supervision.exit_causes import describe_exit_status
 
     process, connection = start_process()
     reader = FrameReader()

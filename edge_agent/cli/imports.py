@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from edge_agent.cli.import_target import DIRECTORY_DEFAULT, ImportTarget, find_import_target, open_importer
 from edgewater.cli.confirmation import add_yes_option, confirm
 from edgewater.errors import SettingsError, StopError
-from edgewater.system.import_folders import STORE_NAME
+from edgewater.system.shared_files.import_folders import STORE_NAME
 from edgewater.text.escaping import escape_text
 from edgewater.text.plurals import count_of
 from edgewater.text.tables import align_columns

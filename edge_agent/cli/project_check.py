@@ -13,9 +13,9 @@ from typing import Any
 import msgspec
 
 from edge_agent.agent import resolve_sources
-from edge_agent.functions.admission import FUNCTIONS_MAX
 from edge_agent.functions.api import FunctionDeclaration
 from edge_agent.functions.cycle_check import describe_cycle
+from edge_agent.functions.supervision.admission import FUNCTIONS_MAX
 from edge_agent.functions.topic_filter import check_filter
 from edge_agent.settings import AgentSettings, parse_function_config, validate_agent_settings
 from edgewater.errors import EdgewaterError, RejectError
@@ -81,7 +81,7 @@ def _check_files(files: list[Path], config: Mapping[str, Any], checked: CheckedA
 def _check_admission(
     name: str, declaration: FunctionDeclaration, others: dict[str, FunctionDeclaration], locations: Mapping[str, str]
 ) -> None:
-    """Raise RejectError if an agent that runs `others` would not run this function (see `functions/admission.py`)."""
+    """Raise RejectError if an agent that runs `others` would not run this function (see `admission.py`)."""
     if name in others:
         raise RejectError(f"{locations[name]} has a function {name} too; rename one of them")
     if len(others) >= FUNCTIONS_MAX:

@@ -23,7 +23,7 @@ from edge_agent.spool_file import VERSION as SPOOL_FORMAT
 from edgewater.errors import RejectError, RetryError, StopError
 from edgewater.limits import MIB
 from edgewater.protocol.releases import Blob, Platform, release_version
-from edgewater.system.durable_folders import sync_folder
+from edgewater.system.files.durable_folders import sync_folder
 from edgewater.text.units import format_size
 
 from .downloads import Downloader

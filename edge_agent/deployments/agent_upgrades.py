@@ -31,7 +31,7 @@ from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.deployments import ChunkRequest, DeploymentReport, DesiredDeployment, TrialOptions
 from edgewater.protocol.releases import Blob, release_version
 from edgewater.system.clock import Clock
-from edgewater.system.durable_folders import make_folder, sync_folder
+from edgewater.system.files.durable_folders import make_folder, sync_folder
 
 from .agent_store import AgentStore
 from .device_platform import detect_platform

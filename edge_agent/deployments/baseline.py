@@ -9,8 +9,8 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
-from edge_agent.functions.deployed_sources import DeploymentStatus, FunctionCounters
-from edge_agent.functions.value_types import add_type_counts
+from edge_agent.functions.rows.value_types import add_type_counts
+from edge_agent.functions.supervision.deployed_sources import DeploymentStatus, FunctionCounters
 from edgewater.protocol.deployments import Counters
 
 __all__ = ["Baseline", "CallCounts", "Period", "count_calls"]

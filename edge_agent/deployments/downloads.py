@@ -24,7 +24,7 @@ from edgewater.limits import KIB
 from edgewater.protocol.deployments import CHUNK_BYTES_MAX, Chunk, ChunkRefusal, ChunkRequest
 from edgewater.protocol.releases import Blob
 from edgewater.system.clock import Clock
-from edgewater.system.durable_folders import sync_folder
+from edgewater.system.files.durable_folders import sync_folder
 
 __all__ = ["PARTIAL_SUFFIX", "ChunkPacer", "DownloadInterruptedError", "Downloader", "has_content"]
 

@@ -15,7 +15,7 @@ import logging
 from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 
-from edge_agent.functions.deployed_sources import DeploymentStatus
+from edge_agent.functions.supervision.deployed_sources import DeploymentStatus
 from edgewater.errors import EdgewaterError
 from edgewater.protocol.releases import Blob, release_version
 from edgewater.system.clock import Clock

@@ -20,7 +20,7 @@ from typing import NamedTuple, Protocol
 
 import msgspec
 
-from edge_agent.functions.deployed_sources import DeployedSource, DeploymentStatus
+from edge_agent.functions.supervision.deployed_sources import DeployedSource, DeploymentStatus
 from edgewater.errors import EdgewaterError
 from edgewater.protocol import deployments as protocol
 from edgewater.protocol.deployments import DEPLOYMENTS_MAX, DeploymentReport, TrialOptions

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 
 from edge_agent.enrollment.renewal import CertificateRenewer, create_renewer
-from edge_agent.functions.supervisor import FunctionSupervisor
+from edge_agent.functions.supervision.supervisor import FunctionSupervisor
 from edge_agent.settings import AgentSettings, resolve_device_name
 from edgewater.errors import DecodeError, EdgewaterError, SettingsError, quote_value
 from edgewater.protocol import deployments as protocol

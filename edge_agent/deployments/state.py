@@ -16,8 +16,8 @@ from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.deployments import Counters, TrialOptions
 from edgewater.protocol.releases import Blob, DeploymentName
-from edgewater.system.atomic_files import Sync, open_replacement
-from edgewater.system.durable_folders import make_folder
+from edgewater.system.files.atomic_files import Sync, open_replacement
+from edgewater.system.files.durable_folders import make_folder
 
 from .baseline import Baseline
 from .trial import Trial

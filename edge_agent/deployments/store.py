@@ -36,8 +36,8 @@ from edgewater.protocol.releases import (
     describe_blob,
     select_wheels,
 )
-from edgewater.system.atomic_files import Sync, open_replacement
-from edgewater.system.durable_folders import make_folder, sync_folder
+from edgewater.system.files.atomic_files import Sync, open_replacement
+from edgewater.system.files.durable_folders import make_folder, sync_folder
 from edgewater.text.plurals import count_of
 from edgewater.text.units import format_size
 

@@ -15,7 +15,7 @@ from typing import Literal
 
 import msgspec
 
-from edge_agent.functions.deployed_sources import DeploymentStatus
+from edge_agent.functions.supervision.deployed_sources import DeploymentStatus
 from edgewater.protocol.deployments import TEXT_CHARACTERS_MAX, TrialOptions
 from edgewater.text.units import format_duration
 

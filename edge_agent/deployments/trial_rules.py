@@ -9,8 +9,8 @@ import math
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from edge_agent.functions.deployed_sources import FunctionCounters
-from edge_agent.functions.value_types import group_by_column
+from edge_agent.functions.rows.value_types import group_by_column
+from edge_agent.functions.supervision.deployed_sources import FunctionCounters
 from edgewater.errors import quote_value
 from edgewater.protocol.deployments import TrialOptions
 from edgewater.protocol.streams import READINGS

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from edge_agent.functions.release_packages import PREFIX_FOLDER, PYTHON_VARIABLE
+from edge_agent.functions.runner.release_packages import PREFIX_FOLDER, PYTHON_VARIABLE
 
 __all__ = ["LAUNCHER", "LAUNCHER_NAME", "SCHEME_FOLDERS", "fix_record", "fix_shebang", "generate_scripts"]
 

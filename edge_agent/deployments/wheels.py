@@ -1,7 +1,8 @@
 """Unpack wheels (PEP 427) into one folder that can be put on `sys.path`.
 
 The folders `purelib` and `platlib` of a wheel's `.data` folder are merged into the target. Its scripts, entry points
-and data files go to PREFIX_FOLDER, where `functions/release_packages.py` lets them be found. C headers are left out.
+and data files go to PREFIX_FOLDER, where `functions/runner/release_packages.py` lets them be found. C headers are left
+out.
 
 Guarantees: nothing is written outside the target, no link is created, and the limits are checked before the first file
 is written.
@@ -20,10 +21,10 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import IO, NamedTuple
 
-from edge_agent.functions.release_packages import PREFIX_FOLDER
+from edge_agent.functions.runner.release_packages import PREFIX_FOLDER
 from edgewater.errors import LimitError, RejectError
 from edgewater.protocol.releases import RELEASE_BYTES_MAX, RELEASE_FILES_MAX, check_relative_path
-from edgewater.system.atomic_files import Sync, open_replacement
+from edgewater.system.files.atomic_files import Sync, open_replacement
 
 from .wheel_scripts import LAUNCHER, LAUNCHER_NAME, SCHEME_FOLDERS, fix_record, fix_shebang, generate_scripts
 

@@ -18,14 +18,14 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeVar, overload
 
+from edge_agent.functions.rows.numeric_arrays import to_float_array, to_integer_array, to_time_array
+from edge_agent.functions.rows.plain_text import to_plain_text
 from edgewater import limits
 from edgewater.errors import LimitError, RejectError, quote_value
 from edgewater.protocol.columns import choose_code_type
 from edgewater.protocol.streams import READINGS, READINGS_TEXT, check_user_stream
 from edgewater.text.plurals import count_of
 
-from .numeric_arrays import to_float_array, to_integer_array, to_time_array
-from .plain_text import to_plain_text
 from .topic_filter import check_filter
 
 __all__ = [

@@ -143,7 +143,7 @@ def state_dir() -> Path:
 
     folder = Path(config.active.state_dir)
     if not os.path.isdir(folder):
-        from edgewater.system.durable_folders import make_folder
+        from edgewater.system.files.durable_folders import make_folder
 
         make_folder(folder)
     return folder

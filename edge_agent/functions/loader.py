@@ -25,7 +25,7 @@ from typing import Any
 
 from edgewater.errors import LimitError, RejectError, StopError
 from edgewater.protocol.names import check_function
-from edgewater.system.last_good_files import compile_source, importing_beside, locate, version_of
+from edgewater.system.shared_files.last_good_files import compile_source, importing_beside, locate, version_of
 from edgewater.text.suggestions import find_closest_name
 
 from .api import FunctionDeclaration, get_declaration

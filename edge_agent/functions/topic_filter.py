@@ -6,10 +6,9 @@ filter that consists only of wildcards.
 
 from __future__ import annotations
 
+from edge_agent.functions.rows.plain_text import to_plain_text
 from edgewater.errors import LimitError, RejectError, quote_value
 from edgewater.protocol.topic_filters import filter_matches
-
-from .plain_text import to_plain_text
 
 __all__ = ["check_filter", "check_topic", "matches"]
 

@@ -21,7 +21,7 @@ import zipfile
 from pathlib import Path
 
 from edgewater.errors import SettingsError, StopError
-from edgewater.system.atomic_files import Sync, open_replacement
+from edgewater.system.files.atomic_files import Sync, open_replacement
 
 from . import open_bundle
 from .program_files import DISTRIBUTIONS, THIS_PYTHON, ProgramFiles, write_wheel

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from edge_agent.enrollment.client import enroll, join, renew
 from edgewater.errors import RetryError, SettingsError, StopError
-from edgewater.system.durable_folders import make_folder
+from edgewater.system.files.durable_folders import make_folder
 from edgewater.tls.http_proxy import HttpProxy
 from edgewater.tls.identity import read_certificate_info
 from edgewater.tls.identity_files import (

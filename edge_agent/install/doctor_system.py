@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from edgewater.system.machine_memory import has_memory_controller, read_memory_limit, read_physical_memory
+from edgewater.system.processes.machine_memory import has_memory_controller, read_memory_limit, read_physical_memory
 from edgewater.text.doctor_findings import Finding
 from edgewater.text.units import format_size
 

@@ -25,12 +25,12 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from edge_agent.functions.exit_causes import describe_exit_status
 from edge_agent.functions.loader import check_syntax
+from edge_agent.functions.supervision.exit_causes import describe_exit_status
 from edgewater.errors import RejectError, StopError
 from edgewater.scripts.header import ScriptHeader, read_header
 from edgewater.scripts.includes import check_local_imports, expand_includes
-from edgewater.system.durable_folders import make_folder, sync_folder
+from edgewater.system.files.durable_folders import make_folder, sync_folder
 
 from .function_packages import install_packages
 from .launch import FOLDER_SUFFIX, REPLACED_PREFIX

@@ -19,7 +19,7 @@ from pathlib import Path
 from edge_agent.settings import AgentSettings
 from edgewater.errors import EdgewaterError, SettingsError, StopError
 from edgewater.settings.loading import load_settings
-from edgewater.system.durable_folders import sync_folder
+from edgewater.system.files.durable_folders import sync_folder
 from edgewater.tls.http_proxy import parse_proxy
 
 from . import launch

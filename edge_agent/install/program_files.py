@@ -28,7 +28,7 @@ from pathlib import Path
 
 from edgewater.errors import StopError
 from edgewater.server_packages import SERVER_PACKAGES
-from edgewater.system.durable_folders import make_folder, sync_folder
+from edgewater.system.files.durable_folders import make_folder, sync_folder
 
 __all__ = [
     "DISTRIBUTIONS",

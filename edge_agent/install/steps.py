@@ -16,8 +16,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from edgewater.errors import StopError
-from edgewater.system.atomic_files import Sync, open_replacement
-from edgewater.system.durable_folders import make_folder
+from edgewater.system.files.atomic_files import Sync, open_replacement
+from edgewater.system.files.durable_folders import make_folder
 
 __all__ = [
     "FileOwner",

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from edge_agent.working_folder import WORK_VARIABLE
 from edgewater.limits import MIB
-from edgewater.system.machine_memory import read_physical_memory
+from edgewater.system.processes.machine_memory import read_physical_memory
 
 from .hardware import ADDRESS_FAMILIES
 from .paths import USER, InstallLayout

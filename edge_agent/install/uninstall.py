@@ -18,8 +18,8 @@ from edge_agent.spool.inspection import read_spool
 from edge_agent.spool_file import FILE_NAME, LOCK_NAME
 from edgewater.errors import EdgewaterError, StopError
 from edgewater.settings.loading import load_settings
-from edgewater.system.durable_folders import sync_folder
-from edgewater.system.file_locks import try_lock
+from edgewater.system.files.durable_folders import sync_folder
+from edgewater.system.files.file_locks import try_lock
 from edgewater.text.plurals import count_of
 
 from .paths import USER, InstallLayout

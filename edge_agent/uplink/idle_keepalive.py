@@ -20,7 +20,7 @@ import logging
 from pathlib import Path
 from typing import NamedTuple
 
-from edgewater.system.atomic_files import Sync, open_replacement
+from edgewater.system.files.atomic_files import Sync, open_replacement
 
 __all__ = ["NO_KEEPALIVE", "IdleKeepalive", "IdleTimer", "KeepaliveStep"]
 

@@ -17,12 +17,12 @@ from dataclasses import dataclass, field
 from typing import Any, TypeAlias
 
 from edge_agent.clock.correction import ClockCorrector
-from edge_agent.functions.batch_outbox import UNACKED_BATCHES_MAX
+from edge_agent.functions.runner.batch_outbox import UNACKED_BATCHES_MAX
 from edge_agent.spool.reserve import LARGE_BYTES
 from edge_agent.spool.spool import NewBatch, Spool
 from edgewater.errors import EdgewaterError, RetryError
+from edgewater.status.notices import Notice
 from edgewater.system import tracing
-from edgewater.system.notices import Notice
 
 from .problems import ProblemTracker
 from .send_window import SendWindow

@@ -17,8 +17,8 @@ from collections.abc import Callable
 
 from edgewater.errors import StopError
 from edgewater.import_guard import import_own_package
-from edgewater.system.service_environment import apply_log_format, start_health_server
-from edgewater.system.stop_signals import accept_interrupt, exit_on_sigterm, record_ctrl_c
+from edgewater.system.processes.service_environment import apply_log_format, start_health_server
+from edgewater.system.processes.stop_signals import accept_interrupt, exit_on_sigterm, record_ctrl_c
 from edgewater.text.escaping import escape_lines, log_to_stderr
 from edgewater.text.suggestions import find_closest_name
 

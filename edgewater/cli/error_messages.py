@@ -15,7 +15,7 @@ from types import ModuleType
 
 from edgewater.errors import EdgewaterError, redact_url
 from edgewater.install_advice import advise_install
-from edgewater.system.own_user import get_user_id
+from edgewater.system.processes.own_user import get_user_id
 from edgewater.text.escaping import escape_text
 from edgewater.text.plurals import count_of
 

@@ -23,7 +23,7 @@ def main(argv: list[str] | None = None) -> int:
         sys.stdout.write(help_text(everything="--all" in words))
         return 0
     if os.getpid() == 1:
-        from edgewater.system.init_process import fork_below_init
+        from edgewater.system.processes.init_process import fork_below_init
 
         fork_below_init()
     from .dispatch import run

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from urllib.parse import quote, unquote, urlsplit
 
 from edgewater.errors import RejectError, SettingsError, quote_value, redact_url
-from edgewater.system.listen_addresses import format_host_port
+from edgewater.system.network.listen_addresses import format_host_port
 
 from .load_balancing import Endpoint, parse_endpoints
 

@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from edgewater.errors import RejectError, SettingsError
-from edgewater.system.file_writers import describe_other_writers
+from edgewater.system.files.file_writers import describe_other_writers
 from edgewater.system.time_zones import check_timezone
 
 from .toml_file import FILE_BYTES_MAX, TomlFile

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from edgewater.errors import SettingsError
-from edgewater.system.last_good_files import locate
+from edgewater.system.shared_files.last_good_files import locate
 from edgewater.text.editor_encodings import decode_edited_file
 
 __all__ = ["TomlFile"]

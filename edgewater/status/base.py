@@ -10,7 +10,7 @@ from typing import Annotated, Any, ClassVar, NotRequired, Self, TypedDict
 import msgspec
 
 from edgewater.settings.unmatched_names import WARNINGS_MAX, UnmatchedName
-from edgewater.system.notices import NOTICES_MAX, Notice
+from edgewater.status.notices import NOTICES_MAX, Notice
 
 from .conditions import Condition, Level, make_warning
 

@@ -6,7 +6,7 @@ import itertools
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from edgewater.system.notices import Notice
+from edgewater.status.notices import Notice
 
 __all__ = ["DEAD_LETTERS", "DeadLetterWatch"]
 

@@ -16,7 +16,7 @@ import msgspec
 
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
-from edgewater.system.status_file import STATUS_BYTES_MAX, read_status
+from edgewater.status.status_file import STATUS_BYTES_MAX, read_status
 
 from .base import Status
 from .kinds import get_service_kind

@@ -15,14 +15,14 @@ import msgspec
 
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
-from edgewater.system.atomic_files import Sync, open_replacement
+from edgewater.system.files.atomic_files import Sync, open_replacement
 
 from .base import Loss
 from .conditions import LOSS_REPORT_S
 
 __all__ = ["LossRecord"]
 
-_log = logging.getLogger("edgewater.system.status_file")
+_log = logging.getLogger("edgewater.status.status_file")
 
 _AFTER_START_S = 600.0
 

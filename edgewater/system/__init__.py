@@ -1,1 +1,1 @@
-"""Interfaces to the operating system: clocks, durable files, sockets, processes and status files."""
+"""Interfaces to the operating system: clocks, durable files, sockets and processes."""

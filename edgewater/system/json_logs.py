@@ -19,7 +19,7 @@ import threading
 from datetime import UTC, datetime
 from typing import TextIO
 
-from .background_threads import start_thread_without_signals
+from edgewater.system.processes.background_threads import start_thread_without_signals
 
 __all__ = ["log_as_json", "open_relay"]
 

@@ -8,7 +8,7 @@ from abc import ABC, abstractmethod
 from typing import Self
 
 from edgewater.errors import EdgewaterError
-from edgewater.system.thread_failures import clear_failure, record_failure
+from edgewater.status.thread_failures import clear_failure, record_failure
 
 __all__ = ["PeriodicCheck"]
 

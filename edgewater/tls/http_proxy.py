@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from urllib.parse import unquote_to_bytes, urlsplit
 
 from edgewater.errors import SettingsError
-from edgewater.system.listen_addresses import format_host_port
+from edgewater.system.network.listen_addresses import format_host_port
 
 __all__ = ["HttpProxy", "ProxyError", "open_connection", "parse_proxy"]
 

@@ -26,7 +26,7 @@ from pathlib import Path
 from typing import Any
 
 from edgewater.errors import DecodeError, SettingsError
-from edgewater.system.file_versions import FileVersion, file_version
+from edgewater.system.files.file_versions import FileVersion, file_version
 
 from .certificate import CertificateInfo, parse_certificate_info
 from .identity_files import AUTHORITIES, CERTIFICATE, KEY, REVOKED, install_staged_identity

@@ -13,10 +13,10 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from edgewater.system.atomic_files import Sync, open_replacement
-from edgewater.system.durable_folders import make_folder, sync_folder
-from edgewater.system.git_ignore import ignore_in_git
-from edgewater.system.own_user import is_root
+from edgewater.system.files.atomic_files import Sync, open_replacement
+from edgewater.system.files.durable_folders import make_folder, sync_folder
+from edgewater.system.files.git_ignore import ignore_in_git
+from edgewater.system.processes.own_user import is_root
 
 __all__ = [
     "ALLOWED_SERVERS",

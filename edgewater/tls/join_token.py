@@ -16,7 +16,7 @@ from dataclasses import dataclass
 
 from edgewater.errors import DecodeError, SettingsError
 from edgewater.protocol.mqtt_url import MqttAddress, parse_mqtt_url
-from edgewater.system.listen_addresses import format_host_port
+from edgewater.system.network.listen_addresses import format_host_port
 
 from .enrollment_messages import SECRET_BYTES, EnrollmentToken, decode_token_bytes, parse_ca_url
 

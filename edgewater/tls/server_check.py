@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import Any
 
 from edgewater.errors import DecodeError, quote_value
-from edgewater.system.file_versions import FileVersion, file_version
+from edgewater.system.files.file_versions import FileVersion, file_version
 
 from .certificate import CertificateId, is_revoked, parse_certificate_id
 from .certificate_names import AUTHORITY_PREFIX, BUILT_IN_SERVICES, CA_SERVICE, CONTROLLER_SERVICE

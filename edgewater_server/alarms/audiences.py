@@ -9,10 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from edgewater.settings.unmatched_names import WARNINGS_MAX
-from edgewater.system.notices import Notice
-
-from .config import AlarmConfig
-from .config_types import AlarmRule, RuleKind
+from edgewater.status.notices import Notice
+from edgewater_server.alarms.definition.config import AlarmConfig
+from edgewater_server.alarms.definition.config_types import AlarmRule, RuleKind
 
 __all__ = ["check_audiences", "choose_for_outage", "choose_substitutes", "list_excluded", "list_operators"]
 

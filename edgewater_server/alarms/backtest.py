@@ -17,18 +17,18 @@ from typing import TYPE_CHECKING
 
 from edgewater.errors import RejectError, quote_value
 from edgewater.system.clock import Clock, SystemClock
+from edgewater_server.alarms.definition.config import AlarmConfig
+from edgewater_server.alarms.definition.config_types import AlarmRule, DeviceDetails, RuleKind
+from edgewater_server.alarms.queries.change_rules import replay_changes
+from edgewater_server.alarms.queries.table_rules import TableRule
+from edgewater_server.alarms.silence.silent_readings import replay_silent_reading
+from edgewater_server.alarms.thresholds.rules import ThresholdEvaluator
+from edgewater_server.alarms.thresholds.values import IS_LIVE_SQL
 from lake.names.references import is_missing_name_error
 
-from .change_rules import replay_changes
-from .config import AlarmConfig
-from .config_types import AlarmRule, DeviceDetails, RuleKind
 from .lateness import SendIntervals
 from .occurrence import Occurrence
 from .periods import Period, list_alarms_in
-from .silent_readings import replay_silent_reading
-from .table_rules import TableRule
-from .threshold_rules import ThresholdEvaluator
-from .threshold_values import IS_LIVE_SQL
 from .timeline import Timeline
 
 if TYPE_CHECKING:

@@ -22,6 +22,9 @@ from edgewater.protocol.names import get_gateway
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from edgewater.settings.unmatched_names import UnmatchedName, find_nearest, list_examples
 from edgewater.text.plurals import count_of
+from edgewater_server.alarms.definition.config import AlarmConfig
+from edgewater_server.alarms.definition.config_types import AlarmRule, RuleKind
+from edgewater_server.alarms.definition.rule_names import format_rule_setting, list_rule_references
 from edgewater_server.status.device_stats import DevicePresence
 from lake.devices.expectation import may_be_silent
 from lake.devices.reading_settings import list_registry_names
@@ -31,12 +34,9 @@ from lake.devices.selector_hints import explain_empty_selection
 from lake.internal_snapshot import InternalSnapshot
 from lake.names.checker import check_names, list_stream_tables
 from lake.names.senders import SenderIndex
-from lake.query.series_spans import UNAVAILABLE_TEXTS
+from lake.query.macros.series_spans import UNAVAILABLE_TEXTS
 from lake.tables.schema import BUILTIN_TABLES
 
-from .config import AlarmConfig
-from .config_types import AlarmRule, RuleKind
-from .rule_names import format_rule_setting, list_rule_references
 from .value_sources import explain_unusable_column, is_stream, list_value_columns
 
 __all__ = ["CoverageMeter", "Gap", "RuleCoverage", "measure_coverage"]

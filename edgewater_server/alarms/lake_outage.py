@@ -16,12 +16,12 @@ from datetime import datetime, timedelta
 
 from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock, read_utc
+from edgewater_server.alarms.definition.config import AlarmConfig
+from edgewater_server.alarms.definition.config_types import AlarmRule, Receiver, RuleKind
+from edgewater_server.alarms.delivery.delivery_queue import BACKOFF_RANGE_S, DeliveryAttempt, run_in_thread
+from edgewater_server.alarms.delivery.destinations import Destination, split_receiver
+from edgewater_server.alarms.delivery.notification import FIELDS, Notification
 
-from .config import AlarmConfig
-from .config_types import AlarmRule, Receiver, RuleKind
-from .delivery_queue import BACKOFF_RANGE_S, DeliveryAttempt, run_in_thread
-from .destinations import Destination, split_receiver
-from .notification import FIELDS, Notification
 from .occurrence import Occurrence, format_alarm_time
 from .receivers.failures import describe_delivery_error
 

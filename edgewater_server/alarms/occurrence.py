@@ -7,9 +7,8 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta, tzinfo
 
 from edgewater.text.tables import escape_text
+from edgewater_server.alarms.definition.config_types import FIELD, AlarmRule, RuleKind, fill_template, sanitize_field
 from lake.devices.reading_settings import get_reading_setting
-
-from .config_types import FIELD, AlarmRule, RuleKind, fill_template, sanitize_field
 
 __all__ = [
     "NOT_EXPECTED",

@@ -7,9 +7,9 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 
+from edgewater_server.alarms.definition.config_types import AlarmRule
 from lake.tables.sql_quoting import quote_literal
 
-from .config_types import AlarmRule
 from .occurrence import Occurrence
 
 __all__ = ["Period", "list_alarms_in", "quote_time", "round_up_s", "to_datetime"]

@@ -24,13 +24,13 @@ from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.names import get_gateway
 from edgewater.status.conditions import Condition
 from edgewater.text.plurals import count_of
+from edgewater_server.alarms.definition.config import AlarmConfig
+from edgewater_server.alarms.definition.config_types import AlarmRule, DeviceDetails, RuleKind
+from edgewater_server.alarms.silence.ingest_status import IngestStatus, list_disconnected_services
 from lake.devices.expectation import may_be_silent
 from stream_jobs.jobs.state_store import TOMBSTONE, StateEntries
 
 from .audiences import choose_for_outage, list_excluded
-from .config import AlarmConfig
-from .config_types import AlarmRule, DeviceDetails, RuleKind
-from .ingest_status import IngestStatus, list_disconnected_services
 from .occurrence import NOT_EXPECTED, NOT_WATCHED, OUTSIDE_HOURS, AlarmKey, Occurrence
 from .timeline import Timeline
 

@@ -15,13 +15,16 @@ from pathlib import Path
 from typing import Any
 
 from edgewater.errors import RetryError
+from edgewater.status.health import process_health
+from edgewater.status.notices import Notice
 from edgewater.status.services import AlarmsStatus
-from edgewater.system.background_threads import start_thread_without_signals
+from edgewater.status.status_file import StatusFile
 from edgewater.system.clock import SystemClock
-from edgewater.system.health import process_health
-from edgewater.system.notices import Notice
-from edgewater.system.status_file import StatusFile
-from edgewater.system.stop_signals import handle_stop_signals
+from edgewater.system.processes.background_threads import start_thread_without_signals
+from edgewater.system.processes.stop_signals import handle_stop_signals
+from edgewater_server.alarms.definition.rules_file import RulesFile
+from edgewater_server.alarms.standby.links import AlarmLinks
+from edgewater_server.alarms.standby.ownership import FileOwnership, Ownership, Role
 from edgewater_server.status.reader import open_stack_lake
 from lake.commits import Commits
 from stream_jobs.jobs.state_store import StateTakenError
@@ -29,10 +32,7 @@ from stream_jobs.kafka_connection import KafkaConnection
 from stream_jobs.lake_probe import LAKE_LINK, LakeProbe
 
 from .lake_outage import LakeOutageNotifier
-from .links import AlarmLinks
-from .ownership import FileOwnership, Ownership, Role
 from .rule_watch import RuleWatch
-from .rules_file import RulesFile
 from .service import INTERVAL_S, AlarmService
 
 __all__ = ["run_alarms"]
@@ -66,7 +66,7 @@ def run_alarms(file: Path, directory: Path, run_dir: Path | None, name: str, log
         links = AlarmLinks(LakeProbe(lake.storage))
         ownership: Ownership = FileOwnership(directory)
         if log is not None:
-            from .group_ownership import GroupOwnership
+            from edgewater_server.alarms.standby.group_ownership import GroupOwnership
 
             ownership = GroupOwnership(log, links)
         try:

@@ -16,20 +16,20 @@ import pyarrow as pa
 
 from edgewater.errors import EdgewaterError
 from edgewater.settings.unmatched_names import WARNINGS_MAX
+from edgewater.status.notices import Notice
 from edgewater.system.clock import Clock, SystemClock
-from edgewater.system.notices import Notice
 from edgewater.text.plurals import count_of
+from edgewater_server.alarms.definition.config import AlarmConfig
+from edgewater_server.alarms.definition.config_types import RuleKind
+from edgewater_server.alarms.definition.rule_names import list_rule_references
+from edgewater_server.exports.result_export import SENT_ROWS
 from edgewater_server.status.device_stats import DevicePresence, read_presence_list
 from edgewater_server.status.reader import observe_stack
 from lake.commits import Commits
 from lake.devices.registry import get_registry_version
 from lake.names.watch import NameWatch
 
-from .config import AlarmConfig
-from .config_types import RuleKind
 from .coverage import CoverageMeter, RuleCoverage
-from .result_export import SENT_ROWS
-from .rule_names import list_rule_references
 from .table import ALARMS, CALLS, MESSAGES
 
 __all__ = ["RuleWatch", "read_presence"]

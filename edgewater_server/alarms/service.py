@@ -26,6 +26,26 @@ from edgewater.settings.unmatched_names import WARNINGS_MAX
 from edgewater.status.services import OpenAlarm
 from edgewater.system.clock import Clock, SystemClock, read_utc
 from edgewater.system.pacing import compute_period_s
+from edgewater_server.alarms.definition.config import HOME_ASSISTANT, AlarmConfig
+from edgewater_server.alarms.definition.config_types import AlarmRule, RuleKind
+from edgewater_server.alarms.definition.rules_file import RulesFile
+from edgewater_server.alarms.delivery.delivery_queue import NotificationSender
+from edgewater_server.alarms.delivery.destinations import DESTINATIONS_FILE, DestinationBook
+from edgewater_server.alarms.delivery.outbox import NotificationOutbox
+from edgewater_server.alarms.queries.query_rules import QueryEvaluator
+from edgewater_server.alarms.silence.ingest_status import (
+    IngestStatus,
+    StatusSource,
+    allow_for_workers,
+    list_disconnected_services,
+    read_ingest_status,
+)
+from edgewater_server.alarms.silence.no_data_rules import NoDataEvaluator
+from edgewater_server.alarms.silence.silent_readings import SilentReadingEvaluator
+from edgewater_server.alarms.thresholds.rules import ThresholdEvaluator
+from edgewater_server.alarms.thresholds.worker_thresholds import list_thresholds
+from edgewater_server.exports.home_assistant import HomeAssistantPublisher
+from edgewater_server.exports.result_export import ROWS_MAX, SENT_ROWS, SENT_SCHEMA, ResultExporter
 from lake.commits import Commits
 from lake.devices.registry import ALL_DEVICES, RegistryEntry, get_registry_version, make_metadata_lookup, read_registry
 from lake.internal_snapshot import InternalSnapshot
@@ -33,30 +53,16 @@ from lake.stores.object_store_url import is_url
 from lake.tables.schema import ALARMS_JOB
 from stream_jobs.jobs.job import DEFAULT_JOB
 from stream_jobs.jobs.state_store import StateStore
-from stream_jobs.worker.threshold_watch import write_thresholds
+from stream_jobs.worker.writing.threshold_watch import write_thresholds
 
 from .audiences import check_audiences, choose_for_outage, choose_substitutes, list_operators
 from .calls.queue import CallQueue
-from .config import HOME_ASSISTANT, AlarmConfig
-from .config_types import AlarmRule, RuleKind
-from .delivery_queue import NotificationSender
-from .destinations import DESTINATIONS_FILE, DestinationBook
-from .home_assistant import HomeAssistantPublisher
-from .ingest_status import IngestStatus, StatusSource, allow_for_workers, list_disconnected_services, read_ingest_status
 from .lateness import update_send_intervals
-from .no_data_rules import NoDataEvaluator
 from .occurrence import Occurrence
-from .outbox import NotificationOutbox
 from .problem_rules import ProblemEvaluator
-from .query_rules import QueryEvaluator
-from .result_export import ROWS_MAX, SENT_ROWS, SENT_SCHEMA, ResultExporter
-from .rules_file import RulesFile
-from .silent_readings import SilentReadingEvaluator
 from .table import ALARMS, get_change_time
-from .threshold_rules import ThresholdEvaluator
 from .timeline import Timeline
 from .tracker import AlarmTracker
-from .worker_thresholds import list_thresholds
 
 __all__ = ["INTERVAL_S", "AlarmService"]
 

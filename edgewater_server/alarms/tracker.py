@@ -22,17 +22,17 @@ import msgspec
 import pyarrow as pa
 
 from edgewater.protocol.decoding_types import prepare_type
+from edgewater_server.alarms.definition.config import AlarmConfig
+from edgewater_server.alarms.definition.config_types import AlarmRule, DeviceDetails, RuleKind, sanitize_field
+from edgewater_server.alarms.silence.silent_buses import is_bus_alarm
+from edgewater_server.alarms.thresholds.rules import SeriesEvaluation
+from edgewater_server.alarms.thresholds.values import SeriesKey
 from lake.devices.expectation import is_retired
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits
 
-from .config import AlarmConfig
-from .config_types import AlarmRule, DeviceDetails, RuleKind, sanitize_field
 from .occurrence import NOT_WATCHED, RETIRED_DEVICE, RULE_CHANGED, AlarmKey, Occurrence, format_alarm_time
-from .silent_buses import is_bus_alarm
 from .table import ALARMS, MESSAGES, SCHEMA, get_change_time
-from .threshold_rules import SeriesEvaluation
-from .threshold_values import SeriesKey
 
 __all__ = ["AlarmRecord", "AlarmTracker"]
 

@@ -20,10 +20,10 @@ from importlib.metadata import version
 from pathlib import Path
 
 from edgewater.errors import RetryError, StopError
-from edgewater.system.atomic_files import Sync, open_replacement
-from edgewater.system.durable_copies import copy_database, copy_file, is_database
-from edgewater.system.durable_folders import make_folder, sync_folder
-from edgewater.system.git_ignore import IGNORE_FILE
+from edgewater.system.files.atomic_files import Sync, open_replacement
+from edgewater.system.files.durable_copies import copy_database, copy_file, is_database
+from edgewater.system.files.durable_folders import make_folder, sync_folder
+from edgewater.system.files.git_ignore import IGNORE_FILE
 from edgewater_server.log_server.backup import copy_log
 from edgewater_server.stack.data_folder import BEFORE_MIGRATION
 from lake.backup import CopiedFiles, EarlierCopy, FileGoneError, find_damage

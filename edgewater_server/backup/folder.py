@@ -24,7 +24,7 @@ from pathlib import Path
 import msgspec
 
 from edgewater.errors import EdgewaterError
-from edgewater.system.durable_folders import sync_folder
+from edgewater.system.files.durable_folders import sync_folder
 from lake.commits import open_commits
 from lake.stores.object_store_url import is_url
 

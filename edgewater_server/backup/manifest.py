@@ -21,7 +21,7 @@ import msgspec
 from edgewater.errors import StopError, quote_value
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
-from edgewater.system.durable_copies import Checksum, check_database, compute_checksum
+from edgewater.system.files.durable_copies import Checksum, check_database, compute_checksum
 from edgewater_server.log_server.backup import DATABASES
 from lake.backup import find_damage
 from lake.commits import open_commits

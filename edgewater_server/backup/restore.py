@@ -16,14 +16,14 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 
 from edgewater.errors import EdgewaterError, StopError
-from edgewater.system.durable_copies import PIECE_BYTES, compute_checksum, copy_file, set_mode
-from edgewater.system.durable_folders import make_folder, sync_folder
-from edgewater.system.git_ignore import IGNORE_FILE
-from edgewater.system.restored_sessions import write_restored_epochs
+from edgewater.system.files.durable_copies import PIECE_BYTES, compute_checksum, copy_file, set_mode
+from edgewater.system.files.durable_folders import make_folder, sync_folder
+from edgewater.system.files.git_ignore import IGNORE_FILE
+from edgewater.system.shared_files.restored_sessions import write_restored_epochs
 from edgewater_server.controller.store import mark_restored
+from edgewater_server.stack.data_directory import RESTORING, DirectoryLock
 from edgewater_server.stack.data_folder import ignore_data_in_git, list_spool_epochs
 from edgewater_server.stack.last_run import LastRun
-from edgewater_server.status.data_directory import RESTORING, DirectoryLock
 from lake.commits import open_commits
 from lake.devices.unknown_gaps import DRAINED, FOLLOWED_LOG, GapCause, build_unknown_gap
 from lake.identity import open_storage

@@ -28,8 +28,8 @@ from pathlib import Path
 
 from edgewater.errors import LimitError, RejectError, StopError
 from edgewater.system.clock import format_utc_minute
-from edgewater.system.durable_folders import make_folder
-from edgewater.system.git_ignore import ignore_in_git
+from edgewater.system.files.durable_folders import make_folder
+from edgewater.system.files.git_ignore import ignore_in_git
 from edgewater.tls.certificate_names import LOCAL_USER, VERIFIED_BY_DEVICES, is_user
 from edgewater.tls.enrollment_messages import (
     SECRET_BYTES,

@@ -35,8 +35,8 @@ from typing import NamedTuple
 import msgspec
 
 from edgewater.errors import RejectError, StopError, quote_value
-from edgewater.system.git_ignore import ignore_in_git
-from edgewater.system.own_command import edgewater_command
+from edgewater.system.files.git_ignore import ignore_in_git
+from edgewater.system.processes.own_command import edgewater_command
 
 __all__ = ["BUNDLES", "Bundle", "BundleCache", "BundleRequest"]
 

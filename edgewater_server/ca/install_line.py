@@ -14,7 +14,7 @@ import hashlib
 import shlex
 from pathlib import Path
 
-from edgewater.system.listen_addresses import format_host_port
+from edgewater.system.network.listen_addresses import format_host_port
 from edgewater.tls.enrollment_messages import parse_ca_url
 from edgewater.tls.join_token import JoinToken
 

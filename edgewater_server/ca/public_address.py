@@ -7,7 +7,7 @@ import ssl
 
 from edgewater.errors import SettingsError
 from edgewater.protocol.mqtt_url import MqttAddress, parse_mqtt_url
-from edgewater.system.listen_addresses import format_host_port
+from edgewater.system.network.listen_addresses import format_host_port
 from edgewater.tls.certificate_names import MQTT_SERVICE
 from edgewater.tls.enrollment_messages import parse_ca_url
 from edgewater.tls.join_token import JoinToken

@@ -18,9 +18,9 @@ from pathlib import Path
 
 from edgewater.errors import RejectError
 from edgewater.status.services import CaStatus
-from edgewater.system.listen_addresses import format_host_port, listen_error
-from edgewater.system.status_file import StatusFile
-from edgewater.system.stop_signals import handle_stop_signals
+from edgewater.status.status_file import StatusFile
+from edgewater.system.network.listen_addresses import format_host_port, listen_error
+from edgewater.system.processes.stop_signals import handle_stop_signals
 from edgewater.tls.enrollment_messages import parse_ca_url
 
 from .authority import CertificateAuthority

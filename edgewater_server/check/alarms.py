@@ -8,9 +8,9 @@ from pathlib import Path
 from edgewater.settings.error_collection import collect_errors
 from edgewater.settings.toml_file import TomlFile
 from edgewater_server.alarms.audiences import check_audiences
-from edgewater_server.alarms.config import AlarmConfig
 from edgewater_server.alarms.coverage import measure_coverage
-from edgewater_server.alarms.rule_names import format_rule_setting, list_rule_references
+from edgewater_server.alarms.definition.config import AlarmConfig
+from edgewater_server.alarms.definition.rule_names import format_rule_setting, list_rule_references
 from edgewater_server.alarms.rule_watch import read_presence
 from lake.commits import open_commits
 from lake.names.checker import check_names

@@ -18,14 +18,14 @@ from lake.derived.catalog import CatalogEntry
 from lake.derived.catalog_change import CatalogChange
 from lake.derived.catalog_listing import list_entries
 from lake.names.references import Kind, Reference
-from lake.query.saved_queries import lint_query
+from lake.query.views.saved_queries import lint_query
 from stream_jobs.engine.registration import plan_registration, register_job
 from stream_jobs.engine.table_zones import describe_other_zones
 from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.loader import load_job
 from stream_jobs.jobs.local_days import lint_local_days
 from stream_jobs.jobs.step_inputs import describe_steps_without_rows
-from stream_jobs.worker.job_names import list_batch_step_inputs, list_job_query_references, list_step_inputs
+from stream_jobs.worker.reporting.job_names import list_batch_step_inputs, list_job_query_references, list_step_inputs
 
 from .findings import Findings
 from .isolation import run_isolated

@@ -16,15 +16,15 @@ from edgewater.settings.error_collection import collect_errors, skip_on_error
 from edgewater.settings.loading import load_settings
 from edgewater.settings.secret_references import SECRET_PREFIXES, resolve_secret
 from edgewater.settings.toml_file import TomlFile
-from edgewater.system.container import is_container
-from edgewater.system.listen_addresses import is_loopback
+from edgewater.system.network.listen_addresses import is_loopback
+from edgewater.system.processes.container import is_container
 from edgewater_server.mqtt_broker.acl import parse_grants
 from edgewater_server.mqtt_broker.settings import MqttSettings
 from edgewater_server.stack.configuration import StackConfig
 from edgewater_server.stack.settings_check import check_services, errors_in_section
 from lake.maintenance.retention_policy import parse_retention
-from stream_jobs.mappings.config import load_mappings
-from stream_jobs.mappings.rules import Mapping
+from stream_jobs.mappings.definition.config import load_mappings
+from stream_jobs.mappings.definition.rules import Mapping
 from stream_jobs.mappings.settings import MappingSettings
 from stream_jobs.worker.settings import WorkerSettings
 

@@ -17,15 +17,15 @@ from edgewater.settings.project import SETTINGS_FILE, find_settings_file
 from edgewater.text.durations import parse_duration_seconds
 from edgewater.text.escaping import escape_text
 from edgewater.text.plurals import count_of
+from edgewater_server.stack.data_directory import DIRECTORY_DEFAULT
 from edgewater_server.status.cluster_source import find_cluster, find_cluster_log, follow_cluster
-from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
 from edgewater_server.status.reader import open_stack_lake
 from lake.query.connection_cache import start_closing_idle_databases
 from stream_jobs.shared_status.sharing import share_status
 
 if TYPE_CHECKING:
-    from edgewater_server.alarms.config import AlarmConfig
     from edgewater_server.alarms.coverage import RuleCoverage
+    from edgewater_server.alarms.definition.config import AlarmConfig
 
 __all__ = ["add_alarms_commands"]
 
@@ -119,7 +119,7 @@ def _add_subcommand(
 
 def _check_rules(arguments: argparse.Namespace) -> int:
     from edgewater_server.alarms.audiences import check_audiences, list_excluded, list_operators
-    from edgewater_server.alarms.config import AlarmConfig
+    from edgewater_server.alarms.definition.config import AlarmConfig
 
     rules = AlarmConfig(arguments.config)
     if rules.address_errors:
@@ -172,7 +172,7 @@ def _print_coverage_warnings(coverages: Mapping[str, RuleCoverage]) -> None:
 
 def _run_backtest(arguments: argparse.Namespace) -> int:
     from edgewater_server.alarms.backtest import backtest_rules, can_replay
-    from edgewater_server.alarms.config import AlarmConfig
+    from edgewater_server.alarms.definition.config import AlarmConfig
     from edgewater_server.alarms.table import remove_start_time
     from lake.cli.shared_options import print_table
     from lake.devices.registry import make_metadata_lookup, read_registry
@@ -221,8 +221,8 @@ def _parse_start_time(text: str) -> datetime:
 
 def _send_test_notification(arguments: argparse.Namespace) -> int:
     from edgewater_server.alarms.calls.trial import check_call_receiver
-    from edgewater_server.alarms.config import AlarmConfig
-    from edgewater_server.alarms.trial import send_trial
+    from edgewater_server.alarms.definition.config import AlarmConfig
+    from edgewater_server.alarms.delivery.trial import send_trial
 
     rules = AlarmConfig(arguments.config)
     if arguments.receiver in rules.calls:

@@ -146,7 +146,7 @@ def _run_mqtt(arguments: argparse.Namespace) -> int:
     from edgewater_server.mqtt_broker.mapping_sessions import SessionSource
     from edgewater_server.mqtt_broker.service import run
     from edgewater_server.stack.mapped_topics import MappedTopics
-    from stream_jobs.mappings.stack_journal import JournalAccess
+    from stream_jobs.mappings.mqtt_source.stack_journal import JournalAccess
     from stream_jobs.shared_status.sharing import find_status_log, share_status
 
     settings = load_settings(MqttSettings, "mqtt", file=arguments.config, flags=flags_from(arguments, MqttSettings))
@@ -163,7 +163,7 @@ def _list_mapping_topics(file: Path | None) -> list[str]:
     """Return the MQTT topic filters that the file's mappings subscribe to."""
     if file is None or "mappings" not in TomlFile.read(file).tables:
         return []
-    from stream_jobs.mappings.config import load_mappings
+    from stream_jobs.mappings.definition.config import load_mappings
 
     return [mapping.topic for mapping in load_mappings(file) if mapping.uses_mqtt]
 
@@ -219,7 +219,7 @@ def _run_kafka(arguments: argparse.Namespace) -> int:
 
 
 def _kafka_up(arguments: argparse.Namespace) -> int:
-    from edgewater.system.own_command import edgewater_command
+    from edgewater.system.processes.own_command import edgewater_command
     from edgewater_server.kafka.daemon import start_cluster
 
     flags = flags_from(arguments, KafkaSettings)

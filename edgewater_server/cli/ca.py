@@ -16,7 +16,7 @@ from edgewater.errors import SettingsError, quote_value
 from edgewater.settings.loading import add_options, flags_from, load_settings
 from edgewater.settings.values import convert_setting
 from edgewater.system.clock import format_utc_minute
-from edgewater.system.listen_addresses import format_host_port
+from edgewater.system.network.listen_addresses import format_host_port
 from edgewater.text.plurals import count_of
 from edgewater.tls.certificate_names import is_user
 from edgewater.tls.enrollment_messages import EnrollmentToken, parse_ca_url

@@ -13,11 +13,10 @@ from edgewater.install_advice import advise_install
 from edgewater.settings.display import load_timezone
 from edgewater.settings.loading import add_options, flags_from, load_settings
 from edgewater.settings.project import ZONE_VARIABLE, read_project_timezone
-from edgewater.system.container import prepare_volume
-from edgewater.system.durable_folders import make_folder
-from edgewater.system.listen_addresses import is_loopback
-from edgewater_server.console.settings import ConsoleSettings
-from edgewater_server.console.users import (
+from edgewater.system.files.durable_folders import make_folder
+from edgewater.system.network.listen_addresses import is_loopback
+from edgewater.system.processes.container import prepare_volume
+from edgewater_server.console.access.users import (
     NO_USERS_LEFT,
     ConsoleUser,
     has_users,
@@ -26,9 +25,10 @@ from edgewater_server.console.users import (
     set_limit,
     set_password,
 )
+from edgewater_server.console.settings import ConsoleSettings
+from edgewater_server.stack.data_directory import DIRECTORY_DEFAULT
 from edgewater_server.stack.data_folder import ignore_data_in_git
 from edgewater_server.status.cluster_source import find_cluster, follow_cluster
-from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
 from stream_jobs.shared_status.sharing import share_status
 
 __all__ = ["add_console_command"]
@@ -117,14 +117,14 @@ def _run(arguments: argparse.Namespace) -> int:
     missing = [name for name in ("starlette", "uvicorn") if importlib.util.find_spec(name) is None]
     if missing:
         raise StopError(f"the console needs {', '.join(missing)}, not installed: {advise_install('console')}")
+    from edgewater_server.console.access.first_user import create_first_user
+    from edgewater_server.console.access.proxy import parse_proxy_config
     from edgewater_server.console.addresses import (
         format_closed_line,
         format_postgres_line,
         format_public_url,
         format_remote_access_hint,
     )
-    from edgewater_server.console.first_user import create_first_user
-    from edgewater_server.console.proxy import parse_proxy_config
     from edgewater_server.console.service import run_console
 
     flags = flags_from(arguments, ConsoleSettings)

@@ -13,7 +13,7 @@ from edgewater.errors import StopError, quote_value
 from edgewater.text.durations import match_duration
 from edgewater.text.escaping import escape_text
 from edgewater.text.tables import align_columns
-from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
+from edgewater_server.stack.data_directory import DIRECTORY_DEFAULT
 
 if TYPE_CHECKING:
     from edgewater_server.controller.client import ControllerClient
@@ -96,7 +96,7 @@ def get_rollout_options(arguments: argparse.Namespace) -> dict[str, Any]:
 def connect(arguments: argparse.Namespace) -> ControllerClient:
     """Return a client for the controller of the stack in `--dir`, or of the login, which is renewed if that is due."""
     from edgewater.cli.login_folder import get_login_folder
-    from edgewater.system.own_command import edgewater_command
+    from edgewater.system.processes.own_command import edgewater_command
     from edgewater_server.controller.client import find_controller
 
     client = find_controller(arguments.dir or DIRECTORY_DEFAULT)

@@ -6,7 +6,7 @@ import argparse
 from pathlib import Path
 
 from edgewater.install_advice import advise_install
-from edgewater.system.stop_signals import interrupt_on_stop_signals
+from edgewater.system.processes.stop_signals import interrupt_on_stop_signals
 
 __all__ = ["add_demo_command"]
 

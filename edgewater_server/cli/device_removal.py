@@ -20,7 +20,7 @@ from edgewater.cli.confirmation import add_yes_option, confirm
 from edgewater.errors import RejectError, SettingsError, StopError, quote_value
 from edgewater.limits import TIME_US_MAX, TIME_US_MIN
 from edgewater.protocol.names import check_device_or_child, get_gateway
-from edgewater.system.import_folders import DeletionNote, find_import_folders, noting_deletion
+from edgewater.system.shared_files.import_folders import DeletionNote, find_import_folders, noting_deletion
 from edgewater.text.name_patterns import is_pattern, make_matcher
 from edgewater.text.plurals import count_of
 from edgewater.text.suggestions import find_closest_name
@@ -30,7 +30,7 @@ from edgewater_server.cli.device_registry import add_subcommand
 from edgewater_server.cli.device_selection import select_devices
 from edgewater_server.status.reader import open_stack_lake
 from lake.devices.selector import parse_selector
-from stream_jobs.mappings.stack_journal import JOURNAL_FOLDER
+from stream_jobs.mappings.mqtt_source.stack_journal import JOURNAL_FOLDER
 
 if TYPE_CHECKING:
     from lake.devices.period_deletion import DevicePeriod
@@ -194,7 +194,7 @@ def _erase(arguments: argparse.Namespace) -> int:
     from edgewater.system.clock import SystemClock
     from lake.damage.file_moves import list_set_aside_files
     from lake.devices.erasure import count_device_rows, erase_device
-    from stream_jobs.mappings.erasure_notes import noting_erasure
+    from stream_jobs.mappings.mqtt_source.erasure_notes import noting_erasure
 
     device = check_device_or_child(arguments.device)
     with open_stack_lake(arguments.dir) as lake:

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from edgewater.errors import StopError
 from edgewater.settings.project import SETTINGS_FILE
-from edgewater.system.git_ignore import IGNORE_FILE
+from edgewater.system.files.git_ignore import IGNORE_FILE
 from edgewater.system.time_zones import find_machine_timezone
 
 __all__ = ["IGNORED_IN_PROJECT", "add_init_command", "write_project_file"]

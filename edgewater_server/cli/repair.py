@@ -9,7 +9,7 @@ from pathlib import Path
 
 from edgewater.cli.error_messages import make_printable
 from edgewater.errors import StopError
-from edgewater_server.status.data_directory import DIRECTORY_DEFAULT, DirectoryLock
+from edgewater_server.stack.data_directory import DIRECTORY_DEFAULT, DirectoryLock
 
 __all__ = ["add_repair_command"]
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from edgewater.install_advice import advise_install
 from edgewater.protocol.mqtt_url import MQTT_PORT
-from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
+from edgewater_server.stack.data_directory import DIRECTORY_DEFAULT
 
 if TYPE_CHECKING:
     from edgewater_server.stack.up_options import UpOptions

@@ -65,6 +65,13 @@ from starlette.routing import Route
 from edgewater.errors import EdgewaterError, LimitError, RejectError, RetryError, StopError, quote_value
 from edgewater.status.services import AlarmsStatus, GatewayStatus
 from edgewater.system.time_zones import check_timezone
+from edgewater_server.console.access.security_middleware import SecurityMiddleware
+from edgewater_server.console.devices.device_list import DeviceListCache, DeviceSearchResult
+from edgewater_server.console.imports.import_api import ImportManager
+from edgewater_server.console.monitoring.monitoring_api import build_monitoring_routes
+from edgewater_server.console.monitoring.overview import list_jobs
+from edgewater_server.console.monitoring.status_poller import POLL_INTERVAL_S, StatusPoller
+from edgewater_server.console.sql.arrow_api import ArrowApi
 from edgewater_server.status.alarm_summary import find_alarm_status
 from edgewater_server.status.reader import get_lake_location, observe_services, observe_stack
 
@@ -72,23 +79,15 @@ from .access.middleware import LimitedViewerMiddleware, conceal_error, may_revea
 from .access.overview import build_limited_overview
 from .access.routes import LIMITED_PAGES
 from .access.visible_devices import VisibleDevices
-from .arrow_api import ArrowApi
 from .dashboards.routes import DashboardHandler, DashboardRequest, list_dashboard_routes
 from .deployments_api import change_rollout, fetch_deployment, fetch_deployments, fetch_device_status
-from .device_list import DeviceListCache, DeviceSearchResult
-from .import_api import ImportManager
-from .monitoring_api import build_monitoring_routes
-from .overview import list_jobs
 from .pages import ASSETS_PREFIX, PAGES, ConsolePages
-from .security_middleware import SecurityMiddleware
-from .status_poller import POLL_INTERVAL_S, StatusPoller
 
 if TYPE_CHECKING:
+    from edgewater_server.console.devices.readings_download import ReadingDownloads
     from lake import Lake
     from lake.commits import Commits
     from lake.internal_snapshot import InternalSnapshot
-
-    from .readings_download import ReadingDownloads
 
 __all__ = ["ConsoleApp"]
 
@@ -266,7 +265,7 @@ class ConsoleApp:
         return JSONResponse(self._search_devices(request))
 
     def _get_values(self, request: Request) -> Response:
-        from .latest_values import query_latest_readings, query_latest_values
+        from edgewater_server.console.devices.latest_values import query_latest_readings, query_latest_values
 
         devices = [device for device in self._search_devices(request)["devices"] if device["readings"]]
         only_names = {device["device"]: device["readings"] for device in devices if "more_readings" in device}
@@ -275,7 +274,7 @@ class ConsoleApp:
         return JSONResponse(query(self.get_snapshot(), names, only_names) if names else {})
 
     def _get_device(self, request: Request) -> Response:
-        from .device_history import query_last_values
+        from edgewater_server.console.devices.device_history import query_last_values
 
         name = request.query_params.get("id", "")
         device = self._devices.get_device(name, request.scope["visible"])
@@ -293,12 +292,12 @@ class ConsoleApp:
         return JSONResponse({**device, "heard": stats, "functions": functions, "values": values})
 
     def _get_tracebacks(self, request: Request) -> Response:
-        from .device_tracebacks import fetch_tracebacks
+        from edgewater_server.console.devices.device_tracebacks import fetch_tracebacks
 
         return _encode_response(fetch_tracebacks(self._poller.directory, request.query_params.get("id", "")))
 
     def _get_newest_values(self, request: Request) -> Response:
-        from .large_values import query_newest_values
+        from edgewater_server.console.sql.large_values import query_newest_values
 
         name = request.query_params.get("id", "")
         if _is_hidden(request, name):
@@ -313,7 +312,7 @@ class ConsoleApp:
         return JSONResponse(values)
 
     def _get_series(self, request: Request) -> Response:
-        from .device_history import POINTS_MAX, query_series
+        from edgewater_server.console.devices.device_history import POINTS_MAX, query_series
 
         params = request.query_params
         if _is_hidden(request, params.get("device", "")):
@@ -328,8 +327,8 @@ class ConsoleApp:
         return JSONResponse({**chart, "units": units} if units else chart)
 
     def _get_stream_columns(self, request: Request) -> Response:
-        from .device_history import POINTS_MAX
-        from .stream_columns import list_streams, query_stream_columns
+        from edgewater_server.console.devices.device_history import POINTS_MAX
+        from edgewater_server.console.devices.stream_columns import list_streams, query_stream_columns
 
         name = request.query_params.get("device", "")
         span = _get_number_param(request, "from"), _get_number_param(request, "to")
@@ -343,8 +342,9 @@ class ConsoleApp:
         return JSONResponse(query_stream_columns(snapshot, name, streams, device.get("register", {}), span, points))
 
     def _get_counters_and_states(self, request: Request) -> Response:
+        from edgewater_server.console.devices.stream_columns import list_streams
+
         from .reading_kinds.device_page import query_counters_and_states
-        from .stream_columns import list_streams
 
         name = request.query_params.get("device", "")
         span = _get_number_param(request, "from"), _get_number_param(request, "to")
@@ -411,9 +411,8 @@ class ConsoleApp:
         return JSONResponse({})
 
     def _get_jobs(self, _: Request) -> Response:
+        from edgewater_server.console.monitoring.dead_letters import group_dead_letters
         from stream_jobs.engine.table_status import describe_tables
-
-        from .dead_letters import group_dead_letters
 
         document = self._poller.get_status()
         jobs = [] if document is None else list_jobs(document)
@@ -425,30 +424,30 @@ class ConsoleApp:
         return JSONResponse({"jobs": jobs, "tables": tables, "letters": group_dead_letters(snapshot)})
 
     def _get_dead_letter(self, request: Request) -> Response:
-        from .dead_letters import format_dead_letter
+        from edgewater_server.console.monitoring.dead_letters import format_dead_letter
 
         return JSONResponse({"text": format_dead_letter(self.get_snapshot(), request.query_params.get("id", ""))})
 
     def _get_tables(self, _: Request) -> Response:
-        from .table_list import describe_tables_for_page
+        from edgewater_server.console.sql.table_list import describe_tables_for_page
 
         return JSONResponse(describe_tables_for_page(self.get_snapshot()))
 
     async def _post_query(self, request: Request) -> Response:
-        from .query_api import preview_query
+        from edgewater_server.console.sql.query_api import preview_query
 
         sql = await _read_sql(request)
         return JSONResponse(await run_in_threadpool(lambda: preview_query(self._get_local_snapshot(), sql)))
 
     async def _post_csv_query(self, request: Request) -> Response:
-        from .query_api import query_to_csv
+        from edgewater_server.console.sql.query_api import query_to_csv
 
         sql = await _read_sql(request)
         output = await run_in_threadpool(lambda: query_to_csv(self._get_local_snapshot(), sql))
         return StreamingResponse(_read_chunks(output), media_type="text/csv; charset=utf-8")
 
     async def _post_excel_query(self, request: Request) -> Response:
-        from .excel_download import MEDIA_TYPE, query_to_excel
+        from edgewater_server.console.sql.excel_download import MEDIA_TYPE, query_to_excel
 
         sql = await _read_sql(request)
         output = await run_in_threadpool(lambda: query_to_excel(self._get_local_snapshot(), sql))
@@ -456,7 +455,7 @@ class ConsoleApp:
 
     @cached_property
     def _downloads(self) -> ReadingDownloads:
-        from .readings_download import ReadingDownloads
+        from edgewater_server.console.devices.readings_download import ReadingDownloads
 
         return ReadingDownloads()
 

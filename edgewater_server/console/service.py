@@ -19,23 +19,23 @@ from collections.abc import Callable
 from pathlib import Path
 
 from edgewater.status.services import ConsoleStatus
-from edgewater.system.listen_addresses import client_host, format_host_port, is_loopback
-from edgewater.system.status_file import StatusFile
-from edgewater.system.stop_signals import handle_stop_signals_in_loop
+from edgewater.status.status_file import StatusFile
+from edgewater.system.network.listen_addresses import client_host, format_host_port, is_loopback
+from edgewater.system.processes.stop_signals import handle_stop_signals_in_loop
+from edgewater_server.console.access.auth import Authenticator
+from edgewater_server.console.access.proxy import ProxyConfig
+from edgewater_server.console.access.security_middleware import LOOPBACK_NAMES
+from edgewater_server.console.access.sessions import FOLDER as SESSIONS_FOLDER
+from edgewater_server.console.access.users import ConsoleUsers, has_users
+from edgewater_server.console.monitoring.status_poller import POLL_INTERVAL_S, StatusPoller
+from edgewater_server.console.sql.postgres_port import open_postgres_listener, serve_postgres
 from edgewater_server.listener import open_listener, take_inherited_listener
 from edgewater_server.web_server import WebServer
 from lake.query.confined.landlock import explain_missing_landlock
 from lake.query.connection_cache import start_closing_idle_databases
 
 from .app import ConsoleApp
-from .auth import Authenticator
-from .postgres_port import open_postgres_listener, serve_postgres
-from .proxy import ProxyConfig
-from .security_middleware import LOOPBACK_NAMES
-from .sessions import FOLDER as SESSIONS_FOLDER
 from .settings import ConsoleSettings
-from .status_poller import POLL_INTERVAL_S, StatusPoller
-from .users import ConsoleUsers, has_users
 
 __all__ = ["run_console"]
 
@@ -107,7 +107,7 @@ async def _serve(
     is_https = not is_loopback(host) and not proxy.networks
     remote = tls = None
     if is_https or postgres_listener:
-        from .remote_access import RemoteAccess
+        from edgewater_server.console.access.remote_access import RemoteAccess
 
         further_names = filter(None, map(str.strip, settings.host_names.split(",")))
         remote = RemoteAccess(directory, host, [*public_names, *further_names])

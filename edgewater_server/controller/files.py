@@ -18,8 +18,8 @@ from pathlib import Path
 
 from edgewater.errors import LimitError, RejectError, quote_value
 from edgewater.protocol.releases import MANIFEST_BYTES_MAX, RELEASE_BYTES_MAX, Blob, decode_manifest, release_version
-from edgewater.system.atomic_files import Sync, open_replacement
-from edgewater.system.durable_folders import make_folder
+from edgewater.system.files.atomic_files import Sync, open_replacement
+from edgewater.system.files.durable_folders import make_folder
 
 __all__ = ["UNUSED_KEPT_S", "FileStore", "check_digest"]
 

@@ -21,10 +21,10 @@ from edgewater.limits import MIB
 from edgewater.protocol.deployments import REPORTED_TOPIC_PREFIX, SIGNER_NAME
 from edgewater.protocol.mqtt_url import parse_mqtt_endpoints
 from edgewater.status.services import ControllerStatus
+from edgewater.status.status_file import StatusFile
 from edgewater.system.clock import SystemClock
-from edgewater.system.listen_addresses import client_host, format_host_port
-from edgewater.system.status_file import StatusFile
-from edgewater.system.stop_signals import handle_stop_signals_in_loop
+from edgewater.system.network.listen_addresses import client_host, format_host_port
+from edgewater.system.processes.stop_signals import handle_stop_signals_in_loop
 from edgewater.tls.identity import server_context
 from edgewater_server.broker_pool import BrokerPool
 from edgewater_server.listener import open_listener

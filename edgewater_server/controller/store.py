@@ -22,8 +22,8 @@ import msgspec
 from edgewater.errors import RetryError, StopError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
-from edgewater.system.durable_folders import make_folder, sync_folder
-from edgewater.system.file_locks import try_lock
+from edgewater.system.files.durable_folders import make_folder, sync_folder
+from edgewater.system.files.file_locks import try_lock
 
 from .devices import StoredDevice
 from .files import FileStore

@@ -22,13 +22,13 @@ from pathlib import Path
 from edgewater.errors import StopError
 from edgewater.install_advice import advise_install
 from edgewater.settings.project import SETTINGS_FILE
-from edgewater.system.git_ignore import IGNORE_FILE
-from edgewater.system.own_command import edgewater_command
+from edgewater.system.files.git_ignore import IGNORE_FILE
+from edgewater.system.processes.own_command import edgewater_command
 from edgewater_server.cli.init import IGNORED_IN_PROJECT, write_project_file
+from edgewater_server.stack.data_directory import DIRECTORY_DEFAULT
 from edgewater_server.stack.stack import Stack
 from edgewater_server.stack.up import UpCommand, UpOptions
 from edgewater_server.stack.up_options import apply_project
-from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
 from edgewater_server.status.reader import open_stack_lake
 
 from .next_steps import format_next_steps

@@ -26,10 +26,10 @@ from edgewater.protocol.names import sanitize_device_name
 from edgewater.status.agent import AgentStatus
 from edgewater.status.decoding import load_status
 from edgewater.status.jobs import WorkerStatus
-from edgewater.system.stop_signals import accept_interrupt
+from edgewater.system.processes.stop_signals import accept_interrupt
 from edgewater_server.stack.data_folder import ignore_data_in_git
 from edgewater_server.stack.stack import Stack
-from lake.query.terminal_plots import render_column_chart
+from lake.output.terminal_plots import render_column_chart
 from lake.stores.paths import IDENTITY
 
 from .display import DemoDisplay, DemoProgress

@@ -22,7 +22,7 @@ from edgewater.settings.unmatched_names import RETENTION_SETTING
 from edgewater.status.base import Status
 from edgewater.status.ingest import DevicesStatus
 from edgewater.status.services import ConsoleStatus
-from edgewater.system.listen_addresses import format_host_port, is_loopback
+from edgewater.system.network.listen_addresses import format_host_port, is_loopback
 from edgewater.tls import identity as identities
 from edgewater.tls.certificate import parse_certificate_info
 from edgewater.tls.certificate_names import MQTT_SERVICE

@@ -17,7 +17,7 @@ from edgewater.settings.loading import get_accepted_names
 from edgewater.settings.project import DATA_DIRECTORY, FOLDER_VARIABLE, SETTINGS_FILE, explain_unused
 from edgewater.settings.sections import SECTIONS, import_settings_class
 from edgewater.settings.toml_file import TomlFile
-from edgewater.system.listen_addresses import is_loopback
+from edgewater.system.network.listen_addresses import is_loopback
 
 __all__ = ["contains_password", "find_unencrypted_remote_urls", "identify_service", "read_effective_settings"]
 

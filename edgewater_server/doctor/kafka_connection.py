@@ -92,7 +92,7 @@ def _check_services(connection: KafkaConnection, services: Sequence[str]) -> Ite
 
 def _check_sources(file: Path, log: KafkaConnection | None) -> Iterator[Finding]:
     from stream_jobs.kafka_client.access_check import AccessChecker
-    from stream_jobs.mappings.config import load_mappings
+    from stream_jobs.mappings.definition.config import load_mappings
 
     for mapping in load_mappings(file):
         if not mapping.kafka or (connection := mapping.source or log) is None:
@@ -111,7 +111,7 @@ def _check_sources(file: Path, log: KafkaConnection | None) -> Iterator[Finding]
 
 
 def _check_receivers(file: Path) -> Iterator[Finding]:
-    from edgewater_server.alarms.receiver_config import ReceiverParser
+    from edgewater_server.alarms.definition.receiver_config import ReceiverParser
     from edgewater_server.alarms.receivers.kafka import connect
 
     # Only Kafka's receivers are parsed, because parsing one with `python` imports the user's file.

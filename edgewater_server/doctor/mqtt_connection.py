@@ -67,7 +67,7 @@ def _list_checks(configuration: StackConfig) -> Iterator[_Check]:
 
 
 def _list_mapping_checks(file: Path, default_urls: str) -> Iterator[_Check]:
-    from stream_jobs.mappings.config import load_mappings
+    from stream_jobs.mappings.definition.config import load_mappings
 
     settings = load_settings(MappingSettings, "mapping", file=file)
     for mapping in load_mappings(file):

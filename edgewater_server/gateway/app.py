@@ -35,7 +35,7 @@ from edgewater.protocol.call_messages import (
 )
 from edgewater.protocol.http_headers import combine_headers, remove_hop_headers
 from edgewater.protocol.names import check_device, check_function
-from edgewater.system.listen_addresses import is_loopback
+from edgewater.system.network.listen_addresses import is_loopback
 
 from .call_rules import LOCAL, CallRule, find_call_rule
 from .router import CallRequest, CallRouter

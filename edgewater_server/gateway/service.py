@@ -18,11 +18,11 @@ from typing import Any
 from edgewater.errors import SettingsError
 from edgewater.protocol.mqtt_url import parse_mqtt_endpoints
 from edgewater.status.services import GatewayStatus
-from edgewater.system.file_versions import file_version
-from edgewater.system.last_good_files import locate
-from edgewater.system.listen_addresses import client_host, format_host_port, is_loopback
-from edgewater.system.status_file import StatusFile
-from edgewater.system.stop_signals import handle_stop_signals_in_loop
+from edgewater.status.status_file import StatusFile
+from edgewater.system.files.file_versions import file_version
+from edgewater.system.network.listen_addresses import client_host, format_host_port, is_loopback
+from edgewater.system.processes.stop_signals import handle_stop_signals_in_loop
+from edgewater.system.shared_files.last_good_files import locate
 from edgewater.tls.identity import identity_file_versions, server_context
 from edgewater_server.listener import open_listener, take_inherited_listener
 from edgewater_server.web_server import WebServer

@@ -34,14 +34,14 @@ from pathlib import Path
 from edgewater.errors import SettingsError, StopError, quote_value
 from edgewater.settings.loading import setting
 from edgewater.status.brokers import KafkaStatus
-from edgewater.system.atomic_files import Sync, open_replacement
-from edgewater.system.durable_folders import make_folder
-from edgewater.system.listen_addresses import is_loopback
-from edgewater.system.status_file import StatusFile
-from edgewater.system.stop_signals import handle_stop_signals
+from edgewater.status.status_file import StatusFile
+from edgewater.system.files.atomic_files import Sync, open_replacement
+from edgewater.system.files.durable_folders import make_folder
+from edgewater.system.network.listen_addresses import is_loopback
+from edgewater.system.processes.stop_signals import handle_stop_signals
 from edgewater.tls.identity import AUTHORITIES, CERTIFICATE, KEY
 from edgewater.tls.service_context import verify_server_identity
-from edgewater_server.status.data_directory import DirectoryLock, find_free_ports
+from edgewater_server.stack.data_directory import DirectoryLock, find_free_ports
 from edgewater_server.supervisor import Service, Supervisor
 
 from .class_data_archive import ensure_class_archive, java_options_to_use_archive, java_options_to_write_archive

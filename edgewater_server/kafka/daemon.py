@@ -28,12 +28,12 @@ from typing import TypedDict
 from edgewater.errors import SettingsError, StopError
 from edgewater.status.brokers import KafkaStatus
 from edgewater.status.decoding import load_status
-from edgewater.system.process_state import is_alive
+from edgewater.system.processes.process_state import is_alive
 from edgewater.text.escaping import escape_text
 from edgewater.text.plurals import count_of
 from edgewater.text.units import format_duration
+from edgewater_server.stack.data_directory import find_lock_holder
 from edgewater_server.status.cluster_types import ClusterReport
-from edgewater_server.status.data_directory import find_lock_holder
 from stream_jobs.kafka_connection import KafkaConnection
 
 from .cluster import KafkaSettings

@@ -19,7 +19,7 @@ from pathlib import Path
 
 from edgewater.errors import RetryError, StopError
 from edgewater.protocol.topics import LOG_BATCHES, LOG_STATUS
-from edgewater.system.durable_copies import copy_database, copy_file
+from edgewater.system.files.durable_copies import copy_database, copy_file
 
 from .damage import describe_damage, format_repair_advice
 from .recovery import recover_partition

@@ -36,7 +36,7 @@ from pathlib import Path
 
 from edgewater.errors import DecodeError, RetryError
 from edgewater.system.crash_points import crash_point
-from edgewater.system.durable_folders import sync_folder
+from edgewater.system.files.durable_folders import sync_folder
 
 from .batch_records import build_empty_batch, decompress_payload, filter_batch, iter_records
 from .batches import BatchHeader, parse_header

@@ -29,7 +29,7 @@ from inspect import isawaitable
 from pathlib import Path
 
 from edgewater.errors import DecodeError
-from edgewater.system.listen_addresses import enable_tcp_keepalive
+from edgewater.system.network.listen_addresses import enable_tcp_keepalive
 from edgewater_server.log_server.handlers.metadata import api_versions
 
 from .client_violations import ViolationKind

@@ -24,7 +24,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
 from edgewater.system.crash_points import crash_point
-from edgewater.system.durable_folders import sync_folder
+from edgewater.system.files.durable_folders import sync_folder
 
 from .partition import LogPartition, SyncJob
 

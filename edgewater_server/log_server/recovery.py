@@ -27,7 +27,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from edgewater.system.crash_points import crash_point
-from edgewater.system.durable_folders import sync_folder
+from edgewater.system.files.durable_folders import sync_folder
 
 from .index import SparseIndex
 from .producers import ProducerTable

@@ -12,8 +12,8 @@ import msgspec
 
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
-from edgewater.system.atomic_files import Sync, open_replacement
 from edgewater.system.clock import Clock, format_utc_minute
+from edgewater.system.files.atomic_files import Sync, open_replacement
 from lake.transaction_log.clock_jumps import ClockHistory, Uptime
 
 __all__ = ["RetentionClock"]

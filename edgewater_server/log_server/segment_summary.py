@@ -27,8 +27,8 @@ from pathlib import Path
 import crc32c as _crc32c
 
 from edgewater.errors import DecodeError
-from edgewater.system.atomic_files import Sync, open_replacement
 from edgewater.system.crash_points import crash_point
+from edgewater.system.files.atomic_files import Sync, open_replacement
 
 from .index import SparseIndex
 from .producers import ProducerTable

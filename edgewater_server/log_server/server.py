@@ -20,10 +20,10 @@ from typing import Any, NamedTuple
 
 from edgewater.errors import SettingsError, StopError, quote_value
 from edgewater.status.brokers import LogStatus
+from edgewater.status.status_file import StatusFile
 from edgewater.system.clock import SystemClock
-from edgewater.system.listen_addresses import is_loopback, listen_error
-from edgewater.system.status_file import StatusFile
-from edgewater.system.stop_signals import handle_stop_signals_in_loop
+from edgewater.system.network.listen_addresses import is_loopback, listen_error
+from edgewater.system.processes.stop_signals import handle_stop_signals_in_loop
 from edgewater.text.plurals import count_of
 
 from .connection import KafkaConnection

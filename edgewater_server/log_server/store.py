@@ -25,7 +25,7 @@ from typing import Self
 
 from edgewater.errors import DecodeError, StopError
 from edgewater.system.crash_points import crash_point
-from edgewater.system.durable_folders import make_folder, sync_folder
+from edgewater.system.files.durable_folders import make_folder, sync_folder
 from edgewater.text.plurals import count_of
 
 from .batch_records import count_missing_keys

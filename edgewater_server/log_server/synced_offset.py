@@ -14,7 +14,7 @@ import os
 import zlib
 from pathlib import Path
 
-from edgewater.system.durable_folders import sync_folder
+from edgewater.system.files.durable_folders import sync_folder
 
 from .segment_summary import load_summary
 

@@ -15,8 +15,8 @@ from pathlib import Path
 
 from edgewater.errors import RetryError, StopError
 from edgewater.status.services import UpStatus
-from edgewater.system.durable_folders import make_folder, sync_folder
-from edgewater.system.status_file import StatusFile
+from edgewater.status.status_file import StatusFile
+from edgewater.system.files.durable_folders import make_folder, sync_folder
 from edgewater.text.plurals import count_of
 from edgewater_server.backup.manifest import format_problems, list_contents
 from edgewater_server.backup.restore import upload_lake

@@ -25,7 +25,7 @@ from pathlib import Path
 
 from edgewater.errors import quote_value
 from edgewater.protocol.mqtt_url import MqttAddress
-from edgewater.system.listen_addresses import listen_error
+from edgewater.system.network.listen_addresses import listen_error
 from edgewater.tls.certificate_names import is_user
 
 from .acl import AccessControlList

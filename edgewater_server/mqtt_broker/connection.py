@@ -12,7 +12,7 @@ import asyncio
 from dataclasses import dataclass
 from typing import Protocol
 
-from edgewater.system.listen_addresses import enable_tcp_keepalive
+from edgewater.system.network.listen_addresses import enable_tcp_keepalive
 from edgewater_server.tls_transport import TLS_HANDSHAKE
 
 from .packet_stream import PacketStream

@@ -22,9 +22,9 @@ import msgspec
 
 from edgewater.errors import StopError
 from edgewater.protocol.decoding_types import prepare_type
-from edgewater.system.atomic_files import Sync, open_replacement
 from edgewater.system.crash_points import crash_point
-from edgewater.system.durable_folders import make_folder, sync_folder
+from edgewater.system.files.atomic_files import Sync, open_replacement
+from edgewater.system.files.durable_folders import make_folder, sync_folder
 
 from .wire.incoming import Message
 

@@ -19,7 +19,7 @@ from edgewater.errors import SettingsError
 from edgewater.limits import MIB
 from edgewater.protocol.mqtt_url import MQTT_PORT, MQTTS_PORT
 from edgewater.settings.loading import setting
-from edgewater.system.listen_addresses import is_loopback
+from edgewater.system.network.listen_addresses import is_loopback
 from edgewater.tls.identity import AUTHORITIES, CERTIFICATE, KEY, REVOKED
 
 from .settings import PACKET_BYTES_MAX

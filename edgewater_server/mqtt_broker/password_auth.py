@@ -15,7 +15,7 @@ import time
 from pathlib import Path
 
 from edgewater.errors import StopError, quote_value
-from edgewater.system.file_versions import FileVersion, file_version
+from edgewater.system.files.file_versions import FileVersion, file_version
 from edgewater_server.ca.rate_limit import FailureRateLimiter
 from edgewater_server.ca.sensor_passwords import PasswordHashes, read_sensors, verify_sensor_password
 

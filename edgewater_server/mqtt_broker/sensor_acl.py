@@ -33,7 +33,7 @@ _SHARED_TOP_LEVELS = (
 
 def check_sensor_name(name: str) -> str:
     """Return `name`. Raise RejectError if its topics would include those of other devices."""
-    from stream_jobs.mappings.presets import PRESETS
+    from stream_jobs.mappings.definition.presets import PRESETS
 
     if name in _SHARED_TOP_LEVELS or any(name == preset.topic.partition("/")[0] for preset in PRESETS.values()):
         raise RejectError(f"{name}/... are the topics of many devices; give this one a name of its own")

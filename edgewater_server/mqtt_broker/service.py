@@ -16,9 +16,9 @@ from pathlib import Path
 from edgewater.errors import SettingsError
 from edgewater.protocol.mqtt_url import MqttAddress
 from edgewater.status.brokers import MqttStatus
-from edgewater.system.listen_addresses import is_loopback
-from edgewater.system.status_file import StatusFile
-from edgewater.system.stop_signals import handle_stop_signals_in_loop
+from edgewater.status.status_file import StatusFile
+from edgewater.system.network.listen_addresses import is_loopback
+from edgewater.system.processes.stop_signals import handle_stop_signals_in_loop
 from edgewater.tls.identity import server_context
 from edgewater_server.log_server.open_file_limits import RESERVED_FILES, raise_open_file_limit
 

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from edgewater.errors import SettingsError
-from edgewater.system.file_versions import FileVersion, file_version
+from edgewater.system.files.file_versions import FileVersion, file_version
 from edgewater.tls.identity import AUTHORITIES, CERTIFICATE, KEY, REVOKED, server_context
 from edgewater.tls.service_context import common_name
 from edgewater_server.tls_transport import TlsProtocol

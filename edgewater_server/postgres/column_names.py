@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from lake.query.syntax_tree import Node
+from lake.query.syntax.syntax_tree import Node
 from lake.tables.sql_quoting import quote_identifier
 
 from .nodes import get_function_name, has_star, read_spelling

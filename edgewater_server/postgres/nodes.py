@@ -10,8 +10,8 @@ from collections import Counter
 from functools import lru_cache
 from itertools import islice
 
-from lake.query.sql_parser import parse_sql_to_json
-from lake.query.syntax_tree import Node, parse_template, walk_syntax_tree
+from lake.query.syntax.sql_parser import parse_sql_to_json
+from lake.query.syntax.syntax_tree import Node, parse_template, walk_syntax_tree
 
 from .errors import PostgresError
 

@@ -16,7 +16,7 @@ from typing import Any
 
 import pyarrow as pa
 
-from edgewater_server.console.query_api import MEMORY_BYTES, TIMEOUT_S
+from edgewater_server.console.sql.query_api import MEMORY_BYTES, TIMEOUT_S
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.batch_sizes import split_for_text
 from lake.query.confined.client import check_tree_size

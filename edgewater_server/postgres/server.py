@@ -25,8 +25,8 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
 from edgewater.errors import EdgewaterError, RejectError, RetryError
-from edgewater.system.listen_addresses import enable_tcp_keepalive
-from edgewater_server.console.users import ConsoleUser, ConsoleUsers
+from edgewater.system.network.listen_addresses import enable_tcp_keepalive
+from edgewater_server.console.access.users import ConsoleUser, ConsoleUsers
 
 from .channel import CHECK_INTERVAL_S, Channel, DisconnectedError
 from .errors import PostgresError, add_sqlstate

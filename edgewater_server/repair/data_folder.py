@@ -10,8 +10,8 @@ from contextlib import closing
 from pathlib import Path
 
 from edgewater.errors import StopError
-from edgewater.system.atomic_files import Sync, open_replacement
-from edgewater.system.durable_copies import compute_checksum
+from edgewater.system.files.atomic_files import Sync, open_replacement
+from edgewater.system.files.durable_copies import compute_checksum
 from edgewater_server.backup.manifest import read_manifest
 from edgewater_server.controller import store as controller_store
 from edgewater_server.log_server.catalog import TopicCatalog, is_catalog_lost

@@ -25,8 +25,8 @@ from typing import NamedTuple
 import msgspec
 
 from edgewater.errors import StopError
-from edgewater.system.atomic_files import Sync, open_replacement
-from edgewater.system.durable_copies import compute_checksum
+from edgewater.system.files.atomic_files import Sync, open_replacement
+from edgewater.system.files.durable_copies import compute_checksum
 
 from .file_kinds import FILE_KINDS, FileKind, Response
 from .set_aside import SetAsideFolder

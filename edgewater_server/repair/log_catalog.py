@@ -14,7 +14,7 @@ from contextlib import closing
 from pathlib import Path
 
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, LOG_STATUS
-from edgewater.system.durable_folders import sync_folder
+from edgewater.system.files.durable_folders import sync_folder
 from edgewater_server.log_server.catalog import TopicCatalog, TopicRow
 from edgewater_server.log_server.segment import parse_segment_name
 from edgewater_server.log_server.synced_offset import load_synced_offset

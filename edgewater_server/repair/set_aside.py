@@ -8,8 +8,8 @@ import tempfile
 import time
 from pathlib import Path
 
-from edgewater.system.atomic_files import Sync, open_replacement
-from edgewater.system.durable_folders import make_folder, sync_folder
+from edgewater.system.files.atomic_files import Sync, open_replacement
+from edgewater.system.files.durable_folders import make_folder, sync_folder
 
 __all__ = ["SetAsideFolder"]
 

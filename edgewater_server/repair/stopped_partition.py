@@ -12,7 +12,7 @@ import os
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from edgewater.system.atomic_files import Sync, open_replacement
+from edgewater.system.files.atomic_files import Sync, open_replacement
 from edgewater_server.log_server.batch_records import build_batch, iter_values
 from edgewater_server.log_server.batches import BatchHeader, parse_header
 from edgewater_server.log_server.damage import IntactBatch, read_segment_file, split_segment

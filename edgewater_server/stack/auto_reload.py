@@ -23,9 +23,9 @@ from pathlib import Path
 
 from edgewater.cli.error_messages import make_printable
 from edgewater.errors import StopError
-from edgewater.system import last_good_files
-from edgewater.system.data_file_lists import read_data_file_list
-from edgewater.system.file_versions import FileVersion, file_version
+from edgewater.system.files.file_versions import FileVersion, file_version
+from edgewater.system.shared_files import last_good_files
+from edgewater.system.shared_files.data_file_lists import read_data_file_list
 from edgewater_server.supervisor import STABLE_AFTER_S, Supervisor, exit_with_parent
 
 from .watched_files import SLOW_LOAD_S, Version, WatchedFile, write_copies

@@ -16,10 +16,13 @@ from edgewater.settings.display import load_timezone
 from edgewater.settings.loading import load_settings
 from edgewater.settings.project import ZONE_VARIABLE, read_project_timezone
 from edgewater.status.services import ConsoleStatus
-from edgewater.system.allocators import get_allocator_variables
-from edgewater.system.container import is_container
-from edgewater.system.listen_addresses import format_host_port, is_loopback
-from edgewater.system.own_command import edgewater_command
+from edgewater.system.network.listen_addresses import format_host_port, is_loopback
+from edgewater.system.processes.allocators import get_allocator_variables
+from edgewater.system.processes.container import is_container
+from edgewater.system.processes.own_command import edgewater_command
+from edgewater_server.console.access.first_user import create_first_user
+from edgewater_server.console.access.proxy import parse_proxy_config
+from edgewater_server.console.access.users import has_users
 from edgewater_server.console.addresses import (
     format_closed_line,
     format_postgres_line,
@@ -27,10 +30,7 @@ from edgewater_server.console.addresses import (
     format_remote_access_hint,
     list_reachable_addresses,
 )
-from edgewater_server.console.first_user import create_first_user
-from edgewater_server.console.proxy import parse_proxy_config
 from edgewater_server.console.settings import ConsoleSettings
-from edgewater_server.console.users import has_users
 from edgewater_server.stack.configuration import as_environment
 from edgewater_server.stack.on_demand import start_on_demand
 from edgewater_server.stack.stack import Stack
@@ -58,7 +58,7 @@ def start_console(stack: Stack, saved_ports: Mapping[str, int], host: str, show:
     if not has_users(stack.directory) and not is_loopback(host):
         host = _HOST
     if settings.postgres_port:
-        from edgewater_server.console.postgres_port import check_postgres_port
+        from edgewater_server.console.sql.postgres_port import check_postgres_port
 
         check_postgres_port(host, stack.ports.reserve_configured(host, settings.postgres_port))
     ports = [port for port in (saved_ports.get("console", PORT), PORT) if port != settings.postgres_port]

@@ -12,7 +12,7 @@ from dataclasses import asdict
 
 from edgewater.settings.loading import load_settings
 from edgewater.status.base import Status
-from edgewater.system.own_command import edgewater_command
+from edgewater.system.processes.own_command import edgewater_command
 from edgewater_server.controller.settings import PORT, ControllerSettings
 from edgewater_server.stack.configuration import as_environment
 from edgewater_server.stack.remote_devices import RemoteDeviceAccess

@@ -13,10 +13,10 @@ from pathlib import Path
 
 from edgewater.errors import RejectError, StopError
 from edgewater.protocol.names import check_device, epoch_created_s, sanitize_device_name
-from edgewater.system.atomic_files import Sync, open_replacement
-from edgewater.system.container import get_stable_hostname
-from edgewater.system.git_ignore import ignore_in_git
-from edgewater.system.own_command import edgewater_command
+from edgewater.system.files.atomic_files import Sync, open_replacement
+from edgewater.system.files.git_ignore import ignore_in_git
+from edgewater.system.processes.container import get_stable_hostname
+from edgewater.system.processes.own_command import edgewater_command
 
 __all__ = ["BEFORE_MIGRATION", "get_device_name", "ignore_data_in_git", "list_spool_epochs", "remember_device_name"]
 

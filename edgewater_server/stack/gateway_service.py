@@ -11,8 +11,8 @@ from dataclasses import asdict
 
 from edgewater.settings.loading import load_settings
 from edgewater.status.services import GatewayStatus
-from edgewater.system.listen_addresses import client_host, format_host_port
-from edgewater.system.own_command import edgewater_command
+from edgewater.system.network.listen_addresses import client_host, format_host_port
+from edgewater.system.processes.own_command import edgewater_command
 from edgewater_server.gateway.call_rules import read_call_rules
 from edgewater_server.gateway.settings import PORT, GatewaySettings
 from edgewater_server.stack.configuration import as_environment

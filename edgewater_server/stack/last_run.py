@@ -18,9 +18,9 @@ from edgewater.errors import StopError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.status.decoding import load_status
+from edgewater.status.notices import Notice
 from edgewater.status.services import UpStatus
-from edgewater.system.atomic_files import Sync, open_replacement
-from edgewater.system.notices import Notice
+from edgewater.system.files.atomic_files import Sync, open_replacement
 from edgewater.text.escaping import escape_text
 from lake.location import LAKE_SUBFOLDER
 from lake.stores.object_store_url import is_url

@@ -9,9 +9,9 @@ from pathlib import Path
 from edgewater.errors import EdgewaterError
 from edgewater.protocol.mqtt_url import parse_broker_urls
 from edgewater.settings.toml_file import TomlFile
-from edgewater.system.file_versions import FileVersion, file_version
-from edgewater.system.last_good_files import locate
-from stream_jobs.mappings.stack_journal import is_same_broker
+from edgewater.system.files.file_versions import FileVersion, file_version
+from edgewater.system.shared_files.last_good_files import locate
+from stream_jobs.mappings.mqtt_source.stack_journal import is_same_broker
 
 from .configuration import StackConfig
 
@@ -46,7 +46,7 @@ class MappedTopics:
         configuration = StackConfig(copy)
         if not configuration.has_mappings:
             return {}
-        from stream_jobs.mappings.config import parse_document
+        from stream_jobs.mappings.definition.config import parse_document
 
         default_urls = configuration.get_value("mapping", "mqtt") or own_url
         topics = {}

@@ -13,8 +13,8 @@ from pathlib import Path
 
 from edgewater.errors import StopError
 from edgewater.status.base import Status
-from edgewater.system.listen_addresses import is_loopback
-from edgewater.system.status_file import StatusFile
+from edgewater.status.status_file import StatusFile
+from edgewater.system.network.listen_addresses import is_loopback
 from edgewater_server.listener import LISTENER_VARIABLE, open_listener
 from edgewater_server.supervisor import Service, Supervisor
 

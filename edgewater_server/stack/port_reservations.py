@@ -12,8 +12,8 @@ from collections.abc import Iterable
 from contextlib import ExitStack
 from functools import partial
 
-from edgewater.system.name_claims import claim_name
-from edgewater_server.status.data_directory import check_port, find_free_ports
+from edgewater.system.network.name_claims import claim_name
+from edgewater_server.stack.data_directory import check_port, find_free_ports
 
 __all__ = ["PortReservations"]
 

@@ -22,17 +22,17 @@ from edgewater.errors import StopError
 from edgewater.protocol.mqtt_url import MQTT_PORT, MQTTS_PORT
 from edgewater.settings.loading import load_settings
 from edgewater.system.clock import format_utc_minute
-from edgewater.system.container import is_container
-from edgewater.system.durable_folders import make_folder
-from edgewater.system.listen_addresses import client_host, format_host_port
-from edgewater.system.own_command import edgewater_command
+from edgewater.system.files.durable_folders import make_folder
+from edgewater.system.network.listen_addresses import client_host, format_host_port
+from edgewater.system.processes.container import is_container
+from edgewater.system.processes.own_command import edgewater_command
 from edgewater.tls.certificate_names import CONSOLE_SERVICE, CONTROLLER_SERVICE, LOCAL_USER
 from edgewater.tls.enrollment_messages import parse_ca_url
 from edgewater_server.ca.sensor_passwords import PASSWORDS
 from edgewater_server.ca.settings import CaSettings
 from edgewater_server.controller.client import IDENTITIES
 from edgewater_server.mqtt_broker.settings import MqttSettings
-from edgewater_server.status.data_directory import choose_port
+from edgewater_server.stack.data_directory import choose_port
 from edgewater_server.supervisor import Service
 
 from .configuration import StackConfig

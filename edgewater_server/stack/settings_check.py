@@ -24,7 +24,7 @@ from edgewater.settings.loading import load_settings
 from edgewater.settings.project import read_project_timezone
 from edgewater.settings.sections import import_settings_class
 from edgewater.settings.toml_file import TomlFile
-from edgewater_server.console.proxy import parse_proxy_config
+from edgewater_server.console.access.proxy import parse_proxy_config
 from edgewater_server.gateway.call_rules import read_call_rules
 from edgewater_server.log_server.settings import check_settings as check_log_settings
 from lake.maintenance.retention_policy import parse_retention
@@ -117,11 +117,11 @@ def check_file(file: Path) -> None:
     configuration = StackConfig(file)
     check_services(configuration)
     if configuration.has_mappings:
-        from stream_jobs.mappings.config import load_mappings
+        from stream_jobs.mappings.definition.config import load_mappings
 
         load_mappings(file)
     if configuration.has_alarm_settings:
-        from edgewater_server.alarms.config import AlarmConfig
+        from edgewater_server.alarms.definition.config import AlarmConfig
 
         AlarmConfig(file)
 

@@ -13,7 +13,7 @@ from typing import Any
 from edgewater.errors import EdgewaterError, StopError
 from edgewater.scripts.includes import read_local_modules
 from edgewater.status.ingest import MappingStatus
-from edgewater.system.last_good_files import version_of
+from edgewater.system.shared_files.last_good_files import version_of
 from edgewater.text.editor_encodings import decode_edited_file
 from edgewater_server.supervisor import Supervisor
 

@@ -30,15 +30,15 @@ from edgewater.errors import StopError
 from edgewater.protocol.mqtt_url import MqttAddress
 from edgewater.status.base import Status
 from edgewater.status.brokers import LogStatus, MqttStatus
-from edgewater.system.allocators import get_allocator_variables
-from edgewater.system.listen_addresses import client_host, format_host_port, is_loopback
-from edgewater.system.own_command import edgewater_command
+from edgewater.system.network.listen_addresses import client_host, format_host_port, is_loopback
+from edgewater.system.processes.allocators import get_allocator_variables
+from edgewater.system.processes.own_command import edgewater_command
 from edgewater_server.repair.file_checks import check_before_start, record_after_stop
+from edgewater_server.stack.data_directory import DirectoryLock, clean_up_previous_run
 from edgewater_server.stack.port_reservations import PortReservations
-from edgewater_server.status.data_directory import DirectoryLock, clean_up_previous_run
 from edgewater_server.supervisor import FAILURES_MAX, Service, Supervisor
 from lake.stores.object_store_url import StoreAddress, is_url
-from stream_jobs.mappings.stack_journal import JOURNAL_FOLDER, JournalAccess
+from stream_jobs.mappings.mqtt_source.stack_journal import JOURNAL_FOLDER, JournalAccess
 
 from .configuration import StackConfig, as_environment
 

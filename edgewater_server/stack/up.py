@@ -29,14 +29,14 @@ from edgewater.install_advice import advise_install
 from edgewater.protocol.names import check_device
 from edgewater.status.agent import AgentStatus
 from edgewater.status.base import Status
+from edgewater.status.health import find_peer_problem, process_health
 from edgewater.status.ingest import MappingStatus
 from edgewater.status.services import UpStatus
-from edgewater.system.container import prepare_volume
-from edgewater.system.health import find_peer_problem, process_health
-from edgewater.system.last_good_files import copy_path
-from edgewater.system.service_environment import wants_json_logs
-from edgewater.system.status_file import StatusFile, StatusPace
-from edgewater.system.stop_signals import SigtermInterrupt, accept_interrupt, interrupt_on_stop_signals
+from edgewater.status.status_file import StatusFile, StatusPace
+from edgewater.system.processes.container import prepare_volume
+from edgewater.system.processes.service_environment import wants_json_logs
+from edgewater.system.processes.stop_signals import SigtermInterrupt, accept_interrupt, interrupt_on_stop_signals
+from edgewater.system.shared_files.last_good_files import copy_path
 from edgewater.text.escaping import escape_lines
 from edgewater_server.mqtt_broker.settings import MqttSettings
 from edgewater_server.stack import console_service

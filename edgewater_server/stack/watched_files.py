@@ -1,6 +1,6 @@
 """The kinds of file that `edgewater up` watches: how each is read, checked and handed to the services that use it.
 
-Services read the copies that are written here, never the user's files (see `edgewater/system/last_good_files.py`).
+Services read the copies that are written here, never the user's files (see `last_good_files.py`).
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ from edgewater.errors import StopError
 from edgewater.limits import MIB
 from edgewater.scripts.includes import LocalModules, read_local_modules
 from edgewater.status.agent import AgentStatus, FunctionEntry
-from edgewater.system.atomic_files import Sync, open_replacement
-from edgewater.system.data_file_lists import read_data_file_list, write_data_file_list
-from edgewater.system.file_versions import FileVersion, file_version
-from edgewater.system.last_good_files import copy_path, modules_path, version_of
-from edgewater.system.module_copies import encode_copies
-from edgewater.system.own_command import edgewater_command
+from edgewater.system.files.atomic_files import Sync, open_replacement
+from edgewater.system.files.file_versions import FileVersion, file_version
+from edgewater.system.processes.own_command import edgewater_command
+from edgewater.system.shared_files.data_file_lists import read_data_file_list, write_data_file_list
+from edgewater.system.shared_files.last_good_files import copy_path, modules_path, version_of
+from edgewater.system.shared_files.module_copies import encode_copies
 from edgewater_server.supervisor import Supervisor
 
 __all__ = [

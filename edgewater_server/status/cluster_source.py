@@ -6,7 +6,7 @@ import argparse
 import contextlib
 from pathlib import Path
 
-from edgewater.system.status_file import read_status
+from edgewater.status.status_file import read_status
 from stream_jobs.kafka_connection import KafkaConnection, load_log_connection
 from stream_jobs.log_address import add_credential_options
 from stream_jobs.shared_status.sharing import find_status_log

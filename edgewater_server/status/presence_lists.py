@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from edgewater.status.decoding import DEVICES_SUFFIX, load_status
 from edgewater.status.ingest import DeviceEntry, DevicesStatus
-from edgewater.system.file_versions import FileVersion, file_version
+from edgewater.system.files.file_versions import FileVersion, file_version
 
 from .observation import CLUSTER_DEVICES, StackObservation
 

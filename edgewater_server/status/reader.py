@@ -12,8 +12,8 @@ from edgewater.errors import EdgewaterError, StopError
 from edgewater.status.base import Status
 from edgewater.status.decoding import decode_status, make_unreadable_status
 from edgewater.status.services import UpStatus
-from edgewater.system.process_state import is_alive, memory_bytes
-from edgewater.system.status_file import STATUS_BYTES_MAX
+from edgewater.status.status_file import STATUS_BYTES_MAX
+from edgewater.system.processes.process_state import is_alive, memory_bytes
 from lake.location import locate_lake
 
 from .observation import StackObservation

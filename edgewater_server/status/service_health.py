@@ -10,7 +10,7 @@ from edgewater.status.base import Status
 from edgewater.status.conditions import Condition
 from edgewater.status.kinds import get_service_kind
 from edgewater.status.services import SupervisedService, UpStatus
-from edgewater.system.status_file import STATUS_BYTES_MAX
+from edgewater.status.status_file import STATUS_BYTES_MAX
 from edgewater.text.units import format_duration
 
 from .observation import StackObservation

@@ -14,8 +14,8 @@ import sys
 import time
 
 from edgewater.errors import EdgewaterError, FencedError, RejectError, RetryError, SettingsError
-from edgewater.system.allocators import get_allocator_variables
 from edgewater.system.clock import SystemClock, format_utc_minute
+from edgewater.system.processes.allocators import get_allocator_variables
 from edgewater.text.escaping import escape_lines, escape_text
 from edgewater.text.plurals import count_of
 from lake.cli.shared_options import add_command, open_selected_commits

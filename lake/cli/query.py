@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, BinaryIO
 
 from edgewater.errors import RejectError, StopError, quote_value
 from edgewater.settings.project import find_settings_file, read_project_timezone
-from edgewater.system.atomic_files import Sync, open_replacement
+from edgewater.system.files.atomic_files import Sync, open_replacement
 from lake.cli.query_source import add_sign_in_options, take_selected_snapshot
 from lake.cli.shared_options import (
     configure_command,
@@ -221,22 +221,22 @@ class _ResultWriter:
         write(Escaping())
 
     def _write_csv(self, output: io.TextIOBase) -> None:
-        from lake.query.output_formats import write_csv
+        from lake.output.output_formats import write_csv
 
         write_csv(self._result.schema, self._result, output, spreadsheet=self._spreadsheet)  # type: ignore[arg-type]
 
     def _write_json(self, output: io.TextIOBase) -> None:
-        from lake.query.output_formats import write_json
+        from lake.output.output_formats import write_json
 
         write_json(self._result.schema, self._result, output)  # type: ignore[arg-type]
 
     def _write_excel(self, output: BinaryIO) -> None:
-        from lake.query.excel_output import write_excel
+        from lake.output.excel_output import write_excel
 
         write_excel(self._result.schema, self._result, output)
 
     def _write_parquet(self, output: BinaryIO) -> None:
-        from lake.query.output_formats import write_parquet
+        from lake.output.output_formats import write_parquet
 
         write_parquet(self._result.schema, self._result, output)
 
@@ -244,8 +244,8 @@ class _ResultWriter:
         """Format the first rows as a table. A `width` of -1 means the terminal's width."""
         import pyarrow as pa
 
+        from lake.output.units import add_units
         from lake.query.result import Result
-        from lake.query.units import add_units
 
         head = []
         head_rows = rows = 0
@@ -269,7 +269,7 @@ class _ResultWriter:
         """Draw the result as charts. Raise RejectError if it has nothing to plot or too many rows."""
         import pyarrow as pa
 
-        from lake.query.result_charts import render_charts
+        from lake.output.result_charts import render_charts
 
         batches = []
         rows = 0

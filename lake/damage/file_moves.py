@@ -7,7 +7,7 @@ import shutil
 from pathlib import Path
 from typing import BinaryIO
 
-from edgewater.system.durable_copies import PIECE_BYTES
+from edgewater.system.files.durable_copies import PIECE_BYTES
 from lake.stores import paths
 from lake.stores.storage import Storage, to_retry_error
 

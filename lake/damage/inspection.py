@@ -17,7 +17,7 @@ from edgewater.errors import RejectError, RetryError
 from lake.damage.data_files import DeltaEntry, compare_with_entry, measure_file
 from lake.damage.log_files import find_missing_record, is_intact, list_log_files
 from lake.identity import has_transactions, read_identity
-from lake.query.file_summaries import SUMMARIZED_TABLES
+from lake.query.caches.file_summaries import SUMMARIZED_TABLES
 from lake.stores import paths
 from lake.stores.storage import Storage
 from lake.tables.file_checksums import MISSING, WRONG_CHECKSUM, DamagedFileError, build_missing_error

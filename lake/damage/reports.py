@@ -10,7 +10,7 @@ import logging
 from collections.abc import Mapping
 
 from edgewater.errors import RetryError, StopError
-from edgewater.system.notices import NOTICES_MAX, Notice
+from edgewater.status.notices import NOTICES_MAX, Notice
 from lake.stores import paths
 from lake.stores.storage import Storage
 from lake.tables.file_checksums import DamagedFileError

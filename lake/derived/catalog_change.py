@@ -20,7 +20,7 @@ from lake.derived.catalog import CATALOG_POSITION, CatalogEntry, encode_catalog
 from lake.derived.catalog_listing import list_entries
 from lake.derived.progress import REFRESH, Progress, list_step_positions
 from lake.internal_snapshot import InternalSnapshot
-from lake.query.saved_queries import SCHEMA
+from lake.query.views.saved_queries import SCHEMA
 from lake.tables.schema import JOB_CATALOG, JOB_TABLES
 from lake.tables.staging import PositionUpdate
 from lake.user_transactions.commit import ConflictError, TableEdits, back_off, commit, commit_pending_rows

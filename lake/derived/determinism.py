@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from edgewater.errors import RejectError
-from lake.query.saved_queries import HASH_ADVICE, parse_query
-from lake.query.syntax_tree import Node, walk_syntax_tree
+from lake.query.syntax.syntax_tree import Node, walk_syntax_tree
+from lake.query.views.saved_queries import HASH_ADVICE, parse_query
 
 __all__ = ["CLOCK_FUNCTIONS", "VOLATILE_FUNCTIONS", "check_determinism", "is_deterministic"]
 

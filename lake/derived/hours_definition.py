@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from lake.derived.progress import Progress
-from lake.query.local_clock import DUCKDB_BUCKET
+from lake.query.macros.local_clock import DUCKDB_BUCKET
 from lake.tables.minute_view import MINUTES
 from lake.tables.row_regions import time_literal
 from lake.tables.schema import HOURS, STORED_HOURS

@@ -14,9 +14,9 @@ from typing import Any
 
 from edgewater.errors import LimitError, RejectError
 from lake.derived.sources import get_input_name
-from lake.query.macros import WINDOW_MACROS
-from lake.query.saved_queries import parse_query
-from lake.query.syntax_tree import Node, find_macro_argument, parse_template, walk_syntax_tree
+from lake.query.macros.definitions import WINDOW_MACROS
+from lake.query.syntax.syntax_tree import Node, find_macro_argument, parse_template, walk_syntax_tree
+from lake.query.views.saved_queries import parse_query
 
 __all__ = ["TABLES_MAX", "inline_query", "list_scans"]
 

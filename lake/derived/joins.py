@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from lake.derived.lineage import Column, Lineage, Scope, Trace
 from lake.derived.neighbor_rules import select_neighbors
 from lake.derived.plan import Neighbors, Shift
-from lake.query.syntax_tree import Node, parse_template
+from lake.query.syntax.syntax_tree import Node, parse_template
 
 __all__ = ["apply_filter", "plan_join"]
 

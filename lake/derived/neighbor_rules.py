@@ -8,8 +8,8 @@ from dataclasses import dataclass, replace
 from lake.derived.lineage import Column, Lineage, Scope, Trace
 from lake.derived.plan import Neighbors, Reach, Shift
 from lake.derived.time_expressions import get_arguments, read_count, read_interval, shift_of_bucket
-from lake.query.series_macros import SERIES_COLUMNS
-from lake.query.syntax_tree import Node, find_macro_argument, format_query, parse_template
+from lake.query.macros.series_macros import SERIES_COLUMNS
+from lake.query.syntax.syntax_tree import Node, find_macro_argument, format_query, parse_template
 
 __all__ = ["Partitioning", "apply_partitionings", "plan_series", "plan_session", "plan_window", "select_neighbors"]
 

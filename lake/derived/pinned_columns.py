@@ -15,10 +15,10 @@ from msgspec.structs import replace
 from edgewater.errors import RejectError, quote_value
 from lake.derived.catalog import CatalogEntry
 from lake.derived.progress import REFRESH, Progress
-from lake.query.saved_queries import SavedQuery, find_referenced_tables, find_required_queries, parse_query
-from lake.query.syntax_tree import walk_syntax_tree
-from lake.query.wide_selection import select_wide_columns
-from lake.query.wide_view import WideColumn, apply_pins, is_named
+from lake.query.syntax.syntax_tree import walk_syntax_tree
+from lake.query.views.saved_queries import SavedQuery, find_referenced_tables, find_required_queries, parse_query
+from lake.query.views.wide_selection import select_wide_columns
+from lake.query.views.wide_view import WideColumn, apply_pins, is_named
 
 if TYPE_CHECKING:
     from lake.internal_snapshot import InternalSnapshot

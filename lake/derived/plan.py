@@ -11,8 +11,8 @@ import hashlib
 from dataclasses import dataclass, replace
 
 from lake.derived.sources import Source
-from lake.query.series_macros import SERIES_VERSION, uses_series_macros
-from lake.query.wide_view import WideColumn
+from lake.query.macros.series_macros import SERIES_VERSION, uses_series_macros
+from lake.query.views.wide_view import WideColumn
 
 __all__ = ["DAY_US", "HOUR_US", "Neighbors", "Plan", "Reach", "Scan", "Shift", "sum_shifts"]
 

@@ -29,13 +29,13 @@ from lake.derived.sources import DEVICES_VIEW, Source, describe_source, find_dev
 from lake.derived.time_expressions import mark_local_times, read_interval, without_inferred_margins
 from lake.derived.zone_columns import find_zone_argument, guard_zones
 from lake.devices.registry_tables import DEVICE_READINGS, DEVICE_READINGS_SQL, DEVICES
-from lake.query.all_readings_view import READINGS_ALL, READINGS_ALL_SQL
-from lake.query.latest_view import LATEST, LATEST_SQL, has_builtin_view
-from lake.query.macros import WINDOW_MACROS
+from lake.query.macros.definitions import WINDOW_MACROS
+from lake.query.macros.series_macros import SERIES_COLUMNS
 from lake.query.relations import SQL_TYPES
-from lake.query.saved_queries import parse_query
-from lake.query.series_macros import SERIES_COLUMNS
-from lake.query.syntax_tree import Node, find_macro_argument, format_query, parse_template, walk_syntax_tree
+from lake.query.syntax.syntax_tree import Node, find_macro_argument, format_query, parse_template, walk_syntax_tree
+from lake.query.views.all_readings_view import READINGS_ALL, READINGS_ALL_SQL
+from lake.query.views.latest_view import LATEST, LATEST_SQL, has_builtin_view
+from lake.query.views.saved_queries import parse_query
 from lake.tables.schema import HOURS
 
 if TYPE_CHECKING:

@@ -24,7 +24,7 @@ import msgspec
 import pyarrow as pa
 
 from edgewater.protocol.decoding_types import prepare_type
-from lake.query.wide_view import WideColumn
+from lake.query.views.wide_view import WideColumn
 from lake.stores.storage import Storage
 from lake.tables.staging import PositionUpdate, read_blob
 from lake.transaction_log.log_state import PositionState

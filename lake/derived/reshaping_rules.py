@@ -10,7 +10,7 @@ from lake.derived.lineage import Column, Scope, Trace
 from lake.derived.neighbor_rules import Partitioning
 from lake.derived.plan import Shift
 from lake.derived.time_expressions import read_count, read_text
-from lake.query.syntax_tree import Node, walk_syntax_tree
+from lake.query.syntax.syntax_tree import Node, walk_syntax_tree
 
 __all__ = ["GroupingSets", "plan_unpivot", "unite_by_name", "unite_by_position"]
 

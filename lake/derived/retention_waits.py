@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from edgewater.system.notices import Notice
+from edgewater.status.notices import Notice
 from lake.derived.catalog import CatalogEntry
 from lake.derived.progress import Wait
 from lake.derived.readers import Reader, list_readers, measure_backlog_s

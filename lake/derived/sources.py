@@ -13,8 +13,8 @@ from lake.derived.catalog import find_owners
 from lake.derived.pinned_columns import list_reader_columns
 from lake.devices.registry_tables import DEVICE_FIELDS, DEVICES, LIMITS, get_labels, limits_schema
 from lake.query.engine import QueryLimits
-from lake.query.wide_selection import select_wide_columns
-from lake.query.wide_view import WIDE, WideColumn, wide_sql
+from lake.query.views.wide_selection import select_wide_columns
+from lake.query.views.wide_view import WIDE, WideColumn, wide_sql
 from lake.tables.minute_view import MINUTE_US
 from lake.tables.schema import BUILTIN_TABLES
 from lake.tables.sql_quoting import quote_identifier

@@ -10,10 +10,10 @@ import msgspec
 
 from edgewater.errors import RejectError
 from lake.derived.plan import DAY_US, HOUR_US, Shift
-from lake.query.bucket_calls import is_plain_constant
 from lake.query.engine import open_in_memory_session
-from lake.query.sql_parser import evaluate_interval
-from lake.query.syntax_tree import Node, format_query, parse_template, walk_syntax_tree
+from lake.query.syntax.bucket_calls import is_plain_constant
+from lake.query.syntax.sql_parser import evaluate_interval
+from lake.query.syntax.syntax_tree import Node, format_query, parse_template, walk_syntax_tree
 
 __all__ = [
     "CLOCK_CHANGE_MARGIN_US",

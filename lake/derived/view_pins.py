@@ -9,9 +9,9 @@ from lake.derived.catalog_change import CatalogChange, change_catalog
 from lake.derived.catalog_listing import list_entries
 from lake.derived.pinned_columns import get_pins, set_pins
 from lake.internal_snapshot import InternalSnapshot
-from lake.query.wide_selection import select_wide_columns
-from lake.query.wide_usage import needs_all_columns
-from lake.query.wide_view import WIDE, WideColumn, apply_pins, is_named
+from lake.query.views.wide_selection import select_wide_columns
+from lake.query.views.wide_usage import needs_all_columns
+from lake.query.views.wide_view import WIDE, WideColumn, apply_pins, is_named
 from lake.tables.sql_quoting import quote_identifier
 
 __all__ = ["record_view_pins"]

@@ -14,7 +14,7 @@ import msgspec
 
 from edgewater.errors import RejectError
 from lake.query.engine import open_in_memory_session
-from lake.query.syntax_tree import Node, format_query, parse_template, walk_syntax_tree
+from lake.query.syntax.syntax_tree import Node, format_query, parse_template, walk_syntax_tree
 from lake.tables.sql_quoting import quote_literal
 
 __all__ = ["HAD_NO_ZONE", "NO_ZONE", "find_zone_argument", "guard_zones", "is_text"]

@@ -32,7 +32,7 @@ from lake.commits import Commits
 from lake.devices.last_seen import find_start_of_future, query_seen_times
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import run_query
-from lake.query.future_rows import SEEN_AT_SQL
+from lake.query.views.future_rows import SEEN_AT_SQL
 from lake.tables.schema import BUILTIN_TABLES
 
 __all__ = ["DEFAULT_JOB", "FILES_READ_MAX", "GAPS_MAX", "DeviceStatus", "EpochStatus", "LakeStatus", "read_lake_status"]

@@ -4,7 +4,7 @@ Limits: only the newest files are read, up to about `ROWS_READ_MAX` rows in tota
 from `readings`), `readings_text` and at most `TABLES_READ_MAX` tables of other streams. Files with times after
 the lake's last arrival have a budget of their own.
 
-A row that is ahead (see `query/future_rows.py`) counts at its arrival. Minutes have no arrival times, so they are
+A row that is ahead (see `query/views/future_rows.py`) counts at its arrival. Minutes have no arrival times, so they are
 compared with the raw readings, but only while they are ahead of the last arrival.
 """
 
@@ -20,13 +20,13 @@ import pyarrow.compute as pc
 from edgewater.limits import TIME_US_MAX, TIME_US_MIN
 from edgewater.protocol.streams import READINGS
 from lake.internal_snapshot import InternalSnapshot
+from lake.query.caches.file_summaries import measure_time_range
+from lake.query.caches.per_file_cache import query_per_file
 from lake.query.engine import QueryLimits, run_query
 from lake.query.errors import QueryTooLargeError
-from lake.query.file_summaries import measure_time_range
-from lake.query.future_rows import AHEAD_US, SEEN_AT_SQL
-from lake.query.latest_view import build_candidates
-from lake.query.per_file_cache import query_per_file
 from lake.query.raw_rows import raw_rows_source
+from lake.query.views.future_rows import AHEAD_US, SEEN_AT_SQL
+from lake.query.views.latest_view import build_candidates
 from lake.snapshot_files import sort_newest_first
 from lake.tables.schema import BUILTIN_TABLES
 from lake.tables.sql_quoting import quote_literal

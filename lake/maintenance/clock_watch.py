@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from edgewater.errors import FencedError
-from edgewater.system.notices import Notice
+from edgewater.status.notices import Notice
 from edgewater.text.units import format_duration
 from lake.maintenance.file_replacement import MaintenanceContext
 from lake.maintenance.future_times import plan_lowering

@@ -21,7 +21,7 @@ from edgewater.text.plurals import count_of
 from lake.maintenance.file_replacement import MaintenanceContext
 from lake.maintenance.kept_history import KeptHistory
 from lake.maintenance.vacuum_plan import VacuumPlan, plan_vacuum
-from lake.query.file_summaries import SUMMARIZED_TABLES
+from lake.query.caches.file_summaries import SUMMARIZED_TABLES
 from lake.query.spill import delete_leftovers
 from lake.stores import paths
 from lake.transaction_log.deletion_delay import is_deletion_delayed

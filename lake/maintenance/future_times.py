@@ -15,7 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from edgewater.protocol.streams import MINUTES, READINGS
-from edgewater.system.notices import Notice
+from edgewater.status.notices import Notice
 from lake.derived.progress import RETENTION, Retention
 from lake.derived.readers import list_readers
 from lake.devices.tombstones import TOMBSTONES_POSITION, decode_tombstones

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from edgewater.system.notices import Notice
+from edgewater.status.notices import Notice
 
 __all__ = ["MaintenanceReport", "TableSize"]
 

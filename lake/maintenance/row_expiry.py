@@ -25,8 +25,8 @@ from msgspec.structs import replace
 
 from edgewater.errors import FencedError, RejectError
 from edgewater.protocol.streams import READINGS
+from edgewater.status.notices import Notice
 from edgewater.system.crash_points import crash_point
-from edgewater.system.notices import Notice
 from edgewater.text.plurals import count_of
 from lake.damage.data_files import WRONG_ENTRY, has_rows_from
 from lake.derived.catalog import CATALOG_POSITION

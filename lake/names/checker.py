@@ -16,7 +16,7 @@ from edgewater.text.tables import truncate_to_width
 from lake.derived.pinned_columns import read_pins
 from lake.internal_snapshot import InternalSnapshot
 from lake.maintenance.retention_policy import find_time_column
-from lake.query.wide_view import wide_columns
+from lake.query.views.wide_view import wide_columns
 from lake.tables.schema import BUILTIN_TABLES, HOURS, STORED_HOURS
 
 from .readings import ReadingNames

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from edgewater.errors import quote_value
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from edgewater.settings.unmatched_names import WARNINGS_MAX
-from edgewater.system.notices import Notice
+from edgewater.status.notices import Notice
 from edgewater.text.name_patterns import FLOOD_AGE_MAX_US, FLOOD_NAMES_MIN, advise_narrowing, suggest_patterns
 from lake.query.engine import QueryLimits
 from lake.query.relations import Relation

@@ -13,7 +13,7 @@ import pyarrow as pa
 
 from edgewater.errors import EdgewaterError
 from lake.internal_snapshot import InternalSnapshot
-from lake.query.distinct_values import distinct_values
+from lake.query.caches.distinct_values import distinct_values
 
 __all__ = ["ReadingNames"]
 

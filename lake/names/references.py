@@ -9,12 +9,12 @@ from typing import Any, NamedTuple
 from edgewater.errors import RejectError
 from edgewater.protocol.streams import PARTIALS_SUFFIX
 from lake.internal_snapshot import InternalSnapshot
-from lake.query.all_readings_view import READINGS_ALL
-from lake.query.latest_view import LATEST
-from lake.query.macros import WINDOW_MACROS
-from lake.query.saved_queries import find_referenced_tables, find_required_queries, parse_query
-from lake.query.syntax_tree import find_macro_argument, walk_syntax_tree
-from lake.query.wide_view import WIDE
+from lake.query.macros.definitions import WINDOW_MACROS
+from lake.query.syntax.syntax_tree import find_macro_argument, walk_syntax_tree
+from lake.query.views.all_readings_view import READINGS_ALL
+from lake.query.views.latest_view import LATEST
+from lake.query.views.saved_queries import find_referenced_tables, find_required_queries, parse_query
+from lake.query.views.wide_view import WIDE
 from lake.tables.schema import BUILTIN_TABLES, HOURS
 
 __all__ = [

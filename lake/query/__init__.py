@@ -1,5 +1,7 @@
-"""Run SQL on a snapshot, and format the results.
+"""Run SQL on a snapshot.
 
-`engine` runs DuckDB over `relations` within a `deadline`, and `errors` explains failures. `result` holds the rows,
-which `output_formats` writes as text or files and `result_charts` draws.
+`name_resolution.py` finds the tables and views (`views/`) that a query names, and `syntax/` inspects its text.
+`engine.py` runs DuckDB over them, with the macros in `macros/`.
+`errors.py` explains failures. `result.py` holds the rows, which `lake.output` presents.
+`confined/` runs the queries of network clients in processes of their own.
 """

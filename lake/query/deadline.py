@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from types import FrameType, TracebackType
 from typing import Protocol, Self
 
-from edgewater.system.stop_signals import is_ctrl_c_an_interrupt
+from edgewater.system.processes.stop_signals import is_ctrl_c_an_interrupt
 
 __all__ = ["Interruptible", "QueryDeadline", "defer_ctrl_c"]
 

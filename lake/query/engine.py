@@ -44,12 +44,12 @@ from lake.query.instance_setup import (
     update_views,
 )
 from lake.query.limits import MEMORY_BYTES_MIN, QueryLimits
-from lake.query.local_buckets import CREATE_LOCAL_BUCKETS
+from lake.query.macros.local_buckets import CREATE_LOCAL_BUCKETS
 from lake.query.relations import Relation, build_view_definitions, list_view_names
 from lake.query.result import Result
 from lake.query.spill import spill_folder
 from lake.query.statement import BATCH_ROWS, FileStatement, InternalStatement, QueryParameters, Statement
-from lake.query.table_access import reads_only_views
+from lake.query.syntax.table_access import reads_only_views
 from lake.tables.sql_quoting import quote_identifier
 
 __all__ = [

@@ -11,14 +11,14 @@ import duckdb
 
 from edgewater.errors import RejectError
 from edgewater.limits import MIB
-from lake.query.bucket_calls import has_local_buckets
 from lake.query.connection_cache import BorrowedDatabase
-from lake.query.hidden_writes import reject_hidden_writes
 from lake.query.limits import QueryLimits
-from lake.query.local_buckets import LOCAL_SCHEMA, USE_LOCAL_BUCKETS, needs_local_buckets
-from lake.query.macros import MACROS, uses_macros
+from lake.query.macros.definitions import MACROS, uses_macros
+from lake.query.macros.local_buckets import LOCAL_SCHEMA, USE_LOCAL_BUCKETS, needs_local_buckets
 from lake.query.relations import Relation, build_view_definitions, dataset_name, escape_glob, rows_name
 from lake.query.statement import describe_statements
+from lake.query.syntax.bucket_calls import has_local_buckets
+from lake.query.syntax.hidden_writes import reject_hidden_writes
 from lake.tables.sql_quoting import quote_identifier, quote_literal
 
 __all__ = [

@@ -7,7 +7,7 @@ import time
 from dataclasses import dataclass
 
 from edgewater.errors import RejectError
-from edgewater.system.machine_memory import read_memory_bytes
+from edgewater.system.processes.machine_memory import read_memory_bytes
 
 __all__ = ["MEMORY_BYTES_MIN", "QueryLimits"]
 

@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING
 
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from lake.derived.catalog import find_view_zone
-from lake.query.all_readings_view import READINGS_ALL, READINGS_ALL_SQL
 from lake.query.engine import QueryLimits, QueryParameters
-from lake.query.latest_view import LATEST, build_latest_relations, has_builtin_view
 from lake.query.relations import Relation
-from lake.query.saved_queries import SavedQuery, find_required_queries, parse_query
-from lake.query.syntax_tree import format_query, name_macro_inputs, walk_syntax_tree
-from lake.query.wide_selection import select_wide_columns
-from lake.query.wide_view import WIDE, WideColumn, apply_pins, wide_sql
+from lake.query.syntax.syntax_tree import format_query, name_macro_inputs, walk_syntax_tree
+from lake.query.views.all_readings_view import READINGS_ALL, READINGS_ALL_SQL
+from lake.query.views.latest_view import LATEST, build_latest_relations, has_builtin_view
+from lake.query.views.saved_queries import SavedQuery, find_required_queries, parse_query
+from lake.query.views.wide_selection import select_wide_columns
+from lake.query.views.wide_view import WIDE, WideColumn, apply_pins, wide_sql
 from lake.tables.schema import BUILTIN_TABLES, HOURS, STORED_HOURS
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.records import Column
@@ -49,7 +49,7 @@ def prepare_query(
 
     reads_view = any(item.name == WIDE and item.select and not item.job for item in relations)
     if reads_view and WIDE not in snapshot.tables and re.search(r"\b(limit|fetch)\b", sql, re.IGNORECASE):
-        from lake.query.wide_range import restrict_wide
+        from lake.query.views.wide_range import restrict_wide
 
         # The queries that restrict the view count towards the time limit.
         limits = replace(limits, started_s=time.monotonic())
@@ -109,7 +109,7 @@ def resolve_names(snapshot: InternalSnapshot, sql: str, timezone: str | None = "
     in_other_zones = [name for name, zone in view_zones.items() if zone != timezone]
     if timezone is None or not in_other_zones:
         return [*relations.values(), *views]
-    from lake.query.view_zones import keep_view_zones
+    from lake.query.views.view_zones import keep_view_zones
 
     return keep_view_zones([*relations.values(), *views], in_other_zones, sql, timezone)
 

@@ -17,7 +17,7 @@ import pyarrow.compute as pc
 from edgewater.limits import TIME_US_MAX, TIME_US_MIN
 from edgewater.text.plurals import count_of
 from edgewater.text.tables import escape_text, format_table
-from lake.query.output_formats import check_decimal_digits, format_cells, is_number, write_csv, write_json
+from lake.output.output_formats import check_decimal_digits, format_cells, is_number, write_csv, write_json
 
 __all__ = ["Result"]
 
@@ -52,7 +52,7 @@ class Result:
 
     def _repr_html_(self) -> str:
         """Jupyter's hook for showing an object."""
-        from lake.query.html_table import format_html_table
+        from lake.output.html_table import format_html_table
 
         return format_html_table(self._table)
 

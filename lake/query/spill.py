@@ -20,9 +20,9 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from threading import Lock
 
-from edgewater.system.file_locks import try_lock
-from edgewater.system.own_user import get_user_id
-from edgewater.system.temporary_files import choose_large_files_folder
+from edgewater.system.files.file_locks import try_lock
+from edgewater.system.files.temporary_files import choose_large_files_folder
+from edgewater.system.processes.own_user import get_user_id
 
 __all__ = ["delete_leftovers", "is_unused", "reserve_spill_path", "share_spill_folder", "spill_folder"]
 

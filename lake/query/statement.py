@@ -13,9 +13,9 @@ from edgewater.errors import EdgewaterError, RejectError, RetryError, quote_valu
 from lake.query.deadline import QueryDeadline
 from lake.query.exact_types import build_exact_projection
 from lake.query.fixed_interval import FixedInterval
-from lake.query.hidden_writes import reject_hidden_writes
 from lake.query.limits import QueryLimits
 from lake.query.relations import Relation, build_view_definitions
+from lake.query.syntax.hidden_writes import reject_hidden_writes
 from lake.stores.retries import pace_attempts, to_outage_error
 from lake.tables.large_values import READ_ROWS
 

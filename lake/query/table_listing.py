@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING
 import pyarrow as pa
 
 from edgewater.errors import RejectError
-from lake.query.all_readings_view import READINGS_ALL
 from lake.query.errors import QueryCancelledError, QueryTimeoutError
-from lake.query.latest_view import LATEST
 from lake.query.limits import QueryLimits
 from lake.query.relations import Relation, build_unreadable_view
-from lake.query.sql_parser import name_sql_types
-from lake.query.wide_view import WIDE
+from lake.query.syntax.sql_parser import name_sql_types
+from lake.query.views.all_readings_view import READINGS_ALL
+from lake.query.views.latest_view import LATEST
+from lake.query.views.wide_view import WIDE
 from lake.tables.schema import BUILTIN_TABLES, HOURS, JOB_CATALOG, JOB_MEMORY, JOB_TABLES, arrow_schema
 from lake.tables.sql_quoting import quote_identifier
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from edgewater.errors import StopError
-from edgewater.system.listen_addresses import is_loopback
+from edgewater.system.network.listen_addresses import is_loopback
 from edgewater.tls.certificate_names import CONSOLE_SERVICE
 from edgewater.tls.server_check import create_anonymous_context
 

@@ -18,7 +18,7 @@ from threading import Event
 import pyarrow as pa
 
 from edgewater.errors import EdgewaterError, RejectError, RetryError, StopError, quote_value
-from edgewater.system.listen_addresses import is_loopback
+from edgewater.system.network.listen_addresses import is_loopback
 from edgewater.tls.handshake_errors import ServerRefusedError
 from lake.query.deadline import QueryDeadline
 from lake.query.errors import QueryCancelledError

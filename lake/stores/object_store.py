@@ -36,7 +36,7 @@ from obstore.store import S3Store
 from edgewater.errors import LimitError, RetryError, StopError
 from edgewater.limits import MIB
 from edgewater.system.crash_points import crash_point
-from edgewater.system.temporary_files import choose_large_files_folder
+from edgewater.system.files.temporary_files import choose_large_files_folder
 from edgewater.text.plurals import count_of
 from lake.stores import paths
 from lake.stores.object_store_errors import explain_unreachable, summarize_store_error, to_permanent_error

@@ -17,8 +17,8 @@ from typing import TypeVar
 import pyarrow as pa
 
 from edgewater.errors import RejectError, RetryError
+from edgewater.status.health import process_health
 from edgewater.system.backoff import Backoff
-from edgewater.system.health import process_health
 from lake.stores.object_store_url import BACKOFF_FIRST_S, BACKOFF_MAX_S, RETRY_S
 
 __all__ = ["pace_attempts", "read_parquet", "retry_read", "to_outage_error"]

@@ -28,7 +28,7 @@ from typing import TYPE_CHECKING, BinaryIO, Protocol
 from edgewater.errors import LimitError, RetryError, StopError, quote_value
 from edgewater.limits import MIB
 from edgewater.system.crash_points import crash_point
-from edgewater.system.file_locks import HAS_LOCKS, try_lock, unlock
+from edgewater.system.files.file_locks import HAS_LOCKS, try_lock, unlock
 from lake.stores import paths
 
 if TYPE_CHECKING:

@@ -24,7 +24,7 @@ import pyarrow.compute as pc
 
 from edgewater.errors import LimitError, RejectError, quote_value
 from lake.query.engine import Relation, open_in_memory_session
-from lake.query.syntax_tree import walk_syntax_tree
+from lake.query.syntax.syntax_tree import walk_syntax_tree
 from lake.tables.schema import arrow_schema
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.records import Column

@@ -16,7 +16,7 @@ import msgspec
 
 from edgewater.protocol.wire import Kind
 from edgewater.system import tracing
-from edgewater.system.wakeup_fd import Wakeup
+from edgewater.system.processes.wakeup_fd import Wakeup
 from stream_jobs.kafka_client import AppendCallback
 
 from .log_connections import ConnectionId

@@ -31,9 +31,9 @@ from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import ack_topic
 from edgewater.status.dead_letter_watch import DeadLetterWatch
 from edgewater.status.ingest import BridgeStatus
+from edgewater.status.status_file import StatusFile
 from edgewater.system.clock import Clock, SystemClock
 from edgewater.system.crash_points import crash_point
-from edgewater.system.status_file import StatusFile
 from edgewater.text.plurals import count_of
 from stream_jobs.mqtt_client.broker_log import BrokerLog
 from stream_jobs.mqtt_client.connection import Receiver

@@ -12,8 +12,8 @@ import logging
 from pathlib import Path
 
 from edgewater.settings.loading import add_options, flags_from, load_settings
-from edgewater.system.gc_tuning import tune_garbage_collector
-from edgewater.system.stop_signals import handle_stop_signals
+from edgewater.system.processes.gc_tuning import tune_garbage_collector
+from edgewater.system.processes.stop_signals import handle_stop_signals
 from edgewater.text.escaping import log_to_stderr
 from stream_jobs.bridge.settings import BridgeSettings
 from stream_jobs.shared_status.sharing import find_status_log, share_status

@@ -116,7 +116,7 @@ def _replay_messages(
     from stream_jobs.dead_letters.decode import DeadLetterConverter, FindWritten
     from stream_jobs.dead_letters.replay import replay_dead_letters
     from stream_jobs.jobs.loader import load_job
-    from stream_jobs.mappings.config import load_mappings
+    from stream_jobs.mappings.definition.config import load_mappings
     from stream_jobs.mappings.settings import MappingSettings
 
     jobs = [load_job()]
@@ -173,7 +173,7 @@ def _warn_about_stale_jobs(
     letters: Sequence[Mapping[str, Any]],
 ) -> None:
     """Name the jobs whose tables do not pick up the replayed rows automatically."""
-    from stream_jobs.worker.upgrade_offsets import was_too_new
+    from stream_jobs.worker.positions.upgrade_offsets import was_too_new
 
     omitted_jobs = sorted(
         {job for (job, _), position in positions.items() if position.topic_id}.difference(replayed_jobs)

@@ -19,7 +19,7 @@ from edgewater.settings.loading import add_options, flags_from, get_declared_fie
 from edgewater.settings.project import find_settings_file, read_project_timezone
 from edgewater.status.brokers import LogStatus
 from edgewater.status.decoding import load_status
-from edgewater.system.status_file import read_status
+from edgewater.status.status_file import read_status
 from edgewater.text.tables import align_columns
 from stream_jobs.cli.job_catalog import add_catalog_commands
 from stream_jobs.cli.lake_option import add_lake_option
@@ -186,7 +186,7 @@ def _find_line(function: object) -> str:
 
 def _describe_plans(job: Job, snapshot: InternalSnapshot | None) -> list[str]:
     from lake.derived.status import describe_freshness, describe_refresh
-    from lake.query.saved_queries import lint_query
+    from lake.query.views.saved_queries import lint_query
     from stream_jobs.engine.final_definitions import describe_final
     from stream_jobs.engine.steps.status import QUERIES_SEE, describe_step_refresh
     from stream_jobs.engine.table_status import VIEW_STATUS

@@ -25,19 +25,19 @@ from edgewater.protocol.streams import READINGS
 from edgewater.protocol.time_units import us_to_datetime
 from edgewater.settings.loading import add_options, flags_from, load_settings
 from edgewater.settings.project import SETTINGS_FILE
-from edgewater.system.gc_tuning import tune_garbage_collector
-from edgewater.system.stop_signals import handle_stop_signals
+from edgewater.system.processes.gc_tuning import tune_garbage_collector
+from edgewater.system.processes.stop_signals import handle_stop_signals
 from edgewater.text.escaping import escape_text
 from edgewater.text.plurals import count_of
 from edgewater.text.tables import align_columns
-from stream_jobs.mappings.column_values import name_sibling
-from stream_jobs.mappings.config import KEYS, load_mappings
-from stream_jobs.mappings.decode import DecodedItem, MessageDecoder
-from stream_jobs.mappings.presets import PRESETS
-from stream_jobs.mappings.rules import READINGS_TEXT, Mapping
+from stream_jobs.mappings.decoding.column_values import name_sibling
+from stream_jobs.mappings.decoding.decode import DecodedItem, MessageDecoder
+from stream_jobs.mappings.decoding.unused_entries import find_unused_entries
+from stream_jobs.mappings.definition.config import KEYS, load_mappings
+from stream_jobs.mappings.definition.presets import PRESETS
+from stream_jobs.mappings.definition.rules import READINGS_TEXT, Mapping
+from stream_jobs.mappings.definition.topic_patterns import topic_matches
 from stream_jobs.mappings.settings import MappingSettings
-from stream_jobs.mappings.topic_patterns import topic_matches
-from stream_jobs.mappings.unused_entries import find_unused_entries
 from stream_jobs.shared_status.sharing import find_status_log, share_status
 
 __all__ = ["add_commands"]
@@ -113,8 +113,8 @@ def _add_learn_command(commands: Any) -> None:
 
 
 def _run_learn(arguments: argparse.Namespace) -> int:
-    from stream_jobs.mappings.inference import propose_mappings
-    from stream_jobs.mappings.message_sampler import sample_broker, sample_file
+    from stream_jobs.mappings.learning.inference import propose_mappings
+    from stream_jobs.mappings.learning.message_sampler import sample_broker, sample_file
 
     if arguments.output is not None and arguments.output.exists():
         raise SettingsError(f"{arguments.output} exists; give --output a new file")
@@ -187,7 +187,7 @@ def _run_mappings(arguments: argparse.Namespace) -> int:
 
 
 def _read_payload(arguments: argparse.Namespace, bytes_max: int, *, is_binary: bool) -> bytes:
-    from stream_jobs.mappings.recorded_messages import parse_hex
+    from stream_jobs.mappings.learning.recorded_messages import parse_hex
 
     # Read one byte over the limit, plus a newline. That is enough for an oversized payload to be rejected.
     read_limit = (bytes_max + 2) * (2 if arguments.hex else 1)
@@ -200,8 +200,8 @@ def _read_payload(arguments: argparse.Namespace, bytes_max: int, *, is_binary: b
 
 def _print_findings(mappings: list[Mapping], topic: str, payload: bytes) -> None:
     """Print what the mappings leave out of the message, and what is implausible in their rows."""
-    from stream_jobs.mappings.inference import SampledMessage, parse_sample
     from stream_jobs.mappings.learning.checks import check_mappings
+    from stream_jobs.mappings.learning.inference import SampledMessage, parse_sample
 
     for payload_format in dict.fromkeys(mapping.format for mapping in mappings):
         readers = [mapping for mapping in mappings if mapping.format == payload_format and mapping.rule_for(topic)]

@@ -32,15 +32,15 @@ from lake.devices.tombstones import Tombstones
 from stream_jobs.jobs.append_buffer import AppendBuffer, SchemaCheck, concat_chunks
 from stream_jobs.jobs.column_converter import ColumnConverter
 from stream_jobs.jobs.job import DEFAULT_JOB, KNOWN_STREAMS, Job, parse_failed_step
-from stream_jobs.mappings.batch_rows import BatchColumns
-from stream_jobs.mappings.decode import DecodedItem
-from stream_jobs.mappings.rules import READINGS_TEXT, Mapping
-from stream_jobs.worker.dead_letter_rows import DEAD_LETTERS, build_dead_letter_rows
-from stream_jobs.worker.decoding import AcceptedRecord, DeduplicationResult, RejectedRecord
-from stream_jobs.worker.erased_devices import is_erased
-from stream_jobs.worker.record_buffer import ConsumedRecord
-from stream_jobs.worker.step import PhaseTimer, process_deduplicated
-from stream_jobs.worker.upgrade_offsets import Positions, list_skipping_jobs, was_too_new
+from stream_jobs.mappings.decoding.decode import DecodedItem
+from stream_jobs.mappings.definition.rules import READINGS_TEXT, Mapping
+from stream_jobs.mappings.writing.batch_rows import BatchColumns
+from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
+from stream_jobs.worker.positions.upgrade_offsets import Positions, list_skipping_jobs, was_too_new
+from stream_jobs.worker.rows.dead_letter_rows import DEAD_LETTERS, build_dead_letter_rows
+from stream_jobs.worker.rows.decoding import AcceptedRecord, DeduplicationResult, RejectedRecord
+from stream_jobs.worker.rows.erased_devices import is_erased
+from stream_jobs.worker.rows.step import PhaseTimer, process_deduplicated
 
 from .mapped_messages import DecodedLetter, decode_letter
 

@@ -13,15 +13,15 @@ from typing import NamedTuple
 
 from edgewater.errors import DecodeError, RejectError
 from edgewater.protocol.dead_letter_records import TEXT_CHARACTERS_MAX
-from stream_jobs.mappings.decode import DecodedItem, MessageDecoder
-from stream_jobs.mappings.formats.line_protocol import find_line_precision
-from stream_jobs.mappings.partial_letters import (
+from stream_jobs.mappings.decoding.decode import DecodedItem, MessageDecoder
+from stream_jobs.mappings.decoding.partial_letters import (
     PARTIAL_REASON_PREFIX,
     decode_partial_payload,
     describe_left_out,
     encode_partial_payload,
 )
-from stream_jobs.mappings.rules import Mapping
+from stream_jobs.mappings.definition.rules import Mapping
+from stream_jobs.mappings.formats.line_protocol import find_line_precision
 
 __all__ = ["DecodedLetter", "RemainingLetter", "decode_letter"]
 

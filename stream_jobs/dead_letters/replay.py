@@ -26,7 +26,7 @@ from lake.tables.minute_view import MINUTES
 from lake.tables.schema import READINGS_1M
 from lake.user_transactions.transaction import Transaction
 from stream_jobs.jobs.append_buffer import concat_chunks
-from stream_jobs.worker.dead_letter_rows import DEAD_LETTERS
+from stream_jobs.worker.rows.dead_letter_rows import DEAD_LETTERS
 
 from .decode import DeadLetterConverter, FindWritten, StoredDeadLetter
 

@@ -24,7 +24,7 @@ from lake.derived.progress import Progress, Retention
 from lake.derived.sources import describe_source
 from lake.derived.status import TableStatus
 from lake.internal_snapshot import InternalSnapshot
-from lake.query.saved_queries import find_referenced_tables
+from lake.query.views.saved_queries import find_referenced_tables
 from lake.tables.row_regions import time_literal
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.regions import BEFORE_ALL

@@ -24,7 +24,7 @@ from lake.derived.planner import plan_query
 from lake.derived.sources import Source, get_input_name
 from lake.derived.time_expressions import mark_local_times, unwrap_time
 from lake.query.engine import QueryLimits, open_in_memory_session, run_query
-from lake.query.syntax_tree import Node, format_query, parse_template, walk_syntax_tree
+from lake.query.syntax.syntax_tree import Node, format_query, parse_template, walk_syntax_tree
 from lake.tables.row_regions import time_literal
 
 __all__ = ["FinalPlan", "Window", "evaluate_in_zone", "has_arrival_times", "list_aggregates", "plan_final_query"]

@@ -17,7 +17,7 @@ from lake.derived.slicing import Slicer
 from lake.derived.sources import Source
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits
-from lake.query.wide_view import wide_sql
+from lake.query.views.wide_view import wide_sql
 from lake.tables.row_regions import span_condition, time_literal
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.records import Column

@@ -36,9 +36,9 @@ from lake.derived.release import (
     resume_table,
 )
 from lake.derived.view_pins import record_view_pins
-from lake.query.saved_queries import find_referenced_tables
-from lake.query.syntax_tree import format_query
-from lake.query.wide_view import WIDE
+from lake.query.syntax.syntax_tree import format_query
+from lake.query.views.saved_queries import find_referenced_tables
+from lake.query.views.wide_view import WIDE
 from lake.tables.schema import JOB_CATALOG, JOB_MEMORY, JOB_TABLES, STORED_HOURS
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.log_state import DROPPED

@@ -11,8 +11,8 @@ from typing import Any
 
 from lake.derived.plan import Plan
 from lake.derived.time_expressions import get_arguments, without_locations
-from lake.query.saved_queries import parse_query
-from lake.query.syntax_tree import Node, walk_syntax_tree
+from lake.query.syntax.syntax_tree import Node, walk_syntax_tree
+from lake.query.views.saved_queries import parse_query
 
 from .final_plans import list_aggregates
 

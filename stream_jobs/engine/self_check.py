@@ -31,8 +31,8 @@ from lake.derived.result_types import cast_results
 from lake.derived.slicing import Slicer, find_uncommitted_region
 from lake.derived.stored_tables import EngineContext
 from lake.internal_snapshot import InternalSnapshot
-from lake.query.saved_queries import parse_query
-from lake.query.syntax_tree import walk_syntax_tree
+from lake.query.syntax.syntax_tree import walk_syntax_tree
+from lake.query.views.saved_queries import parse_query
 from lake.tables.row_regions import format_time, region_condition
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.invalidations import find_time_axis

@@ -14,7 +14,7 @@ from typing import Protocol
 from edgewater.errors import FencedError, RetryError
 from edgewater.limits import MIB
 from edgewater.system.clock import Clock
-from edgewater.system.machine_memory import read_memory_bytes
+from edgewater.system.processes.machine_memory import read_memory_bytes
 from lake.commits import Commits
 from lake.derived.catalog import CatalogEntry, sort_by_dependency
 from lake.derived.progress import REFRESH, SLOTS, find_slot

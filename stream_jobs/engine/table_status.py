@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from edgewater.system.notices import Notice
+from edgewater.status.notices import Notice
 from lake.derived.catalog import CatalogEntry
 from lake.derived.catalog_listing import list_entries
 from lake.derived.planner import list_views
@@ -17,7 +17,7 @@ from lake.derived.retention_waits import describe_waits
 from lake.derived.sources import describe_source
 from lake.derived.status import TableStatus, list_notes, list_warnings, read_stored_status
 from lake.internal_snapshot import InternalSnapshot
-from lake.query.wide_view import WIDE
+from lake.query.views.wide_view import WIDE
 from lake.transaction_log.clock_jumps import ClockHistory
 from lake.transaction_log.regions import BEFORE_ALL
 from stream_jobs.jobs.step_coverage import COVERAGE, Omission, decode_coverage, merge_omissions

@@ -25,8 +25,8 @@ from pathlib import Path
 from typing import Any
 
 from edgewater.scripts.includes import read_local_modules
-from edgewater.system.data_file_lists import write_data_file_list
-from edgewater.system.file_versions import FileVersion, file_version
+from edgewater.system.files.file_versions import FileVersion, file_version
+from edgewater.system.shared_files.data_file_lists import write_data_file_list
 
 __all__ = ["JobFiles"]
 

@@ -21,7 +21,7 @@ from pathlib import Path
 
 from edgewater.errors import EdgewaterError, RejectError, StopError
 from edgewater.limits import MIB
-from edgewater.system.last_good_files import VARIABLE, compile_source, importing_beside, locate
+from edgewater.system.shared_files.last_good_files import VARIABLE, compile_source, importing_beside, locate
 from edgewater.text.editor_encodings import decode_edited_file
 from lake.stores.paths import check_table_name
 

@@ -9,9 +9,9 @@ from collections.abc import Iterable, Mapping
 
 from lake.derived.catalog import CatalogEntry
 from lake.derived.time_expressions import get_arguments, read_text
-from lake.query.saved_queries import find_referenced_tables, parse_query
-from lake.query.series_macros import SERIES_COLUMNS
-from lake.query.syntax_tree import Node, find_macro_argument, walk_syntax_tree
+from lake.query.macros.series_macros import SERIES_COLUMNS
+from lake.query.syntax.syntax_tree import Node, find_macro_argument, walk_syntax_tree
+from lake.query.views.saved_queries import find_referenced_tables, parse_query
 
 from .job import Job
 

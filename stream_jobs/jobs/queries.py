@@ -22,15 +22,15 @@ from lake.derived.planner import list_views, plan_query
 from lake.derived.result_types import find_storable_columns
 from lake.derived.sources import Source, describe_missing, describe_source, describe_table
 from lake.internal_snapshot import InternalSnapshot
-from lake.query.all_readings_view import READINGS_ALL
-from lake.query.bucket_calls import has_local_buckets
 from lake.query.engine import Relation, open_in_memory_session
-from lake.query.saved_queries import check_query, find_referenced_tables
 from lake.query.snapshot_planner import SnapshotPlanner
-from lake.query.sql_parser import name_sql_types
-from lake.query.syntax_tree import name_macro_inputs
-from lake.query.view_zones import view_differs_in_zone
-from lake.query.wide_view import WIDE
+from lake.query.syntax.bucket_calls import has_local_buckets
+from lake.query.syntax.sql_parser import name_sql_types
+from lake.query.syntax.syntax_tree import name_macro_inputs
+from lake.query.views.all_readings_view import READINGS_ALL
+from lake.query.views.saved_queries import check_query, find_referenced_tables
+from lake.query.views.view_zones import view_differs_in_zone
+from lake.query.views.wide_view import WIDE
 from lake.stores.storage import DirectoryStorage
 from lake.tables.schema import BUILTIN_TABLES, HOURS, MERGE_RULE_KEY, READINGS, arrow_schema, columns_from_schema
 from lake.tables.sql_quoting import quote_identifier

@@ -1,7 +1,8 @@
 """Record which records of a log partition each stateless step of a job has not seen.
 
 The steps of a job share one position. An edit that removes a step opens a *gap* at that position, and the edit that
-restores the step closes it. A new step gets a gap from the start of the log. `worker/step_catch_up.py` fills the gaps.
+restores the step closes it. A new step gets a gap from the start of the log. `worker/positions/step_catch_up.py` fills
+the gaps.
 
 Guarantees: where a table may have a gap's results already, the gap is reported and not filled.
 Limits: a partition keeps its last OMISSIONS_MAX reports.

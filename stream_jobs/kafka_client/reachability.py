@@ -17,7 +17,7 @@ import struct
 from collections.abc import Sequence
 
 from edgewater.errors import RetryError, SettingsError, redact_url
-from edgewater.system.listen_addresses import format_host_port
+from edgewater.system.network.listen_addresses import format_host_port
 from edgewater.tls.handshake_errors import explain_tls_error, is_unknown_ca, is_without_tls
 from edgewater.tls.sockets import start_tls
 from stream_jobs.kafka_connection import KafkaConnection

@@ -1,9 +1,14 @@
 """Mappings turn third-party messages into rows in the message log.
 
-The messages come from MQTT (Zigbee2MQTT, Tasmota, plain numbers and so on), a Kafka topic or HTTP. `config.py`
-parses the mappings, `decode.py` turns a message into rows, `collector.py` batches the rows, and `log_writer.py`
-appends the batches. `service.py` is the process; it runs a thread from `kafka_source.py` for each Kafka topic, and one
-from `http_source/` for HTTP. docs/mappings.md is the user's guide.
+The messages come from MQTT (Zigbee2MQTT, Tasmota, plain numbers and so on), a Kafka topic or HTTP.
+`service.py` is the process, and docs/mappings.md is the user's guide. A message passes through these in order:
+
+    mqtt_source/, kafka_source/, http_source/   receive it, and give it to `message_handler.py`
+    formats/, vendors/                          parse its payload
+    decoding/                                   turns it into rows, by a rule from `definition/`
+    writing/                                    batches the rows, and appends them to the log
+
+`learning/` proposes mappings, `history/` applies them to files, and `standby/` elects the service that runs each.
 
 A mapping is a set of rules that says which topics to read and how their payloads become rows. A producer session is a
 series of batches from one sender. Its id is the `epoch`, and `seq` is a batch's sequence number in it. The log's

@@ -26,13 +26,17 @@ from edgewater.protocol.dead_letter_records import RATE_MAX, TokenBucket, encode
 from edgewater.status.ingest import MappingEntry
 from edgewater.system.clock import Clock
 from edgewater.text.plurals import count_of
+from stream_jobs.mappings.decoding.decode import DecodedItem, MessageDecoder, UniformItems
+from stream_jobs.mappings.decoding.device_names import advise_on_collision, describe_twins
+from stream_jobs.mappings.decoding.partial_letters import (
+    PARTIAL_REASON_PREFIX,
+    describe_left_out,
+    encode_partial_payload,
+)
+from stream_jobs.mappings.definition.rules import Mapping
 from stream_jobs.service_alerts import DataLoss
 
-from .decode import DecodedItem, MessageDecoder, UniformItems
-from .device_names import advise_on_collision, describe_twins
 from .formats.sparkplug_protobuf import encode_rebirth_request
-from .partial_letters import PARTIAL_REASON_PREFIX, describe_left_out, encode_partial_payload
-from .rules import Mapping
 
 __all__ = ["DeadLetterEncoder", "DeviceActivity", "MappingCounters", "MappingMessageHandler"]
 

@@ -1,6 +1,6 @@
 """Watch the settings file of the mapping process, and give its mappings to the running sources when it is saved.
 
-Under `edgewater up`, the file that is read is the last good copy (see `edgewater/system/last_good_files.py`).
+Under `edgewater up`, the file that is read is the last good copy (see `last_good_files.py`).
 
 Guarantees: a version that cannot be loaded or started leaves the last good one running, and is named in the status. A
 new reader of a Kafka topic shows only in its thread whether it can start, so a version is on trial until it has.
@@ -20,14 +20,14 @@ from edgewater.cli.error_messages import make_printable
 from edgewater.errors import EdgewaterError
 from edgewater.settings.toml_file import FILE_BYTES_MAX, TomlFile
 from edgewater.status.ingest import MappingStatus
-from edgewater.system.file_versions import FileVersion, file_version
-from edgewater.system.last_good_files import locate, version_of
-from edgewater.system.notices import Notice
+from edgewater.status.notices import Notice
+from edgewater.system.files.file_versions import FileVersion, file_version
+from edgewater.system.shared_files.last_good_files import locate, version_of
 from edgewater.text.plurals import count_of
+from stream_jobs.mappings.definition.config import parse_document
+from stream_jobs.mappings.definition.rules import Mapping
+from stream_jobs.mappings.kafka_source.source import KafkaMapping
 
-from .config import parse_document
-from .kafka_source import KafkaMapping
-from .rules import Mapping
 from .sources import MappingSources
 
 __all__ = ["MappingReloader"]

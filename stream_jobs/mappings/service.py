@@ -5,7 +5,7 @@ session" is something else: a numbered series of batches in the log (see `collec
 
 A single thread runs an event loop with one MQTT session per mapping and broker. Each message is decoded immediately.
 Its rows are collected for `flush_interval_s` and appended as a batch, or earlier if the broker waits for
-acknowledgements (see `flush_schedule.py`). Mappings of Kafka topics run in their own threads; see `kafka_source.py`.
+acknowledgements (see `flush_schedule.py`). Mappings of Kafka topics run in their own threads; see `kafka_source/`.
 HTTP requests arrive in another thread, and are decoded in this loop; see `http_source/`. Saved mappings replace
 the running ones without a restart; see `reloader.py` and `sources.py`. If several services have a mapping, only its
 owner runs it; see `standby/`.
@@ -35,27 +35,27 @@ import msgspec
 
 from edgewater.limits import KIB
 from edgewater.status.dead_letter_watch import DeadLetterWatch
+from edgewater.status.status_file import StatusFile
 from edgewater.system.clock import Clock, SystemClock
-from edgewater.system.status_file import StatusFile
 from edgewater.text.plurals import count_of
+from stream_jobs.mappings.definition.rules import Mapping
+from stream_jobs.mappings.mqtt_source.broker_session import BrokerSession
+from stream_jobs.mappings.mqtt_source.erasure_notes import ErasureNotes
+from stream_jobs.mappings.mqtt_source.pubacks import PendingMessage
+from stream_jobs.mappings.mqtt_source.stack_journal import JournalAccess
+from stream_jobs.mappings.standby.roles import Role
+from stream_jobs.mappings.writing.collector import BatchCollector, BatchNumbering, MappedBatch
+from stream_jobs.mappings.writing.log_writer import EncodedRecord, LogEntry, MappingLogWriter
 from stream_jobs.mqtt_client.persistent_session import SessionMessage
 from stream_jobs.presence.files import PresenceFiles
 from stream_jobs.presence.tracker import PresenceTracker
 from stream_jobs.service_alerts import ServiceAlertLog
 
-from .broker_session import BrokerSession
-from .collector import BatchCollector, BatchNumbering, MappedBatch
-from .erasure_notes import ErasureNotes
-from .log_writer import EncodedRecord, LogEntry, MappingLogWriter
 from .message_handler import DeviceActivity
-from .pubacks import PendingMessage
 from .reloader import MappingReloader
-from .roles import Role
-from .rules import Mapping
 from .settings import MappingSettings
 from .source_status import describe_sources
 from .sources import MappingSources
-from .stack_journal import JournalAccess
 from .standby.ownership import MappingOwnership
 
 __all__ = ["MappingService"]

@@ -14,8 +14,7 @@ from edgewater.limits import KIB, MIB
 from edgewater.protocol.mqtt_url import MQTT_URL_DEFAULT
 from edgewater.settings.loading import setting, shared_section
 from stream_jobs.kafka_connection import KafkaConnection
-
-from .payloads import PAYLOAD_BYTES_MAX
+from stream_jobs.mappings.decoding.payloads import PAYLOAD_BYTES_MAX
 
 __all__ = ["NAME_DEFAULT", "MappingSettings"]
 

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from edgewater.status.ingest import BrokerEntry, MappingEntry, MappingStatus
+from stream_jobs.mappings.mqtt_source.broker_session import BrokerSession
+from stream_jobs.mappings.standby.roles import Role
 
-from .broker_session import BrokerSession
-from .roles import Role
 from .sources import MappingSources
 
 __all__ = ["describe_sources"]

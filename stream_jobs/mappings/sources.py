@@ -20,15 +20,15 @@ from edgewater.protocol.mqtt_url import parse_broker_urls, parse_mqtt_url
 from edgewater.system.clock import Clock
 from edgewater.tls.certificate_names import MQTT_SERVICE
 from edgewater.tls.service_context import get_service_context
+from stream_jobs.mappings.definition.rules import Mapping
+from stream_jobs.mappings.kafka_source.source import KafkaMapping
+from stream_jobs.mappings.mqtt_source.broker_session import BrokerSession
+from stream_jobs.mappings.standby.roles import Role
+from stream_jobs.mappings.writing.collector import BatchCollector
+from stream_jobs.mappings.writing.log_writer import MappingLogWriter
 from stream_jobs.mqtt_client.persistent_session import SessionMessage
 
-from .broker_session import BrokerSession
-from .collector import BatchCollector
-from .kafka_source import KafkaMapping
-from .log_writer import MappingLogWriter
 from .message_handler import DeadLetterEncoder, DeviceActivity, MappingCounters, MappingMessageHandler
-from .roles import Role
-from .rules import Mapping
 from .settings import MappingSettings
 
 if TYPE_CHECKING:

@@ -13,7 +13,7 @@ import shlex
 from collections import OrderedDict
 from collections.abc import Mapping
 
-from edgewater.system.notices import Notice
+from edgewater.status.notices import Notice
 from edgewater.text.name_patterns import FLOOD_AGE_MAX_US, FLOOD_NAMES_MIN, advise_narrowing, suggest_patterns
 
 from .tracked_device import BURST_US, TrackedDevice

@@ -12,7 +12,7 @@ import msgspec
 
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
-from edgewater.system.atomic_files import Sync, open_replacement
+from edgewater.system.files.atomic_files import Sync, open_replacement
 
 __all__ = ["EXPECTATIONS_FILE", "Expectations", "read_expectations", "write_expectations"]
 

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Any
 
 from edgewater.limits import MIB
 from edgewater.status.ingest import DevicesStatus
-from edgewater.system.file_versions import FileVersion, file_version
-from edgewater.system.status_file import StatusFile, get_status_sink, read_status
+from edgewater.status.status_file import StatusFile, get_status_sink, read_status
+from edgewater.system.files.file_versions import FileVersion, file_version
 
 from .expectations import EXPECTATIONS_FILE, read_expectations
 from .tracker import PresenceTracker

@@ -24,7 +24,7 @@ from edgewater.errors import DecodeError, EdgewaterError, SettingsError
 from edgewater.protocol.sharding import shard_of
 from edgewater.status.decoding import parse_status
 from edgewater.status.ingest import MappingStatus
-from edgewater.system.status_file import StatusSink
+from edgewater.status.status_file import StatusSink
 from stream_jobs.shard_sets import parse_shards
 from stream_jobs.shared_status import records
 from stream_jobs.shared_status.publisher import DeviceList, StatusPublisher

@@ -40,7 +40,7 @@ from edgewater.protocol.names import get_gateway
 from edgewater.settings.unmatched_names import WARNINGS_MAX
 from edgewater.status.base import COUNT_MAX
 from edgewater.status.ingest import DeviceEntry, WrongClockEntry
-from edgewater.system.status_file import STATUS_BYTES_MAX
+from edgewater.status.status_file import STATUS_BYTES_MAX
 from edgewater.text.name_patterns import make_matcher
 
 from .device_floods import DeviceFloods

@@ -19,9 +19,9 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from edgewater.errors import EdgewaterError, RetryError
-from edgewater.system import status_file
+from edgewater.status import status_file
 from edgewater.system.clock import Clock, SystemClock
-from edgewater.system.process_state import memory_bytes
+from edgewater.system.processes.process_state import memory_bytes
 from stream_jobs.presence.tracker import PresenceRecord
 
 from . import records

@@ -1,12 +1,11 @@
 """The worker consumes batches from the message log and writes them to the lake exactly once.
 
-    faust_source         fetches records from the message log
-    service              buffers them, and decides when to write a micro-batch
-    partition_restorer   restores the offset and the deduplication state of each assigned partition
-    lake_writer          writes one micro-batch, with the next three modules
-    step                 deduplicates and decodes the records (`decoding`), and runs the job's steps
-    step_commit          commits the rows together with the partitions' positions
-    publisher            makes the commit visible to readers
+    consuming/   fetches records from the message log, and buffers them
+    service.py   the event loop, which passes them on in micro-batches
+    positions/   restores the offset and the deduplication state of each assigned partition
+    rows/        deduplicates and decodes the records, and runs the job's steps
+    writing/     commits the rows together with the partitions' positions, and makes them visible to readers
+    reporting/   the figures and warnings of the status
 
 Faust handles group membership, partition assignment and fetching. Everything else is independent of Faust, and is
 tested on lists of records.

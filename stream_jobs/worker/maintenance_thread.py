@@ -18,9 +18,9 @@ from collections.abc import Callable
 from typing import Any, Protocol
 
 from edgewater.errors import EdgewaterError
+from edgewater.status.notices import NOTICES_MAX, Notice
 from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock
-from edgewater.system.notices import NOTICES_MAX, Notice
 from lake.damage.reports import build_damage_notices
 from lake.maintenance.report import MaintenanceReport
 from lake.maintenance.throttle import MaintenanceThrottle

@@ -20,37 +20,37 @@ from typing import TYPE_CHECKING, Any
 from edgewater.errors import EdgewaterError, RetryError
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.status.decoding import load_status
+from edgewater.status.health import find_peer_problem, process_health
 from edgewater.status.jobs import EngineStatus, WorkerStatus
+from edgewater.status.status_file import StatusFile
 from edgewater.system.clock import Clock, SystemClock
-from edgewater.system.gc_tuning import tune_garbage_collector
-from edgewater.system.health import find_peer_problem, process_health
-from edgewater.system.status_file import StatusFile
-from edgewater.system.stop_signals import handle_stop_signals, handle_stop_signals_in_loop
+from edgewater.system.processes.gc_tuning import tune_garbage_collector
+from edgewater.system.processes.stop_signals import handle_stop_signals, handle_stop_signals_in_loop
 from lake.maintenance.retention_policy import parse_retention
+from stream_jobs.engine.hosting.deletion_watch import DeletionWatch
+from stream_jobs.engine.hosting.job_process import become_light_process
+from stream_jobs.engine.hosting.shared_engine import SharedEngine
+from stream_jobs.engine.hosting.status_files import can_share_engine, get_engine_name, merge_fields
 from stream_jobs.jobs.step_watchdog import describe_blocked_call, start_step_watchdog
 from stream_jobs.lake_probe import LakeProbe
+from stream_jobs.worker.consuming.event_loop import run_event_loop
+from stream_jobs.worker.consuming.log_connection import check_group, check_topics, connect_to_log
+from stream_jobs.worker.consuming.unowned_partitions import watch_unowned_partitions
 
-from .event_loop import run_event_loop
-from .hosting.deletion_watch import DeletionWatch
-from .hosting.job_process import become_light_process
-from .hosting.shared_engine import SharedEngine
-from .hosting.status_files import can_share_engine, get_engine_name, merge_fields
-from .log_connection import check_group, check_topics, connect_to_log
 from .settings import WorkerSettings
 from .stack_start import StackStart
-from .unowned_partitions import watch_unowned_partitions
 
 if TYPE_CHECKING:
     from lake.commits import Commits
     from lake.maintenance.scheduler import Maintenance
     from lake.transaction_log.log_state import PositionState
+    from stream_jobs.engine.hosting.host import OwnEngine
     from stream_jobs.jobs.job import Job
     from stream_jobs.kafka_client import LogClient
+    from stream_jobs.worker.consuming.faust_source import FaustSource
+    from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
 
-    from .faust_source import FaustSource
-    from .hosting.host import OwnEngine
     from .maintenance_thread import MaintenanceThread
-    from .record_buffer import ConsumedRecord
     from .service import WorkerService
 
 __all__ = ["EXIT_FAILED", "EXIT_INTERNAL_ERROR", "run_worker"]
@@ -105,8 +105,7 @@ def _run_without_consumer(settings: WorkerSettings, job: Job, *, stays: bool) ->
     from lake.commits import open_commits
     from lake.derived.catalog_listing import list_entries
     from lake.names.checker import check_names
-
-    from .job_names import list_declared_tables, list_job_query_references, list_step_inputs
+    from stream_jobs.worker.reporting.job_names import list_declared_tables, list_job_query_references, list_step_inputs
 
     with open_commits(settings.lake, create=True, polls=True) as lake:
         job_id = _register(lake, settings, job, keeps_running=stays or job.reads_from_lake)
@@ -141,8 +140,8 @@ def _register(lake: Commits, settings: WorkerSettings, job: Job, *, keeps_runnin
 
 
 def _run_own_engine(lake: Commits, settings: WorkerSettings, job: Job, job_id: str, deletion: DeletionWatch) -> None:
-    from .hosting.host import OwnEngine
-    from .job_names import JobNameWatch
+    from stream_jobs.engine.hosting.host import OwnEngine
+    from stream_jobs.worker.reporting.job_names import JobNameWatch
 
     stopping = threading.Event()
     handle_stop_signals(stopping.set)
@@ -160,7 +159,7 @@ def _run_own_engine(lake: Commits, settings: WorkerSettings, job: Job, job_id: s
 
 def _start_job_engine(lake: Commits, settings: WorkerSettings, job: Job, job_id: str) -> OwnEngine | SharedEngine:
     if not can_share_engine(settings):
-        from .hosting.host import OwnEngine
+        from stream_jobs.engine.hosting.host import OwnEngine
 
         return OwnEngine(lake, settings, job, job_id)
     engine = SharedEngine(settings.run_dir, job_id)
@@ -324,15 +323,15 @@ class _WorkerProcess:
         from lake.commits import open_commits
         from lake.derived.guard import AppendGuard
         from lake.tables.staging import PositionUpdate
+        from stream_jobs.engine.hosting.launcher import EngineLauncher
+        from stream_jobs.worker.consuming.faust_source import FaustSource
+        from stream_jobs.worker.reporting.job_names import JobNameWatch
+        from stream_jobs.worker.reporting.stopped_jobs import StoppedJobWatch
+        from stream_jobs.worker.reporting.view_watch import ViewWatch
+        from stream_jobs.worker.writing.lake_writer import LakeWriter
+        from stream_jobs.worker.writing.threshold_watch import ThresholdWatch
 
-        from .faust_source import FaustSource
-        from .hosting.launcher import EngineLauncher
-        from .job_names import JobNameWatch
-        from .lake_writer import LakeWriter
         from .service import WorkerService
-        from .stopped_jobs import StoppedJobWatch
-        from .threshold_watch import ThresholdWatch
-        from .view_watch import ViewWatch
 
         settings = self._settings
         job = self._job

@@ -22,23 +22,23 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from edgewater.errors import FencedError, RetryError, StopError
+from edgewater.status.status_file import StatusPace
 from edgewater.system.clock import Clock, SystemClock
-from edgewater.system.status_file import StatusPace
 from stream_jobs.jobs.outages import allow_waiting, describe_waiting_steps
 from stream_jobs.service_alerts import DataLoss, ServiceAlertLog
+from stream_jobs.worker.consuming.assignment_wait import describe_assignment_wait
+from stream_jobs.worker.consuming.read_positions import ReadPositions, RecordSource
+from stream_jobs.worker.consuming.record_buffer import ConsumedRecord, OfferResult, RecordBuffer
+from stream_jobs.worker.positions.resume_position import AssignedPartition
+from stream_jobs.worker.positions.shard_handover import PendingHandover
+from stream_jobs.worker.reporting.status import build_status_fields
+from stream_jobs.worker.writing.lake_writer import LakeWriter
+from stream_jobs.worker.writing.micro_batch_schedule import MicroBatchSchedule
+from stream_jobs.worker.writing.step_commit import AbandonedError
+from stream_jobs.worker.writing.step_thread import StepThread
+from stream_jobs.worker.writing.threshold_watch import ThresholdWatch
 
-from .assignment_wait import describe_assignment_wait
-from .lake_writer import LakeWriter
-from .micro_batch_schedule import MicroBatchSchedule
-from .read_positions import ReadPositions, RecordSource
-from .record_buffer import ConsumedRecord, OfferResult, RecordBuffer
-from .resume_position import AssignedPartition
 from .settings import WorkerSettings
-from .shard_handover import PendingHandover
-from .status import build_status_fields
-from .step_commit import AbandonedError
-from .step_thread import StepThread
-from .threshold_watch import ThresholdWatch
 
 __all__ = ["WorkerService"]
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from edgewater.status.decoding import load_status
 from edgewater.status.services import UpStatus
-from edgewater.system.process_state import is_alive
+from edgewater.system.processes.process_state import is_alive
 
 __all__ = ["StackStart"]
 

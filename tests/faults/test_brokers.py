@@ -9,7 +9,7 @@ from typing import Any, cast
 
 import pytest
 
-from edgewater.system.status_file import read_status
+from edgewater.status.status_file import read_status
 from tests.faults.chain import Chain, running_chain
 from tests.support.required import requires
 from tests.support.services.brokers import Brokers

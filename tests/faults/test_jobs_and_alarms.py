@@ -12,7 +12,7 @@ from collections import Counter
 import pytest
 
 import lake
-from edgewater.system.status_file import read_status
+from edgewater.status.status_file import read_status
 from tests.support.faults.chaos_disk import full_disk, small_disk
 from tests.support.required import requires
 from tests.support.services.running_stack import RunningStack

@@ -10,7 +10,7 @@ import signal
 import pytest
 
 import lake
-from edgewater.system.status_file import read_status
+from edgewater.status.status_file import read_status
 from tests.support.faults.chaos_disk import full_disk, small_disk
 from tests.support.forked import run
 from tests.support.ports import free_port

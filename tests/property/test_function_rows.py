@@ -9,8 +9,8 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from edge_agent.functions.function_collector import FunctionCollector
-from edge_agent.functions.table_collector import TableCollector
+from edge_agent.functions.rows.function_collector import FunctionCollector
+from edge_agent.functions.rows.table_collector import TableCollector
 from edge_agent.functions.topic_filter import check_filter, matches
 from edgewater import limits
 from edgewater.errors import RejectError

@@ -15,11 +15,11 @@ from edgewater.system.clock import SystemClock
 from lake.commits import Commits, open_commits
 from lake.devices.erasure import erase_device
 from lake.maintenance import summary_writer
-from lake.query import latest_rows
 from lake.query.engine import QueryLimits, run_query
-from lake.query.future_rows import SEEN_AT_SQL
-from lake.query.latest_rows import read_latest_rows
-from lake.query.latest_view import WINNER_FIRST, build_candidates
+from lake.query.views import latest_rows
+from lake.query.views.future_rows import SEEN_AT_SQL
+from lake.query.views.latest_rows import read_latest_rows
+from lake.query.views.latest_view import WINNER_FIRST, build_candidates
 from lake.tables.schema import READINGS, READINGS_TEXT
 from lake.tables.staging import PositionUpdate
 

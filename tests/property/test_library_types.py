@@ -17,8 +17,8 @@ from hypothesis import strategies as st
 
 from edge_agent.functions import ipc_messages
 from edge_agent.functions.api import get_declaration
-from edge_agent.functions.function_collector import FunctionCollector
-from edge_agent.functions.http_gateway_call import call_wsgi_app
+from edge_agent.functions.rows.function_collector import FunctionCollector
+from edge_agent.functions.wsgi.http_gateway_call import call_wsgi_app
 from edgewater import child, every, on_stream, on_topic, readings
 from edgewater.errors import RejectError
 from edgewater.protocol.batch_to_rows import decode_rows

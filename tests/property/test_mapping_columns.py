@@ -10,15 +10,17 @@ from types import SimpleNamespace
 import pytest
 
 from edgewater.system.clock import ManualClock
-from stream_jobs.mappings import batch_rows, decode, kafka_source
-from stream_jobs.mappings.collector import BatchCollector
-from stream_jobs.mappings.config import parse_mappings
-from stream_jobs.mappings.decode import DecodedItem, MessageDecoder, UniformItems
+from stream_jobs.mappings.decoding import decode
+from stream_jobs.mappings.decoding.decode import DecodedItem, MessageDecoder, UniformItems
+from stream_jobs.mappings.decoding.payload_times import parse_time_us, parse_times_us
+from stream_jobs.mappings.definition.config import parse_mappings
+from stream_jobs.mappings.kafka_source import source as kafka_source
 from stream_jobs.mappings.message_handler import DeadLetterEncoder, MappingMessageHandler
-from stream_jobs.mappings.payload_times import parse_time_us, parse_times_us
-from stream_jobs.mappings.pubacks import PendingMessage
+from stream_jobs.mappings.mqtt_source.pubacks import PendingMessage
 from stream_jobs.mappings.service import MappingService
 from stream_jobs.mappings.settings import MappingSettings
+from stream_jobs.mappings.writing import batch_rows
+from stream_jobs.mappings.writing.collector import BatchCollector
 from stream_jobs.mqtt_client.persistent_session import SessionMessage
 
 RULES = [

@@ -14,9 +14,9 @@ from edgewater.cli.dispatch import command_parser
 from edgewater.cli.main import COMMANDS
 from edgewater.settings.loading import get_declared_fields
 from edgewater.settings.sections import import_settings_class
-from edgewater_server.alarms import config as alarm_config
-from edgewater_server.alarms import keys as alarm_keys
-from edgewater_server.alarms import receiver_config
+from edgewater_server.alarms.definition import config as alarm_config
+from edgewater_server.alarms.definition import keys as alarm_keys
+from edgewater_server.alarms.definition import receiver_config
 from edgewater_server.gateway.call_rules import CALL_RULE_KEYS, CallRule
 from tests.repository.sources import project_files, relative
 from tests.support.pages import blocks_of

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from edgewater.protocol.dedup import PartitionDedup
-from stream_jobs.worker.decoding import DeduplicationResult, deduplicate
-from stream_jobs.worker.record_buffer import ConsumedRecord
+from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
+from stream_jobs.worker.rows.decoding import DeduplicationResult, deduplicate
 from tests.repository.sources import PACKAGES, parse_file, python_files, relative
 
 ALLOWED_CALLS = {

@@ -9,7 +9,7 @@ import pytest
 
 from edgewater.cli.dispatch import command_parser
 from edgewater.settings.project import FOLDER_VARIABLE
-from edgewater.system.container import CONTAINER_VARIABLE
+from edgewater.system.processes.container import CONTAINER_VARIABLE
 from tests.support.processes import ROOT
 from tests.support.services.container_images import DOCKERFILE, context_files
 

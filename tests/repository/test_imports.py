@@ -44,25 +44,25 @@ IMPORTERS_MAX = {
 """For each library, how many modules of each package may import it. Packages that are not listed may not."""
 
 ALLOWED_IMPORTERS = {
-    "aiokafka": {"stream_jobs/worker/faust_source.py", "stream_jobs/kafka_client/kafka_python_internals.py"},
+    "aiokafka": {"stream_jobs/worker/consuming/faust_source.py", "stream_jobs/kafka_client/kafka_python_internals.py"},
     "cryptography": {"edgewater_server/ca/x509.py", "edgewater_server/controller/signing.py"},
     "duckdb": {
         "lake/query/engine.py",
         "lake/query/instance_setup.py",
-        "lake/query/sql_parser.py",
+        "lake/query/syntax/sql_parser.py",
         "lake/query/statement.py",
     },
-    "faust": {"stream_jobs/worker/faust_source.py"},
-    "mode": {"stream_jobs/worker/faust_source.py"},
+    "faust": {"stream_jobs/worker/consuming/faust_source.py"},
+    "mode": {"stream_jobs/worker/consuming/faust_source.py"},
     "kafka": {"stream_jobs/kafka_client/kafka_python.py", "edgewater_server/log_server/codec.py"},
     "obstore": {"lake/stores/object_store.py"},
     "opentelemetry": {"edgewater/system/tracing.py"},
     "paho": {
         "edge_agent/uplink/mqtt_connection.py",
         "stream_jobs/mqtt_client/paho_client.py",
-        "edgewater/system/paho_adapter.py",
+        "edgewater/system/network/paho_adapter.py",
     },
-    "waitress": {"edge_agent/functions/http_server.py"},
+    "waitress": {"edge_agent/functions/wsgi/http_server.py"},
 }
 """For some libraries, the only modules that may import them."""
 
@@ -210,5 +210,5 @@ def test_only_the_loaders_of_users_files_change_what_an_import_finds() -> None:
     assert files == {
         "edge_agent/functions/loader.py",
         "stream_jobs/jobs/loader.py",
-        "edgewater/system/module_copies.py",
+        "edgewater/system/shared_files/module_copies.py",
     }

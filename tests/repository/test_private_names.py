@@ -23,7 +23,7 @@ from packaging.version import Version
 from tests.repository.sources import PACKAGES, ROOT, list_imports, module_name, parse_file, python_files, relative
 
 INHERITED_NAMES = {
-    "edgewater/system/paho_adapter.py": {
+    "edgewater/system/network/paho_adapter.py": {
         "_create_socket",
         "_create_socket_connection",
         "_in_packet",
@@ -37,7 +37,7 @@ INHERITED_NAMES = {
         "_sock_send",
         "_ssl_wrap_socket",
     },
-    "stream_jobs/worker/faust_source.py": {
+    "stream_jobs/worker/consuming/faust_source.py": {
         "_commit",
         "_create_directories",
         "_drain_messages",
@@ -67,7 +67,7 @@ KAFKA_PYTHON_NAMES = {
 """The members that the adapter uses, by class. It reaches them through objects instead of inheriting them."""
 
 OTHER_SLF001_EXEMPTIONS = {
-    "edge_agent/functions/call_location.py",  # sys._current_frames
+    "edge_agent/functions/runner/call_location.py",  # sys._current_frames
     "edgewater/cli/parser.py",  # argparse
     "edgewater/import_guard.py",  # sys._getframe
     "edgewater/protocol/dedup.py",  # another instance of its own class

@@ -23,7 +23,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
-from edgewater.system.status_file import read_status
+from edgewater.status.status_file import read_status
 from tests.support.forked import ForkedProcess
 from tests.support.pythons import runs_python
 from tests.support.wait import DEADLINE_S, until

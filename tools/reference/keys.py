@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from edgewater_server.alarms import keys
-from edgewater_server.alarms.config import list_conditions
-from edgewater_server.alarms.receiver_config import list_kinds
+from edgewater_server.alarms.definition import keys
+from edgewater_server.alarms.definition.config import list_conditions
+from edgewater_server.alarms.definition.receiver_config import list_kinds
 from edgewater_server.gateway.call_rules import CALL_RULE_KEYS
-from stream_jobs.mappings.config import KEYS as MAPPING_KEYS
-from stream_jobs.mappings.presets import PRESETS
+from stream_jobs.mappings.definition.config import KEYS as MAPPING_KEYS
+from stream_jobs.mappings.definition.presets import PRESETS
 
 from .markdown import format_table
 

@@ -26,7 +26,7 @@ from edgewater.file_formats import FileOptions, FilePosition, Plan
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.imported_rows import Sessions
 from edgewater.protocol.names import get_gateway
-from edgewater.system.import_folders import STORE_NAME, lock_import_folder
+from edgewater.system.shared_files.import_folders import STORE_NAME, lock_import_folder
 
 from .device_names import choose_child_name, choose_device_name
 

@@ -15,8 +15,8 @@ from dataclasses import dataclass, field
 
 from edgewater.protocol.imported_rows import RowKey
 from edgewater.protocol.streams import DEAD_LETTERS, READINGS, READINGS_TEXT
-from edgewater.system.durable_folders import sync_folder
-from edgewater.system.import_folders import DeletionNote, read_deletion_notes
+from edgewater.system.files.durable_folders import sync_folder
+from edgewater.system.shared_files.import_folders import DeletionNote, read_deletion_notes
 from edgewater.text.name_patterns import make_matcher
 
 from .import_store import ImportStore

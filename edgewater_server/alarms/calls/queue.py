@@ -26,11 +26,11 @@ import pyarrow as pa
 from edgewater.protocol.names import get_gateway
 from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock
-from edgewater_server.alarms.config import AlarmConfig
-from edgewater_server.alarms.config_types import RuleKind, sanitize_field
+from edgewater_server.alarms.definition.config import AlarmConfig
+from edgewater_server.alarms.definition.config_types import RuleKind, sanitize_field
 from edgewater_server.alarms.receivers.payloads import fill_json_template
 from edgewater_server.alarms.table import CALLS
-from edgewater_server.alarms.threshold_values import read_latest_times
+from edgewater_server.alarms.thresholds.values import read_latest_times
 from edgewater_server.alarms.tracker import AlarmRecord
 from edgewater_server.gateway.call_rules import CallRule
 from lake.internal_snapshot import InternalSnapshot

@@ -15,7 +15,7 @@ from edgewater.settings.sections import suggest_name
 from edgewater.settings.toml_table import TomlTable
 from edgewater.text.durations import parse_duration_seconds
 from edgewater.tls.identity import read_certificate_info
-from edgewater_server.alarms.config_types import FIELD
+from edgewater_server.alarms.definition.config_types import FIELD
 from edgewater_server.gateway.call_rules import LOCAL, CallRule, find_call_rule
 
 __all__ = ["ARGUMENT_FIELDS", "CallReceiver", "parse_call_receiver"]

@@ -20,8 +20,8 @@ from __future__ import annotations
 import importlib
 from collections.abc import Callable, Iterator, Sequence
 
-from edgewater_server.alarms.config_types import Receiver
-from edgewater_server.alarms.notification import Notification, Outcome
+from edgewater_server.alarms.definition.config_types import Receiver
+from edgewater_server.alarms.delivery.notification import Notification, Outcome
 
 __all__ = ["Transport", "deliver"]
 

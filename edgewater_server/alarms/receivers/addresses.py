@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from urllib.parse import SplitResult, quote, unquote, urlsplit
 
 from edgewater.errors import SettingsError
-from edgewater_server.alarms.config_types import fill_template
+from edgewater_server.alarms.definition.config_types import fill_template
 
 __all__ = ["MailServer", "WebAddress", "parse_mail_server", "parse_web_address"]
 

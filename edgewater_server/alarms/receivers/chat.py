@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterator, Sequence
 from edgewater.errors import StopError
 from edgewater.install_advice import advise_install
 from edgewater.settings.secret_references import resolve_secret
-from edgewater_server.alarms.config_types import Receiver
-from edgewater_server.alarms.notification import COUNTED, SENT, Notification, Outcome
+from edgewater_server.alarms.definition.config_types import Receiver
+from edgewater_server.alarms.delivery.notification import COUNTED, SENT, Notification, Outcome
 
 __all__ = ["send"]
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from edgewater_server.alarms.config_types import Receiver
-from edgewater_server.alarms.notification import SENT, Notification, Outcome
+from edgewater_server.alarms.definition.config_types import Receiver
+from edgewater_server.alarms.delivery.notification import SENT, Notification, Outcome
 
 from .payloads import build_payload
 

@@ -11,8 +11,8 @@ from typing import Any, ClassVar
 from edgewater.errors import RetryError, StopError
 from edgewater.settings.secret_references import resolve_secret
 from edgewater.tls.certificate_names import LOG_SERVICE
-from edgewater_server.alarms.config_types import Receiver, fill_template, sanitize_field
-from edgewater_server.alarms.notification import SENT, Notification, Outcome
+from edgewater_server.alarms.definition.config_types import Receiver, fill_template, sanitize_field
+from edgewater_server.alarms.delivery.notification import SENT, Notification, Outcome
 from stream_jobs.kafka_client.connecting import create_client
 from stream_jobs.kafka_client.kafka_python import KafkaProducer, kafka_errors
 from stream_jobs.kafka_connection import KafkaConnection

@@ -17,10 +17,10 @@ from zoneinfo import ZoneInfo
 
 from edgewater.errors import StopError
 from edgewater.settings.secret_references import resolve_secret
-from edgewater.system.listen_addresses import is_loopback
+from edgewater.system.network.listen_addresses import is_loopback
 from edgewater.system.zone_rules import load_zone
-from edgewater_server.alarms.config_types import Receiver, sanitize_field
-from edgewater_server.alarms.notification import SENT, Notification, Outcome
+from edgewater_server.alarms.definition.config_types import Receiver, sanitize_field
+from edgewater_server.alarms.delivery.notification import SENT, Notification, Outcome
 
 from .addresses import MailServer, parse_mail_server
 from .failures import TIMEOUT_S

@@ -16,8 +16,8 @@ from edgewater.errors import StopError
 from edgewater.protocol.mqtt_url import MqttAddress, parse_mqtt_url
 from edgewater.settings.secret_references import resolve_secret
 from edgewater.tls.certificate_names import MQTT_SERVICE
-from edgewater_server.alarms.config_types import Receiver
-from edgewater_server.alarms.notification import SENT, Notification, Outcome
+from edgewater_server.alarms.definition.config_types import Receiver
+from edgewater_server.alarms.delivery.notification import SENT, Notification, Outcome
 from stream_jobs.mqtt_client.one_shot import OneShotMqttClient
 
 from .failures import TIMEOUT_S

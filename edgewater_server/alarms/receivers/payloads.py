@@ -7,8 +7,8 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from edgewater_server.alarms.config_types import Receiver, fill_template
-from edgewater_server.alarms.notification import Notification
+from edgewater_server.alarms.definition.config_types import Receiver, fill_template
+from edgewater_server.alarms.delivery.notification import Notification
 
 __all__ = ["build_document", "build_payload", "fill_json_template", "format_topic", "get_template_fields"]
 

@@ -6,8 +6,8 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from edgewater.errors import StopError, redact_url
-from edgewater_server.alarms.config_types import Receiver
-from edgewater_server.alarms.notification import SENT, Notification, Outcome
+from edgewater_server.alarms.definition.config_types import Receiver
+from edgewater_server.alarms.delivery.notification import SENT, Notification, Outcome
 from stream_jobs.jobs.loader import load_module
 
 from .payloads import build_document

@@ -8,7 +8,7 @@ from pathlib import Path
 from edgewater.errors import StopError
 from edgewater.tls.identity import client_context
 from edgewater.tls.server_check import create_anonymous_context
-from edgewater_server.alarms.config_types import Receiver
+from edgewater_server.alarms.definition.config_types import Receiver
 
 __all__ = ["make_tls_context"]
 

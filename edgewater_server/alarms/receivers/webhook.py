@@ -20,8 +20,8 @@ from importlib.metadata import version
 from edgewater.errors import SettingsError, StopError
 from edgewater.install_advice import advise_install
 from edgewater.settings.secret_references import resolve_secret
-from edgewater_server.alarms.config_types import Receiver
-from edgewater_server.alarms.notification import SENT, Notification, Outcome
+from edgewater_server.alarms.definition.config_types import Receiver
+from edgewater_server.alarms.delivery.notification import SENT, Notification, Outcome
 
 from .addresses import WebAddress, parse_web_address
 from .failures import TIMEOUT_S, RetryLaterError, describe_delivery_error

@@ -1,1 +1,1 @@
-"""Decide which routes a user may call, and which devices a limited viewer sees in their answers."""
+"""Decide who may reach the console, which routes a user may call, and which devices a limited viewer sees."""

@@ -12,8 +12,8 @@ from functools import cache
 from itertools import islice
 from typing import Any
 
-from edgewater_server.alarms.config_types import RuleKind
-from edgewater_server.alarms.silent_buses import is_bus_alarm
+from edgewater_server.alarms.definition.config_types import RuleKind
+from edgewater_server.alarms.silence.silent_buses import is_bus_alarm
 from edgewater_server.alarms.table import ALARMS, LISTED_MAX, remove_start_time
 from lake.devices.registry import read_registry
 from lake.internal_snapshot import InternalSnapshot

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from edgewater.errors import StopError
 from edgewater.protocol.names import get_gateway
-from edgewater_server.console.users import read_users
+from edgewater_server.console.access.users import read_users
 from lake.devices.registry import ALL_DEVICES, RegistryEntry, make_metadata_lookup, read_registry
 from lake.devices.selector import Selector
 

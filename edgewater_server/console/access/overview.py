@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from edgewater_server.console.delays import NOT_RUNNING, Delay
-from edgewater_server.console.overview import ALARMS_SHOWN, EmptyOverview, Overview, OverviewProblem
+from edgewater_server.console.monitoring.delays import NOT_RUNNING, Delay
+from edgewater_server.console.monitoring.overview import ALARMS_SHOWN, EmptyOverview, Overview, OverviewProblem
 from edgewater_server.status.device_list import ListedDevice
 
 __all__ = ["build_limited_overview"]

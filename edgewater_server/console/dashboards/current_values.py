@@ -8,13 +8,13 @@ from typing import Any
 
 from edgewater_server.alarms.table import ALARMS
 from edgewater_server.console.access.alarms import restrict_alarms
-from edgewater_server.console.device_history import finite_or_none
-from edgewater_server.console.query_api import MEMORY_BYTES
+from edgewater_server.console.devices.device_history import finite_or_none
+from edgewater_server.console.sql.query_api import MEMORY_BYTES
 from lake.internal_snapshot import InternalSnapshot
+from lake.query.caches.result_cache import query_if_changed
 from lake.query.engine import QueryLimits
-from lake.query.latest_rows import LatestRow, read_latest_rows
 from lake.query.result import Result
-from lake.query.result_cache import query_if_changed
+from lake.query.views.latest_rows import LatestRow, read_latest_rows
 
 from .fleet import Fleet
 from .urgency import Candidate, Urgency, compare_with_limits, measure_excess

@@ -12,7 +12,7 @@ from typing import Any
 
 from edgewater.errors import quote_value
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
-from edgewater_server.console.device_history import parse_limit
+from edgewater_server.console.devices.device_history import parse_limit
 from lake.devices.expectation import is_retired
 from lake.devices.reading_settings import ReadingKind, get_reading_kind
 from lake.devices.registry import ALL_DEVICES, RegistryEntry, get_registry_version, make_metadata_lookup, read_registry

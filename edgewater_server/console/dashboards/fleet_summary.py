@@ -11,7 +11,7 @@ from typing import Any
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from lake.devices.selector import ALL
 from lake.internal_snapshot import InternalSnapshot
-from lake.query.latest_rows import read_latest_rows
+from lake.query.views.latest_rows import read_latest_rows
 
 from .current_values import LIMITS, CurrentValues
 from .fleet import Fleet

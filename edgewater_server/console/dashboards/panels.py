@@ -17,13 +17,13 @@ from typing import Any
 
 from edgewater.errors import EdgewaterError, RejectError
 from edgewater_server.alarms.table import remove_start_time
-from edgewater_server.console.device_history import choose_step, query_lines, round_range
-from edgewater_server.console.query_api import BATCH_ROWS, MEMORY_BYTES, preview_result
+from edgewater_server.console.devices.device_history import choose_step, query_lines, round_range
 from edgewater_server.console.reading_kinds.alarm_states import query_alarm_states
 from edgewater_server.console.reading_kinds.counters import choose_bar_width, query_use
 from edgewater_server.console.reading_kinds.macro_input import Series
 from edgewater_server.console.reading_kinds.periods import Period
 from edgewater_server.console.reading_kinds.states import query_states
+from edgewater_server.console.sql.query_api import BATCH_ROWS, MEMORY_BYTES, preview_result
 from lake.devices.reading_settings import ReadingKind
 from lake.devices.selector import ALL, Selector
 from lake.internal_snapshot import InternalSnapshot
@@ -31,7 +31,7 @@ from lake.query.confined.client import check_tree_size
 from lake.query.engine import QueryLimits
 from lake.query.errors import QueryTimeoutError
 from lake.query.fixed_interval import FixedInterval
-from lake.query.syntax_tree import list_parameters
+from lake.query.syntax.syntax_tree import list_parameters
 
 from .current_values import LIMITS, CurrentValues, query_open_alarms
 from .document import LINES_MAX, AlarmsPanel, ChartPanel, Dashboard, Panel, SqlPanel, StatePanel, TotalPanel, ValuePanel

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from edgewater.errors import RejectError, quote_value
-from edgewater.system.durable_folders import make_folder
+from edgewater.system.files.durable_folders import make_folder
 from edgewater.tls.identity_files import replace_file
 from lake.commits import Commits
 

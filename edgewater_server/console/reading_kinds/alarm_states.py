@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import defaultdict
 
 from edgewater.protocol.streams import READINGS_TEXT
-from edgewater_server.alarms.config_types import RuleKind
+from edgewater_server.alarms.definition.config_types import RuleKind
 from edgewater_server.alarms.table import ALARMS
 from lake.internal_snapshot import InternalSnapshot
 

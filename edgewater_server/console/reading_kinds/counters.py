@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Any
 
-from edgewater_server.console.device_history import finite_or_none
+from edgewater_server.console.devices.device_history import finite_or_none
 from lake.internal_snapshot import InternalSnapshot
 
 from .macro_input import Reading, Series, select_counter_rows

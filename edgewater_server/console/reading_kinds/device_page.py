@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
-from edgewater_server.console.device_history import READINGS_MAX, choose_step, query_last_values, round_range
-from edgewater_server.console.stream_columns import describe_column
+from edgewater_server.console.devices.device_history import READINGS_MAX, choose_step, query_last_values, round_range
+from edgewater_server.console.devices.stream_columns import describe_column
 from lake.devices.reading_settings import ReadingKind, get_reading_kind
 from lake.internal_snapshot import InternalSnapshot
 

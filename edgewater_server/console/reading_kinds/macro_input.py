@@ -17,7 +17,7 @@ from dataclasses import dataclass
 
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from edgewater_server.alarms.value_sources import select_values
-from edgewater_server.console.local_days import LocalDays
+from edgewater_server.console.devices.local_days import LocalDays
 from lake.internal_snapshot import InternalSnapshot
 from lake.tables.sql_quoting import quote_literal
 

@@ -16,7 +16,7 @@ from edgewater_server.postgres.nodes import (
     make_string,
     replace_node,
 )
-from lake.query.syntax_tree import Node, format_query, parse_template, walk_syntax_tree
+from lake.query.syntax.syntax_tree import Node, format_query, parse_template, walk_syntax_tree
 
 from .functions import MACRO_NAMES, OBJECT_TYPES, USER_KEYWORDS
 from .routing import find_catalog_name, find_tables, is_user_keyword

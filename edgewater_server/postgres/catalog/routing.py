@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 
 from edgewater_server.postgres.nodes import parse_select
-from lake.query.syntax_tree import Node, walk_syntax_tree
+from lake.query.syntax.syntax_tree import Node, walk_syntax_tree
 
 from .functions import OBJECT_TYPES, SERVER_FUNCTIONS, USER_KEYWORDS
 from .tables import VIEWS

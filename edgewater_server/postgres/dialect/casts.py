@@ -6,7 +6,7 @@ import re
 
 from edgewater_server.postgres.errors import PostgresError
 from edgewater_server.postgres.nodes import build, get_arguments, get_function_name, replace_node
-from lake.query.syntax_tree import Node
+from lake.query.syntax.syntax_tree import Node
 
 from .context import INTEGERS, TIMESTAMPTZ, UNKNOWN, Context
 from .numbers import FLOATS, MIXED_SCALES, cast_to_scale, format_digits, get_scale, is_inexact, mark_inexact

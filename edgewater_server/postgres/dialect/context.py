@@ -13,7 +13,7 @@ from functools import lru_cache
 import pyarrow as pa
 
 from edgewater.errors import RejectError
-from edgewater_server.console.query_api import MEMORY_BYTES, TIMEOUT_S
+from edgewater_server.console.sql.query_api import MEMORY_BYTES, TIMEOUT_S
 from edgewater_server.postgres.errors import PostgresError
 from edgewater_server.postgres.nodes import (
     build,
@@ -24,8 +24,8 @@ from edgewater_server.postgres.nodes import (
     replace_node,
 )
 from lake.query.engine import QueryLimits, run_query
-from lake.query.sql_parser import name_sql_types
-from lake.query.syntax_tree import Node, format_query, parse_template, walk_syntax_tree
+from lake.query.syntax.sql_parser import name_sql_types
+from lake.query.syntax.syntax_tree import Node, format_query, parse_template, walk_syntax_tree
 
 __all__ = ["INTEGERS", "TIMESTAMPTZ", "UNKNOWN", "Context", "Scope", "select_parameters"]
 

@@ -13,7 +13,7 @@ from itertools import groupby
 from edgewater.errors import quote_value
 from edgewater_server.postgres.errors import PostgresError
 from edgewater_server.postgres.nodes import build, format_failure, get_arguments, get_function_name
-from lake.query.syntax_tree import Node
+from lake.query.syntax.syntax_tree import Node
 
 from .context import TIMESTAMPTZ, Context
 from .numbers import FLOATS, format_digits, get_scale, is_inexact

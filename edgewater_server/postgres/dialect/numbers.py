@@ -19,7 +19,7 @@ from edgewater_server.postgres.nodes import (
     make_call,
     replace_node,
 )
-from lake.query.syntax_tree import Node, walk_syntax_tree
+from lake.query.syntax.syntax_tree import Node, walk_syntax_tree
 
 from .context import INTEGERS, TIMESTAMPTZ, UNKNOWN, Context
 from .time_functions import subtract_times

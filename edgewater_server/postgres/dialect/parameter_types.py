@@ -10,7 +10,7 @@ from decimal import Decimal
 
 from edgewater_server.postgres.nodes import build, get_arguments, get_function_name, list_operands, replace_node
 from edgewater_server.postgres.types import TYPES
-from lake.query.syntax_tree import Node
+from lake.query.syntax.syntax_tree import Node
 
 from .context import INTEGERS, TIMESTAMPTZ, UNKNOWN, Context
 from .numbers import cast_to_scale, get_scale, mark_inexact

@@ -21,7 +21,7 @@ from edgewater_server.postgres.nodes import (
     replace_node,
 )
 from edgewater_server.postgres.session_settings import Dialect
-from lake.query.syntax_tree import Node, format_query, walk_syntax_tree
+from lake.query.syntax.syntax_tree import Node, format_query, walk_syntax_tree
 
 from .casts import CAST_RULES, rewrite_cast, rewrite_membership
 from .context import Context, Scope, select_parameters

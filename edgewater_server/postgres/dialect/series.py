@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from edgewater_server.postgres.nodes import build, get_arguments, get_function_name, replace_node
-from lake.query.syntax_tree import Node, parse_template
+from lake.query.syntax.syntax_tree import Node, parse_template
 
 from .context import UNKNOWN, Context
 from .time_functions import cast_date

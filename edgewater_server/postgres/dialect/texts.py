@@ -15,7 +15,7 @@ from edgewater_server.postgres.nodes import (
     replace_node,
 )
 from edgewater_server.postgres.tokens import tokenize
-from lake.query.syntax_tree import Node
+from lake.query.syntax.syntax_tree import Node
 
 from .context import Context
 

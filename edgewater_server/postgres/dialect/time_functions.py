@@ -5,7 +5,7 @@ from __future__ import annotations
 from edgewater.errors import quote_value
 from edgewater_server.postgres.errors import PostgresError
 from edgewater_server.postgres.nodes import build, format_failure, get_arguments, make_string, replace_node
-from lake.query.syntax_tree import Node
+from lake.query.syntax.syntax_tree import Node
 
 from .context import TIMESTAMPTZ, Context
 

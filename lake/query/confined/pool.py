@@ -15,7 +15,7 @@ import time
 from contextlib import ExitStack, suppress
 
 from edgewater.errors import RetryError
-from edgewater.system.allocators import get_allocator_variables
+from edgewater.system.processes.allocators import get_allocator_variables
 from lake.query.batch_sizes import TRANSFER_ROW_BYTES_MAX
 from lake.query.spill import spill_folder
 

@@ -22,7 +22,7 @@ from lake.query.batch_sizes import split_for_transfer
 from lake.query.engine import stream_query
 from lake.query.errors import QueryTooLargeError
 from lake.query.limits import QueryLimits
-from lake.query.sql_parser import parse_current_query, parse_sql
+from lake.query.syntax.sql_parser import parse_current_query, parse_sql
 from lake.remote.messages import encode_error
 from lake.remote.parameters import decode_parameters
 from lake.stores.small_files import cache_small_files

@@ -27,7 +27,7 @@ from lake.derived.slicing import Slicer, run_in_plan_zone
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits, Relation
 from lake.query.relations import SQL_TYPES
-from lake.query.wide_view import WIDE, WideColumn
+from lake.query.views.wide_view import WIDE, WideColumn
 from lake.tables.row_regions import region_condition
 from lake.tables.schema import columns_from_schema
 from lake.tables.sql_quoting import quote_identifier

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from edgewater.errors import DecodeError, quote_value
-from stream_jobs.mappings.payloads import parse_payload
+from stream_jobs.mappings.decoding.payloads import parse_payload
 
 __all__ = ["is_decimal", "parse_delimited_text"]
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from edgewater.errors import DecodeError
-from stream_jobs.mappings.units import split_unit
+from stream_jobs.mappings.decoding.units import split_unit
 
 from .delimited_text import is_decimal
 from .parsers import PARSERS

@@ -17,7 +17,7 @@ import msgspec
 
 from edgewater.errors import DecodeError, quote_value
 from edgewater.protocol.decode_errors import DECODE_ERRORS
-from stream_jobs.mappings.payloads import DEPTH_MAX, parse_payload, to_json_float
+from stream_jobs.mappings.decoding.payloads import DEPTH_MAX, parse_payload, to_json_float
 
 __all__ = ["parse_cbor", "parse_json_in_string", "parse_msgpack"]
 

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from edgewater.errors import DecodeError, quote_value
-from stream_jobs.mappings.payloads import decode_text
+from stream_jobs.mappings.decoding.payloads import decode_text
 
 __all__ = [
     "PRECISIONS_NS",

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from collections.abc import Mapping as Map
 from typing import Any
 
-from stream_jobs.mappings.payloads import parse_payload
+from stream_jobs.mappings.decoding.payloads import parse_payload
 
 from .delimited_text import parse_delimited_text
 from .documents import parse_cbor, parse_json_in_string, parse_msgpack

@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 from edgewater.errors import DecodeError, quote_value
 from edgewater.limits import MIB
-from stream_jobs.mappings.payloads import DEPTH_MAX, check_payload_size
+from stream_jobs.mappings.decoding.payloads import DEPTH_MAX, check_payload_size
 
 from .sparkplug_protobuf import decode_name, has_ambiguous_sign, parse_sparkplug, read_value
 from .sparkplug_sequence import NodeSequence

@@ -11,7 +11,7 @@ import struct
 from typing import Any
 
 from edgewater.errors import DecodeError
-from stream_jobs.mappings.payloads import to_json_float
+from stream_jobs.mappings.decoding.payloads import to_json_float
 
 __all__ = ["decode_name", "encode_rebirth_request", "has_ambiguous_sign", "parse_sparkplug", "read_value"]
 

@@ -20,7 +20,7 @@ from typing import Any
 
 from edgewater.errors import DecodeError, StopError, quote_value
 from edgewater.protocol.time_units import datetime_to_us
-from stream_jobs.mappings.payloads import decode_text, to_json_float
+from stream_jobs.mappings.decoding.payloads import decode_text, to_json_float
 
 from .messages import Message
 

@@ -27,10 +27,10 @@ from edgewater.settings.loading import load_settings
 from edgewater.settings.sections import suggest_name
 from edgewater.settings.toml_file import TomlFile
 from edgewater.text.plurals import count_of
-from stream_jobs.mappings.config import load_mappings, parse_mappings
-from stream_jobs.mappings.decode import DecodedItem, MessageDecoder
-from stream_jobs.mappings.line_decoder import UNTIMED
-from stream_jobs.mappings.rules import Mapping
+from stream_jobs.mappings.decoding.decode import DecodedItem, MessageDecoder
+from stream_jobs.mappings.decoding.line_decoder import UNTIMED
+from stream_jobs.mappings.definition.config import load_mappings, parse_mappings
+from stream_jobs.mappings.definition.rules import Mapping
 from stream_jobs.mappings.settings import MappingSettings
 
 from .annotated_csv import is_annotated_header, read_annotated_csv

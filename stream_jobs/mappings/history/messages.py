@@ -12,7 +12,7 @@ from edgewater.errors import SettingsError
 from edgewater.file_formats.reading.text_lines import INFLUX_DDL
 from edgewater.limits import MIB
 from stream_jobs.mappings.formats.line_protocol import split_lines
-from stream_jobs.mappings.recorded_messages import parse_recorded_message
+from stream_jobs.mappings.learning.recorded_messages import parse_recorded_message
 
 __all__ = ["Message", "find_timestamps", "read_line_protocol", "read_recording"]
 

@@ -17,10 +17,10 @@ from typing import NamedTuple
 
 from edgewater.errors import SettingsError, StopError, quote_value
 from edgewater.settings.secret_references import resolve_secret
-from edgewater.system.listen_addresses import is_loopback
-from edgewater.system.trusted_proxies import parse_peer_address, parse_trusted_proxies
+from edgewater.system.network.listen_addresses import is_loopback
+from edgewater.system.network.trusted_proxies import parse_peer_address, parse_trusted_proxies
 from edgewater.tls.identity import public_server_context
-from stream_jobs.mappings.rules import Mapping
+from stream_jobs.mappings.definition.rules import Mapping
 from stream_jobs.mappings.settings import MappingSettings
 
 from .refusals import RefusedRequestError

@@ -11,8 +11,8 @@ from collections.abc import Collection
 from urllib.parse import unquote_plus
 
 from edgewater.errors import DecodeError
-from stream_jobs.mappings.payloads import decode_text, parse_payload
-from stream_jobs.mappings.rules import Mapping
+from stream_jobs.mappings.decoding.payloads import decode_text, parse_payload
+from stream_jobs.mappings.definition.rules import Mapping
 
 __all__ = ["encode_query_values", "is_query_ignored", "merge_query_values", "reads_query_values"]
 

@@ -17,7 +17,7 @@ import logging
 import socket
 
 from edgewater.limits import KIB
-from edgewater.system.listen_addresses import format_host_port
+from edgewater.system.network.listen_addresses import format_host_port
 
 from .access import HttpAccess
 

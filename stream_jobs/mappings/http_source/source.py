@@ -20,14 +20,14 @@ from edgewater.install_advice import advise_install
 from edgewater.limits import KIB
 from edgewater.status.ingest import HttpPortEntry, MappingEntry
 from edgewater.system.clock import Clock
-from stream_jobs.mappings.collector import BatchCollector
-from stream_jobs.mappings.decode import DecodedItem
+from stream_jobs.mappings.decoding.decode import DecodedItem
+from stream_jobs.mappings.definition.rules import Mapping
 from stream_jobs.mappings.formats.line_protocol import split_lines
-from stream_jobs.mappings.log_writer import EncodedRecord, MappingLogWriter
 from stream_jobs.mappings.message_handler import MappingMessageHandler
-from stream_jobs.mappings.roles import Role
-from stream_jobs.mappings.rules import Mapping
 from stream_jobs.mappings.settings import MappingSettings
+from stream_jobs.mappings.standby.roles import Role
+from stream_jobs.mappings.writing.collector import BatchCollector
+from stream_jobs.mappings.writing.log_writer import EncodedRecord, MappingLogWriter
 
 from .access import HttpAccess
 from .app import BODY_TIMEOUT_S, HttpApp

@@ -15,8 +15,8 @@ from http import HTTPStatus
 
 from edgewater.limits import MIB
 from edgewater.system.clock import Clock
-from stream_jobs.mappings.pubacks import PendingMessage
-from stream_jobs.mappings.rules import Mapping
+from stream_jobs.mappings.definition.rules import Mapping
+from stream_jobs.mappings.mqtt_source.pubacks import PendingMessage
 
 from .refusals import RefusedRequestError
 

@@ -13,7 +13,7 @@ from typing import Any
 from edgewater.errors import quote_value
 from edgewater.protocol.streams import READINGS
 from edgewater.text.plurals import count_of
-from stream_jobs.mappings.rules import Mapping
+from stream_jobs.mappings.definition.rules import Mapping
 
 from .field_kinds import (
     is_annotation,

@@ -12,7 +12,7 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from stream_jobs.mappings.topic_patterns import to_device_name, topic_matches
+from stream_jobs.mappings.definition.topic_patterns import to_device_name, topic_matches
 
 from .drafts import Draft
 from .field_kinds import is_annotation, is_label, is_value_field, rank_device_field

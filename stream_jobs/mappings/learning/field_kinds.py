@@ -9,7 +9,7 @@ from typing import Any
 from edgewater.errors import RejectError
 from edgewater.protocol.reading_values import to_reading_value
 from edgewater.text.device_nouns import DEVICE_NOUNS
-from stream_jobs.mappings.units import split_unit
+from stream_jobs.mappings.decoding.units import split_unit
 
 from .samples import LeafPath
 

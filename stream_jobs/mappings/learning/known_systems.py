@@ -6,9 +6,9 @@ import re
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from stream_jobs.mappings.presets import ESPHOME_COMPONENTS
-from stream_jobs.mappings.senml import is_senml
-from stream_jobs.mappings.topic_patterns import topic_matches
+from stream_jobs.mappings.definition.presets import ESPHOME_COMPONENTS
+from stream_jobs.mappings.definition.topic_patterns import topic_matches
+from stream_jobs.mappings.vendors.senml import is_senml
 
 __all__ = ["detect_preset"]
 

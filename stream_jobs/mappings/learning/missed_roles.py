@@ -8,7 +8,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 
 from edgewater.errors import quote_value
-from stream_jobs.mappings.rules import Mapping
+from stream_jobs.mappings.definition.rules import Mapping
 
 from .field_kinds import is_number, is_radio_detail, is_state, last_key, split_words
 from .samples import Finding, Keys, LeafPath, format_path, list_some

@@ -8,8 +8,8 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 
 from edgewater.errors import quote_value
-from stream_jobs.mappings.payload_times import parse_formatted_time_us, parse_time_us
-from stream_jobs.mappings.rules import Mapping
+from stream_jobs.mappings.decoding.payload_times import parse_formatted_time_us, parse_time_us
+from stream_jobs.mappings.definition.rules import Mapping
 
 from .field_kinds import (
     find_unit,

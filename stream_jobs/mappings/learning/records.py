@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
-from stream_jobs.mappings.items import split_items
+from stream_jobs.mappings.decoding.items import split_items
 
 from .field_kinds import is_encoded, is_hardware_id, is_label, is_measurement, is_number, is_reception, is_value_field
 from .samples import LeafPath, Sample, format_path, list_leaves

@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 
 from edgewater.errors import SettingsError
-from stream_jobs.mappings.config import ENTRIES_MAX
+from stream_jobs.mappings.definition.config import ENTRIES_MAX
 
 from .checks import check_mappings, explain_unwanted
 from .drafts import Draft

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Any, Literal, NamedTuple
 
-from stream_jobs.mappings.payloads import DEPTH_MAX
+from stream_jobs.mappings.decoding.payloads import DEPTH_MAX
 
 __all__ = ["Finding", "Keys", "LeafPath", "Sample", "format_path", "list_leaves", "list_some"]
 

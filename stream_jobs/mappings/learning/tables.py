@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from stream_jobs.mappings.config import parse_mappings
-from stream_jobs.mappings.rules import Mapping
+from stream_jobs.mappings.definition.config import parse_mappings
+from stream_jobs.mappings.definition.rules import Mapping
 
 from .samples import Keys
 

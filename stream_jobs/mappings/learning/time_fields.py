@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from edgewater.text.date_formats import parse_unambiguous_datetime
-from stream_jobs.mappings.payload_times import parse_formatted_time_us, parse_time_us
+from stream_jobs.mappings.decoding.payload_times import parse_formatted_time_us, parse_time_us
 
 from .field_kinds import is_origin_time, last_key, split_words
 from .samples import Finding, Keys, LeafPath

@@ -9,7 +9,7 @@ from collections.abc import Collection, Sequence
 from collections.abc import Mapping as Map
 from typing import NamedTuple
 
-from stream_jobs.mappings.topic_patterns import topic_matches
+from stream_jobs.mappings.definition.topic_patterns import topic_matches
 
 from .field_kinds import split_words
 from .samples import Keys

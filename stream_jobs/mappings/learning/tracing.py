@@ -12,10 +12,10 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from edgewater.errors import DecodeError
-from stream_jobs.mappings.decode import DecodedItem, MessageDecoder
-from stream_jobs.mappings.device_names import advise_on_collision, describe_twins
-from stream_jobs.mappings.payloads import PAYLOAD_BYTES_MAX
-from stream_jobs.mappings.rules import Mapping
+from stream_jobs.mappings.decoding.decode import DecodedItem, MessageDecoder
+from stream_jobs.mappings.decoding.device_names import advise_on_collision, describe_twins
+from stream_jobs.mappings.decoding.payloads import PAYLOAD_BYTES_MAX
+from stream_jobs.mappings.definition.rules import Mapping
 
 from .samples import LeafPath, Sample, list_leaves
 

@@ -6,8 +6,8 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from typing import Literal
 
-from edgewater.system.notices import Notice
-from stream_jobs.mappings.broker_session import BrokerSession
+from edgewater.status.notices import Notice
+from stream_jobs.mappings.mqtt_source.broker_session import BrokerSession
 
 from .election import Claim, Offer
 

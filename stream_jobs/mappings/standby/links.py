@@ -10,7 +10,7 @@ import select
 import time
 from collections.abc import Collection
 
-from stream_jobs.mappings.broker_session import BrokerSession
+from stream_jobs.mappings.mqtt_source.broker_session import BrokerSession
 from stream_jobs.mappings.settings import MappingSettings
 from stream_jobs.mqtt_client.connection import MqttConnection
 

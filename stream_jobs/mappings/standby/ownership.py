@@ -16,12 +16,12 @@ import time
 from pathlib import Path
 
 from edgewater.status.ingest import MappingStatus
-from edgewater.system.notices import Notice
+from edgewater.status.notices import Notice
 from stream_jobs.failover import LinkWatchdog
-from stream_jobs.mappings.roles import Role
-from stream_jobs.mappings.rules import Mapping
+from stream_jobs.mappings.definition.rules import Mapping
 from stream_jobs.mappings.settings import NAME_DEFAULT, MappingSettings
 from stream_jobs.mappings.sources import MappingSources
+from stream_jobs.mappings.standby.roles import Role
 
 from .conflicts import ReconnectWatch, describe_namesakes
 from .election import Claim, Election, Offer

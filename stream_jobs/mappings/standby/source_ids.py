@@ -17,8 +17,8 @@ import socket
 from collections.abc import Collection
 from pathlib import Path
 
-from edgewater.system.listen_addresses import is_loopback
-from stream_jobs.mappings.rules import Mapping
+from edgewater.system.network.listen_addresses import is_loopback
+from stream_jobs.mappings.definition.rules import Mapping
 
 __all__ = ["compute_source_ids", "read_network_id"]
 

@@ -26,7 +26,7 @@ from edgewater.cli.main import main
 from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.protocol.wire import batch_body, decode_header
 from edgewater.status.services import UpStatus
-from edgewater.system.status_file import StatusFile
+from edgewater.status.status_file import StatusFile
 from lake import Lake
 from lake.commits import open_commits
 from lake.tables.schema import READINGS

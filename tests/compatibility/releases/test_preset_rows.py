@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from stream_jobs.mappings.presets import PRESETS
+from stream_jobs.mappings.definition.presets import PRESETS
 from tests.compatibility.releases.write_preset_rows import decode_rows
 
 RECORDED = Path(__file__).parent / "7dff7b80" / "preset_rows.jsonl"

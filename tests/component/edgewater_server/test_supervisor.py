@@ -14,15 +14,15 @@ import pytest
 from edgewater.errors import StopError
 from edgewater.status.base import Status
 from edgewater.status.services import UpStatus
+from edgewater.status.status_file import StatusFile
 from edgewater.system.backoff import Backoff
-from edgewater.system.status_file import StatusFile
 from edgewater_server.status.reader import observe_stack
 from edgewater_server.status.report import build_status_report
 from edgewater_server.supervisor import RAPID_EXITS_MAX, Service, Supervisor
 from tests.support.wait import DEADLINE_S, until
 
 _READY = (
-    "import sys, time; from edgewater.system.status_file import StatusFile; print('hello', flush=True); "
+    "import sys, time; from edgewater.status.status_file import StatusFile; print('hello', flush=True); "
     "from edgewater.status.base import Status; "
     "{first}; StatusFile({run!r}, {name!r}).write(Status()); {then}"
 )

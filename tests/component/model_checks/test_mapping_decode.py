@@ -20,15 +20,16 @@ from edgewater.protocol.sibling_columns import OddCell
 from edgewater.protocol.wire import decode_columns, decode_header
 from edgewater.system.clock import ManualClock
 from stream_jobs.jobs.arrow_columns import DecodedBatch, build_arrow_table
-from stream_jobs.mappings import batch_rows, kafka_source
-from stream_jobs.mappings.collector import BatchCollector, BatchNumbering
-from stream_jobs.mappings.column_values import name_sibling
-from stream_jobs.mappings.config import parse_mappings
-from stream_jobs.mappings.decode import DecodedItem, MessageDecoder
+from stream_jobs.mappings.decoding.column_values import name_sibling
+from stream_jobs.mappings.decoding.decode import DecodedItem, MessageDecoder
+from stream_jobs.mappings.decoding.reading_collector import READINGS_MAX
+from stream_jobs.mappings.definition.config import parse_mappings
+from stream_jobs.mappings.kafka_source import source as kafka_source
 from stream_jobs.mappings.message_handler import DeadLetterEncoder, MappingMessageHandler
-from stream_jobs.mappings.pubacks import PendingMessage
-from stream_jobs.mappings.reading_collector import READINGS_MAX
+from stream_jobs.mappings.mqtt_source.pubacks import PendingMessage
 from stream_jobs.mappings.settings import MappingSettings
+from stream_jobs.mappings.writing import batch_rows
+from stream_jobs.mappings.writing.collector import BatchCollector, BatchNumbering
 from tests.faults.fuzz.known import MAPPINGS
 
 NAMES = st.sampled_from(["a", "b", "x", "y", "t", "id", "state", "Time", "last_seen", "", "ü", "\ud800", "x.y"])

@@ -14,7 +14,7 @@ import lake
 from edgewater import Job
 from edgewater.errors import RejectError
 from edgewater.testing import JobKit
-from lake.query.series_macros import SERIES_COLUMNS
+from lake.query.macros.series_macros import SERIES_COLUMNS
 
 # Each period has the start, the zone, the window in SQL and in pandas, and the step of which all times are multiples.
 PERIODS = {

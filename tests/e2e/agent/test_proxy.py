@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat,
 
 from edge_agent.install.options import read_installed_settings
 from edge_agent.install.paths import user_layout
-from edgewater.system.status_file import read_status
+from edgewater.status.status_file import read_status
 from edgewater.tls.identity import read_certificate_info
 from edgewater.tls.identity_files import CERTIFICATE, KEY, replace_file
 from edgewater_server.ca.authority import CertificateAuthority

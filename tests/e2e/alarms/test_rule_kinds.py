@@ -17,10 +17,10 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from edgewater.system.status_file import read_status
-from edgewater_server.alarms.config import AlarmConfig
+from edgewater.status.status_file import read_status
 from edgewater_server.alarms.coverage import Gap, measure_coverage
-from edgewater_server.alarms.ingest_status import read_ingest_status
+from edgewater_server.alarms.definition.config import AlarmConfig
+from edgewater_server.alarms.silence.ingest_status import read_ingest_status
 from lake.commits import Commits, open_commits
 from lake.devices.registry import update_registry
 from tests.support.ports import free_port

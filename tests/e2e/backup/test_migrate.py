@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from edgewater.system.status_file import read_status
+from edgewater.status.status_file import read_status
 from lake.identity import open_storage
 from tests.support.pages import blocks_of
 from tests.support.processes import ROOT

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from edgewater.system.status_file import read_status
+from edgewater.status.status_file import read_status
 from edgewater.tls.identity import read_certificate_info
 from tests.compatibility.releases.add_release import build_shifted_clock
 from tests.support.processes import Product, edgewater

@@ -10,10 +10,10 @@ from python_calamine import CalamineWorkbook
 
 import lake
 from edgewater.status.services import AlarmsStatus
-from edgewater_server.alarms.config_types import RuleKind
+from edgewater_server.alarms.definition.config_types import RuleKind
 from edgewater_server.alarms.table import ALARMS, SCHEMA
-from edgewater_server.console.auth import Authenticator
-from edgewater_server.console.users import ConsoleUsers, set_password
+from edgewater_server.console.access.auth import Authenticator
+from edgewater_server.console.access.users import ConsoleUsers, set_password
 from lake.commits import open_commits
 from lake.tables.aggregate import partials_from
 from tests.e2e.console.plant import build_points, register

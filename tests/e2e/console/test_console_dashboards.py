@@ -15,8 +15,8 @@ import pytest
 
 import lake
 from edgewater_server.alarms.table import ALARMS, SCHEMA
-from edgewater_server.console import users
-from edgewater_server.console.auth import Authenticator
+from edgewater_server.console.access import users
+from edgewater_server.console.access.auth import Authenticator
 from edgewater_server.console.dashboards import pacing
 from lake.commits import open_commits
 from lake.devices.registry import update_registry

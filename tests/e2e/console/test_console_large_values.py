@@ -13,7 +13,7 @@ import pyarrow as pa
 import pytest
 
 import lake
-from edgewater_server.console import large_values
+from edgewater_server.console.sql import large_values
 from tests.support.data.pictures import build_png, make_photo
 from tests.support.fakes.fake_stack import FakeStack
 from tests.support.services.browser import Browser, wait_for_download

@@ -8,7 +8,7 @@ import pyarrow as pa
 import pytest
 
 from edgewater.status.services import AlarmsStatus
-from edgewater.system.status_file import StatusFile
+from edgewater.status.status_file import StatusFile
 from edgewater_server.alarms.table import ALARMS, SCHEMA
 from lake.commits import open_commits
 from tests.e2e.console.plant import register, write_points

@@ -16,9 +16,9 @@ import pytest
 
 import lake
 from edgewater.errors import RejectError, RetryError, StopError
-from edgewater_server.console.auth import FAILURES_MAX
-from edgewater_server.console.remote_access import RemoteAccess
-from edgewater_server.console.users import set_password
+from edgewater_server.console.access.auth import FAILURES_MAX
+from edgewater_server.console.access.remote_access import RemoteAccess
+from edgewater_server.console.access.users import set_password
 from tests.support.ports import free_port
 from tests.support.processes import edgewater
 from tests.support.required import nginx_binary, requires

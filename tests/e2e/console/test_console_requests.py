@@ -13,9 +13,9 @@ from starlette.responses import JSONResponse
 
 import lake
 from edgewater.status.services import AlarmsStatus
-from edgewater.system.status_file import StatusFile
+from edgewater.status.status_file import StatusFile
 from edgewater_server.alarms.table import ALARMS, SCHEMA
-from edgewater_server.console.auth import Authenticator
+from edgewater_server.console.access.auth import Authenticator
 from lake.commits import open_commits
 from tests.support.data.landed_lake import landed_lake
 from tests.support.fakes.fake_stack import FakeStack

@@ -17,9 +17,9 @@ from edgewater import Job
 from edgewater.errors import RejectError, RetryError
 from edgewater.settings.unmatched_names import UnmatchedName
 from edgewater.system.clock import SystemClock
-from edgewater_server.console import users
-from edgewater_server.console.auth import Authenticator
-from edgewater_server.console.device_list import DeviceListCache
+from edgewater_server.console.access import users
+from edgewater_server.console.access.auth import Authenticator
+from edgewater_server.console.devices.device_list import DeviceListCache
 from edgewater_server.controller.api_types import RolloutStatus
 from edgewater_server.status import reader
 from lake.commits import open_commits

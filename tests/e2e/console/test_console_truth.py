@@ -9,7 +9,7 @@ import pyarrow as pa
 import pytest
 
 from edgewater.status.services import AlarmsStatus
-from edgewater.system.status_file import StatusFile
+from edgewater.status.status_file import StatusFile
 from edgewater_server.alarms.table import ALARMS, SCHEMA
 from edgewater_server.console.dashboards import pacing, panels
 from lake.commits import open_commits
@@ -88,7 +88,7 @@ def test_wall_is_live_only_while_services_and_its_own_devices_are_current(browse
 
 def test_delayed_job_counts_only_on_a_dashboard_that_can_show_its_results(browser, stack, monkeypatch):
     delay = {"text": "job costs is 2 min behind", "since": None, "device": "", "only_results": True}
-    monkeypatch.setattr("edgewater_server.console.status_poller.list_delays", lambda *_: [delay])
+    monkeypatch.setattr("edgewater_server.console.monitoring.status_poller.list_delays", lambda *_: [delay])
     stack.write()
     for panel, expected in (({"kind": "sql", "sql": "SELECT 1"}, "Not live"), (value_panel("a"), "Live")):
         open_dashboard(browser, stack, create(stack, panel) + "&wall", WALL)

@@ -17,7 +17,7 @@ from cryptography import x509
 
 from edgewater.limits import KIB
 from edgewater.protocol.deployments import DESIRED_TOPIC_PREFIX, SignedState, decode_from_controller
-from edgewater.system import status_file
+from edgewater.status import status_file
 from edgewater.tls.identity import client_context
 from edgewater_server.mqtt_broker.acl import AccessControlList, build_rules
 from tests.support.fakes.acknowledger import Acknowledger

@@ -12,8 +12,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from edge_agent.functions.deployed_sources import DeployedSource
-from edge_agent.functions.supervisor import STOP_TIMEOUT_S
+from edge_agent.functions.supervision.deployed_sources import DeployedSource
+from edge_agent.functions.supervision.supervisor import STOP_TIMEOUT_S
 from edgewater.protocol import call_messages, wire
 from edgewater.protocol.batch_to_rows import decode_rows
 from tests.support.fakes.acknowledger import Acknowledger

@@ -9,9 +9,9 @@ import pytest
 
 import lake
 from edgewater.file_formats import FileOptions, Plan, plan_file, plan_to_arguments, read_batches
-from edgewater_server.console.excel_download import query_to_excel
-from edgewater_server.console.query_api import query_to_csv, stream_query
-from lake.query.output_formats import write_csv, write_json, write_parquet
+from edgewater_server.console.sql.excel_download import query_to_excel
+from edgewater_server.console.sql.query_api import query_to_csv, stream_query
+from lake.output.output_formats import write_csv, write_json, write_parquet
 from lake.snapshot import unwrap_snapshot
 from lake.tables.schema import READINGS, READINGS_TEXT
 from tests.support.seeds import current_seed

@@ -16,9 +16,9 @@ from paho.mqtt import publish
 from starlette.testclient import TestClient
 
 import lake
-from edgewater.system.status_file import read_status
+from edgewater.status.status_file import read_status
 from edgewater_server.console.app import ConsoleApp
-from edgewater_server.console.status_poller import StatusPoller
+from edgewater_server.console.monitoring.status_poller import StatusPoller
 from tests.support.forked import run
 from tests.support.processes import Product, edgewater
 from tests.support.services.running_stack import RunningStack

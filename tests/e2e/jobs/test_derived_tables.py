@@ -13,8 +13,8 @@ import pytest
 from paho.mqtt import publish
 
 import lake
-from edgewater.system.process_state import is_alive
-from edgewater.system.status_file import read_status
+from edgewater.status.status_file import read_status
+from edgewater.system.processes.process_state import is_alive
 from tests.support.services.running_stack import RunningStack
 from tests.support.wait import DEADLINE_S, until
 

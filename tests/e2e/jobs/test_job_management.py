@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from edgewater.cli.main import main
-from edgewater.system.status_file import read_status
+from edgewater.status.status_file import read_status
 from lake.commits import open_commits
 from tests.support.fakes.worker_fakes import expected_rows
 from tests.support.processes import Product, edgewater

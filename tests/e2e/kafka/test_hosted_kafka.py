@@ -19,8 +19,8 @@ from kafka.admin import KafkaAdminClient, UserScramCredentialUpsertion
 from edgewater import limits
 from edgewater.errors import EdgewaterError
 from edgewater.protocol.topics import LOG_BATCHES, LOG_TABLES
-from edgewater_server.alarms.group_ownership import GroupOwnership
-from edgewater_server.alarms.ownership import Role
+from edgewater_server.alarms.standby.group_ownership import GroupOwnership
+from edgewater_server.alarms.standby.ownership import Role
 from stream_jobs.checkpoints.parts import PartJoiner, split_checkpoint
 from stream_jobs.kafka_client import LogClient, LogProducer, MessageTooLargeError
 from stream_jobs.kafka_client.acls import KafkaAclRule, _to_kafka_acl

@@ -12,7 +12,7 @@ from kafka import KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import KafkaAdminClient, NewTopic
 from kafka.errors import KafkaError
 
-from edgewater.system.status_file import read_status
+from edgewater.status.status_file import read_status
 from edgewater_server.kafka import cluster
 from tests.support.required import requires
 from tests.support.services.mosquitto import Mosquitto

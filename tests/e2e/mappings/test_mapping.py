@@ -21,8 +21,8 @@ from edgewater.protocol.wire import Kind, decode_columns, encode_marker, parse_m
 from stream_jobs.checkpoints.restore import try_decode_header
 from stream_jobs.jobs.arrow_columns import build_arrow_table, build_batch
 from stream_jobs.kafka_client import LogClient, LogProducer
-from stream_jobs.mappings.sessions import SharedProducerNames
-from stream_jobs.mappings.shard_placement import compute_placements
+from stream_jobs.mappings.writing.sessions import SharedProducerNames
+from stream_jobs.mappings.writing.shard_placement import compute_placements
 from tests.support.forked import run
 from tests.support.processes import Product, edgewater
 from tests.support.required import requires

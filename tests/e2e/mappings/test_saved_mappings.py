@@ -14,8 +14,8 @@ import msgspec
 import pytest
 
 from edgewater.status.ingest import MappingStatus
-from edgewater.system.last_good_files import version_of
-from edgewater.system.status_file import read_status
+from edgewater.status.status_file import read_status
+from edgewater.system.shared_files.last_good_files import version_of
 from stream_jobs.mappings.reloader import MappingReloader
 from stream_jobs.mappings.service import MappingService
 from stream_jobs.mappings.settings import MappingSettings

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from edgewater.cli.dispatch import SERVICES
-from edgewater.system.status_file import read_status
+from edgewater.status.status_file import read_status
 from tests.support.ports import free_port
 from tests.support.processes import edgewater
 from tests.support.required import requires

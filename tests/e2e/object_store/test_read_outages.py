@@ -6,11 +6,11 @@ import pytest
 
 import lake
 from edgewater.errors import RejectError, RetryError
-from edgewater.system.health import process_health
-from edgewater.system.service_environment import TIMEOUT_S
+from edgewater.status.health import process_health
+from edgewater.system.processes.service_environment import TIMEOUT_S
 from lake.backup import find_damage
+from lake.query.caches.file_summaries import read_time_ranges
 from lake.query.errors import QueryTimeoutError
-from lake.query.file_summaries import read_time_ranges
 from lake.stores import retries, small_files
 from lake.stores.object_store_url import REQUEST_TIMEOUT_S
 from tests.support.data.lake_rows import readings

@@ -6,7 +6,7 @@ import subprocess
 from pathlib import Path
 
 import lake
-from edgewater.system.status_file import read_status
+from edgewater.status.status_file import read_status
 from tests.support.processes import edgewater
 from tests.support.services.mosquitto import Mosquitto
 from tests.support.services.mqtt_client import MqttClient

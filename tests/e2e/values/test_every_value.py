@@ -15,11 +15,11 @@ from urllib.parse import quote
 
 import pytest
 
-from edgewater.system.status_file import read_status
+from edgewater.status.status_file import read_status
 from stream_jobs.kafka_client.kafka_python import KafkaAdminClient, KafkaProducer
-from stream_jobs.mappings.config import parse_mappings
+from stream_jobs.mappings.definition.config import parse_mappings
+from stream_jobs.mappings.definition.presets import PRESETS
 from stream_jobs.mappings.formats.parsers import FORMATS
-from stream_jobs.mappings.presets import PRESETS
 from tests.e2e.values.ledger import LONG_NAME, NAMES, LakeContents, SentValue, ValueSource
 from tests.e2e.values.senders import COLUMNS, SENDERS, Sender
 from tests.support.forked import run

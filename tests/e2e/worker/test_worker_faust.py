@@ -17,10 +17,10 @@ from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.system.clock import Clock
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.kafka_client import LogClient, LogProducer, ensure_topics
-from stream_jobs.worker.faust_source import FaustSource
-from stream_jobs.worker.lake_writer import LakeWriter
+from stream_jobs.worker.consuming.faust_source import FaustSource
 from stream_jobs.worker.service import WorkerService
 from stream_jobs.worker.settings import WorkerSettings
+from stream_jobs.worker.writing.lake_writer import LakeWriter
 from tests.support.fakes.worker_fakes import Link, MemoryLake, readings_message
 from tests.support.services.servers import EmbeddedLog
 from tests.support.wait import DEADLINE_S, PATIENCE, until_async

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 import lake
-from edgewater.system.status_file import read_status
+from edgewater.status.status_file import read_status
 from edgewater_server.demo.verify import ledger_rows
 from tests.faults.chain import Chain, running_chain
 from tests.support.processes import Product

@@ -6,9 +6,9 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
-from edgewater_server.alarms.config_types import Receiver
-from edgewater_server.alarms.delivery_queue import DeliveryAttempt
-from edgewater_server.alarms.notification import SENT, Notification, Outcome
+from edgewater_server.alarms.definition.config_types import Receiver
+from edgewater_server.alarms.delivery.delivery_queue import DeliveryAttempt
+from edgewater_server.alarms.delivery.notification import SENT, Notification, Outcome
 
 from .operations import Behavior
 

@@ -6,8 +6,8 @@ import random
 
 import pytest
 
-from edgewater_server.alarms.change_series import ChangeSeries
-from edgewater_server.alarms.config_types import Change
+from edgewater_server.alarms.definition.config_types import Change
+from edgewater_server.alarms.queries.change_series import ChangeSeries
 from tests.property.alarms.operations import PERIOD_S, RISE
 from tests.property.alarms.row_rules import Row, has_risen
 

@@ -9,7 +9,7 @@ from unittest.mock import patch
 
 import pytest
 
-from edgewater_server.alarms import ingest_status
+from edgewater_server.alarms.silence import ingest_status
 from tests.property.alarms.world import open_lake
 from tests.support.fakes.problem_stack import RULE, ProblemStack
 

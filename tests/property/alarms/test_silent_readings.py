@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 import pytest
 
-from edgewater_server.alarms.silent_readings import replay_silent_reading
+from edgewater_server.alarms.silence.silent_readings import replay_silent_reading
 from tests.support.fakes.probe_plant import NOTHING, START, Plant
 
 from .world import open_lake, to_seconds

@@ -14,7 +14,7 @@ from unittest.mock import patch
 import pyarrow as pa
 
 from edgewater.system.clock import ManualClock, read_utc
-from edgewater_server.alarms.delivery_queue import DeliveryAttempt, NotificationSender
+from edgewater_server.alarms.delivery.delivery_queue import DeliveryAttempt, NotificationSender
 from edgewater_server.alarms.service import AlarmService
 from edgewater_server.alarms.table import close_alarm
 from lake.commits import Commits, open_commits

@@ -19,7 +19,7 @@ from typing import Any
 import duckdb
 import pyarrow as pa
 
-from lake.query.series_macros import SERIES_MACROS
+from lake.query.macros.series_macros import SERIES_MACROS
 
 from .operations import Definition
 from .steps import STEPS, Row, run_step

@@ -32,8 +32,8 @@ from stream_jobs.engine.steps.local_runner import LocalRunner
 from stream_jobs.engine.steps.step_engine import StepEngine
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.jobs.job import Job
-from stream_jobs.worker.lake_writer import LakeWriter
-from stream_jobs.worker.record_buffer import ConsumedRecord
+from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
+from stream_jobs.worker.writing.lake_writer import LakeWriter
 from tests.support.fakes.fake_log import FakeLog, FakeLogClient
 from tests.support.wait import DEADLINE_S
 

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from edge_agent.deployments import service
 from edge_agent.deployments.downloads import DownloadInterruptedError
-from edge_agent.functions.deployed_sources import DeploymentStatus, FunctionCounters
+from edge_agent.functions.supervision.deployed_sources import DeploymentStatus, FunctionCounters
 from edge_agent.settings import AgentSettings
 from edgewater.protocol import deployments as protocol
 from edgewater.protocol.deployments import ChunkRequest, SignedState

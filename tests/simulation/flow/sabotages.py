@@ -39,8 +39,8 @@ DELIVERY = "edge_agent.uplink.delivery_progress:DeliveryMonitor."
 DEDUP = "edgewater.protocol.dedup:PartitionDedup."
 BRIDGE = "stream_jobs.bridge.partition_state:BridgePartitionState."
 CHECKPOINTS = "stream_jobs.bridge.checkpoint_schedule:CheckpointScheduler."
-HANDOVERS = "stream_jobs.worker.shard_handover:HandoverTracker."
-RESTORER = "stream_jobs.worker.partition_restorer:PartitionRestorer."
+HANDOVERS = "stream_jobs.worker.positions.shard_handover:HandoverTracker."
+RESTORER = "stream_jobs.worker.positions.partition_restorer:PartitionRestorer."
 LAKE_FOLD = "lake.transaction_log.log_state:LogState."
 COORDINATOR = "lake.transaction_log.coordinator:Coordinator."
 
@@ -376,7 +376,7 @@ SABOTAGES = (
         "the worker tells a log that was truncated by the checksum of the record before",
         (
             Edit(
-                "stream_jobs.worker.resume_position:choose_resume_offset",
+                "stream_jobs.worker.positions.resume_position:choose_resume_offset",
                 "if facts.last_crc is not None and",
                 "if False and",
             ),
@@ -387,7 +387,7 @@ SABOTAGES = (
         "behind records that a limit deleted unlanded, their epochs go on",
         (
             Edit(
-                "stream_jobs.worker.partition_restorer:restore_assigned_partition",
+                "stream_jobs.worker.positions.partition_restorer:restore_assigned_partition",
                 "if (bridge_state := later(facts.start)) is not None:",
                 "if False:",
             ),
@@ -398,7 +398,7 @@ SABOTAGES = (
         "the deduplication state is in the transaction, acknowledged seqs too",
         (
             Edit(
-                "stream_jobs.worker.partition_restorer:restore_assigned_partition",
+                "stream_jobs.worker.positions.partition_restorer:restore_assigned_partition",
                 "else PartitionDedup.from_bytes(committed.state)",
                 "else PartitionDedup(partition, first_table)",
             ),
@@ -408,7 +408,7 @@ SABOTAGES = (
         "the lake's deduplication state has OUT",
         (
             Edit(
-                "stream_jobs.worker.partition_restorer:restore_assigned_partition",
+                "stream_jobs.worker.positions.partition_restorer:restore_assigned_partition",
                 "    dedup.next_offset = offset",
                 f"{_FORGETS_OUT}dedup.next_offset = offset",
             ),
@@ -419,7 +419,7 @@ SABOTAGES = (
         "rows and offsets are one transaction",
         (
             Edit(
-                "stream_jobs.worker.lake_writer:commit_micro_batch",
+                "stream_jobs.worker.writing.lake_writer:commit_micro_batch",
                 "prepared = retry(lambda: lake.prepare(appends, links))",
                 "retry(lambda: lake.commit(lake.prepare(appends, [])))\n"
                 "        prepared = retry(lambda: lake.prepare({}, links))",
@@ -431,7 +431,7 @@ SABOTAGES = (
         "the worker takes a record only at the offset it expects",
         (
             Edit(
-                "stream_jobs.worker.record_buffer:RecordBuffer.offer",
+                "stream_jobs.worker.consuming.record_buffer:RecordBuffer.offer",
                 "if record.offset != expected:",
                 "if record.offset < expected:",
             ),
@@ -442,7 +442,7 @@ SABOTAGES = (
         "the lake's offset decides, not the group's",
         (
             Edit(
-                "stream_jobs.worker.resume_position:choose_resume_offset",
+                "stream_jobs.worker.positions.resume_position:choose_resume_offset",
                 '    return head.offset, ""',
                 '    return facts.end, ""',
             ),

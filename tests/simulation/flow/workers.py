@@ -25,12 +25,12 @@ from lake.tables.staging import PositionUpdate, PreparedTransaction, _to_stored_
 from lake.transaction_log.log_state import LakeParameters
 from lake.transaction_log.records import Blob, Column, Decision, File, JobState, TableChange
 from stream_jobs.jobs.default_job import job as default_job
-from stream_jobs.worker.decoding import DeduplicationResult, decode_accepted, deduplicate
-from stream_jobs.worker.lake_writer import LakeWriter
-from stream_jobs.worker.record_buffer import ConsumedRecord
+from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
+from stream_jobs.worker.rows.decoding import DeduplicationResult, decode_accepted, deduplicate
+from stream_jobs.worker.rows.step import MicroBatchResult
 from stream_jobs.worker.service import WorkerService
 from stream_jobs.worker.settings import WorkerSettings
-from stream_jobs.worker.step import MicroBatchResult
+from stream_jobs.worker.writing.lake_writer import LakeWriter
 from tests.simulation.lake_transaction.operations import Channel
 from tests.simulation.lake_transaction.storage import SimulatedStorage
 from tests.support.fakes.fake_log import FakeLogClient

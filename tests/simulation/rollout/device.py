@@ -10,7 +10,7 @@ import msgspec
 
 from edge_agent.deployments.baseline import Baseline
 from edge_agent.deployments.trial import Trial
-from edge_agent.functions.deployed_sources import DeploymentStatus, FunctionCounters
+from edge_agent.functions.supervision.deployed_sources import DeploymentStatus, FunctionCounters
 from edgewater.protocol.deployments import RUNNING, TRIAL, DeploymentReport, TrialOptions
 from tests.simulation.rollout.environment import HOUR_S, Conditions, Outages
 

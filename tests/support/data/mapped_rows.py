@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from stream_jobs.mappings.config import parse_mappings
-from stream_jobs.mappings.decode import DecodedItem, MessageDecoder
+from stream_jobs.mappings.decoding.decode import DecodedItem, MessageDecoder
+from stream_jobs.mappings.definition.config import parse_mappings
 
 __all__ = ["RECEIVED_US", "list_rows", "make_decoder", "read_values"]
 

@@ -12,7 +12,7 @@ import pyarrow as pa
 
 from edgewater.status.ingest import BridgeStatus, DevicesStatus
 from edgewater.status.services import AlarmsStatus
-from edgewater.system.status_file import StatusFile
+from edgewater.status.status_file import StatusFile
 from edgewater_server.alarms.table import ALARMS, SCHEMA
 from edgewater_server.console.dashboards.document import decode_dashboard
 from edgewater_server.console.dashboards.store import create_dashboard

@@ -23,7 +23,7 @@ from edge_agent.deployments.reconciler import Assignment, Reconciler
 from edge_agent.deployments.state import Revision
 from edge_agent.deployments.store import ReleaseStore
 from edge_agent.deployments.worker import Worker
-from edge_agent.functions.deployed_sources import DeployedSource, DeploymentStatus, FunctionCounters
+from edge_agent.functions.supervision.deployed_sources import DeployedSource, DeploymentStatus, FunctionCounters
 from edgewater.protocol.deployments import Chunk, ChunkRefusal, ChunkRequest, DeploymentReport, TrialOptions
 from edgewater.protocol.releases import Blob, Build, Manifest, Platform, ReleaseFile, describe_blob, encode_manifest
 from edgewater.system.clock import Clock, ManualClock

@@ -19,9 +19,9 @@ import uvicorn
 from edgewater.status.ingest import DevicesStatus
 from edgewater.status.kinds import get_service_kind
 from edgewater.status.services import AlarmsStatus, UpStatus
-from edgewater.system.status_file import StatusFile
+from edgewater.status.status_file import StatusFile
 from edgewater_server.console.app import ConsoleApp
-from edgewater_server.console.status_poller import StatusPoller
+from edgewater_server.console.monitoring.status_poller import StatusPoller
 
 __all__ = ["FakeStack"]
 

@@ -32,8 +32,8 @@ from lake.query.file_rows import QueryRows
 from lake.tables.staging import PositionUpdate
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.jobs.job import Job
-from stream_jobs.worker.record_buffer import ConsumedRecord
-from stream_jobs.worker.step import PhaseTimer, process_micro_batch
+from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
+from stream_jobs.worker.rows.step import PhaseTimer, process_micro_batch
 from tests.support.fakes.replay_harness import DirectSenderPool
 
 __all__ = ["ImportHarness", "MemoryImportHarness"]

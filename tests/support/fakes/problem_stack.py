@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from edgewater.system.clock import ManualClock
-from edgewater_server.alarms.delivery_queue import DeliveryAttempt, NotificationSender
+from edgewater_server.alarms.delivery.delivery_queue import DeliveryAttempt, NotificationSender
 from edgewater_server.alarms.service import AlarmService
 from edgewater_server.status.observation import StackObservation
 from lake.commits import Commits

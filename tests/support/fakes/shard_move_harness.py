@@ -10,10 +10,14 @@ from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.protocol.wire import Kind
 from stream_jobs.kafka_client import record_crc32
-from stream_jobs.worker.decoding import DeduplicationResult, deduplicate
-from stream_jobs.worker.record_buffer import ConsumedRecord
-from stream_jobs.worker.resume_position import AssignedPartition, fetch_partition_info, restore_assigned_partition
-from stream_jobs.worker.shard_handover import HandoverTracker
+from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
+from stream_jobs.worker.positions.resume_position import (
+    AssignedPartition,
+    fetch_partition_info,
+    restore_assigned_partition,
+)
+from stream_jobs.worker.positions.shard_handover import HandoverTracker
+from stream_jobs.worker.rows.decoding import DeduplicationResult, deduplicate
 from tests.support.fakes.bridge_harness import BridgeHarness, ViolationError
 from tests.support.fakes.fake_log import FakeLogClient
 from tests.support.fakes.worker_fakes import Link, MemoryLake

@@ -19,7 +19,7 @@ from edgewater.protocol.names import new_epoch
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.system.clock import ManualClock
 from stream_jobs.kafka_client import LogRecord
-from stream_jobs.worker.record_buffer import ConsumedRecord
+from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
 from tests.support.fakes.fake_log import FakeLog, FakeLogClient
 
 __all__ = [

@@ -12,7 +12,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from edgewater.system.status_file import read_status
+from edgewater.status.status_file import read_status
 from tests.support.faults.link_proxy import LinkProxy
 from tests.support.forked import run
 from tests.support.ports import free_port

@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import lake
-from edgewater.system.status_file import read_status
+from edgewater.status.status_file import read_status
 from edgewater.tls.identity import client_context
 from edgewater_server.controller.client import ControllerClient
 from tests.support.data.wheels import offline_pip_variables

@@ -6,10 +6,10 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from edge_agent.functions.fork_server_client import ForkServerClient
-from edge_agent.functions.http_ports import HttpSettings
 from edge_agent.functions.ipc_messages import FunctionBatch
-from edge_agent.functions.supervisor import BatchToken, FunctionSource, FunctionSupervisor
+from edge_agent.functions.starting.fork_server_client import ForkServerClient
+from edge_agent.functions.supervision.supervisor import BatchToken, FunctionSource, FunctionSupervisor
+from edge_agent.functions.wsgi.http_ports import HttpSettings
 from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.system.clock import ManualClock
 from tests.support.wait import until

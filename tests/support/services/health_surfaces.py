@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from edgewater.system.status_file import read_status
+from edgewater.status.status_file import read_status
 from tests.support.forked import run
 from tests.support.processes import edgewater
 from tests.support.services.http import call

@@ -10,10 +10,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import lake
-from edgewater_server.console import postgres_port
-from edgewater_server.console.auth import Authenticator
-from edgewater_server.console.remote_access import RemoteAccess
-from edgewater_server.console.users import ConsoleUsers, set_password
+from edgewater_server.console.access.auth import Authenticator
+from edgewater_server.console.access.remote_access import RemoteAccess
+from edgewater_server.console.access.users import ConsoleUsers, set_password
+from edgewater_server.console.sql import postgres_port
 from edgewater_server.listener import open_listener
 from lake.internal_snapshot import InternalSnapshot
 from lake.location import locate_lake

@@ -26,7 +26,7 @@ __all__ = [
 NO_LANDLOCK = "landlock._CREATE_RULESET = 9999"
 NO_MAPPING_LIMIT = "memory_limit.limit_mappings = lambda: None"
 NO_MEMORY_WATCH = "memory_limit.exit_if_too_large = lambda: None"
-NO_SQL_CHECKS = "from lake.query import hidden_writes; hidden_writes._WORDS_TO_CHECK = ()"
+NO_SQL_CHECKS = "from lake.query.syntax import hidden_writes; hidden_writes._WORDS_TO_CHECK = ()"
 
 
 @contextmanager

@@ -16,12 +16,12 @@ from typing import Any, NamedTuple
 
 from aiosmtpd.controller import Controller
 
-from edgewater_server.alarms.config import AlarmConfig
-from edgewater_server.alarms.config_types import Receiver
-from edgewater_server.alarms.destinations import Destination
-from edgewater_server.alarms.notification import FIELDS, Notification, Outcome
+from edgewater_server.alarms.definition.config import AlarmConfig
+from edgewater_server.alarms.definition.config_types import Receiver
+from edgewater_server.alarms.delivery.destinations import Destination
+from edgewater_server.alarms.delivery.notification import FIELDS, Notification, Outcome
+from edgewater_server.alarms.delivery.trial import send_trial
 from edgewater_server.alarms.receivers import deliver
-from edgewater_server.alarms.trial import send_trial
 from tests.support.data.certificates import Authority
 from tests.support.ports import free_port
 from tests.support.wait import DEADLINE_S

@@ -10,11 +10,11 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import lake
+from edgewater_server.console.access.auth import Authenticator
+from edgewater_server.console.access.remote_access import RemoteAccess
+from edgewater_server.console.access.users import ConsoleUsers, set_password
 from edgewater_server.console.app import ConsoleApp
-from edgewater_server.console.auth import Authenticator
-from edgewater_server.console.remote_access import RemoteAccess
-from edgewater_server.console.status_poller import StatusPoller
-from edgewater_server.console.users import ConsoleUsers, set_password
+from edgewater_server.console.monitoring.status_poller import StatusPoller
 from edgewater_server.listener import open_listener
 from edgewater_server.web_server import WebServer
 from tests.support.wait import until

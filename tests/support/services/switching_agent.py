@@ -13,8 +13,8 @@ from typing import Any
 import msgspec
 
 from edge_agent import agent
-from edge_agent.functions.deployed_sources import DeployedSource
-from edge_agent.functions.supervisor import FunctionSupervisor
+from edge_agent.functions.supervision.deployed_sources import DeployedSource
+from edge_agent.functions.supervision.supervisor import FunctionSupervisor
 from edgewater.cli.main import main
 
 

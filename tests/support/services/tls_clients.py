@@ -24,7 +24,7 @@ from edge_agent.agent import AgentConnectionFactory
 from edge_agent.enrollment.client import renew
 from edge_agent.install.doctor_probes import _probe_broker
 from edge_agent.settings import AgentSettings
-from edgewater_server.alarms.config_types import Receiver
+from edgewater_server.alarms.definition.config_types import Receiver
 from edgewater_server.alarms.receivers import kafka, mail, mqtt, webhook
 from edgewater_server.alarms.receivers.addresses import parse_web_address
 from edgewater_server.alarms.receivers.failures import describe_delivery_error
@@ -34,7 +34,7 @@ from edgewater_server.gateway.client import create_connection
 from stream_jobs.kafka_client.connecting import _build_security_configs, create_client
 from stream_jobs.kafka_connection import KafkaConnection
 from stream_jobs.mqtt_client.connection import MqttConnection
-from stream_jobs.worker.faust_source import _create_credentials
+from stream_jobs.worker.consuming.faust_source import _create_credentials
 from tests.support.wait import DEADLINE_S, until
 
 TIMEOUT_S = DEADLINE_S

@@ -11,8 +11,8 @@ import pytest
 
 from edge_agent import FunctionKit
 from edge_agent.functions import ipc_messages as frames
-from edge_agent.functions.function_runner import FunctionRunner
 from edge_agent.functions.loader import load_file
+from edge_agent.functions.runner.function_runner import FunctionRunner
 from edgewater.errors import EdgewaterError, RejectError, StopError
 from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.system.clock import ManualClock

@@ -2,7 +2,7 @@
 
 import pytest
 
-from edgewater.system.status_file import StatusFile
+from edgewater.status.status_file import StatusFile
 from edgewater_server.demo.run import Demo
 from tests.support.data.statuses import parse_statuses
 

@@ -11,7 +11,7 @@ from edgewater.settings.loading import load_settings
 from edgewater_server.doctor.effective_settings import contains_password
 from stream_jobs.bridge.settings import BridgeSettings
 from stream_jobs.kafka_connection import KafkaConnection, load_log_connection
-from stream_jobs.mappings.config import load_mappings
+from stream_jobs.mappings.definition.config import load_mappings
 
 LOGIN = {"SASL_USERNAME": "anna", "SASL_PASSWORD": "hush"}
 

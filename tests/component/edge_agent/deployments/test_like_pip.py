@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from edge_agent.deployments.store import Condition, ReleaseStore
-from edge_agent.functions.deployed_sources import DeployedSource
-from edge_agent.functions.fork_server_client import ForkServerClient
+from edge_agent.functions.starting.fork_server_client import ForkServerClient
+from edge_agent.functions.supervision.deployed_sources import DeployedSource
 from edgewater.protocol.releases import encode_manifest
 from edgewater_server.releases.build import build_release, read_source
 from edgewater_server.releases.differences import find_differences

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from edge_agent.functions.fork_server_client import ForkServerClient
+from edge_agent.functions.starting.fork_server_client import ForkServerClient
 from tests.support.services.function_device import Device
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from edge_agent.functions.process_handle import RESTART_MAX_S
+from edge_agent.functions.supervision.process_handle import RESTART_MAX_S
 
 
 @pytest.mark.parametrize("prefix", ["", "async "])

@@ -6,7 +6,7 @@ import select
 
 import pytest
 
-from edge_agent.functions.process_handle import RESTART_MAX_S, FunctionProcess
+from edge_agent.functions.supervision.process_handle import RESTART_MAX_S, FunctionProcess
 from tests.support.services.function_device import HEADER
 from tests.support.wait import DEADLINE_S
 

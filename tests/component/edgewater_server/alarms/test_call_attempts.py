@@ -15,8 +15,8 @@ import pytest
 
 from edgewater.cli.main import main
 from edgewater.status.services import GatewayStatus
+from edgewater.status.status_file import StatusFile
 from edgewater.system.clock import ManualClock
-from edgewater.system.status_file import StatusFile
 from edgewater.tls.identity import server_context
 from edgewater_server.alarms.calls.attempt import CallAttempt, CallResult, send_call
 from edgewater_server.alarms.service import AlarmService

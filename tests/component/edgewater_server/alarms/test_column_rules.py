@@ -23,7 +23,7 @@ from lake.tables.staging import PositionUpdate
 from lake.user_transactions.commit import publish_all
 from stream_jobs.engine.registration import register_job
 from tests.component.edgewater_server.alarms.test_service import ME, AlarmSetup, readings
-from tests.component.edgewater_server.alarms.test_threshold_rules import alarms
+from tests.component.edgewater_server.alarms.thresholds.test_rules import alarms
 from tests.support.data.keyed_steps import table_of
 
 ROUGH = '[[alarms]]\nname = "rough"\nstream = "Vibration"\nreading = "rms"\nabove = 2\nto = "me"\n'

@@ -13,10 +13,10 @@ import pytest
 from edgewater.status.base import Status
 from edgewater.status.decoding import parse_status
 from edgewater.status.jobs import DerivedTableEntry, WorkerStatus
-from edgewater.system.status_file import StatusFile, read_status
-from edgewater_server.alarms import ingest_status
-from edgewater_server.console.overview import build_overview
-from edgewater_server.console.prometheus import format_metrics
+from edgewater.status.status_file import StatusFile, read_status
+from edgewater_server.alarms.silence import ingest_status
+from edgewater_server.console.monitoring.overview import build_overview
+from edgewater_server.console.monitoring.prometheus import format_metrics
 from edgewater_server.stack.live_alerts import ConditionWatch
 from edgewater_server.status.report import build_status_report
 from edgewater_server.status.report_text import StatusRenderer

@@ -14,8 +14,8 @@ import pytest
 from edgewater.cli.main import main
 from edgewater.errors import RetryError
 from edgewater.system.clock import ManualClock
-from edgewater_server.alarms.config import AlarmConfig
 from edgewater_server.alarms.coverage import CoverageMeter, Gap, measure_coverage
+from edgewater_server.alarms.definition.config import AlarmConfig
 from edgewater_server.alarms.rule_watch import RuleWatch
 from edgewater_server.alarms.table import list_open_alarms_by_device
 from lake.commits import Commits, open_commits

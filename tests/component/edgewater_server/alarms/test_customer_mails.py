@@ -11,10 +11,10 @@ import pytest
 
 from edgewater.cli.main import main
 from edgewater.system.clock import read_utc
-from edgewater_server.alarms import ingest_status
-from edgewater_server.alarms.delivery_queue import DeliveryAttempt
+from edgewater_server.alarms.delivery.delivery_queue import DeliveryAttempt
+from edgewater_server.alarms.delivery.trial import send_trial
 from edgewater_server.alarms.lake_outage import LakeOutageNotifier
-from edgewater_server.alarms.trial import send_trial
+from edgewater_server.alarms.silence import ingest_status
 from lake.commits import open_commits
 from lake.devices.registry import update_registry
 from lake.tables.schema import READINGS

@@ -10,10 +10,10 @@ import pytest
 
 from edgewater.errors import RetryError, SettingsError
 from edgewater.protocol.health_reports import join_problems
-from edgewater_server.alarms import ingest_status
-from edgewater_server.alarms.config import AlarmConfig
-from edgewater_server.alarms.delivery_queue import DeliveryAttempt
+from edgewater_server.alarms.definition.config import AlarmConfig
+from edgewater_server.alarms.delivery.delivery_queue import DeliveryAttempt
 from edgewater_server.alarms.lake_outage import STANDBY_RECOVERY_S, LakeOutageNotifier
+from edgewater_server.alarms.silence import ingest_status
 from lake.commits import open_commits
 from lake.stores.storage import to_retry_error
 from tests.support.fakes.problem_stack import RULE, ProblemStack

@@ -20,13 +20,13 @@ import lake
 from edgewater.cli.main import main
 from edgewater.errors import SettingsError
 from edgewater.system.clock import ManualClock
-from edgewater_server.alarms import delivery_queue
-from edgewater_server.alarms.config import AlarmConfig
-from edgewater_server.alarms.no_data_rules import NoDataEvaluator
-from edgewater_server.alarms.notification import SENT, Outcome
+from edgewater_server.alarms.definition.config import AlarmConfig
+from edgewater_server.alarms.delivery import delivery_queue
+from edgewater_server.alarms.delivery.notification import SENT, Outcome
 from edgewater_server.alarms.receivers import mqtt
 from edgewater_server.alarms.receivers.payloads import format_topic
 from edgewater_server.alarms.service import AlarmService
+from edgewater_server.alarms.silence.no_data_rules import NoDataEvaluator
 from edgewater_server.alarms.table import MESSAGES
 from edgewater_server.alarms.timeline import Timeline
 from edgewater_server.status.problem_list import ProblemList

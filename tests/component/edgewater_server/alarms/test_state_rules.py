@@ -11,11 +11,11 @@ import pytest
 from edgewater.errors import SettingsError
 from edgewater_server.alarms.backtest import backtest_rules
 from edgewater_server.alarms.coverage import measure_coverage
-from edgewater_server.alarms.threshold_values import read_latest_times
+from edgewater_server.alarms.thresholds.values import read_latest_times
 from lake.devices.registry import update_registry
 from lake.tables.schema import READINGS, READINGS_TEXT
 from tests.component.edgewater_server.alarms.test_service import AlarmSetup
-from tests.component.edgewater_server.alarms.test_threshold_rules import alarms
+from tests.component.edgewater_server.alarms.thresholds.test_rules import alarms
 
 RULE = '[[alarms]]\nname = "stoppage"\nreading = "mode"\nfor = "5m"\nto = "me"\n'
 FAULT = RULE + 'equals = "FAULT"\n'

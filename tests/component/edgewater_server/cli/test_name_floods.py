@@ -23,7 +23,7 @@ from lake.names import floods
 from stream_jobs.engine.registration import register_job
 from stream_jobs.presence.files import PresenceFiles
 from stream_jobs.presence.tracker import PresenceTracker
-from stream_jobs.worker.view_watch import ViewWatch
+from stream_jobs.worker.reporting.view_watch import ViewWatch
 from tests.support.data.lake_rows import START_US, readings
 from tests.support.data.minutes import assert_minutes_match_readings, ingest
 

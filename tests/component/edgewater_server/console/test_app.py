@@ -20,12 +20,13 @@ from starlette.testclient import TestClient
 import lake
 from edgewater.errors import StopError
 from edgewater.status.ingest import BridgeStatus, DevicesStatus
-from edgewater.system.status_file import StatusFile
-from edgewater_server.console import device_list, query_api
+from edgewater.status.status_file import StatusFile
 from edgewater_server.console.app import ConsoleApp
-from edgewater_server.console.overview import list_problems
+from edgewater_server.console.devices import device_list
+from edgewater_server.console.monitoring.overview import list_problems
+from edgewater_server.console.monitoring.status_poller import StatusPoller
 from edgewater_server.console.pages import PAGES
-from edgewater_server.console.status_poller import StatusPoller
+from edgewater_server.console.sql import query_api
 from lake.tables.aggregate import partials_from
 from tests.support.data.lake_rows import START_US, readings, receive_on_time
 from tests.support.data.landed_lake import landed_lake

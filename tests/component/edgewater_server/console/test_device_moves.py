@@ -10,7 +10,7 @@ import pytest
 
 from edgewater.cli.main import main
 from edgewater_server.console.access.device_moves import describe_replacement
-from edgewater_server.console.users import LIMITED_FILE
+from edgewater_server.console.access.users import LIMITED_FILE
 from edgewater_server.console.write_api import apply_change
 from edgewater_server.password_files import hash_password
 from lake.commits import open_commits

@@ -11,10 +11,13 @@ import requests
 
 import lake
 from edgewater.errors import RejectError
-from edgewater_server.console import excel_download, grafana, query_api
 from edgewater_server.console.dashboards import pacing
-from lake.query import output_formats, sql_parser, wide_range
+from edgewater_server.console.monitoring import grafana
+from edgewater_server.console.sql import excel_download, query_api
+from lake.output import output_formats
 from lake.query.statement import Statement
+from lake.query.syntax import sql_parser
+from lake.query.views import wide_range
 from tests.support.data.lake_rows import readings
 from tests.support.services.postgres_port import serve_postgres
 from tests.support.services.query_processes import altered_processes

@@ -14,16 +14,16 @@ from pathlib import Path
 
 import pytest
 
-from edge_agent.functions.http_ports import may_have_app
 from edge_agent.functions.loader import check_syntax, load_file
+from edge_agent.functions.wsgi.http_ports import may_have_app
 from edgewater.errors import SettingsError, StopError
 from edgewater.settings.toml_file import TomlFile
 from edgewater.status.agent import AgentStatus
 from edgewater.status.base import Status
 from edgewater.status.ingest import MappingStatus
-from edgewater.system import last_good_files
-from edgewater.system.last_good_files import version_of
-from edgewater_server.alarms.config import AlarmConfig
+from edgewater.system.shared_files import last_good_files
+from edgewater.system.shared_files.last_good_files import version_of
+from edgewater_server.alarms.definition.config import AlarmConfig
 from edgewater_server.gateway.call_rules import read_call_rules
 from edgewater_server.stack import watched_files
 from edgewater_server.stack.auto_reload import AutoReloader
@@ -33,7 +33,7 @@ from edgewater_server.stack.stack import Stack
 from edgewater_server.stack.watched_files import FunctionFile, JobFile, WatchedFile
 from edgewater_server.supervisor import Service, Supervisor
 from stream_jobs.jobs.loader import load_job
-from stream_jobs.mappings.config import load_mappings
+from stream_jobs.mappings.definition.config import load_mappings
 from tests.support.data.statuses import make_function_entry
 from tests.support.wait import until
 

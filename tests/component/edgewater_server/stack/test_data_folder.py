@@ -14,8 +14,8 @@ from edge_agent.spool.inspection import read_spool
 from edge_agent.spool_file import SpoolFile
 from edge_agent.uplink.clone_detection import CloneDetector
 from edgewater.errors import StopError
-from edgewater.system.git_ignore import ignore_in_git
-from edgewater.system.restored_sessions import read_restored_epochs
+from edgewater.system.files.git_ignore import ignore_in_git
+from edgewater.system.shared_files.restored_sessions import read_restored_epochs
 from edgewater.tls.identity_files import KEY, make_staging_folder
 from edgewater_server.ca.authority import CertificateAuthority
 from edgewater_server.ca.local_certificates import CertificateFolders

@@ -11,7 +11,7 @@ import pytest
 from edgewater.status.agent import AgentStatus
 from edgewater.status.base import Status
 from edgewater.status.jobs import WorkerStatus
-from edgewater.system.last_good_files import copy_path
+from edgewater.system.shared_files.last_good_files import copy_path
 from edgewater_server.stack.settings_file import SettingsFile
 from edgewater_server.stack.stack import StackAddresses
 from edgewater_server.stack.up import UpCommand, UpOptions

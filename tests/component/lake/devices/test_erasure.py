@@ -28,7 +28,7 @@ from lake.tables.staging import PositionUpdate
 from stream_jobs.engine.sql_engine import DEFAULT_LIMITS, SqlEngine
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.jobs.job import Job
-from stream_jobs.worker.lake_writer import LakeWriter
+from stream_jobs.worker.writing.lake_writer import LakeWriter
 from tests.support.data.keyed_steps import catch_up, start_steps
 from tests.support.data.lake_rows import readings
 from tests.support.data.minutes import assert_minutes_match_readings, ingest

@@ -21,7 +21,7 @@ from edgewater.errors import RejectError
 from lake.query import connection_cache, spill
 from lake.query.engine import QueryLimits, Relation, run_internal_query, run_query
 from lake.query.instance_setup import configure_instance
-from lake.query.sql_parser import parse_sql_to_json
+from lake.query.syntax.sql_parser import parse_sql_to_json
 from lake.tables.delta import read_file_list
 from tests.support.data.lake_rows import readings
 

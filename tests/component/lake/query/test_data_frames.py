@@ -7,8 +7,8 @@ import pyarrow.parquet as pq
 import pytest
 
 from edgewater.errors import RejectError
+from lake.output.output_formats import write_parquet
 from lake.query.engine import run_query
-from lake.query.output_formats import write_parquet
 from lake.query.result import Result
 
 

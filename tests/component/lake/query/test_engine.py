@@ -21,7 +21,7 @@ from edgewater.limits import MIB
 from lake.query.engine import QueryLimits, Relation, run_query
 from lake.query.errors import QueryCancelledError, QueryTimeoutError
 from lake.query.instance_setup import create_views_and_lock_down
-from lake.query.sql_parser import parse_sql_to_json
+from lake.query.syntax.sql_parser import parse_sql_to_json
 from lake.tables.aggregate import partials_from
 from lake.tables.schema import BUILTIN_TABLES
 from lake.transaction_log.records import Column

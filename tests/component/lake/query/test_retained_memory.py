@@ -15,7 +15,8 @@ import pytest
 import lake
 from edgewater.system.clock import ManualClock
 from edgewater_server.alarms.incremental_reader import stream_query_batches
-from lake.query import connection_cache, distinct_values
+from lake.query import connection_cache
+from lake.query.caches import distinct_values
 from lake.query.deadline import QueryDeadline
 from lake.query.engine import QueryLimits, Relation, run_internal_query, run_query
 from tests.support.data.lake_rows import readings

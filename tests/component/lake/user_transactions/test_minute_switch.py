@@ -28,7 +28,7 @@ from lake.user_transactions.minute_rebuild import MinuteRebuild
 from lake.user_transactions.minute_switch import MinuteSwitch
 from stream_jobs.engine.registration import register_job
 from stream_jobs.engine.sql_engine import SqlEngine
-from stream_jobs.worker.view_watch import ViewWatch
+from stream_jobs.worker.reporting.view_watch import ViewWatch
 from tests.support.data.lake_rows import START_US, readings
 from tests.support.data.minutes import (
     assert_minutes_match_readings,

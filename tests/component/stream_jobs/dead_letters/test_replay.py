@@ -24,8 +24,8 @@ from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.loader import load_job
 from stream_jobs.mappings.formats.line_protocol import describe_line
 from stream_jobs.mappings.message_handler import DeadLetterEncoder, MappingMessageHandler
-from stream_jobs.worker.record_buffer import ConsumedRecord
-from stream_jobs.worker.step import PhaseTimer, process_micro_batch
+from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
+from stream_jobs.worker.rows.step import PhaseTimer, process_micro_batch
 from tests.support.data.keyed_steps import catch_up, start_steps
 from tests.support.data.mapped_rows import make_decoder
 from tests.support.fakes.worker_fakes import ALL_MINE, COUNTING_JOB, NOW_US, epoch, readings_message, records_of

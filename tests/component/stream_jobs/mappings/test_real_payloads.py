@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from stream_jobs.mappings.config import load_mappings, parse_mappings
-from stream_jobs.mappings.decode import MessageDecoder
-from stream_jobs.mappings.inference import SampledMessage, propose_mappings
+from stream_jobs.mappings.decoding.decode import MessageDecoder
+from stream_jobs.mappings.definition.config import load_mappings, parse_mappings
+from stream_jobs.mappings.learning.inference import SampledMessage, propose_mappings
 from tests.support.required import SHARED_INPUTS, requires
 
 EXPECTED = json.loads((SHARED_INPUTS / "expected.json").read_text("utf-8")) if SHARED_INPUTS.exists() else {}

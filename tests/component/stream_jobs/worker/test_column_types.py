@@ -13,7 +13,7 @@ import pyarrow as pa
 import pytest
 
 import lake
-from edge_agent.functions.value_conversion import convert_value
+from edge_agent.functions.rows.value_conversion import convert_value
 from edgewater.cli import main as cli
 from edgewater.errors import FencedError
 from edgewater.protocol import wire
@@ -30,11 +30,11 @@ from stream_jobs.jobs.append_buffer import AppendBuffer
 from stream_jobs.jobs.arrow_columns import PROVENANCE
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.jobs.job import Job
-from stream_jobs.worker.dead_letter_rows import build_dead_letter_rows
-from stream_jobs.worker.decoding import RejectedRecord
-from stream_jobs.worker.lake_writer import LakeWriter
-from stream_jobs.worker.odd_cells import WARNING_S
-from stream_jobs.worker.step import PhaseTimer, process_micro_batch
+from stream_jobs.worker.reporting.odd_cells import WARNING_S
+from stream_jobs.worker.rows.dead_letter_rows import build_dead_letter_rows
+from stream_jobs.worker.rows.decoding import RejectedRecord
+from stream_jobs.worker.rows.step import PhaseTimer, process_micro_batch
+from stream_jobs.worker.writing.lake_writer import LakeWriter
 from tests.support.fakes.worker_fakes import ALL_MINE, NOW_US, MemoryLog, epoch, records_of
 
 BIG = (1 << 53) + 1

@@ -16,15 +16,15 @@ import pytest
 from edgewater import Job
 from edgewater.errors import FencedError, RetryError, StopError
 from edgewater.protocol.topics import LOG_BATCHES
+from edgewater.status.health import ProcessHealth
 from edgewater.system.clock import ManualClock
-from edgewater.system.health import ProcessHealth
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.jobs.work_size import function_time
-from stream_jobs.worker.lake_writer import LakeWriter
-from stream_jobs.worker.record_buffer import ConsumedRecord
+from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
 from stream_jobs.worker.service import WorkerService
 from stream_jobs.worker.settings import WorkerSettings
-from stream_jobs.worker.threshold_watch import ReadingThresholds, ThresholdWatch, write_thresholds
+from stream_jobs.worker.writing.lake_writer import LakeWriter
+from stream_jobs.worker.writing.threshold_watch import ReadingThresholds, ThresholdWatch, write_thresholds
 from tests.support.fakes.worker_fakes import NAMES, Link, MemoryLake, MemoryLog, expected_rows, readings_message
 from tests.support.wait import DEADLINE_S, PATIENCE, until_async
 
@@ -584,7 +584,9 @@ def test_a_blocked_step_thread_is_stuck_unless_it_waits_for_a_server_or_runs_use
     runs_user_code: bool, waiting_for: str, problem: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clock, world, released = ManualClock(), World(), threading.Event()
-    monkeypatch.setattr("stream_jobs.worker.step_thread.process_health", health := ProcessHealth(clock.monotonic_s))
+    monkeypatch.setattr(
+        "stream_jobs.worker.writing.step_thread.process_health", health := ProcessHealth(clock.monotonic_s)
+    )
 
     async def block_the_thread() -> None:
         world.service.beat(runs_user_code=runs_user_code)
@@ -640,7 +642,7 @@ def test_assignment_during_a_long_call_is_reported_as_stalled_and_completes_afte
 
     world = World(job=job)
     world.batches(10, rows=50)
-    monkeypatch.setattr("stream_jobs.worker.assignment_wait.REPORTED_AFTER_S", 0.0)
+    monkeypatch.setattr("stream_jobs.worker.consuming.assignment_wait.REPORTED_AFTER_S", 0.0)
 
     async def scenario() -> None:
         world.positions = await world.service.on_assigned([0])

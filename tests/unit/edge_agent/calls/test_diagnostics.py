@@ -7,7 +7,7 @@ import logging
 from typing import Any
 
 from edge_agent.calls.diagnostics import LINES_MAX, OUTPUT_LINES_MAX, DiagnosticsHandler
-from edge_agent.functions.failure_log import TRACEBACK_BYTES_MAX, TRACEBACK_LINES_MAX
+from edge_agent.functions.supervision.failure_log import TRACEBACK_BYTES_MAX, TRACEBACK_LINES_MAX
 from edge_agent.functions.tracebacks import TRACEBACKS_MAX
 from edge_agent.settings import AgentSettings
 from edgewater.protocol.call_messages import TRACEBACKS_QUERY, Call, enforce_reply_limits

@@ -11,7 +11,7 @@ import pytest
 
 from edge_agent.deployments.installer import FAILURE_CHECKS_PER_DAY
 from edge_agent.deployments.store import QUICK_CHECK_BYTES, ReleaseStore
-from edge_agent.functions.deployed_sources import DeploymentStatus
+from edge_agent.functions.supervision.deployed_sources import DeploymentStatus
 from edgewater.protocol.releases import Blob
 from tests.support.fakes.deployed_device import PLATFORM, TRIAL, DeployedDevice, ReleaseServer, build_wheel
 

@@ -11,7 +11,7 @@ import pytest
 from edge_agent.deployments.baseline import Baseline, CallCounts, Period
 from edge_agent.deployments.trial import Trial
 from edge_agent.deployments.trial_rules import binomial_tail
-from edge_agent.functions.deployed_sources import DeploymentStatus, FunctionCounters
+from edge_agent.functions.supervision.deployed_sources import DeploymentStatus, FunctionCounters
 from edgewater.protocol.deployments import TrialOptions
 
 OPTIONS = TrialOptions()

@@ -15,7 +15,7 @@ import edge_agent
 from edge_agent.functions.api import every, get_declaration, readings
 from edge_agent.functions.ipc_messages import FunctionBatch
 from edge_agent.functions.loader import load_builtin, load_file
-from edge_agent.functions.readings_collector import BULK_ROWS_MAX, ReadingsCollector
+from edge_agent.functions.rows.readings_collector import BULK_ROWS_MAX, ReadingsCollector
 from edgewater.errors import RejectError
 from edgewater.protocol import wire
 from edgewater.protocol.batch_to_rows import decode_rows
@@ -288,7 +288,7 @@ class TestPublic:
     def test_function_process_imports_no_sqlite_mqtt_or_tls(self) -> None:
         code = (
             "import sys, edge_agent; before = set(sys.modules); assert 'msgspec' not in before, before;"
-            "import edge_agent.functions.child_main;"
+            "import edge_agent.functions.runner.child_main;"
             "heavy = {'sqlite3', 'paho', 'ssl', 'asyncio', 'http', 'email', 'pyarrow'} & set(sys.modules);"
             "assert not heavy, heavy"
         )

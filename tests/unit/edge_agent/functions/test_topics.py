@@ -10,7 +10,7 @@ import pytest
 from edge_agent.functions.api import FunctionDeclaration, Message, every, get_declaration, on_stream, on_topic
 from edge_agent.functions.cycle_check import describe_cycle
 from edge_agent.functions.ipc_messages import StreamInput, TopicInput
-from edge_agent.functions.mailbox import (
+from edge_agent.functions.supervision.mailbox import (
     MESSAGE_BYTES_MAX,
     MESSAGES_MAX,
     QUEUED_BYTES_MAX,

@@ -11,7 +11,7 @@ from edge_agent.install.doctor_system import check_memory
 from edge_agent.install.paths import system_layout
 from edge_agent.install.steps import write_file
 from edgewater.limits import MIB
-from edgewater.system.machine_memory import count_oom_kills
+from edgewater.system.processes.machine_memory import count_oom_kills
 
 
 @pytest.mark.parametrize(("mib", "limit"), [(8192, "75%"), (416, "75%"), (300, "86%"), (200, "268435456")])

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from edge_agent.file_import.device_senders import DeviceSenderPool
-from edge_agent.functions.mailbox import MESSAGE_BYTES_MAX
+from edge_agent.functions.supervision.mailbox import MESSAGE_BYTES_MAX
 from edge_agent.settings import AgentSettings
 from edge_agent.uplink import broker_failover, mqtt_connection
 from edge_agent.uplink.idle_keepalive import KeepaliveStep
@@ -29,8 +29,8 @@ from edge_agent.uplink.mqtt_connection import (
 )
 from edgewater.errors import DecodeError
 from edgewater.protocol.acknowledgements import decode_acknowledgement
-from edgewater.system import paho_adapter
 from edgewater.system.clock import SystemClock
+from edgewater.system.network import paho_adapter
 from tests.support.data.spooled import batch
 from tests.support.wait import DEADLINE_S, until
 

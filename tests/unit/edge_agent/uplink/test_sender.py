@@ -14,7 +14,7 @@ from types import SimpleNamespace
 import pytest
 
 from edge_agent.agent import Agent, AgentConnectionFactory, resolve_sources
-from edge_agent.functions.process_handle import FunctionSource
+from edge_agent.functions.supervision.process_handle import FunctionSource
 from edge_agent.settings import (
     AgentSettings,
     default_device_name,

@@ -13,7 +13,7 @@ from types import SimpleNamespace
 import pytest
 
 from edge_agent.functions.api import child
-from edge_agent.functions.function_collector import FunctionCollector
+from edge_agent.functions.rows.function_collector import FunctionCollector
 from edge_agent.spool.spool import NewBatch, Spool, SpoolSettings
 from edge_agent.uplink.spool_writer import SubmittedBatch
 from edgewater.protocol import wire

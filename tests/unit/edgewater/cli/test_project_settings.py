@@ -11,7 +11,7 @@ from edgewater.cli import dispatch
 from edgewater.cli.main import main
 from edgewater.cli.parser import Parser
 from edgewater.status.services import UpStatus
-from edgewater.system.status_file import StatusFile
+from edgewater.status.status_file import StatusFile
 
 FILE = Path("edgewater.toml")
 

@@ -9,7 +9,7 @@ import pytest
 from edgewater.status.base import Status
 from edgewater.status.decoding import load_status, parse_status
 from edgewater.status.kinds import SERVICE_KINDS
-from edgewater.system.status_file import StatusFile
+from edgewater.status.status_file import StatusFile
 
 
 @pytest.mark.parametrize("status_type", [service.status_type for service in SERVICE_KINDS])

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import logging
 
+from edgewater.status.thread_failures import ThreadWatch
 from edgewater.system.periodic import PeriodicCheck
-from edgewater.system.thread_failures import ThreadWatch
 from tests.support.wait import until
 
 

@@ -16,7 +16,7 @@ from edgewater.system.clock import ManualClock, read_utc
 from edgewater_server.alarms.calls import queue
 from edgewater_server.alarms.calls.attempt import CallAttempt, CallResult
 from edgewater_server.alarms.calls.queue import CallQueue
-from edgewater_server.alarms.config import AlarmConfig
+from edgewater_server.alarms.definition.config import AlarmConfig
 from edgewater_server.alarms.table import CALLS
 from edgewater_server.alarms.tracker import AlarmRecord
 from lake.commits import Commits, open_commits

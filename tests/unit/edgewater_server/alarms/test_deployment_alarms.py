@@ -10,8 +10,8 @@ import pytest
 
 from edgewater.status.services import ControllerStatus
 from edgewater.system.clock import ManualClock
-from edgewater_server.alarms import ingest_status
 from edgewater_server.alarms.service import AlarmService
+from edgewater_server.alarms.silence import ingest_status
 from edgewater_server.status.problem_list import ProblemList
 from edgewater_server.status.reader import StackObservation
 from lake.commits import open_commits

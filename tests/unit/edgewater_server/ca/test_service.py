@@ -11,7 +11,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from edgewater.system.status_file import StatusFile, read_status
+from edgewater.status.status_file import StatusFile, read_status
 from edgewater_server.ca import service
 from edgewater_server.ca.local_certificates import CertificateFolders
 

@@ -21,7 +21,7 @@ from edgewater_server.ca import x509
 from edgewater_server.ca.local_certificates import CertificateFolders
 from edgewater_server.ca.rotation import RotationStep
 from edgewater_server.ca.x509 import generate_key
-from edgewater_server.console.remote_access import RemoteAccess
+from edgewater_server.console.access.remote_access import RemoteAccess
 from tests.support.fakes.identities import DAY_S, LIFE_S, TestedAuthority, request_for, route_enrollment_to_new_ca
 
 YEAR_S = 365 * DAY_S

@@ -12,7 +12,7 @@ import pytest
 
 import lake
 from edgewater.status.ingest import DevicesStatus
-from edgewater.system.status_file import StatusFile
+from edgewater.status.status_file import StatusFile
 from edgewater_server.cli.devices import add_devices_command
 from lake.devices.last_seen import list_seen_devices
 from lake.tables.aggregate import partials_from

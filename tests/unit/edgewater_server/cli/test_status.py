@@ -12,7 +12,7 @@ import pytest
 
 from edgewater.errors import StopError
 from edgewater.status.brokers import LogStatus
-from edgewater.system.status_file import STATUS_BYTES_MAX, StatusFile
+from edgewater.status.status_file import STATUS_BYTES_MAX, StatusFile
 from edgewater_server.cli import status as status_cli
 from edgewater_server.cli.status import add_status_command
 from edgewater_server.status.reader import observe_stack

@@ -7,8 +7,8 @@ import pytest
 from starlette.testclient import TestClient
 
 from edgewater_server.console.app import ConsoleApp
+from edgewater_server.console.monitoring.status_poller import StatusPoller
 from edgewater_server.console.pages import PAGES, STATIC
-from edgewater_server.console.status_poller import StatusPoller
 
 PAGE_BYTES_MAX = 300_000
 

@@ -10,12 +10,12 @@ from starlette.testclient import TestClient
 
 import lake
 from edgewater import Job
-from edgewater_server.console import excel_download, query_api
+from edgewater_server.console.access.auth import get_required_role
 from edgewater_server.console.app import ConsoleApp
-from edgewater_server.console.auth import get_required_role
-from edgewater_server.console.status_poller import StatusPoller
+from edgewater_server.console.monitoring.status_poller import StatusPoller
+from edgewater_server.console.sql import excel_download, query_api
 from lake.commits import open_commits
-from lake.query import excel_output
+from lake.output import excel_output
 from lake.snapshot import unwrap_snapshot
 from stream_jobs.engine.registration import register_job
 from tests.support.data.lake_rows import readings

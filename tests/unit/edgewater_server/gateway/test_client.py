@@ -6,7 +6,7 @@ import pytest
 
 from edgewater.errors import StopError
 from edgewater.status.services import GatewayStatus
-from edgewater.system.status_file import StatusFile
+from edgewater.status.status_file import StatusFile
 from edgewater_server.gateway.client import create_connection, find_gateway_url
 
 

@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from edge_agent.functions.http_gateway_call import call_wsgi_app
+from edge_agent.functions.wsgi.http_gateway_call import call_wsgi_app
 from edgewater.protocol.call_messages import Call, Reply
 from edgewater_server.gateway.app import GatewayApp
 from edgewater_server.gateway.call_rules import CallRule
 from edgewater_server.gateway.router import CallRequest
 from edgewater_server.gateway.sites import SiteDirectory
-from tests.component.edge_agent.functions.test_http_server import served
+from tests.component.edge_agent.functions.wsgi.test_http_server import served
 from tests.support.services.http import HttpCaller
 
 Lines = list[tuple[str, str]]

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from edgewater.system.status_file import read_status
+from edgewater.status.status_file import read_status
 from edgewater_server.mqtt_broker import service
 from edgewater_server.mqtt_broker.broker import EmbeddedBroker
 from edgewater_server.mqtt_broker.settings import MqttSettings

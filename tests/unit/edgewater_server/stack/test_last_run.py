@@ -10,7 +10,7 @@ import pytest
 
 from edgewater.errors import StopError
 from edgewater.status.services import UpStatus
-from edgewater.system.status_file import StatusFile
+from edgewater.status.status_file import StatusFile
 from edgewater_server.stack.last_run import LastRun, list_parts
 from edgewater_server.stack.up import UpCommand, UpOptions
 from lake.location import find_lake_of

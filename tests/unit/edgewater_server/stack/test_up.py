@@ -20,9 +20,9 @@ from edgewater.status.agent import AgentStatus
 from edgewater.status.base import Status
 from edgewater.status.decoding import parse_status
 from edgewater.status.ingest import BridgeStatus
-from edgewater.system.allocators import get_allocator_variables
-from edgewater.system.listen_addresses import client_host
-from edgewater.system.status_file import StatusFile, read_status
+from edgewater.status.status_file import StatusFile, read_status
+from edgewater.system.network.listen_addresses import client_host
+from edgewater.system.processes.allocators import get_allocator_variables
 from edgewater_server.ca.database import DATABASE
 from edgewater_server.cli.up import add_up_command
 from edgewater_server.stack.live_alerts import LiveAlerts

@@ -12,11 +12,11 @@ import pytest
 
 from edgewater.errors import RetryError
 from edgewater.status.jobs import WorkerStatus
+from edgewater.status.status_file import StatusFile
 from edgewater.system.clock import SystemClock
-from edgewater.system.status_file import StatusFile
-from edgewater_server.console import status_poller
-from edgewater_server.console.overview import build_overview
-from edgewater_server.console.prometheus import format_metrics
+from edgewater_server.console.monitoring import status_poller
+from edgewater_server.console.monitoring.overview import build_overview
+from edgewater_server.console.monitoring.prometheus import format_metrics
 from edgewater_server.status.observation import StackObservation
 from edgewater_server.status.report import build_status_report
 from edgewater_server.status.report_text import StatusRenderer

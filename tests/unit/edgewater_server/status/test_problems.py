@@ -10,7 +10,7 @@ import pytest
 
 from edgewater.protocol.health_reports import make_report
 from edgewater.status.agent import AgentStatus
-from edgewater.system.status_file import StatusFile
+from edgewater.status.status_file import StatusFile
 from edgewater_server.status.observation import StackObservation
 from edgewater_server.status.reader import observe_stack
 from edgewater_server.status.report import build_status_report

@@ -8,8 +8,12 @@ import msgspec
 import pytest
 
 from edgewater.protocol.health_reports import make_report
-from edgewater_server.alarms import ingest_status
-from edgewater_server.alarms.ingest_status import IngestStatus, identify_ingest_processes, list_disconnected_services
+from edgewater_server.alarms.silence import ingest_status
+from edgewater_server.alarms.silence.ingest_status import (
+    IngestStatus,
+    identify_ingest_processes,
+    list_disconnected_services,
+)
 from edgewater_server.status.device_stats import read_presence_list
 from edgewater_server.status.report import build_status_report
 from stream_jobs.presence.expectations import Expectations

@@ -12,7 +12,7 @@ import pytest
 from edgewater.cli.main import main
 from edgewater.settings.unmatched_names import DOES_NOT_EXIST, UnmatchedName
 from edgewater.status.jobs import WorkerStatus
-from edgewater.system.status_file import StatusFile
+from edgewater.status.status_file import StatusFile
 from edgewater_server.doctor.evidence import SecurityEvidence
 from edgewater_server.doctor.owasp_grades import WEAK, grade_deployment
 from edgewater_server.stack.live_alerts import GRACE_PERIODS_S, ConditionWatch

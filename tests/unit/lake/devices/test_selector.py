@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from edgewater_server.alarms.config import AlarmConfig
+from edgewater_server.alarms.definition.config import AlarmConfig
 from lake.devices.registry import RegistryEntry, make_metadata_lookup
 from lake.devices.selector import Selector, parse_selector
 

@@ -16,7 +16,7 @@ from lake.names import readings as reading_names
 from lake.names.checker import NameChecker, check_names
 from lake.names.references import Kind, Reference, list_query_references
 from lake.names.watch import NameWatch
-from lake.query import distinct_values
+from lake.query.caches import distinct_values
 from lake.tables.staging import PositionUpdate
 from tests.support.data.named_rows import readings_named, stream_rows, texts_named
 

@@ -9,9 +9,9 @@ import pytest
 
 from edgewater.errors import RejectError
 from lake.derived.result_types import cast_results, find_storable_columns
+from lake.output.excel_output import write_excel
+from lake.output.output_formats import format_cells, write_json
 from lake.query.engine import run_query
-from lake.query.excel_output import write_excel
-from lake.query.output_formats import format_cells, write_json
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@ import pytest
 
 from edgewater.errors import RejectError
 from edgewater.text.tables import escape_text
-from lake.query.output_formats import write_csv, write_parquet
+from lake.output.output_formats import write_csv, write_parquet
 from lake.query.result import Result
 
 UTC_US = pa.timestamp("us", tz="UTC")

@@ -17,7 +17,7 @@ import pytest
 import lake
 from edgewater.cli.main import main
 from edgewater.errors import EdgewaterError, RejectError, RetryError, StopError
-from edgewater_server.console.arrow_commands import encode_stream
+from edgewater_server.console.sql.arrow_commands import encode_stream
 from lake.remote import transport
 from lake.remote.address import parse_address
 from lake.remote.messages import MEDIA_TYPE, Open

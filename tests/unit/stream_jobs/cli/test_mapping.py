@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from edgewater.cli.main import main
-from stream_jobs.mappings.config import KEYS
-from stream_jobs.mappings.presets import PRESETS
+from stream_jobs.mappings.definition.config import KEYS
+from stream_jobs.mappings.definition.presets import PRESETS
 
 ROOT = Path(__file__).resolve().parents[4]
 CONFIG = """

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from edgewater.system.data_file_lists import read_data_file_list
-from edgewater.system.last_good_files import VARIABLE
+from edgewater.system.shared_files.data_file_lists import read_data_file_list
+from edgewater.system.shared_files.last_good_files import VARIABLE
 from lake.commits import open_commits
 from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.loader import load_job

@@ -10,9 +10,9 @@ from types import SimpleNamespace
 import pytest
 
 from edgewater.protocol.dead_letter_records import RATE_MAX
+from edgewater.status.status_file import read_status
 from edgewater.system.clock import ManualClock
-from edgewater.system.status_file import read_status
-from stream_jobs.mappings.config import parse_mappings
+from stream_jobs.mappings.definition.config import parse_mappings
 from stream_jobs.mappings.message_handler import DeviceActivity
 from stream_jobs.mappings.service import TURN_BYTES, MappingService
 from stream_jobs.mappings.settings import MappingSettings

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 
-from edgewater.system import listen_addresses
+from edgewater.system.network import listen_addresses
 from stream_jobs.mqtt_client.paho_client import PUBLISHES_MAX, PahoClient
 
 

@@ -23,7 +23,7 @@ from edgewater_server.backup.create import _copy_own_files
 from edgewater_server.status.device_stats import read_presence_list
 from edgewater_server.status.reader import observe_stack
 from edgewater_server.status.warnings import collect_warnings
-from stream_jobs.mappings.config import parse_mappings
+from stream_jobs.mappings.definition.config import parse_mappings
 from stream_jobs.mappings.service import MappingService
 from stream_jobs.mappings.settings import MappingSettings
 from stream_jobs.mqtt_client.persistent_session import SessionMessage

@@ -10,7 +10,7 @@ from edgewater.protocol.health_reports import PROBLEM_CHARACTERS_MAX, HealthRepo
 from edgewater.protocol.topics import batch_topic, report_topic
 from edgewater.protocol.wire import parse_message_header
 from edgewater.status.ingest import DevicesStatus
-from edgewater.system.status_file import STATUS_BYTES_MAX, StatusFile, read_status
+from edgewater.status.status_file import STATUS_BYTES_MAX, StatusFile, read_status
 from stream_jobs.presence.tracker import SHOWN_MAX, PresenceTracker
 from tests.support.fakes.bridge_harness import BridgeHarness
 

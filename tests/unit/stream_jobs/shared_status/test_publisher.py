@@ -12,8 +12,8 @@ import pytest
 from edgewater.errors import RetryError, StopError
 from edgewater.status.ingest import BridgeStatus, DevicesStatus
 from edgewater.status.services import GatewayStatus
+from edgewater.status.status_file import StatusFile, read_status, set_status_sink
 from edgewater.system.clock import ManualClock
-from edgewater.system.status_file import StatusFile, read_status, set_status_sink
 from edgewater_server.status.observation import StackObservation
 from edgewater_server.status.warnings import collect_warnings
 from stream_jobs.kafka_connection import KafkaConnection

@@ -7,9 +7,9 @@ import pytest
 from edgewater.protocol import columns, wire
 from edgewater.protocol.dedup import Outcome, Verdict
 from stream_jobs.jobs.loader import load_job
-from stream_jobs.worker.decoding import AcceptedRecord, DeduplicationResult
-from stream_jobs.worker.record_buffer import ConsumedRecord
-from stream_jobs.worker.step import PhaseTimer, process_deduplicated
+from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
+from stream_jobs.worker.rows.decoding import AcceptedRecord, DeduplicationResult
+from stream_jobs.worker.rows.step import PhaseTimer, process_deduplicated
 
 pytestmark = pytest.mark.parametrize("encoding", ["string", "dictionary"])
 

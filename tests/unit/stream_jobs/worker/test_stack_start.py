@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from edgewater.status.services import UpStatus
-from edgewater.system.status_file import StatusFile
+from edgewater.status.status_file import StatusFile
 from stream_jobs.worker.stack_start import StackStart
 
 

@@ -13,8 +13,8 @@ import pytest
 from edgewater.errors import StopError
 from edgewater.file_formats import Question
 from edgewater.file_formats.reading import row_source
-from stream_jobs.mappings.config import load_mappings
-from stream_jobs.mappings.decode import MessageDecoder
+from stream_jobs.mappings.decoding.decode import MessageDecoder
+from stream_jobs.mappings.definition.config import load_mappings
 from stream_jobs.mappings.history import messages
 from stream_jobs.mappings.history.mapped_file import open_line_protocol, open_mapped_file
 from tests.support.fakes.import_harness import MemoryImportHarness

@@ -17,7 +17,7 @@ from edgewater.errors import StopError
 from edgewater.protocol import columns, wire
 from edgewater.protocol.names import new_epoch
 from edgewater.system.clock import ManualClock
-from edgewater.system.import_folders import DeletionNote, noting_deletion
+from edgewater.system.shared_files.import_folders import DeletionNote, noting_deletion
 from lake.devices.period_deletion import DevicePeriod, delete_period
 from stream_jobs.engine.registration import register_job
 from tests.support.data.level_files import MINUTE_US, START_US, ask, levels, run, write

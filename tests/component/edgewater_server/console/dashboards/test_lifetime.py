@@ -18,7 +18,7 @@ from starlette.testclient import TestClient
 import lake
 from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.dashboards import pacing
-from edgewater_server.console.status_poller import StatusPoller
+from edgewater_server.console.monitoring.status_poller import StatusPoller
 from lake.commits import open_commits
 from lake.location import LAKE_VARIABLE
 from lake.maintenance import hourly_rollup

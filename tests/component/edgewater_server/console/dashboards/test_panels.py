@@ -18,11 +18,11 @@ import pytest
 from edgewater.errors import RejectError
 from edgewater.system.clock import SystemClock
 from edgewater_server.alarms.table import ALARMS, SCHEMA
-from edgewater_server.console import query_api
 from edgewater_server.console.dashboards import panels
 from edgewater_server.console.dashboards.document import decode_dashboard
 from edgewater_server.console.dashboards.fleet import FleetReader
 from edgewater_server.console.dashboards.view import parse_view
+from edgewater_server.console.sql import query_api
 from lake.commits import Commits, open_commits
 from lake.devices.erasure import erase_device
 from lake.devices.registry import update_registry

@@ -180,8 +180,8 @@ def test_step_over_wide_still_gets_a_reading_whose_last_row_is_deleted(harness: 
 def test_step_over_too_many_columns_keeps_its_results_and_resumes_after_a_cleanup(
     harness: StepHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("lake.query.wide_selection.NAMES_MAX", 1)
-    monkeypatch.setattr("lake.query.wide_selection.COMPLETE_COLUMNS_MAX", 2)
+    monkeypatch.setattr("lake.query.views.wide_selection.NAMES_MAX", 1)
+    monkeypatch.setattr("lake.query.views.wide_selection.COMPLETE_COLUMNS_MAX", 2)
     harness.send(0, name="value", value=2.0)
     catch_up(harness.start(Totals(stream="wide").job))
 

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from edgewater_server.alarms.notification import COUNTED, SENT
+from edgewater_server.alarms.delivery.notification import COUNTED, SENT
 from tests.support.services.receivers import load_receiver, message, send, web_server
 
 

@@ -6,7 +6,7 @@ import pytest
 from aiosmtpd.smtp import AuthResult
 
 from edgewater.cli.main import main
-from edgewater_server.alarms.notification import SENT, Outcome
+from edgewater_server.alarms.delivery.notification import SENT, Outcome
 from edgewater_server.alarms.receivers import mail
 from tests.support.services.receivers import load_receiver, mail_server, message, send, server_tls, trial
 

@@ -11,7 +11,7 @@ from email.utils import formatdate
 
 import pytest
 
-from edgewater_server.alarms.notification import SENT, Outcome
+from edgewater_server.alarms.delivery.notification import SENT, Outcome
 from edgewater_server.alarms.receivers.failures import RetryLaterError
 from tests.support.data.certificates import Authority
 from tests.support.ports import free_port

@@ -15,11 +15,11 @@ from edgewater.protocol.wire import decode_columns
 from edgewater.system.clock import ManualClock
 from stream_jobs.checkpoints.restore import try_decode_header
 from stream_jobs.jobs.arrow_columns import build_arrow_table, build_batch
-from stream_jobs.mappings.collector import MappedBatch
-from stream_jobs.mappings.config import parse_mappings
+from stream_jobs.mappings.definition.config import parse_mappings
 from stream_jobs.mappings.http_source import retries, source
 from stream_jobs.mappings.service import MappingService
 from stream_jobs.mappings.settings import MappingSettings
+from stream_jobs.mappings.writing.collector import MappedBatch
 from tests.support.wait import DEADLINE_S
 
 MAPPINGS = {

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from stream_jobs.mappings.config import parse_mappings
+from stream_jobs.mappings.definition.config import parse_mappings
 from stream_jobs.mappings.standby.conflicts import describe_namesakes
 from stream_jobs.mappings.standby.election import Claim, Offer
 from stream_jobs.mappings.standby.source_ids import compute_source_ids

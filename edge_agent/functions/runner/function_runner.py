@@ -1,0 +1,437 @@
+"""The main loop of a function's process: call the function, batch its rows and send them to the agent.
+
+Guarantees: rows that the agent has not acknowledged are lost with this process. An input (a message, or another
+function's rows) is acknowledged after the call whatever its outcome, so it is processed at most once. After Stop, only
+gateway calls that have already arrived are run, and the agent keeps the remaining messages for the next process.
+Buffered rows are flushed on time and on Stop, even during a long call (`long_calls.py`).
+
+Limits: while UNACKED_BATCHES_MAX batches of a stream are unacknowledged, the function is not called. The backlog is
+then reported to the agent every second, and the delayed calls are skipped and counted. `batch_outbox.py` has the
+exception for immediate readers. The agent sends at most INPUTS_IN_FLIGHT_MAX inputs ahead. Failures are counted, and
+reported at most once a second unless they are new. The process exits when a `@continuous` function ends, and the agent
+restarts it.
+"""
+
+from __future__ import annotations
+
+import _thread
+import os
+import time
+from array import array
+from collections import deque
+from collections.abc import Callable, Iterator
+
+from edge_agent.functions.ipc_messages import (
+    TEXT_CHARACTERS_MAX,
+    AgentChannel,
+    BatchAck,
+    CallLocation,
+    CallOnce,
+    CallTimeout,
+    CounterReport,
+    FlushInterval,
+    FunctionBatch,
+    FunctionFailure,
+    ImmediateStreams,
+    InputAck,
+    Load,
+    Stop,
+    Stopped,
+    StreamInput,
+    TopicInput,
+    ValueWarning,
+)
+from edge_agent.functions.loader import FunctionModule
+from edge_agent.functions.rows.value_types import TypeCounter
+from edge_agent.functions.tracebacks import TracebackFilter
+from edge_agent.functions.user_errors import format_user_error, locate_error, locate_function
+from edgewater.errors import RejectError
+from edgewater.protocol import call_messages
+from edgewater.protocol.batch_to_rows import decode_rows
+from edgewater.system.clock import Clock
+from edgewater.text.plurals import count_of
+
+from .batch_outbox import BatchOutbox
+from .call_location import locate_coroutine, locate_thread
+from .invocation import FunctionInvoker
+from .long_calls import LONG_CALL_S, LongCallWatcher
+
+__all__ = ["INPUTS_IN_FLIGHT_MAX", "REPORT_INTERVAL_S", "FunctionRunner"]
+
+INPUTS_IN_FLIGHT_MAX = 16
+REPORT_INTERVAL_S = 1.0
+_LAST_YIELD_S = 0.5
+"""After Stop, how long a `@continuous` function has to reach a `yield`, at which it can be closed in order."""
+_KILL_WAIT_S = 60.0
+
+
+class FunctionRunner:
+    """Calls one function according to its trigger until the agent sends Stop."""
+
+    def __init__(self, channel: AgentChannel, load: Load, program: FunctionModule, clock: Clock) -> None:
+        self.name, declared = program.get_function(load.name)
+        self._path = load.path
+        self._call = declared.call
+        self._invoker = FunctionInvoker(
+            self.name,
+            declared,
+            clock,
+            batch_rows=load.batch_rows,
+            flush_interval_s=load.flush_interval_s,
+            device=load.device,
+        )
+        self._once = load.once
+        if load.once:
+            self._invoker.suspend_timer()
+
+        self._channel = channel
+        self._clock = clock
+        self._main_thread = _thread.get_ident()
+        self._inputs: deque[TopicInput | StreamInput | call_messages.Call] = deque()
+        self._outbox = BatchOutbox(channel, clock)
+        self._immediate_streams: frozenset[str] = frozenset()
+        """The streams that the agent has last named. The invoker adopts them between calls."""
+
+        # Each module that a forked process uses costs it copied pages, so what it may never need is created late.
+        self._type_counter: TypeCounter | None = None
+        if load.deployed:
+            self._type_counter = TypeCounter()
+            self._invoker.value_warnings.seen_types = set()
+        self._calls_with_left_out = 0
+        self._value_problem = ""
+        self._stopping = False
+        self._stop_received_s = float("inf")
+        self._failed = 0
+        self._failing = declared.declaration.continuous  # An earlier process's error stands until the first `yield`.
+        self._tracebacks: TracebackFilter | None = None
+        self._failure_reported_s = float("-inf")
+        self._report_at_s = clock.monotonic_s() + REPORT_INTERVAL_S
+
+        self._watcher = LongCallWatcher(
+            clock,
+            needs_housekeeping=self._needs_housekeeping,
+            housekeeping=self._do_housekeeping,
+            report_location=lambda: self._channel.send(CallLocation(self._locate_call())),
+            timeout_s=declared.declaration.timeout_s,
+            on_timeout=self._report_timeout,
+        )
+
+    @property
+    def _location(self) -> str:
+        return locate_function(self._path, self._call)
+
+    def run(self) -> None:
+        """Run until Stop, then send the buffered rows. Raise EOFError or OSError if the agent is gone."""
+        self._invoker.around_call = self._watcher
+        try:
+            self._run_until_stop()
+            for item in list(self._inputs):
+                if isinstance(item, call_messages.Call):
+                    self._handle_gateway_call(item)
+        finally:
+            self._watcher.close()
+
+        self._send_everything()
+        if not self._stopping:
+            os._exit(1)  # The continuous function has ended. Its threads must not delay the restart.
+        self._channel.send(Stopped())
+        self._invoker.close()
+
+    def _run_until_stop(self) -> None:
+        invoker = self._invoker
+        while not (self._stopping or invoker.has_ended):
+            now_s = self._clock.monotonic_s()
+            timeout_s = 0.0 if self._inputs else min(invoker.due_s, self._report_at_s) - now_s
+            self._receive(timeout_s)
+            self._adopt_immediate_streams()
+
+            now_s = self._clock.monotonic_s()
+            if now_s >= invoker.next_call_s and not self._stopping:
+                self.call_on_timer()
+                invoker.schedule_next_call()
+
+            if self._inputs and not self._stopping:
+                item = self._inputs.popleft()
+                if isinstance(item, call_messages.Call):
+                    self._handle_gateway_call(item)
+                else:
+                    self.call_with_input(item)
+                if self._clock.monotonic_s() - now_s >= LONG_CALL_S:
+                    self._receive_pending()  # A Stop must not wait behind more messages that take this long.
+
+            self._send_copies_if_due()
+            if now_s >= invoker.flush_at_s:
+                self.flush()
+            self._outbox.send_due()
+            self._report_counters_if_due()  # The agent takes a long silence for a call that hangs.
+
+    def _receive_pending(self) -> None:
+        while self._receive(0.0):
+            pass
+
+    # -- during a long call, in the watcher's thread ---------------------------------------------------------------
+
+    def _needs_housekeeping(self) -> bool:
+        invoker = self._invoker
+        has_rows = invoker.buffered_rows or self._outbox.held_rows or invoker.copy_at_s < float("inf")
+        return bool(has_rows) or invoker.declaration.continuous
+
+    def _do_housekeeping(self) -> None:
+        self._receive_pending()
+        self._adopt_immediate_streams()
+        self._send_copies_if_due()
+        if self._stopping or self._clock.monotonic_s() >= self._invoker.flush_at_s:
+            self.flush()
+        self._outbox.send_due()
+        if not self._invoker.declaration.continuous:
+            return
+
+        self._report_counters_if_due()
+        if self._clock.monotonic_s() >= self._stop_received_s + _LAST_YIELD_S and self._watcher.is_in_call:
+            self._send_everything()
+            self._channel.send(Stopped())
+            os._exit(0)  # The function may wait forever, and a signal would break into its driver.
+
+    def _locate_call(self) -> str:
+        return locate_thread(self._main_thread, self._path) or locate_coroutine(self._invoker.awaited, self._path)
+
+    def _report_timeout(self) -> None:
+        place = self._locate_call()
+        self._send_copies()
+        self.flush()  # At a full spool this waits, unless an immediate reader needs the restart.
+        if not self._watcher.is_in_call:
+            return  # The call has returned while the earlier rows waited for the spool.
+
+        self._failed += 1
+        self._failing = True
+        self._report_counters(has_timed_out=True)
+        self._channel.send(CallTimeout(place))
+        while True:
+            time.sleep(_KILL_WAIT_S)  # The agent kills the process group. Until then no other call may start.
+
+    # -- calls -----------------------------------------------------------------------------------------------------
+
+    def call_on_timer(self) -> None:
+        """Make one timer call. A failure is reported to the agent and does not end this process."""
+        if self._once:
+            self._invoker.suspend_timer()
+        self._invoke(self._invoker.call_on_timer)
+        if self._once:
+            self._send_everything()
+
+    def call_with_input(self, item: TopicInput | StreamInput) -> None:
+        """Call the function with a message or rows.
+
+        A failure is reported to the agent and does not end this process.
+        """
+        self._invoke(lambda: self._invoker.call_with_input(item))
+        if self._once:
+            self._send_everything()
+        self._channel.send(InputAck())
+
+    def _handle_gateway_call(self, call: call_messages.Call) -> None:
+        """Run a gateway call.
+
+        Its rows are returned as the reply, and also sent in separate batches with its trace id.
+        """
+        self.flush()  # The rows of earlier calls must not become part of the reply.
+        if expired_reply := call_messages.reply_if_expired(call):
+            self._channel.send(expired_reply)
+            return
+
+        invoker = self._invoker
+        left_out = invoker.value_warnings.dropped_count
+        # As in WSGI, the path holds its bytes as Latin-1 characters.
+        path = call.path[1:].encode("latin-1", "replace").decode(errors="replace")
+        topic = path or invoker.declaration.topic
+        try:
+            if invoker.declaration.topic:
+                full_batches = invoker.call_with_input(TopicInput(topic, call.body, self._clock.time_us()))
+            else:
+                full_batches = invoker.call_on_timer()
+            batches = [
+                FunctionBatch(batch.stream, batch.rows, batch.body, bytes.fromhex(call.id))
+                for batch in (*full_batches, *invoker.flush())
+            ]
+        except BaseException as error:  # noqa: BLE001 - user code may raise anything, including SystemExit
+            self._report_failure(error)
+            reason = f"{self.name} raised {type(error).__name__}; see the device's log for details"
+            self._channel.send(call_messages.error_reply(call.id, "done", 500, reason))
+            return
+
+        self._failing = False
+        self._send_copies()
+        self._send_batches(iter(batches))
+        self._account_for_values(left_out)
+
+        reply = call_messages.json_reply(call.id, _decode_for_json(batches))
+        self._channel.send(call_messages.enforce_reply_limits(reply))
+
+    def flush(self) -> None:
+        """Send the buffered rows to the agent."""
+        self._send_batches(self._invoker.flush())
+
+    def _invoke(self, call: Callable[[], Iterator[FunctionBatch]]) -> None:
+        left_out = self._invoker.value_warnings.dropped_count
+        try:
+            batches = call()
+        except BaseException as error:  # noqa: BLE001 - user code may raise anything, including SystemExit
+            self._report_failure(error)
+            return
+        self._failing = False
+        self._send_copies_if_due()
+        self._send_batches(batches)
+        self._account_for_values(left_out)
+
+    def _adopt_immediate_streams(self) -> None:
+        if self._immediate_streams != self._invoker.immediate_streams:
+            streams = self._immediate_streams
+            # The buffered rows have no copy, so a new reader gets them from their batch.
+            self._send_copies()
+            self.flush()
+            self._invoker.set_immediate_streams(streams)
+            self._watcher.is_urgent = bool(streams)
+
+    def _send_copies_if_due(self) -> None:
+        if self._clock.monotonic_s() >= self._invoker.copy_at_s:
+            self._send_copies()
+
+    def _send_copies(self) -> None:
+        for copy in self._invoker.pop_copies():
+            self._channel.send(copy)
+
+    def _send_batches(self, batches: Iterator[FunctionBatch]) -> None:
+        try:
+            for batch in batches:
+                is_copied = batch.stream in self._invoker.immediate_streams
+                self._outbox.add(FunctionBatch(batch.stream, batch.rows, batch.body, batch.trace, is_copied))
+        except RejectError as error:
+            self._report_failure(error)
+        self._wait_for_outbox()
+
+    def _send_everything(self) -> None:
+        self._send_copies()
+        self.flush()
+        self._report_counters()
+
+    def _wait_for_outbox(self) -> None:
+        """Wait until the batches are sent. A function that must keep running holds or drops them instead."""
+        outbox = self._outbox
+        outbox.send_due()
+        while outbox.held_rows:
+            if self._must_keep_running and not self._stopping:
+                outbox.drop_excess_if_spool_is_full()
+                if not outbox.is_full:
+                    return
+            self._receive(REPORT_INTERVAL_S)
+            outbox.send_due()
+            if outbox.held_rows:
+                self._report_counters()
+
+    @property
+    def _must_keep_running(self) -> bool:
+        return bool(self._immediate_streams) or self._invoker.declaration.immediate
+
+    def _receive(self, timeout_s: float) -> bool:
+        message = self._channel.receive(timeout_s)
+        if isinstance(message, BatchAck):
+            self._outbox.record_ack()
+            if message.refused:
+                self._report_failure(RejectError(message.refused))
+        elif isinstance(message, (TopicInput, StreamInput, call_messages.Call)):
+            self._inputs.append(message)
+        elif isinstance(message, ImmediateStreams):
+            self._immediate_streams = message.streams
+        elif isinstance(message, FlushInterval):
+            self._invoker.set_flush_interval(message.interval_s)
+        elif isinstance(message, CallOnce):
+            self._invoker.next_call_s = self._clock.monotonic_s()
+        elif isinstance(message, Stop):
+            self._stopping = True
+            self._stop_received_s = self._clock.monotonic_s()
+        return message is not None
+
+    def _account_for_values(self, left_out_before: int) -> None:
+        value_warnings = self._invoker.value_warnings
+        if self._type_counter is not None and value_warnings.seen_types:
+            self._type_counter.record_call(value_warnings.seen_types)
+            value_warnings.seen_types.clear()
+
+        self._value_problem = value_warnings.lasting_problem[:TEXT_CHARACTERS_MAX]
+        if value_warnings.dropped_count > left_out_before:
+            self._calls_with_left_out += 1
+            values = count_of(value_warnings.dropped_count, "value")
+            problem = f"{values} left out; the last: {value_warnings.last_reason}"
+            self._value_problem = problem[:TEXT_CHARACTERS_MAX]
+
+        for text in value_warnings.pop_pending():
+            self._channel.send(ValueWarning(text[:TEXT_CHARACTERS_MAX], self._location))
+
+    def _report_failure(self, error: BaseException) -> None:
+        self._failed += 1
+        self._failing = True
+        now_s = self._clock.monotonic_s()
+        self._tracebacks = self._tracebacks or TracebackFilter(self._path)
+        traceback = self._tracebacks.format_if_new(error)
+        if traceback or now_s - self._failure_reported_s >= REPORT_INTERVAL_S or self._invoker.has_ended:
+            self._failure_reported_s = now_s
+            place = locate_error(error, self._path, self._location)
+            self._channel.send(
+                FunctionFailure(loading=False, text=format_user_error(error), place=place, traceback=traceback)
+            )
+
+    def _report_counters_if_due(self) -> None:
+        if self._clock.monotonic_s() >= self._report_at_s:
+            self._report_counters()
+
+    def _report_counters(self, *, has_timed_out: bool = False) -> None:
+        invoker = self._invoker
+        outbox = self._outbox
+        buffered = outbox.held_rows + invoker.buffered_rows
+        trouble = self._value_problem
+        if outbox.lost_rows and outbox.held_rows:
+            trouble = (
+                f"the spool is full, and the function keeps running for an immediate reader: "
+                f"{count_of(outbox.lost_rows, 'row')} lost"
+            )
+
+        calls = invoker.calls
+        missed = invoker.missed_by_now
+        if has_timed_out:
+            # A timeout is one failed call. The calls that it has delayed must not count against a revision again.
+            missed = invoker.missed
+            calls += invoker.declaration.continuous  # A generator's call is otherwise counted at its `yield`.
+
+        self._report_at_s = self._clock.monotonic_s() + REPORT_INTERVAL_S
+        self._channel.send(
+            CounterReport(
+                calls,
+                self._failed,
+                missed,
+                self._failing,
+                held=buffered if outbox.held_rows else 0,
+                left_out=invoker.value_warnings.dropped_count,
+                trouble=trouble,
+                buffered=buffered,
+                calls_with_rows=invoker.calls_with_rows,
+                rows=invoker.rows,
+                hint="; ".join(invoker.value_warnings.hints.values()),
+                lost=outbox.lost_rows,
+                calls_with_left_out=self._calls_with_left_out,
+                left_out_reason=invoker.value_warnings.last_reason[:TEXT_CHARACTERS_MAX],
+                new_types={} if self._type_counter is None else self._type_counter.pop_counts(),
+            )
+        )
+
+
+def _decode_for_json(batches: list[FunctionBatch]) -> list[dict[str, object]]:
+    """Return the rows of the batches, with lists in place of arrays."""
+    rows: list[dict[str, object]] = []
+    for batch in batches:
+        rows += decode_rows(batch.body, batch.rows)
+
+    for row in rows:
+        for name, value in row.items():
+            if isinstance(value, array):
+                row[name] = value.tolist()
+    return rows

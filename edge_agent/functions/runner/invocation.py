@@ -1,0 +1,264 @@
+"""Call a function on a timer or with an input, and turn its return values into batches.
+
+A function's process (`child_main.py`) and the test kit (`edge_agent/testing.py`) share this code, so that tests behave
+like a device. A failed call loses only that call's rows, and an invalid value loses only that value. A coroutine is run
+to completion on an event loop that is kept for the function.
+
+For a `@continuous` generator, a call is the run from one `yield` to the next, and the next call is always due.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import types
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from edge_agent.functions.api import CALL_ROWS_MAX, Message
+from edge_agent.functions.ipc_messages import FunctionBatch, RowsCopy, StreamInput, TopicInput
+from edge_agent.functions.loader import DeclaredFunction
+from edge_agent.functions.rows.function_collector import FunctionCollector
+from edge_agent.functions.rows.value_warnings import ValueWarnings
+from edgewater.errors import RejectError, quote_value
+from edgewater.protocol.batch_to_rows import decode_rows
+from edgewater.system.clock import Clock
+
+if TYPE_CHECKING:
+    import asyncio
+
+__all__ = ["FunctionInvoker"]
+
+COPY_INTERVAL_S = 0.02
+_NEVER_S = float("inf")
+_ENDED = object()
+
+
+def _is_single_reading(value: object) -> bool:
+    """Return True for `(name, value)` and `(ts, name, value)`."""
+    return type(value) is tuple and len(value) in (2, 3) and isinstance(value[-2], str)
+
+
+class FunctionInvoker:
+    """Calls one function and buffers its rows. Callers must exhaust each iterator of batches that it returns."""
+
+    def __init__(
+        self,
+        name: str,
+        declared: DeclaredFunction,
+        clock: Clock,
+        *,
+        batch_rows: int,
+        flush_interval_s: float,
+        device: str = "",
+    ) -> None:
+        self.name = name
+        self.declaration = declared.declaration
+        self.calls = 0
+        self.calls_with_rows = 0
+        self.rows = 0
+        self.missed = 0
+
+        self._call: Callable[..., Any] = declared.call
+        self._clock = clock
+        self._create_collector = partial(FunctionCollector, name, self.declaration.stream, batch_rows, device)
+        self._collector = self._create_collector()
+
+        self.immediate_streams: frozenset[str] = frozenset()
+        self._copy_collector: FunctionCollector | None = None
+        self._full_copies: list[FunctionBatch] = []
+        self._copied_s = -_NEVER_S
+        self.copy_at_s = _NEVER_S
+
+        self._generator: Iterator[object] | AsyncIterator[object] | None = None
+        self.has_ended = False
+        """Whether a continuous function has returned or raised."""
+        self._flush_interval_s = flush_interval_s
+        self._loop: asyncio.Runner | None = None
+        self.around_call: contextlib.AbstractContextManager[None] = contextlib.nullcontext()
+        """Entered while user code runs. During that time another thread may call `flush`."""
+        self.awaited: object = None
+        """The coroutine or async generator of the latest call. While it waits, it is on no thread's stack."""
+
+        self.flush_at_s = _NEVER_S
+        is_due = self.declaration.interval_s or self.declaration.continuous
+        self.next_call_s = clock.monotonic_s() if is_due else _NEVER_S
+
+    @property
+    def due_s(self) -> float:
+        """The monotonic time at which the next timer call, flush or copy is due."""
+        return min(self.next_call_s, self.flush_at_s, self.copy_at_s)
+
+    @property
+    def value_warnings(self) -> ValueWarnings:
+        """The warnings about the values that the function has returned."""
+        return self._collector.notes
+
+    @property
+    def buffered_rows(self) -> int:
+        return self._collector.rows
+
+    @property
+    def missed_by_now(self) -> int:
+        """The number of skipped timer calls, including those that the call in progress is delaying."""
+        return self.missed + self._count_overdue_calls()
+
+    def _count_overdue_calls(self) -> int:
+        interval_s = self.declaration.interval_s
+        if not interval_s:
+            return 0
+        overdue_s = max(0.0, self._clock.monotonic_s() - self.next_call_s)
+        return int(overdue_s / interval_s)
+
+    def call_on_timer(self) -> Iterator[FunctionBatch]:
+        """Make one timer call. The function's exceptions propagate, and an invalid result raises RejectError."""
+        if self.declaration.continuous:
+            return self._resume_and_collect()
+        return self._call_and_collect(self._call)
+
+    def suspend_timer(self) -> None:
+        """Make no timer call due until `next_call_s` is set again."""
+        self.next_call_s = _NEVER_S
+
+    def set_flush_interval(self, interval_s: float) -> None:
+        """Change the time for which rows wait. A shorter one applies to the buffered rows too."""
+        self._flush_interval_s = interval_s
+        if self.flush_at_s != _NEVER_S:
+            self.flush_at_s = min(self.flush_at_s, self._clock.monotonic_s() + interval_s)
+
+    def schedule_next_call(self) -> None:
+        """Schedule the next timer call, skipping and counting the intervals that have passed completely."""
+        skipped = self._count_overdue_calls()
+        self.missed += skipped
+        self.next_call_s += (skipped + 1) * self.declaration.interval_s
+
+    def call_with_input(self, item: TopicInput | StreamInput) -> Iterator[FunctionBatch]:
+        """Call the function with a message or with another function's rows. Errors are as for `call_on_timer()`."""
+        if isinstance(item, TopicInput):
+            return self._call_and_collect(self._call, Message(item.topic, item.payload, item.time_us, item.retained))
+        return self._call_and_collect(self._call, decode_rows(item.body, item.rows))
+
+    def _call_and_collect(self, call: Callable[..., Any], *arguments: object) -> Iterator[FunctionBatch]:
+        self.calls += 1
+        started_us = self._clock.time_us()
+        with self.around_call:
+            result = call(*arguments)
+            if isinstance(result, (types.CoroutineType, Awaitable, AsyncIterator)):
+                result = self._run_async(result, result)
+            if isinstance(result, Iterator):
+                # A generator's body is user code too. One row over the limit lets the collector reject the call.
+                result = list(itertools.islice(result, CALL_ROWS_MAX + 1))
+        return self._collect(result, started_us)
+
+    def _resume_and_collect(self) -> Iterator[FunctionBatch]:
+        try:
+            with self.around_call:
+                result = self._resume_generator()
+            if result is _ENDED:
+                raise RejectError(f"{self.name} has ended, which a @continuous function must not do")
+        except BaseException:
+            self.has_ended = True
+            raise
+        finally:
+            self.calls += 1
+
+        if _is_single_reading(result):
+            result = [result]
+        # The function may have waited for hours, so its rows get the time of the `yield`.
+        return self._collect(result, self._clock.time_us())
+
+    def _resume_generator(self) -> object:
+        if self._generator is None:
+            generator = self._call()
+            if not isinstance(generator, (Iterator, AsyncIterator)):
+                raise RejectError(f"{self.name} returned {quote_value(generator)}; a @continuous function must yield")
+            self._generator = generator
+
+        if isinstance(self._generator, AsyncIterator):
+            result = self._run_async(anext(self._generator, _ENDED), self._generator)
+        else:
+            result = next(self._generator, _ENDED)
+
+        if isinstance(result, Iterator):
+            return list(itertools.islice(result, CALL_ROWS_MAX + 1))
+        return result
+
+    def _collect(self, result: object, ts_us: int) -> Iterator[FunctionBatch]:
+        buffered_before = self._collector.rows
+        batches = self._collector.add(result, ts_us)
+        if self._copy_collector is not None:
+            self._full_copies += self._copy_collector.add(result, ts_us)
+            if self._full_copies or self._copy_collector.rows:
+                self.copy_at_s = self._copied_s + COPY_INTERVAL_S
+        return self._yield_and_schedule_flush(batches, buffered_before)
+
+    def set_immediate_streams(self, streams: frozenset[str]) -> None:
+        """Copy the rows of these streams from now on. Call `pop_copies()` and `flush()` first."""
+        self.immediate_streams = streams
+        self._copy_collector = self._create_collector() if streams else None
+
+    def pop_copies(self) -> list[RowsCopy]:
+        """Return the rows for immediate readers that have been collected since the last call of this method."""
+        if self._copy_collector is None:
+            return []
+        batches = [*self._full_copies, *self._copy_collector.flush()]
+        self._full_copies = []
+        self._copied_s = self._clock.monotonic_s()
+        self.copy_at_s = _NEVER_S
+        return [
+            RowsCopy(batch.stream, batch.rows, batch.body)
+            for batch in batches
+            if batch.stream in self.immediate_streams
+        ]
+
+    def _yield_and_schedule_flush(
+        self, batches: Iterator[FunctionBatch], buffered_before: int
+    ) -> Iterator[FunctionBatch]:
+        batched_rows = 0
+        for batch in batches:
+            batched_rows += batch.rows
+            yield batch
+
+        new_rows = batched_rows + self._collector.rows - buffered_before
+        if new_rows:
+            self.rows += new_rows
+            self.calls_with_rows += 1
+
+        if not self._collector.rows:
+            self.flush_at_s = _NEVER_S
+        elif self.flush_at_s == _NEVER_S:
+            self.flush_at_s = self._clock.monotonic_s() + self._flush_interval_s
+
+    def _run_async(self, result: object, awaited: object) -> object:
+        # asyncio costs 2 MB, so it is imported only for async functions.
+        import asyncio
+
+        if self._loop is None:
+            self._loop = asyncio.Runner()
+
+        async def await_result() -> object:
+            if isinstance(result, AsyncIterator):
+                return [row async for row in result]
+            assert isinstance(result, Awaitable), "the caller has checked the type"
+            return await result
+
+        self.awaited = awaited
+        return self._loop.run(await_result())
+
+    def flush(self) -> Iterator[FunctionBatch]:
+        """Yield the buffered rows as one batch per stream."""
+        self.flush_at_s = _NEVER_S
+        yield from self._collector.flush()
+
+    def close(self) -> None:
+        """Close a continuous function's generator, which runs its `finally` blocks, and the event loop."""
+        generator, self._generator = self._generator, None
+        if isinstance(generator, types.GeneratorType):
+            generator.close()
+        elif isinstance(generator, types.AsyncGeneratorType):
+            self._run_async(generator.aclose(), generator)
+
+        if self._loop is not None:
+            self._loop.close()
+            self._loop = None

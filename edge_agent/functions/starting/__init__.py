@@ -1,0 +1,1 @@
+"""Start a function's process, through the fork server or as a new interpreter."""

@@ -1,0 +1,1 @@
+"""Serve a WSGI app, such as an unmodified Flask file, as a function."""

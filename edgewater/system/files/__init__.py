@@ -1,0 +1,1 @@
+"""Write, copy, lock and watch files safely."""

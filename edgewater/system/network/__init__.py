@@ -1,0 +1,1 @@
+"""Listening sockets, proxies' addresses and the MQTT client."""

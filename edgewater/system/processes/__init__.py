@@ -1,0 +1,1 @@
+"""A process and its surroundings: memory, threads, signals, its user and its container."""

@@ -1,0 +1,1 @@
+"""The files through which Edgewater's commands and services tell each other something on one machine."""

@@ -1,0 +1,362 @@
+"""Decide when pending notifications are sent and retried.
+
+Each destination (a mail address, URL, topic or file) has its own queue, retries and rate limit. Each attempt runs in
+its own thread, so a destination that hangs does not delay the others.
+
+Programs receive each message separately and in order. People (mail and chat) receive combined messages. Notifications
+that arrive within BATCH_DELAY_S, during quiet hours, or after the hourly limit is reached go into the next message.
+Those that are obsolete by then are left out.
+
+Guarantees: delivery is at least once, and each message has an id. A message that fails or is refused is retried with
+backoff, and is listed in `problems` meanwhile. A refused message delays only the later messages of its own alarm. The
+messages of an open alarm are never abandoned; those of a closed one are after the receiver's `keep` time.
+
+Limits: BATCH_MESSAGES_MAX messages per destination and attempt.
+"""
+
+from __future__ import annotations
+
+import functools
+import logging
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+
+from edgewater.system.backoff import Backoff
+from edgewater.system.clock import Clock
+from edgewater_server.alarms.definition.config_types import Receiver
+from edgewater_server.alarms.receivers import Transport, deliver
+from edgewater_server.alarms.receivers.failures import RetryLaterError, describe_delivery_error
+from edgewater_server.alarms.receivers.payloads import format_topic
+from edgewater_server.alarms.tracker import AlarmTracker
+
+from .destinations import Destination
+from .notification import Notification, Outcome
+from .outbox import NotificationOutbox
+
+__all__ = ["BACKOFF_RANGE_S", "DeliveryAttempt", "NotificationSender", "run_in_thread"]
+
+_log = logging.getLogger("edgewater.alarms")
+
+BATCH_DELAY_S = 10.0
+BATCH_MESSAGES_MAX = 1000
+_STALLED_AFTER_S = 60.0
+BACKOFF_RANGE_S = (1.0, 300.0)
+_HOUR_S = 3600.0
+
+
+class DeliveryAttempt:
+    """An attempt to send `messages` to one destination. `receiver` has its settings, with its address in `places`."""
+
+    def __init__(self, receiver: Receiver, messages: list[Notification], clock: Clock) -> None:
+        self.receiver = receiver
+        self.messages = messages
+        self.outcomes: deque[tuple[Notification, Outcome]] = deque()
+        self.error: BaseException | None = None
+        self.is_any_accepted = False
+        self.finished = threading.Event()
+        self.last_progress_s = clock.monotonic_s()
+        self._clock = clock
+
+    def run(self, transport: Transport = deliver) -> None:
+        """Send the messages, and block until that has succeeded or failed. Any thread may call this, once."""
+        try:
+            for message, outcome in zip(self.messages, transport(self.receiver, self.messages), strict=True):
+                self.is_any_accepted |= not outcome.is_refusal
+                self.outcomes.append((message, outcome))
+                self.last_progress_s = self._clock.monotonic_s()
+        except BaseException as error:  # noqa: BLE001 - any error of a client library is a failed delivery
+            self.error = error
+        self.finished.set()
+
+
+def run_in_thread(attempt: DeliveryAttempt) -> None:
+    threading.Thread(target=attempt.run, name=f"to-{attempt.receiver.name}", daemon=True).start()
+
+
+@dataclass(slots=True)
+class _Retry:
+    """The consecutive failures of a destination, or the refusals of a message."""
+
+    since_s: float
+    reason: str = ""
+    count: int = 0
+    due_s: float = float("-inf")
+
+    def postpone(self, now_s: float, at_least_s: float = 0.0) -> None:
+        self.count += 1
+        self.due_s = now_s + max(Backoff(*BACKOFF_RANGE_S).after_s(self.count), at_least_s)
+
+
+@dataclass(slots=True)
+class _Queue:
+    """The delivery state of one destination."""
+
+    settings: Receiver | None = None
+    attempt: DeliveryAttempt | None = None
+    failure: _Retry | None = None
+    refusals: dict[str, _Retry] = field(default_factory=dict)
+    """The refused messages, by id."""
+    sent_s: dict[bool, deque[float]] = field(default_factory=lambda: {False: deque(), True: deque()})
+    """The send times, keyed by whether the message was critical. Minor alarms cannot use up the critical allowance."""
+
+    def apply_settings(self, settings: Receiver) -> None:
+        """Retry at once after an edit of the settings, which may have been the remedy."""
+        if settings != self.settings:
+            for retry in filter(None, (self.failure, *self.refusals.values())):
+                retry.due_s = float("-inf")
+        self.settings = settings
+
+    def is_below_rate_limit(self, per_hour: int, now_s: float, *, critical: bool) -> bool:
+        sent_s = self.sent_s[critical]
+        while sent_s and sent_s[0] < now_s - _HOUR_S:
+            sent_s.popleft()
+        return not per_hour or len(sent_s) < per_hour
+
+    def get_problem(self) -> _Retry | None:
+        return self.failure or min(self.refusals.values(), key=lambda retry: retry.since_s, default=None)
+
+
+class NotificationSender:
+    """Starts delivery attempts and collects their outcomes. It is not thread-safe.
+
+    `problems` maps each receiver with a failing destination to the time of the first failure and the latest reasons.
+    `start` must get an attempt's `run()` called. A simulation can do that at once, later or never, with any transport.
+    """
+
+    def __init__(self, clock: Clock, start: Callable[[DeliveryAttempt], None] = run_in_thread) -> None:
+        self._clock = clock
+        self._start = start
+        self._queues: dict[Destination, _Queue] = {}
+        self._made_s: dict[str, float] = {}
+        """When each waiting alarm message was made, by id. This outlasts a reload of the outbox."""
+        self.problems: dict[str, tuple[datetime, str]] = {}
+
+    def has_unblocked_messages(self, outbox: NotificationOutbox) -> bool:
+        """Return True if an alarm's message was waiting for an attempt that has ended since `collect_outcomes()`."""
+        for destination, queue in self._queues.items():
+            if queue.attempt is not None and queue.attempt.finished.is_set():
+                attempted = {message.id for message in queue.attempt.messages}
+                if any(item.number and item.id not in attempted for item in outbox.waiting[destination].values()):
+                    return True
+        return False
+
+    def wait(self, timeout_s: float) -> None:
+        """Wait for the running attempts to finish, for at most `timeout_s` in total."""
+        until_s = time.monotonic() + timeout_s  # Threads take real time, whatever the injected clock says.
+        for queue in self._queues.values():
+            if queue.attempt is not None:
+                queue.attempt.finished.wait(max(0.0, until_s - time.monotonic()))
+
+    def collect_outcomes(self, outbox: NotificationOutbox, now: datetime) -> None:
+        """Record the outcomes of the attempts in the outbox, schedule retries, and update `problems`."""
+        for destination in {**self._queues, **outbox.waiting}:
+            queue = self._get_queue(destination, outbox)
+            if queue.attempt is not None:
+                self._collect_attempt(destination, queue, queue.attempt, outbox, now)
+            waiting = outbox.waiting[destination]
+            if queue.attempt is None and not outbox.book.is_current(destination):
+                outbox.reroute(destination, now)
+                if not waiting:
+                    del self._queues[destination], outbox.waiting[destination]
+            elif not waiting and queue.attempt is None and queue.settings != outbox.book[destination]:
+                queue.failure = None  # The edit may have been the remedy, and no message is left to show that.
+            queue.refusals = {key: retry for key, retry in queue.refusals.items() if key in waiting}
+        self._update_problems(outbox, now)
+
+    def _update_problems(self, outbox: NotificationOutbox, now: datetime) -> None:
+        self.problems = {}
+        for destination, queue in self._queues.items():
+            if (problem := queue.get_problem()) is None:
+                continue
+            since = now - timedelta(seconds=self._clock.monotonic_s() - problem.since_s)
+            reason = ": ".join(filter(None, (outbox.book.describe(destination), problem.reason)))
+            if (other := self.problems.get(destination.receiver)) is not None:
+                since = min(since, other[0])
+                reason = f"{other[1]}; {reason}"
+            self.problems[destination.receiver] = since, reason
+
+    def _to_monotonic(self, at: datetime, outbox: NotificationOutbox) -> float:
+        """Convert a stored time. Durations are measured from the result, so that setting the clock has no effect."""
+        return self._clock.monotonic_s() - outbox.timeline.get_age_s(at)
+
+    def _get_queue(self, destination: Destination, outbox: NotificationOutbox) -> _Queue:
+        if destination not in self._queues:
+            # A destination that was failing before a restart still is, until an attempt shows otherwise.
+            failures = (
+                _Retry(self._to_monotonic(message.failed_at, outbox), message.failure)
+                for message in outbox.waiting[destination].values()
+                if message.failed_at
+            )
+            self._queues[destination] = _Queue(failure=next(failures, None))
+        return self._queues[destination]
+
+    def _collect_attempt(
+        self,
+        destination: Destination,
+        queue: _Queue,
+        attempt: DeliveryAttempt,
+        outbox: NotificationOutbox,
+        now: datetime,
+    ) -> None:
+        now_s = self._clock.monotonic_s()
+        is_finished = attempt.finished.is_set()
+        while attempt.outcomes:
+            message, outcome = attempt.outcomes.popleft()
+            queue.failure = None
+            if outcome.is_refusal and message.through is None:
+                refusal = queue.refusals.setdefault(
+                    message.id, _Retry(self._to_monotonic(message.failed_at or now, outbox))
+                )
+                refusal.postpone(now_s)
+                _set_reason(destination, refusal, outcome.answer)
+                outbox.record_failure(message, outcome.answer, now)
+            else:
+                outbox.record_outcome(message, outcome.answer, now)
+        if is_finished:
+            queue.attempt = None
+            if attempt.is_any_accepted and attempt.error is None:
+                queue.sent_s[
+                    attempt.receiver.is_person and any(message.is_critical for message in attempt.messages)
+                ].append(now_s)
+        error = attempt.error if is_finished else None
+        if error is not None or (not is_finished and now_s > attempt.last_progress_s + _STALLED_AFTER_S):
+            failure = queue.failure = queue.failure or _Retry(now_s)
+            _set_reason(destination, failure, "no response" if error is None else describe_delivery_error(error))
+            for message in attempt.messages:
+                outbox.record_failure(message, failure.reason, now)
+            if error is not None:
+                failure.postpone(now_s, min(error.after_s, _HOUR_S) if isinstance(error, RetryLaterError) else 0.0)
+
+    def send_due(self, outbox: NotificationOutbox, tracker: AlarmTracker, now: datetime) -> None:
+        """Start an attempt for each idle destination that has messages due."""
+        book = outbox.book
+        list_lit_topics = functools.cache(lambda: _list_lit_topics(outbox, tracker))
+        self._made_s = {
+            message.id: self._made_s.get(message.id, self._to_monotonic(message.made_at, outbox))
+            for waiting in outbox.waiting.values()
+            for message in waiting.values()
+            if message.through is None
+        }
+        now_s = self._clock.monotonic_s()
+        pending = [destination for destination, waiting in outbox.waiting.items() if waiting]
+        # Messages that are about to be moved, after a receiver was renamed, must not be overtaken.
+        blocked = {key for old in pending if book.resolve(old) != [old] for key in (old, *book.resolve(old))}
+        for destination in pending:
+            queue = self._get_queue(destination, outbox)
+            if destination in blocked or queue.attempt is not None:
+                continue
+            receiver = book[destination]
+            waiting = outbox.waiting[destination]
+            queue.apply_settings(receiver)
+            if queue.failure is not None and now_s < queue.failure.due_s:
+                continue
+            # Alarms go before exported rows, because there may be many rows.
+            messages = sorted(waiting.values(), key=lambda message: (message.through is not None, message.position))
+            due = _select_due(receiver, queue, messages, tracker, now, now_s)
+            if receiver.is_person and due and now_s - self._made_s[due[0].id] < BATCH_DELAY_S:
+                continue
+            old_ids = {message.id for message in due if now_s - self._made_s.get(message.id, now_s) > receiver.keep_s}
+            is_removed = not book.is_current(destination)
+            for message, reason in _find_obsolete(
+                receiver, queue, due, list_lit_topics, old_ids, is_removed=is_removed
+            ):
+                outbox.record_outcome(message, reason, now)
+            if due := _hold_back_refused(receiver, queue, [message for message in due if message.id in waiting], now_s):
+                queue.attempt = DeliveryAttempt(receiver, due[:BATCH_MESSAGES_MAX], self._clock)
+                for message in queue.attempt.messages:
+                    message.is_untried = False
+                self._start(queue.attempt)
+
+
+def _set_reason(destination: Destination, retry: _Retry, reason: str) -> None:
+    if reason != retry.reason:
+        _log.warning("[to.%s]: %s: %s", *destination, reason)
+    retry.reason = reason
+
+
+def _select_due(
+    receiver: Receiver, queue: _Queue, waiting: list[Notification], tracker: AlarmTracker, now: datetime, now_s: float
+) -> list[Notification]:
+    """Return the messages that may be sent now, given rate limits, quiet hours and mutes."""
+    has_allowance = {
+        critical: queue.is_below_rate_limit(receiver.per_hour, now_s, critical=critical) for critical in (True, False)
+    }
+    if not receiver.is_person:
+        return waiting if has_allowance[False] else []
+    is_quiet = receiver.quiet is not None and now in receiver.quiet
+    return [
+        message
+        for message in waiting
+        if has_allowance[message.is_critical]
+        and (message.is_critical or not is_quiet)
+        and tracker.muted.get(message.key, now) <= now
+    ]
+
+
+def _find_obsolete(
+    receiver: Receiver,
+    queue: _Queue,
+    due: list[Notification],
+    list_lit_topics: Callable[[], set[tuple[str, str]]],
+    old_ids: set[str],
+    *,
+    is_removed: bool,
+) -> list[tuple[Notification, str]]:
+    """Return the messages that no longer need to be sent, each with the reason. `old_ids` are older than `keep`."""
+    obsolete = []
+    alarms = [message for message in due if message.through is None]
+    starts = {message.number: message for message in alarms if message.number and message.fields["event"] == "raised"}
+    ends = {message.number: message for message in alarms if message.number and message.is_end}
+    # A failure from before a restart does not count, because the destination may work again.
+    failure = queue.failure if queue.failure is not None and queue.failure.count else None
+    for message in alarms:
+        start, end = starts.get(message.number), ends.get(message.number)
+        refusal = queue.refusals.get(message.id)
+        problem = refusal or failure or (start and queue.refusals.get(start.id))
+        # The end is still owed to a destination that has had the start, and to a lamp that another alarm switched on.
+        is_unheard = start is not None and start.id in old_ids and not (receiver.over and message.is_end)
+        if end is not None and problem and (is_unheard or ((refusal or is_removed) and end.id in old_ids)):
+            obsolete.append((message, f"dropped, over and too old: {problem.reason}"))
+        elif end is not None and refusal and message.fields["event"] == "confirmed":
+            obsolete.append((message, f"dropped, over: {refusal.reason}"))
+        elif receiver.is_person and start and start.is_untried and end and end.fields["event"] == "taken back":
+            obsolete.append((message, "taken back before it was sent"))
+        elif receiver.is_person and message is start and end is not None:
+            obsolete.append((message, "over before it was sent"))
+        elif receiver.over and message.is_end and _get_topic(receiver, message.fields) in list_lit_topics():
+            obsolete.append((message, "another alarm lasts"))
+    return obsolete
+
+
+def _hold_back_refused(receiver: Receiver, queue: _Queue, due: list[Notification], now_s: float) -> list[Notification]:
+    """Leave out the refused messages that are not due again, and those that could overtake an earlier one."""
+    fresh: list[Notification] = []
+    retried: list[Notification] = []
+    busy_numbers: set[str] = set()
+    for message in due:
+        refusal = queue.refusals.get(message.id)
+        if message.number in busy_numbers:
+            continue
+        if refusal is None:
+            fresh.append(message)
+        elif now_s >= refusal.due_s:
+            retried.append(message)
+        # These may refuse a start and accept its end, so they get one message of an alarm in each attempt.
+        if message.number and (refusal is not None or receiver.kind in ("http", "mqtt", "kafka")):
+            busy_numbers.add(message.number)
+    # A combined message is refused as a whole, so a text that was refused is not combined with new ones.
+    return (fresh or retried) if receiver.is_person else [*retried, *fresh]
+
+
+def _get_topic(receiver: Receiver, fields: dict[str, str]) -> tuple[str, str]:
+    return receiver.server, format_topic(receiver.places[0], fields)
+
+
+def _list_lit_topics(outbox: NotificationOutbox, tracker: AlarmTracker) -> set[tuple[str, str]]:
+    """Return the server and topic of each state (a warning lamp, for example) that an open alarm keeps switched on."""
+    routes = outbox.list_routes(tracker.open.values())
+    return {_get_topic(receiver, fields) for receiver, fields in routes if receiver.over}

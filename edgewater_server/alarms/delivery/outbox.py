@@ -1,0 +1,281 @@
+"""The outbox: alarm notifications and other messages that are waiting to be delivered, by destination.
+
+An alarm's first message goes to the current destinations of its receivers, and its later messages go to the same ones.
+If a destination is removed from the settings before it has heard of an alarm, the receiver's other destinations get the
+alarm instead. So a corrected address gets the alarms that the mistyped one missed.
+
+Guarantees: a notification is written to the table `edgewater_messages` in the same transaction as its alarm, before it
+is sent. It is marked as sent afterwards. After a crash in between, it is sent again with the same id.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field, replace
+from datetime import datetime, timedelta
+from typing import Any
+
+import pyarrow as pa
+
+from edgewater_server.alarms.definition.config_types import DeviceDetails, Receiver
+from edgewater_server.alarms.table import ALARMS, MESSAGES, MOVED, TIME, merged_column
+from edgewater_server.alarms.timeline import Timeline
+from edgewater_server.alarms.tracker import AlarmRecord
+from lake.devices.reading_settings import get_reading_setting
+from lake.internal_snapshot import InternalSnapshot
+
+from .destinations import Destination, DestinationBook
+from .notification import COUNTED, FIELDS, SENT, Notification
+
+__all__ = ["NotificationOutbox"]
+
+_SCHEMA = pa.schema(
+    [
+        *(merged_column(name, fold="key") for name in ("message", "receiver", "destination")),
+        *(
+            merged_column(name, TIME, fold)
+            for name, fold in (("changed_at", "max"), ("made_at", "min"), ("sent_at", "max"), ("failed_at", "min"))
+        ),
+        *map(merged_column, (*FIELDS, "answer", "failure")),
+        merged_column("position", pa.int64(), "min"),
+    ]
+)
+_WAITING = "(sent_at IS NULL OR answer = '')"
+"""A message that was moved away and back has `sent_at`, because a merged column cannot become null again."""
+_REGISTRY_FIELDS = ("name", "unit")
+"""The fields that an edit of the registry would change. They keep their first value, as they may be in an address."""
+
+
+@dataclass(slots=True)
+class _Route:
+    """What one destination has been told about one alarm."""
+
+    finished_ids: set[str] = field(default_factory=set)
+    is_reached: bool = False
+
+
+@dataclass(slots=True)
+class _AlarmRoutes:
+    """The destinations of one alarm, and the fields of its first message."""
+
+    fields: dict[str, str]
+    routes: defaultdict[Destination, _Route] = field(default_factory=lambda: defaultdict(_Route))
+
+
+class NotificationOutbox:
+    """The undelivered messages of one lake. `waiting` holds them by destination and then by id."""
+
+    def __init__(
+        self, snapshot: InternalSnapshot, book: DestinationBook, receivers: Mapping[str, Receiver], timeline: Timeline
+    ) -> None:
+        self.book = book
+        self.timeline = timeline
+        self.waiting = defaultdict[Destination, dict[str, Notification]](dict)
+        self._alarms: dict[str, _AlarmRoutes] = {}
+        self._closed_numbers: set[str] = set()
+        self._rows: dict[tuple[str, Destination], dict[str, Any]] = {}
+        book.set_receivers(receivers)
+        rows = sorted(_query_relevant_messages(snapshot), key=_get_position)
+        self._last_position = max(map(_get_position, rows), default=0)
+        for row in rows:
+            self._load_message(row)
+        book.forget_removed({_get_destination(row) for row in rows})
+
+    def _load_message(self, row: dict[str, Any]) -> None:
+        fields = {name: row.get(name) or "" for name in FIELDS}
+        message = Notification(
+            row["message"], _get_destination(row), row["made_at"], fields, position=_get_position(row)
+        )
+        if row["is_waiting"]:
+            message.failure = row.get("failure") or ""
+            message.failed_at = row.get("failed_at")
+            self.add(message)
+        self._update_routes(message, "" if row["is_waiting"] else row["answer"])
+
+    def _update_routes(self, message: Notification, answer: str) -> None:
+        """Note that an alarm's message was queued (`answer` is empty) or is finished."""
+        if not message.number:
+            return
+        alarm = self._alarms.setdefault(message.number, _AlarmRoutes(message.fields))
+        if message.is_end:
+            self._closed_numbers.add(message.number)
+        for destination in self.book.resolve(message.destination):
+            route = alarm.routes[destination]
+            route.is_reached |= answer in (SENT.answer, COUNTED.answer)
+            if answer not in ("", MOVED):
+                route.finished_ids.add(message.id)
+
+    def set_receivers(self, receivers: Mapping[str, Receiver]) -> None:
+        """Switch to the receivers of an edited settings file."""
+        self.book.set_receivers(receivers)
+        for alarm in self._alarms.values():
+            old_routes, alarm.routes = alarm.routes, defaultdict(_Route)
+            for old_destination, old in old_routes.items():
+                for destination in self.book.resolve(old_destination):
+                    alarm.routes[destination].is_reached |= old.is_reached
+                    alarm.routes[destination].finished_ids |= old.finished_ids
+
+    def add(self, message: Notification) -> None:
+        """Queue a message for delivery, without storing it."""
+        self.waiting[message.destination][message.id] = message
+
+    def add_events(
+        self, events: list[tuple[AlarmRecord, str, str]], device_details: DeviceDetails, now: datetime
+    ) -> None:
+        """Queue a notification for each event and destination. The caller must store them before any is sent."""
+        for order, (entry, event, text) in enumerate(events):
+            # The alarm's number alone is not unique, because numbers repeat after a backup is restored.
+            digest = hashlib.sha256(repr((entry.key, entry.since.timestamp())).encode()).hexdigest()[:16]
+            message_id = f"{digest}-{event.split()[-1]}-{entry.alarm}"
+            fields = {**self._get_fields(entry, device_details(entry.device)), "event": event, "text": text}
+            made_at = now + timedelta(microseconds=order)
+            self._last_position += 1
+            for destination in self._list_destinations(entry):
+                message = Notification(
+                    message_id, destination, made_at, fields, position=self._last_position, is_untried=True
+                )
+                self._store(message)
+
+    def _list_destinations(self, entry: AlarmRecord) -> list[Destination]:
+        if (alarm := self._alarms.get(str(entry.alarm))) is not None:
+            return [*alarm.routes]
+        return [destination for name in entry.told.splitlines() for destination in self.book.list_current(name)]
+
+    def _get_fields(self, entry: AlarmRecord, details: Mapping[str, str]) -> dict[str, str]:
+        fields = _build_fields(entry, details)
+        if (alarm := self._alarms.get(str(entry.alarm))) is not None:
+            fields |= {name: alarm.fields[name] for name in _REGISTRY_FIELDS}
+        return fields
+
+    def list_routes(self, entries: Iterable[AlarmRecord]) -> Iterator[tuple[Receiver, dict[str, str]]]:
+        """Yield the settings of each destination of each alarm, with the fields that its address may contain."""
+        for entry in entries:
+            fields = self._get_fields(entry, {})
+            yield from ((self.book[destination], fields) for destination in self._list_destinations(entry))
+
+    def _store(self, message: Notification, **columns: Any) -> None:
+        settings = self.book[message.destination]
+        if message.fields["event"] == "confirmed" and (settings.is_person or settings.over):
+            return
+        self.add(message)
+        self._update_routes(message, "")
+        self._write(message, made_at=message.made_at, position=message.position, **message.fields, **columns)
+
+    def _write(self, message: Notification, **columns: Any) -> None:
+        self._rows.setdefault((message.id, message.destination), {}).update(columns)
+
+    def record_outcome(self, message: Notification, answer: str, now: datetime) -> None:
+        """Remove a message that was delivered or abandoned, and record the outcome."""
+        if (pending := self.waiting[message.destination].pop(message.id, None)) is None:
+            return
+        if pending.through is not None:
+            pending.through(pending, answer)
+        else:
+            self._update_routes(pending, answer)
+            self._write(pending, sent_at=now, answer=answer)
+
+    def record_failure(self, message: Notification, reason: str, now: datetime) -> None:
+        """Record why a message is still waiting, so that users can see it, also after a restart."""
+        pending = self.waiting[message.destination].get(message.id)
+        if pending is not None and pending.through is None and pending.failure != reason:
+            pending.failure = reason
+            pending.failed_at = pending.failed_at or now
+            self._write(pending, failure=reason, failed_at=pending.failed_at)
+
+    def reroute(self, destination: Destination, now: datetime) -> None:
+        """Decide what becomes of the messages for a destination that is not in the settings.
+
+        No attempt may be running for it. Only the messages that it must still get remain in its queue.
+        """
+        waiting = self.waiting[destination]
+        targets = self.book.resolve(destination)
+        for message in [*waiting.values()]:
+            if message.through is not None:
+                del waiting[message.id]  # Its source queues it again for the current destinations.
+            elif targets != [destination]:
+                self._move(message, targets, now)
+            else:
+                self._reroute_from_removed(message, now)
+
+    def _reroute_from_removed(self, message: Notification, now: datetime) -> None:
+        settings = self.book[message.destination]
+        successors = self.book.list_current(settings.name)
+        alarm = self._alarms.get(message.number)
+        if alarm is not None and alarm.routes[message.destination].is_reached:
+            # A URL is often replaced because its token was revoked. The new URL then leads to the same readers.
+            if message.failure and settings.kind in ("http", "chat"):
+                self._copy(message, successors)
+        elif message.is_end and not (settings.is_person or message.failure):
+            # The start may have arrived without an acknowledgement, so a program gets one attempt with the end.
+            self._copy(message, successors)
+        else:
+            self._move(message, successors, now)
+
+    def _move(self, message: Notification, targets: list[Destination], now: datetime) -> None:
+        self.record_outcome(message, MOVED if targets else "dropped: there is no such receiver any more", now)
+        self._copy(message, targets)
+
+    def _copy(self, message: Notification, targets: list[Destination]) -> None:
+        alarm = self._alarms.get(message.number)
+        for target in targets:
+            is_finished = (
+                alarm is not None and target in alarm.routes and message.id in alarm.routes[target].finished_ids
+            )
+            if not is_finished and message.id not in self.waiting[target]:
+                self._store(replace(message, destination=target, failure="", failed_at=None), answer="")
+
+    def take_changes(self, now: datetime) -> dict[str, pa.Table]:
+        """Return the rows to store that have accumulated since the last call, by table."""
+        if not self._rows:
+            return {}
+        rows = [
+            {"message": message_id, "receiver": receiver, "destination": label or None, "changed_at": now, **columns}
+            for (message_id, (receiver, label)), columns in self._rows.items()
+        ]
+        self._rows = {}
+        waiting_numbers = {message.number for waiting in self.waiting.values() for message in waiting.values()}
+        for number in self._closed_numbers - waiting_numbers:
+            del self._alarms[number]
+        self._closed_numbers &= waiting_numbers
+        return {MESSAGES: pa.Table.from_pylist(rows, _SCHEMA)}
+
+
+def _query_relevant_messages(snapshot: InternalSnapshot) -> list[dict[str, Any]]:
+    """Return the waiting messages, and all messages of the alarms that are open or have one waiting."""
+    if MESSAGES not in snapshot.tables:
+        return []
+    condition = "is_waiting"
+    if ALARMS in snapshot.tables and "number" in {column.name for column in snapshot.columns(MESSAGES)}:
+        condition += f""" OR number IN (SELECT number FROM messages WHERE is_waiting
+            UNION SELECT alarm::VARCHAR FROM {ALARMS} WHERE state = 'raised')"""  # noqa: S608 - constants
+    sql = f"""WITH messages AS (SELECT *, {_WAITING} AS is_waiting FROM {MESSAGES})
+        FROM messages WHERE {condition} ORDER BY made_at"""  # noqa: S608 - constants
+    return snapshot.query(sql).dicts()
+
+
+def _get_position(row: Mapping[str, Any]) -> int:
+    return row.get("position") or 0
+
+
+def _get_destination(row: Mapping[str, Any]) -> Destination:
+    return Destination(row["receiver"], row.get("destination") or "")
+
+
+def _build_fields(entry: AlarmRecord, details: Mapping[str, str]) -> dict[str, str]:
+    values = {
+        "alarm": entry.rule,
+        "number": entry.alarm,
+        "device": entry.device,
+        "name": details.get("name", entry.device),
+        "site": entry.site,
+        "reading": entry.reading,
+        "severity": entry.severity,
+        "value": entry.value,
+        "bound": entry.bound,
+        "unit": get_reading_setting(details, entry.stream or "", entry.reading, "unit"),
+        "since": entry.since.isoformat(),
+        "until": entry.until and entry.until.isoformat(),
+    }
+    return {name: "" if value is None else str(value) for name, value in values.items()}

@@ -1,0 +1,1 @@
+"""Evaluate the rules that notice silent devices, readings, buses and sites."""

@@ -1,0 +1,78 @@
+"""Warn of rules whose `for` is over, but which wait for a reading that confirms the value.
+
+A sensor that sends only on change never sends that reading, so the rule would stay quiet for as long as a fault lasts.
+A rule with `holds = false` waits on purpose, and gets no warning.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections import defaultdict
+from collections.abc import Iterable
+from datetime import datetime, timedelta
+
+from edgewater.errors import quote_value
+from edgewater.settings.unmatched_names import list_examples
+from edgewater.status.notices import Notice
+from edgewater.text.units import format_duration
+from edgewater_server.alarms.definition.config_types import AlarmRule
+from lake.devices.reading_settings import list_registry_names
+
+from .series import Moment, SeriesState
+from .values import SeriesKey
+
+__all__ = ["UnconfirmedRuns"]
+
+_GRACE = timedelta(seconds=5)
+"""The next reading of a fast sensor may be on its way to the lake for this long."""
+_AGE_MAX = timedelta(days=30)
+"""After this time, the advice would no longer make the rule fire."""
+
+
+class UnconfirmedRuns:
+    """The runs that only another reading can turn into alarms, each with the steady time at which its `for` ends."""
+
+    def __init__(self) -> None:
+        self._runs: dict[SeriesKey, list[tuple[AlarmRule, datetime]]] = {}
+
+    def update(self, series: SeriesState, rules: Iterable[AlarmRule]) -> None:
+        """Take the current runs of a series. `rules` are resolved for its device."""
+        key = series.device, series.reading, series.stream
+        self._runs.pop(key, None)
+        if not series.runs or series.received is None:
+            return
+
+        for rule in rules:
+            run = series.runs.get(rule.name)
+            if run is not None and not run.raised and rule.hold_s and rule.holds is None:
+                remaining = run.get_raise_time(rule) - series.spans[-1][1]
+                due = series.received - series.era.forward + remaining
+                self._runs.setdefault(key, []).append((rule, due))
+
+    def list_notices(self, present: Moment) -> list[Notice]:
+        """Return one warning for each rule that is overdue for some devices."""
+        steady = present.at - present.era.forward
+        wall_time = present.at - present.era.back
+
+        rules: dict[str, AlarmRule] = {}
+        devices = defaultdict[str, list[str]](list)
+        for (device, _, _), runs in self._runs.items():
+            for rule, due in runs:
+                if _GRACE < steady - due < _AGE_MAX and rule.is_active_at(wall_time):
+                    rules[rule.name] = rule
+                    devices[rule.name].append(device)
+        return [_describe_rule(rules[name], devices[name]) for name in sorted(rules)]
+
+
+def _describe_rule(rule: AlarmRule, devices: list[str]) -> Notice:
+    advice = "replace ends_after with holds = true"
+    if rule.follows_kind:
+        setting = f"{list_registry_names(rule.stream, rule.reading)[0]}.kind=state"
+        advice = f"add holds = true, or run: edgewater devices set {min(devices)} {shlex.quote(setting)}"
+
+    text = (
+        f"alarm {quote_value(rule.name)} waits for another reading: {quote_value(rule.reading)} of "
+        f"{list_examples(devices)} went beyond its limit more than {format_duration(rule.hold_s)} ago; "
+        f"if it is sent only on change, {advice}"
+    )
+    return Notice(level="warning", kind="waiting alarm rule", name=rule.name, text=text)

@@ -1,0 +1,1 @@
+"""The data of the device list and of a device's page."""

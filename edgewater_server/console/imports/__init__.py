@@ -1,0 +1,1 @@
+"""Upload, preview and import files on the import page."""

@@ -1,0 +1,1 @@
+"""Show how the stack is doing: on the overview and jobs pages, and to Prometheus and Grafana."""

@@ -1,0 +1,150 @@
+"""Run the SQL queries of the console in query processes (see `lake/query/confined/`), with resource limits.
+
+Limits: CONCURRENT_QUERIES_MAX queries run at a time, each with TIMEOUT_S and MEMORY_BYTES. The page gets ROWS_SHOWN
+rows with cells of up to CELL_CHARACTERS_MAX, or fewer rows if they have SHOWN_CHARACTERS_MAX. Rows are counted up to
+ROWS_COUNTED_MAX or BYTES_COUNTED_MAX. A download of more than CSV_ROWS_MAX rows or CSV_BYTES_MAX is rejected.
+"""
+
+from __future__ import annotations
+
+import tempfile
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import IO, TYPE_CHECKING, Any
+
+import pyarrow as pa
+
+from edgewater.errors import LimitError, RejectError, RetryError
+from edgewater.system.files.temporary_files import choose_large_files_folder
+from lake.internal_snapshot import InternalSnapshot
+from lake.output.output_formats import format_cells, is_number, write_csv
+from lake.query.batch_sizes import split_for_text
+
+from .large_values import ResultValues
+from .query_chart import ROWS_MAX, QueryChart
+
+if TYPE_CHECKING:
+    from lake.query.engine import ResultStream
+
+__all__ = ["preview_query", "preview_result", "query_to_csv", "stream_query"]
+
+CONCURRENT_QUERIES_MAX = 2
+TIMEOUT_S = 30.0
+MEMORY_BYTES = 500_000_000
+ROWS_SHOWN = 100
+ROWS_COUNTED_MAX = 100_000
+BYTES_COUNTED_MAX = 250_000_000
+CSV_ROWS_MAX = 1_000_000
+CSV_BYTES_MAX = 1_000_000_000
+CELL_CHARACTERS_MAX = 1000
+SHOWN_CHARACTERS_MAX = 5_000_000
+SQL_CHARACTERS_MAX = 100_000
+BATCH_ROWS = 2048
+_CSV_ADVICE = "write it with `edgewater query --output FILE.csv`, which has no such limit"
+
+
+_query_slots = threading.BoundedSemaphore(CONCURRENT_QUERIES_MAX)
+
+
+@contextmanager
+def stream_query(snapshot: InternalSnapshot, sql: str) -> Iterator[ResultStream]:
+    """Run a query within the limits on time, memory and concurrency, and provide its result as batches."""
+    if len(sql) > SQL_CHARACTERS_MAX:
+        raise LimitError("the query's length", len(sql), SQL_CHARACTERS_MAX, "run it with `edgewater query`")
+    if not _query_slots.acquire(timeout=TIMEOUT_S):
+        raise RetryError(f"{CONCURRENT_QUERIES_MAX} other queries are running; try again in a moment")
+    try:
+        with snapshot.stream(
+            sql, timeout_s=TIMEOUT_S, memory_bytes=MEMORY_BYTES, batch_rows=BATCH_ROWS, is_confined=True
+        ) as result:
+            yield result
+    finally:
+        _query_slots.release()
+
+
+def preview_query(snapshot: InternalSnapshot, sql: str) -> dict[str, Any]:
+    """Run a query and return its first rows as strings, its row count, and its chart."""
+    started_s = time.monotonic()
+    with stream_query(snapshot, sql) as result:
+        preview = preview_result(result, with_values=True)
+    return {**preview, "seconds": time.monotonic() - started_s, "transaction": snapshot.transaction}
+
+
+def preview_result(
+    result: ResultStream, chart_rows_max: int = ROWS_MAX, *, with_values: bool = False
+) -> dict[str, Any]:
+    """Read a result, and return its first rows as strings, its row count, and its chart.
+
+    The strings only describe pictures and long arrays. `with_values` adds their contents.
+    """
+    shown_rows: list[list[str]] = []
+    shown_characters = 0
+    values = ResultValues(result.schema)
+    chart = QueryChart(result.schema, chart_rows_max)
+    rows = 0
+    size = 0
+    is_too_large = False
+
+    for batch in split_for_text(result):
+        is_too_large = size > BYTES_COUNTED_MAX
+        if is_too_large:
+            break
+
+        if rows < ROWS_SHOWN and shown_characters < SHOWN_CHARACTERS_MAX:
+            first_rows = pa.Table.from_batches([batch.slice(0, ROWS_SHOWN - rows)])
+            for cells in format_cells(first_rows, CELL_CHARACTERS_MAX + 1):
+                shown_rows.append([_truncate(cell) for cell in cells])
+                shown_characters += sum(map(len, shown_rows[-1]))
+            if with_values:
+                values.add(first_rows, rows)
+
+        chart.add(batch)
+        size += batch.nbytes
+        rows += batch.num_rows
+        if rows > ROWS_COUNTED_MAX:
+            break
+
+    return {
+        "columns": [{"name": field.name, "number": is_number(field.type)} for field in result.schema],
+        "rows": shown_rows,
+        "chart": chart.to_dict(),
+        "count": min(rows, ROWS_COUNTED_MAX),
+        "more": rows > ROWS_COUNTED_MAX or is_too_large,
+        **(values.to_dict() if with_values else {}),
+    }
+
+
+def query_to_csv(snapshot: InternalSnapshot, sql: str, advice: str = _CSV_ADVICE) -> IO[str]:
+    """Return a temporary CSV file with all rows, which is deleted when it is closed.
+
+    Strings are escaped so that spreadsheets do not run them as formulas. Raise RejectError if there are too many rows.
+    """
+    folder = choose_large_files_folder()
+    output = tempfile.TemporaryFile("w+", encoding="utf-8", newline="", dir=folder)  # noqa: SIM115 - the caller closes it
+    try:
+        with stream_query(snapshot, sql) as result:
+            write_csv(result.schema, _enforce_csv_limits(result, output, advice), output, spreadsheet=True)
+        output.seek(0)
+    except BaseException:
+        output.close()
+        raise
+    return output
+
+
+def _enforce_csv_limits(result: ResultStream, output: IO[str], advice: str) -> Iterator[pa.RecordBatch]:
+    rows = 0
+    for batch in split_for_text(result):
+        rows += batch.num_rows
+        if rows > CSV_ROWS_MAX:
+            raise RejectError(f"the result has more than {CSV_ROWS_MAX:,} rows, too many for a download; {advice}")
+        yield batch
+
+        # The temporary folder may be in memory.
+        if output.tell() > CSV_BYTES_MAX:
+            raise LimitError("the download's size in bytes", output.tell(), CSV_BYTES_MAX, advice)
+
+
+def _truncate(cell: str) -> str:
+    return cell if len(cell) <= CELL_CHARACTERS_MAX else cell[:CELL_CHARACTERS_MAX] + "…"

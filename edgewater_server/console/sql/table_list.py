@@ -1,0 +1,40 @@
+"""List the tables and views for the SQL page, in the order in which people look for them."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from lake.internal_snapshot import InternalSnapshot
+from lake.query.limits import QueryLimits
+from lake.query.syntax.sql_parser import list_reserved_words
+from lake.query.table_listing import list_tables
+
+from .query_api import MEMORY_BYTES, TIMEOUT_S
+
+__all__ = ["describe_tables_for_page"]
+
+_BUILTIN_ORDER = (
+    "readings", "readings_text", "readings_all", "wide", "latest", "readings_1m", "readings_1h", "devices",
+    "device_readings", "dead_letters", "skipped", "clock_corrections",
+)  # fmt: skip
+
+
+def describe_tables_for_page(snapshot: InternalSnapshot) -> dict[str, Any]:
+    """Return the users' own tables and views by name, then the built-in ones, and then the internal ones."""
+    ranks = {name: rank for rank, name in enumerate(_BUILTIN_ORDER)}
+    tables = list_tables(snapshot, QueryLimits(TIMEOUT_S, MEMORY_BYTES))
+    tables.sort(key=lambda table: (table.is_internal, ranks.get(table.name, -1), table.name))
+    return {
+        "tables": [
+            {
+                "name": table.name,
+                "columns": table.schema.names,
+                "is_view": table.is_view,
+                "is_internal": table.is_internal,
+                "error": table.error,
+            }
+            for table in tables
+        ],
+        "reserved_words": list_reserved_words(),
+        "is_empty": not snapshot.tables,
+    }

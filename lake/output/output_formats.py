@@ -1,0 +1,336 @@
+"""Convert Arrow batches to CSV, JSON lines, Parquet or terminal cells, one batch at a time.
+
+A value that Python cannot represent, such as a timestamp outside the years 1 to 9999, is written as text.
+Timestamps are in their column's zone, and end with its offset, or with Z for UTC.
+
+Guarantees: the output before an error consists of complete rows.
+
+Limits: memory holds one batch, and text is converted in chunks of at most `ROWS_PER_CHUNK` rows.
+"""
+
+from __future__ import annotations
+
+import io
+import json
+import math
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from typing import Any, BinaryIO, TextIO
+from zoneinfo import ZoneInfo
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from edgewater.errors import RejectError, quote_value
+from edgewater.system.zone_rules import load_zone
+from edgewater.text.tables import escape_text
+from lake.output.value_summaries import summarize_column
+
+__all__ = [
+    "FORMULA_CHARACTERS",
+    "ROWS_PER_CHUNK",
+    "check_decimal_digits",
+    "convert_for_csv",
+    "format_cells",
+    "is_number",
+    "write_csv",
+    "write_json",
+    "write_parquet",
+]
+
+ROWS_PER_CHUNK = 10_000
+FORMULA_CHARACTERS = "=+-@\t\r\n＝＋－＠"  # noqa: RUF001 - spreadsheets also accept the full-width signs
+"""OWASP's list: https://owasp.org/www-community/attacks/CSV_Injection"""
+_PLAIN_NUMBER = r"^[+-][0-9]+(\.[0-9]+)?([eE][+-]?[0-9]+)?$"
+"""A signed number in a text column needs no escaping, because as a formula it evaluates to itself."""
+_DIGITS = 10
+_EPOCH = datetime(1970, 1, 1)  # noqa: DTZ001 - the zone is appended as text
+_UTC_EPOCH = _EPOCH.replace(tzinfo=UTC)
+_OFFSET_START = len("2026-01-01 00:00:00.000000")
+_FEW_ROWS = 1000
+"""Up to this many rows, formatting timestamps in Python is faster than importing pyarrow.compute for `cast`."""
+
+
+def is_number(type: pa.DataType) -> bool:
+    """Return True for integer, floating-point and decimal types."""
+    return bool(pa.types.is_integer(type) or pa.types.is_floating(type) or pa.types.is_decimal(type))
+
+
+def check_decimal_digits(rows: pa.Table | pa.RecordBatch, target: str) -> None:
+    """Raise RejectError for a HUGEINT of 39 digits, which DuckDB labels as a decimal of 38 and `target` misreads."""
+    for field, column in zip(rows.schema, rows.columns, strict=True):
+        if "decimal128(38, 0)" in str(field.type):  # also within a nested type
+            try:
+                column.validate(full=True)
+            except pa.ArrowInvalid as error:
+                raise RejectError(
+                    f"column {quote_value(field.name)} has a number of more than 38 digits, which {target} cannot "
+                    "hold; cast it to VARCHAR or DOUBLE"
+                ) from error
+
+
+def write_csv(
+    schema: pa.Schema, batches: Iterable[pa.RecordBatch], output: TextIO, *, spreadsheet: bool = False
+) -> None:
+    """Write CSV with a header line. Text is quoted, nulls are empty, timestamps are ISO 8601, and bytes are hex.
+
+    With `spreadsheet`, text that starts with one of `FORMULA_CHARACTERS` is prefixed with `'`, so that a spreadsheet
+    does not run it as a formula. Numbers are never prefixed, even in text columns. Otherwise values are not altered.
+    """
+    import pyarrow.csv as pa_csv  # imported late, since most results are printed as a table
+
+    header = True
+    for batch in _split_into_chunks(schema, batches, at_least_one=True):
+        table = convert_for_csv(batch)
+        if spreadsheet:
+            table = _escape_formulas(table)
+        buffer = io.BytesIO()
+        pa_csv.write_csv(table, buffer, pa_csv.WriteOptions(include_header=header))
+        output.write(buffer.getvalue().decode())
+        header = False
+
+
+def convert_for_csv(table: pa.Table) -> pa.Table:
+    """Return `table` with its times, bytes and nested values as the text that CSV has for them."""
+    return _stringify_columns(table, for_csv=True)
+
+
+def write_json(schema: pa.Schema, batches: Iterable[pa.RecordBatch], output: TextIO) -> None:
+    """Write one JSON object per line. Bytes are hex, and non-finite floats are "NaN", "Infinity" and "-Infinity"."""
+    for chunk in _split_into_chunks(schema, batches):
+        output.writelines(
+            json.dumps(dict(zip(schema.names, row, strict=True)), default=str, allow_nan=False) + "\n"
+            for row in _iter_json_rows(chunk)
+        )
+
+
+def write_parquet(schema: pa.Schema, batches: Iterable[pa.RecordBatch], output: BinaryIO) -> None:
+    """Write a zstd-compressed Parquet file to `output`, which need not be seekable.
+
+    Raise RejectError for a column type that Parquet cannot store.
+    """
+    import pyarrow.parquet as pq  # as above
+
+    try:
+        with pq.ParquetWriter(pa.PythonFile(_CountingWriter(output), "w"), schema, compression="zstd") as writer:
+            for batch in batches:
+                check_decimal_digits(batch, "Parquet")
+                writer.write_batch(batch)
+    except pa.ArrowNotImplementedError as error:
+        raise RejectError(f"Parquet cannot store a column of the result ({error}); cast it to VARCHAR") from error
+
+
+class _CountingWriter(io.RawIOBase):
+    """Wraps a pipe and counts the bytes written, because the Parquet writer needs `tell()` for the footer."""
+
+    def __init__(self, output: BinaryIO) -> None:
+        self._output = output
+        self._written = 0
+
+    def writable(self) -> bool:
+        return True
+
+    def write(self, content: Any) -> int:
+        self._output.write(content)
+        self._written += len(content)
+        return len(content)
+
+    def tell(self) -> int:
+        return self._written
+
+    def flush(self) -> None:
+        self._output.flush()
+
+
+def format_cells(table: pa.Table, characters_max: int | None = None) -> Iterator[list[str]]:
+    """Yield each row of `table` as strings for a terminal. Pictures and long arrays are only described.
+
+    Only the first `characters_max` characters of a text are used, because escaping a long one takes much memory.
+    """
+    for index, field in enumerate(table.schema):
+        if pa.types.is_interval(field.type):
+            texts = [None if interval is None else format_interval(*interval) for interval in table[index].to_pylist()]
+            table = table.set_column(index, field.name, pa.array(texts, pa.string()))
+        elif (summaries := summarize_column(table[index])) is not None:
+            table = table.set_column(index, field.name, pa.array(summaries, pa.string()))
+    for row in _iter_json_rows(table):
+        yield [_format_cell(value, characters_max) for value in row]
+
+
+def format_interval(months: int, days: int, nanoseconds: int) -> str:
+    """Format an interval in its two largest units: `11 d 16 h`, `7 min 46 s`, `0.25 s`."""
+    seconds = days * 86_400 + nanoseconds / 1e9
+    if months * seconds < 0:
+        # The signs differ, and a month has no fixed length, so the two parts cannot be added.
+        return f"{format_interval(months, 0, 0)} {format_interval(0, days, nanoseconds)}"
+
+    sign = "-" if months < 0 or seconds < 0 else ""
+    months = abs(months)
+    seconds = abs(seconds)
+    if not months and seconds < 60:
+        return f"{sign}{seconds:.3g} s"
+
+    rounded_s = round(seconds)
+    counts = {
+        "y": months // 12,
+        "mon": months % 12,
+        "d": rounded_s // 86_400,
+        "h": rounded_s // 3600 % 24,
+        "min": rounded_s // 60 % 60,
+        "s": rounded_s % 60,
+    }
+    units = list(counts)
+    first = next((unit for unit in units if counts[unit]), "s")
+    largest_units = units[units.index(first) :][:2]
+    return sign + " ".join(f"{counts[unit]} {unit}" for unit in largest_units if counts[unit])
+
+
+def _split_into_chunks(
+    schema: pa.Schema, batches: Iterable[pa.RecordBatch], at_least_one: bool = False
+) -> Iterator[pa.Table]:
+    has_rows = False
+    for batch in batches:
+        for start in range(0, batch.num_rows, ROWS_PER_CHUNK):
+            has_rows = True
+            yield pa.Table.from_batches([batch.slice(start, ROWS_PER_CHUNK)], schema)
+    if at_least_one and not has_rows:
+        yield schema.empty_table()
+
+
+def _iter_json_rows(table: pa.Table) -> Iterator[tuple[Any, ...]]:
+    """Yield each row as a tuple of JSON-compatible values."""
+    for batch in _stringify_columns(table, for_csv=False).to_batches(max_chunksize=ROWS_PER_CHUNK):
+        columns = [
+            [_to_json_value(value) for value in _to_python_values(column, name)]
+            for name, column in zip(table.column_names, batch.columns, strict=True)
+        ]
+        yield from zip(*columns, strict=True)
+
+
+def _to_python_values(column: Any, name: str) -> list[Any]:
+    try:
+        return list(column.to_pylist())
+    except (ValueError, OverflowError) as error:
+        raise RejectError(
+            f"column {quote_value(name)} has nested times that cannot be represented ({error}); "
+            "cast them to VARCHAR in the query"
+        ) from error
+
+
+def _stringify_columns(table: pa.Table, *, for_csv: bool) -> pa.Table:
+    """Convert to text the columns whose values Python's types or, with `for_csv`, CSV cannot always represent."""
+    columns = [
+        _stringify_column(column, field, for_csv=for_csv)
+        for field, column in zip(table.schema, table.columns, strict=True)
+    ]
+    return pa.table(columns, names=table.column_names) if columns else table
+
+
+def _stringify_column(column: pa.ChunkedArray, field: pa.Field, *, for_csv: bool) -> pa.ChunkedArray:
+    if pa.types.is_dictionary(field.type):
+        return column.cast(field.type.value_type)
+    if pa.types.is_timestamp(field.type):
+        return _format_timestamps(column)
+    if pa.types.is_date(field.type):
+        return column.cast(pa.string())
+
+    if pa.types.is_binary(field.type) or pa.types.is_large_binary(field.type):
+        texts = [None if value is None else value.hex() for value in column.to_pylist()]
+        return pa.chunked_array([texts], pa.string())
+    if for_csv and _needs_json_in_csv(field.type):
+        texts = [None if value is None else _to_json_text(value) for value in _to_python_values(column, field.name)]
+        return pa.chunked_array([texts], pa.string())
+    return column
+
+
+def _format_timestamps(column: pa.ChunkedArray) -> pa.ChunkedArray:
+    kind = column.type
+    if kind.tz not in (None, "UTC"):
+        return _format_local_timestamps(column)
+
+    zone = "Z" if kind.tz else ""
+    if len(column) <= _FEW_ROWS and kind.unit == "us":
+        numbers = [number for chunk in column.chunks for number in chunk.view(pa.int64()).to_pylist()]
+        with suppress(OverflowError):  # not in the years 1 to 9999
+            texts = [
+                None
+                if time_us is None
+                else (_EPOCH + timedelta(microseconds=time_us)).isoformat(" ", "microseconds") + zone
+                for time_us in numbers
+            ]
+            return pa.chunked_array([texts], pa.string())
+
+    naive = column.cast(pa.timestamp(kind.unit)) if kind.tz else column
+    return pc.binary_join_element_wise(naive.cast(pa.string()), zone, "")
+
+
+def _format_local_timestamps(column: pa.ChunkedArray) -> pa.ChunkedArray:
+    """Format times with their zone's offset. Those outside the years 1 to 9999 have none, and stay in UTC."""
+    unit = "ns" if column.type.unit == "ns" else "us"
+    zone = load_zone(column.type.tz)
+    numbers = column.cast(pa.timestamp(unit)).cast(pa.int64()).to_pylist()
+    texts = pa.chunked_array([[_format_local_time(number, unit, zone) for number in numbers]], pa.string())
+    if texts.null_count == column.null_count:
+        return texts
+    return pc.coalesce(texts, _format_timestamps(column.cast(pa.timestamp(unit, "UTC"))))
+
+
+def _format_local_time(number: int | None, unit: str, zone: ZoneInfo) -> str | None:
+    # Arrow is faster, but knows no summer time after the last change that a zone's file lists, in 2037 at the latest.
+    if number is None:
+        return None
+
+    time_us, nanoseconds = number, ""
+    if unit == "ns":
+        time_us, nanoseconds = number // 1000, f"{number % 1000:03}"
+    try:
+        text = (_UTC_EPOCH + timedelta(microseconds=time_us)).astimezone(zone).isoformat(" ", "microseconds")
+    except OverflowError:
+        return None
+    return text[:_OFFSET_START] + nanoseconds + text[_OFFSET_START:]
+
+
+def _needs_json_in_csv(type: pa.DataType) -> bool:
+    return bool(pa.types.is_nested(type) or isinstance(type, pa.BaseExtensionType) or pa.types.is_interval(type))
+
+
+def _to_json_text(value: Any) -> str:
+    return value if isinstance(value, str) else json.dumps(_to_json_value(value), default=str)
+
+
+def _escape_formulas(table: pa.Table) -> pa.Table:
+    """Prefix `'` to every string and column name that a spreadsheet would interpret as a formula."""
+    columns = []
+    for column in table.columns:
+        if pa.types.is_string(column.type) or pa.types.is_large_string(column.type):
+            formula = pc.is_in(pc.utf8_slice_codeunits(column, 0, 1), pa.array(list(FORMULA_CHARACTERS), column.type))
+            formula = pc.and_not(formula, pc.match_substring_regex(column, _PLAIN_NUMBER))
+            marked = pc.binary_join_element_wise("'", column, "")
+            column = pc.if_else(formula, marked, column)  # noqa: PLW2901
+        columns.append(column)
+    names = [f"'{name}" if name[:1] and name[0] in FORMULA_CHARACTERS else name for name in table.column_names]
+    return pa.table(columns, names=names) if columns else table
+
+
+def _to_json_value(value: Any) -> Any:
+    if isinstance(value, float) and not math.isfinite(value):
+        if math.isnan(value):
+            return "NaN"
+        return "Infinity" if value > 0 else "-Infinity"
+    if isinstance(value, bytes):
+        return value.hex()
+    if isinstance(value, list | tuple):
+        return [_to_json_value(item) for item in value]
+    if isinstance(value, dict):
+        return {str(key): _to_json_value(item) for key, item in value.items()}
+    return value
+
+
+def _format_cell(value: Any, characters_max: int | None) -> str:
+    if value is None:
+        return ""
+    if isinstance(value, float):
+        return f"{value:.{_DIGITS}g}"
+    text = json.dumps(value, default=str) if isinstance(value, list | dict | bool) else str(value)
+    return escape_text(text[:characters_max])

@@ -1,0 +1,1 @@
+"""Inspect a query's text before it runs. Nothing here reads a table."""

@@ -1,0 +1,103 @@
+"""Read and rewrite the syntax trees that DuckDB's `json_serialize_sql` returns."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator
+from functools import cache
+from typing import Any
+
+from lake.query.macros.definitions import WINDOW_MACROS
+from lake.query.syntax.sql_parser import format_sql_from_json, parse_sql_to_json
+
+__all__ = [
+    "Node",
+    "find_macro_argument",
+    "format_query",
+    "list_parameters",
+    "name_macro_inputs",
+    "parse_template",
+    "walk_syntax_tree",
+]
+
+Node = dict[str, Any]
+
+_MAY_HAVE_INLINE_INPUT = re.compile(rf"\b({'|'.join(WINDOW_MACROS)})\s*\(\s*\(|\brows\s*(:=|=>)\s*\(", re.IGNORECASE)
+
+
+def walk_syntax_tree(tree: object) -> Iterator[Node]:
+    """Yield every JSON object in `tree`, depth first."""
+    pending = [tree]
+    while pending:
+        item = pending.pop()
+        if isinstance(item, dict):
+            yield item
+            pending += [value for value in reversed(item.values()) if value and isinstance(value, dict | list)]
+        elif isinstance(item, list):
+            pending += reversed(item)
+
+
+def parse_template(sql: str) -> Node:
+    """Return a new copy of the query node of a constant SELECT, as a pattern to fill in."""
+    node: Node = json.loads(_parse_constant(sql))["statements"][0]["node"]
+    return node
+
+
+_parse_constant = cache(parse_sql_to_json)
+
+
+def list_parameters(sql: str) -> set[str]:
+    """Return the lower-case names or the numbers of the parameters in a SELECT."""
+    nodes = walk_syntax_tree(json.loads(parse_sql_to_json(sql)))
+    return {node["identifier"].lower() for node in nodes if node.get("class") == "PARAMETER"}
+
+
+def find_macro_argument(table_function: Node, parameter: str) -> Node | None:
+    """Return the argument that a call of a window macro has for `parameter`. Its `expression` is the value."""
+    function = table_function["function"]
+    position = WINDOW_MACROS[function["function_name"]].index(parameter)
+    arguments: list[Node] = function["arguments"]
+    named = [argument for argument in arguments if (argument.get("name") or "").lower() == parameter]
+    return next(iter(named or [argument for argument in arguments if not argument.get("name")][position:]), None)
+
+
+def format_query(node: Node) -> str:
+    """Return the SQL of a query node. A subquery given to a window macro becomes a CTE, since macros take a name."""
+    node = json.loads(json.dumps(node))
+    for call in [item for item in walk_syntax_tree(node) if _has_inline_input(item)][::-1]:
+        _move_input_to_cte(call)
+    return format_sql_from_json(json.dumps({"error": False, "statements": [{"node": node, "named_param_map": []}]}))
+
+
+def name_macro_inputs(sql: str) -> str:
+    """Return `sql` in a form that DuckDB can run even if it gives a subquery to a window macro."""
+    if not _MAY_HAVE_INLINE_INPUT.search(sql):
+        return sql
+    statements = json.loads(parse_sql_to_json(sql)).get("statements", ())
+    if len(statements) != 1 or not any(map(_has_inline_input, walk_syntax_tree(statements))):
+        return sql
+    return format_query(statements[0]["node"])
+
+
+def _has_inline_input(node: Node) -> bool:
+    if node.get("type") != "TABLE_FUNCTION" or node["function"].get("function_name") not in WINDOW_MACROS:
+        return False
+    argument = find_macro_argument(node, "rows")
+    return argument is not None and argument["expression"]["class"] == "SUBQUERY"
+
+
+def _move_input_to_cte(call: Node) -> None:
+    """Replace `hop((query), ...)` by `(WITH name AS (query) FROM hop(name, ...))`."""
+    subquery = parse_template("FROM (WITH edgewater_rows AS NOT MATERIALIZED (SELECT 1) FROM t)")["from_table"]
+    argument = find_macro_argument(call, "rows")
+    assert argument is not None, "checked by _has_inline_input"
+    select = subquery["subquery"]["node"]
+    select["cte_map"]["map"][0]["value"]["query_node"] = argument["expression"]["subquery"]["node"]
+    name = parse_template("SELECT edgewater_rows")["select_list"][0]
+    argument["expression"] = name | {"alias": argument["expression"]["alias"]}
+    select["from_table"] = call | {"alias": "", "column_name_alias": []}
+    subquery["alias"] = call["alias"] or call["function"]["function_name"]
+    subquery["column_name_alias"] = call["column_name_alias"]
+    call.clear()
+    call.update(subquery)

@@ -1,0 +1,112 @@
+"""How an engine process and the processes of jobs find each other: by their status files in the run directory."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from edgewater.status.base import Status
+from edgewater.status.decoding import load_status
+from edgewater.status.jobs import CatalogJobs, DerivedTableEntry, EngineStatus, FailureEntry, RunnerEntry, WorkerStatus
+from edgewater.system.processes.process_state import is_alive
+
+if TYPE_CHECKING:
+    from stream_jobs.worker.settings import WorkerSettings
+
+__all__ = [
+    "STOP_TIMEOUT_S",
+    "can_share_engine",
+    "get_engine_name",
+    "list_running_jobs",
+    "list_table_failures",
+    "merge_fields",
+    "read_catalogs",
+    "read_engine_statuses",
+    "read_runner_offers",
+]
+
+S = TypeVar("S", bound=Status)
+
+STOP_TIMEOUT_S = 3.0
+"""How long an engine may take for its last checkpoints."""
+_ENGINE = "engine"
+_WORKER = "worker"
+
+
+def can_share_engine(settings: WorkerSettings) -> bool:
+    """Return True if a job asks for the default worker's engine, and that engine can find the job's status."""
+    return settings.shared_engine and bool(settings.run_dir) and settings.name.startswith(_WORKER)
+
+
+def get_engine_name(worker: str) -> str:
+    """Return the name of the engine process of the default worker called `worker`."""
+    return _ENGINE if worker == _WORKER else f"{_ENGINE}-{worker}"
+
+
+def read_engine_statuses(run_dir: str) -> list[EngineStatus]:
+    """Return the statuses of the engine processes that are alive."""
+    return _read_live_statuses(run_dir, _ENGINE, EngineStatus)
+
+
+def read_catalogs(run_dir: str) -> list[CatalogJobs]:
+    """Return which jobs the lake has, according to each live worker that knows."""
+    return [worker.catalog for worker in _read_live_statuses(run_dir, _WORKER, WorkerStatus) if worker.catalog]
+
+
+def list_running_jobs(run_dir: str) -> set[str]:
+    """Return the names of the jobs that have a live process."""
+    return {worker.job for worker in _read_live_statuses(run_dir, _WORKER, WorkerStatus)}
+
+
+def read_runner_offers(run_dir: str) -> list[tuple[str, RunnerEntry]]:
+    """Return the job's name and the offer of each live process that has stateful steps for an engine."""
+    workers = _read_live_statuses(run_dir, _WORKER, WorkerStatus)
+    return [(worker.job, worker.runner) for worker in workers if worker.runner]
+
+
+def _read_live_statuses(run_dir: str, prefix: str, status_type: type[S]) -> list[S]:
+    paths = sorted(Path(run_dir).glob(f"{prefix}*.json")) if run_dir else []
+    statuses = [load_status(run_dir, path.stem, status_type) for path in paths]
+    running = [status for status in statuses if status is not None and status.state != "stopped"]
+    return [status for status in running if status.pid > 0 and is_alive(status.pid, status.at)]
+
+
+def list_table_failures(tables: Iterable[DerivedTableEntry], job_id: str) -> list[FailureEntry]:
+    """Return the entries of `failing` for a job's SQL tables that fail or are paused. Steps report themselves."""
+    return [
+        {
+            "step": table["table"],
+            "table": table["table"],
+            "batches": 0,
+            "last_error": f"table {table['table']}: {table['problem']}",
+        }
+        for table in tables
+        if table["job_id"] == job_id and table["problem"] and table["kind"] != "keyed"
+    ]
+
+
+def merge_fields(*parts: Mapping[str, Any]) -> dict[str, Any]:
+    """Combine the status fields of the parts that run one job: add the counts and failures, and derive the state."""
+    merged = {key: value for part in parts for key, value in part.items()}
+    waiting_for = next((part["waiting_for"] for part in parts if part.get("waiting_for")), "")
+    is_stopped = any(part.get("state") == "stopped" for part in parts)
+    failing = {
+        (failure["step"], failure["last_error"]): failure for part in parts for failure in part.get("failing", ())
+    }
+    if is_stopped:
+        state = "stopped"
+    elif waiting_for:
+        state = "waiting"
+    else:
+        state = "running"
+    return merged | {
+        "state": state,
+        "waiting_for": waiting_for,
+        "stalled": next((part["stalled"] for part in parts if part.get("stalled")), ""),
+        "rows_landed": sum(part.get("rows_landed", 0) for part in parts),
+        "dead_letters": sum(part.get("dead_letters", 0) for part in parts),
+        "keys": sum(part.get("keys", 0) for part in parts),
+        "failing": [*failing.values()],
+        "notices": [notice for part in parts for notice in part.get("notices", ())],
+    }

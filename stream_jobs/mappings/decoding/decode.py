@@ -1,0 +1,389 @@
+"""Decode one third-party message into rows, or raise DecodeError with the reason. No I/O.
+
+The mapping's format is JSON unless it names another (see `formats/`). JSON is parsed strictly: a message with malformed
+JSON or a duplicate key is rejected. Text that is not JSON is a plain value.
+
+Every preset and format goes through the same stages:
+
+1. The format parses the payload (`formats/`).
+2. The preset or `items` splits it into messages (`vendor_formats.py`, `lorawan.py`, `items.py`).
+3. This module finds the device and the time of each message.
+4. The mapping's keys select, name and convert its values (`reading_collector.py`, or `column_values.py`).
+
+A value that cannot be a reading is listed in the first item's `left_out`, and the other values are still used. A
+message in which nothing is mapped yields no rows, which is not an error.
+
+Guarantees: any bytes give either rows or a DecodeError. The same message always gives the same rows, except in
+Sparkplug B, where they depend on the births before it.
+
+Limits: the payload size is an argument. A message has at most DEPTH_MAX levels of nesting, READINGS_MAX readings and
+ITEMS_MAX objects. An object that does not fit into a batch becomes several items.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+from collections.abc import Sequence
+from typing import Any
+
+import msgspec
+
+from edgewater.errors import DecodeError, RejectError
+from edgewater.protocol.streams import READINGS
+from stream_jobs.mappings.definition.rules import Mapping, MappingRule
+from stream_jobs.mappings.definition.topic_patterns import FieldGetter, NameTemplate
+from stream_jobs.mappings.formats.detection import describe_binary
+from stream_jobs.mappings.formats.parsers import PARSERS
+from stream_jobs.mappings.formats.sparkplug_nodes import SparkplugNodes
+from stream_jobs.mappings.vendors.senml import is_senml, unpack_senml
+from stream_jobs.mappings.vendors.vendor_records import RECORD_NAME, VendorRecord, split_record
+
+from .column_fields import find_column_fields
+from .column_values import build_row
+from .decoded_items import ITEM_BYTES_MAX, ITEM_READINGS_MAX, DecodedItem, UniformItems
+from .device_names import DeviceNames
+from .field_keys import FieldKeys
+from .items import Item, split_items, to_places
+from .json_fast_path import FlatJsonReader, ObjectColumns
+from .line_decoder import DecodedLines, LineDecoder
+from .partial_letters import fits_into_letter
+from .payload_times import parse_formatted_time_us, parse_time_us, parse_times_us
+from .payloads import BinaryPayloadError, check_payload_size, find_field
+from .reading_collector import READINGS_MAX, LeftOut, ReadingCollector, TopicRoute, describe_too_many_readings
+
+__all__ = ["DecodedItem", "MessageDecoder", "UniformItems"]
+
+ITEMS_MAX = 50_000
+TOPIC_CACHE_SIZE = 131_072
+_CACHED_CHARACTERS_MAX = 256
+_ARRAY_OBJECTS_MIN = 6
+"""Fewer objects are decoded faster one by one than as columns."""
+
+
+def _create_fast_path(rule: MappingRule) -> FlatJsonReader:
+    route = TopicRoute(rule, "", "", _ignored_fields(rule.ignore, rule.time, rule.time_parts), FieldKeys.create(rule))
+
+    def read(value: dict[str, Any], reading: str) -> tuple[dict[str, float], int]:
+        left_out = LeftOut()
+        collector = ReadingCollector(route, left_out)
+        collector.collect_item(value, lambda: reading)
+        if left_out.reasons:
+            raise RejectError(left_out.reasons[0])
+        return collector.numbers, collector.bytes
+
+    return FlatJsonReader(read, rule.value)
+
+
+@functools.cache
+def _ignored_fields(ignore: tuple[str, ...], time: str, time_parts: NameTemplate | None) -> frozenset[str]:
+    """Return the fields to skip. The set is cached, so that all topics of a rule share it."""
+    return frozenset({*ignore, time, *(time_parts.fields if time_parts else ())} - {""})
+
+
+def _may_index_array(rule: MappingRule) -> bool:
+    """Return True if the rule has a path such as `0.time`, with which an element takes a field from another one."""
+    paths = (rule.time, *rule.device.fields, *(rule.identity.fields if rule.identity else ()))
+    return any(path[:1].isdecimal() for path in paths)
+
+
+def _no_fields(path: str) -> object:
+    raise AssertionError(f"field {path} of a template without fields")
+
+
+class MessageDecoder:
+    """Decodes the messages of one mapping, and caches the routes of up to TOPIC_CACHE_SIZE topics."""
+
+    def __init__(self, mapping: Mapping, payload_bytes_max: int, only_paths: frozenset[str] | None = None) -> None:
+        """`only_paths` restricts the result to values that were once left out, as `DecodedItem.left_out_paths`."""
+        self.mapping = mapping
+        self.device_names = DeviceNames(uses_digests=mapping.device_digests)
+        self._only_paths = only_paths
+        self._keys = {id(rule): FieldKeys.create(rule) for rule in mapping.rules}
+        self.sparkplug = SparkplugNodes(payload_bytes_max) if mapping.format == "sparkplug" else None
+        self._payload_bytes_max = payload_bytes_max
+        self._routes: dict[str, TopicRoute | None] = {}
+        self.lines = LineDecoder(mapping, payload_bytes_max, self.decode_value)
+        self._fast_paths = {
+            id(rule): _create_fast_path(rule)
+            for rule in mapping.rules
+            if mapping.stream == READINGS
+            and mapping.format == "json"
+            and only_paths is None
+            and not (rule.unpack or rule.items or rule.reading.fields or rule.scales)
+            and not (rule.prefix or rule.time_parts or rule.time_format or rule.keeps_old_times)
+        }
+
+    def decode(self, topic: str, payload: bytes, received_us: int, precision: str = "") -> list[DecodedItem]:
+        """Return the items of one message, which are none if nothing in it is mapped.
+
+        `received_us` is the time of receipt in microseconds since 1970 UTC. Raise DecodeError with the reason if the
+        message is invalid, or any of its lines. `precision` is the unit of line protocol's timestamps, if it is known.
+        """
+        try:
+            if self.sparkplug is not None:
+                return self._decode_sparkplug(self.sparkplug, topic, payload, received_us)
+            route = self._routes.get(topic) or self._get_route(topic)
+            if route is None:
+                return []
+            check_payload_size(payload, self._payload_bytes_max)
+            if route.flat is not None and (flat := route.flat.read(payload, route.reading)) is not None:
+                rule = route.rule
+                fields, readings, size = flat
+                device = route.device or self._resolve_device(rule, topic, fields.get)
+                at_us = parse_time_us(fields.get(rule.time), rule.timezone, received_us) if rule.time else None
+                return [DecodedItem(device, at_us or received_us, at_us is None, readings, (), size)]
+            if self.mapping.format == "influx":
+                return self.lines.decode(topic, payload, received_us, precision)
+            value = PARSERS[self.mapping.format](payload)
+        except BinaryPayloadError as error:
+            raise BinaryPayloadError(f"{error}; {describe_binary(topic, payload)}") from None
+        except DecodeError:
+            raise
+        except RejectError as error:
+            raise DecodeError(str(error)) from None
+        items = self.decode_value(topic, value, received_us)
+        return _check_letter_size(items, payload) if items and items[0].left_out else items
+
+    def decode_lines(self, topic: str, payload: bytes, received_us: int) -> DecodedLines:
+        """Like `decode()`, for a message of line protocol whose good lines are used even if it has bad ones."""
+        if self.mapping.rule_for(topic) is None:
+            return DecodedLines([], [], [])
+        try:
+            return self.lines.decode_message(topic, payload, received_us)
+        except BinaryPayloadError as error:
+            raise BinaryPayloadError(f"{error}; {describe_binary(topic, payload)}") from None
+
+    def _decode_sparkplug(
+        self, nodes: SparkplugNodes, topic: str, payload: bytes, received_us: int
+    ) -> list[DecodedItem]:
+        """Decode the message even if its topic is ignored, because it counts in its node's sequence."""
+        try:
+            messages = nodes.read(topic, payload)
+        except DecodeError:
+            if self.mapping.rule_for(topic) is not None:
+                raise
+            nodes.cancel_rebirth()
+            return []
+        items = []
+        for source, value in messages[:1]:
+            items += _check_letter_size(self.decode_value(source, value, received_us), payload)
+        for source, value in messages[1:]:
+            # These are deaths, or messages that came too early and have been dead letters since.
+            later_items = self.decode_value(source, value, received_us)
+            items += [msgspec.structs.replace(item, left_out_paths=()) for item in later_items]
+        return items
+
+    def decode_value(self, topic: str, value: Any, received_us: int) -> list[DecodedItem]:
+        """Like `decode()`, for a payload that is already parsed."""
+        try:
+            route = self._routes.get(topic) or self._get_route(topic)
+            if route is None:
+                return []
+            route, messages = _split_payload(route, topic, value, received_us)
+            if len(messages) > ITEMS_MAX:
+                raise DecodeError(f"array of {len(messages)} objects; at most {ITEMS_MAX} are taken")
+            left_out = LeftOut(self._only_paths)
+            items: list[DecodedItem] = []
+            value_count = 0
+            for message in messages:
+                item = self._decode_item(route, topic, message, value, received_us, left_out)
+                left_out.index += 1
+                if item is None:
+                    continue
+                value_count += item.count_values() if item.texts else len(item.readings) or 1
+                if value_count > READINGS_MAX:
+                    raise DecodeError(describe_too_many_readings())
+                if item.bytes > ITEM_BYTES_MAX or len(item.readings) + len(item.texts) > ITEM_READINGS_MAX:
+                    items += item.split()
+                else:
+                    items.append(item)
+        except DecodeError:
+            raise
+        except RejectError as error:
+            raise DecodeError(str(error)) from None
+        if left_out.reasons:
+            if not items:
+                raise DecodeError(left_out.reasons[0])
+            items[0] = msgspec.structs.replace(
+                items[0], left_out=tuple(left_out.reasons), left_out_paths=tuple(left_out.paths)
+            )
+        return items
+
+    def decode_uniform(
+        self, topics: Sequence[str], payloads: Sequence[bytes], received_us: Sequence[int]
+    ) -> UniformItems | None:
+        """Decode many messages at once if they are flat objects with the same layout. Otherwise return None."""
+        try:
+            routes = [route for topic in topics if (route := self._routes.get(topic) or self._get_route(topic))]
+            if len(routes) < len(topics) or max(map(len, payloads)) > self._payload_bytes_max:
+                return None
+            rule = routes[0].rule
+            flat = routes[0].flat
+            if flat is None or {route.flat for route in routes} != {flat}:
+                return None
+            if (columns := flat.read_uniform(payloads, (route.reading for route in routes))) is None:
+                return None
+            return self._to_uniform_items(rule, topics, [route.device for route in routes], columns, received_us)
+        except RejectError:
+            return None
+
+    def decode_array(self, topic: str, payload: bytes, received_us: int) -> UniformItems | None:
+        """Decode a valid message that is an array of flat objects with the same layout. Otherwise return None."""
+        if payload.count(b"{") < _ARRAY_OBJECTS_MIN:
+            return None
+        try:
+            route = self._routes.get(topic) or self._get_route(topic)
+            if route is None or route.flat is None or len(payload) > self._payload_bytes_max:
+                return None
+            columns = None if _may_index_array(route.rule) else route.flat.read_array(payload, route.reading)
+            if columns is None or is_senml(columns.objects):
+                return None
+            count = len(columns.objects)
+            if count > ITEMS_MAX or count * len(columns.readings) > READINGS_MAX:
+                return None
+            return self._to_uniform_items(
+                route.rule, [topic] * count, [route.device] * count, columns, [received_us] * count
+            )
+        except RejectError:
+            return None
+
+    def _to_uniform_items(
+        self,
+        rule: MappingRule,
+        topics: Sequence[str],
+        devices: list[str],
+        columns: ObjectColumns,
+        received_us: Sequence[int],
+    ) -> UniformItems:
+        """Add the times to the readings. `devices` are the names from the topics, unless the rule needs fields."""
+        if rule.device.fields:
+            devices = [
+                self._resolve_device(rule, topic, value.get)
+                for topic, value in zip(topics, columns.objects, strict=True)
+            ]
+        if rule.time and rule.time in columns.fields:
+            times_us, untimed = parse_times_us(columns.fields[rule.time], rule.timezone, received_us)
+        else:
+            times_us = [*received_us]
+            untimed = [*range(len(devices))]
+        return UniformItems(devices, times_us, untimed, columns.readings, columns.bytes)
+
+    def _get_route(self, topic: str) -> TopicRoute | None:
+        cached = self._routes.get(topic, ...)
+        if cached is not ...:
+            return cached
+        rule = self.mapping.rule_for(topic)
+        route = None
+        if rule is not None:
+            device = "" if rule.device.fields else self._resolve_device(rule, topic, _no_fields)
+            reading = "" if rule.reading.fields else rule.reading.fill(topic, _no_fields)
+            is_typed = self.mapping.format in ("influx", "sparkplug")
+            # In these formats the time is outside the values, so a value may have the name of the time field.
+            ignore = _ignored_fields(rule.ignore, "" if is_typed else rule.time, rule.time_parts)
+            route = TopicRoute(
+                rule,
+                device,
+                reading,
+                ignore,
+                self._keys[id(rule)],
+                self._fast_paths.get(id(rule)),
+                declares_strings=is_typed,
+                keeps_empty_texts=self.mapping.format != "text",
+            )
+        if len(self._routes) >= TOPIC_CACHE_SIZE:
+            self._routes.clear()
+        if len(topic) <= _CACHED_CHARACTERS_MAX:
+            self._routes[topic] = route
+        return route
+
+    def _resolve_device(self, rule: MappingRule, topic: str, field: FieldGetter) -> str:
+        name = rule.device.fill(topic, field)
+        return self.device_names.resolve(name, name if rule.identity is None else rule.identity.fill(topic, field))
+
+    def _decode_item(
+        self, route: TopicRoute, topic: str, value: Any, payload: Any, received_us: int, left_out: LeftOut
+    ) -> DecodedItem | None:
+        """Decode one object or plain value from `payload`, or return None if nothing in it is mapped."""
+        rule = route.rule
+        nested = value if isinstance(value, Item) else None
+        if nested is not None:
+            value = nested.value
+
+        def field(path: str) -> object:
+            if nested is not None:
+                return nested.find(path)
+            field_value = value.get(path) if isinstance(value, dict) else None
+            if field_value is None:
+                field_value = find_field(value, path)
+            if field_value is None and value is not payload:
+                field_value = find_field(payload, path)
+            if field_value is None and type(value) is VendorRecord and path != "time":
+                field_value = value.find_original(path)
+            return field_value
+
+        device = route.device or self._resolve_device(rule, topic, field)
+        measured_us = _read_time_us(rule, topic, field, received_us) if rule.time else None
+        at_us = received_us if measured_us is None else measured_us
+        if self.mapping.stream != READINGS:
+            undecoded = value.undecoded if type(value) is VendorRecord else ()
+            if left_out.wanted is not None and not any(map(left_out.is_wanted, undecoded)):
+                return None
+            row, size = build_row(find_column_fields(rule, value, nested, route.reading), rule, received_us)
+            if size > ITEM_BYTES_MAX:
+                raise DecodeError(f"row of {size} bytes, more than {ITEM_BYTES_MAX}; map fewer fields")
+            if all(cell is None for cell in row):
+                for path in undecoded:
+                    left_out.add_undecoded(rule, path)
+                return None
+            return DecodedItem(device, at_us, measured_us is None, {}, row, size)
+        prefix = f"{rule.prefix.fill(topic, field)}." if rule.prefix else ""
+        places = to_places(rule.items) if nested is not None and nested.outer else ()
+        collector = ReadingCollector(route, left_out, prefix)
+        collector.collect_item(value, lambda: route.reading or rule.reading.fill(topic, field), places)
+        if not collector.numbers and not collector.texts:
+            return None
+        return DecodedItem(device, at_us, measured_us is None, collector.numbers, (), collector.bytes, collector.texts)
+
+
+def _check_letter_size(items: list[DecodedItem], payload: bytes) -> list[DecodedItem]:
+    """Return the items. Reject the whole message if no dead letter could list what was left out of it."""
+    if items and items[0].left_out and not fits_into_letter(items[0].left_out_paths, payload):
+        raise DecodeError(f"{len(items[0].left_out)} values cannot be readings: {items[0].left_out[0]}")
+    return items
+
+
+def _read_time_us(rule: MappingRule, topic: str, field: FieldGetter, received_us: int) -> int | None:
+    """Return the item's own time, or None if it has no valid one."""
+    try:
+        value = rule.time_parts.fill(topic, field) if rule.time_parts else field(rule.time)
+    except RejectError:
+        return None
+    return parse_formatted_time_us(value, rule.time_format, rule.timezone, received_us, rule.keeps_old_times)
+
+
+def _split_payload(route: TopicRoute, topic: str, value: Any, received_us: int) -> tuple[TopicRoute, list[Any]]:
+    """Return the route to use for the messages in a payload, and those messages."""
+    rule = route.rule
+    if rule.unpack is not None:
+        # An empty payload only clears a retained message.
+        records = [] if value is None else rule.unpack(topic, value, received_us)
+        if rule.items:
+            has_named_items = rule.reading is not RECORD_NAME
+            records = [
+                part for record in records for part in split_record(record, rule.items, has_named_items=has_named_items)
+            ]
+        return route, records
+    if rule.items:
+        return route, split_items(value, rule.items)
+    if not (isinstance(value, list) and value and all(isinstance(element, dict) for element in value)):
+        return route, [value]
+    if not rule.columns and is_senml(value):
+        records = unpack_senml(topic, value, received_us)
+        if not rule.device.fields and len({record["device"] for record in records}) > 1:
+            # The mapping assigns all records to one device, so prefix the readings to keep them distinct.
+            for record in records:
+                record["name"] = f"{record['device']}/{record['name']}"
+        rule = dataclasses.replace(rule, reading=RECORD_NAME, value="value", time="time")
+        return route._replace(rule=rule, reading=""), records
+    return route, value

@@ -1,0 +1,92 @@
+"""Turn the names in messages into devices, and notice when two names share a device or one name has two. No I/O."""
+
+from __future__ import annotations
+
+import hashlib
+import unicodedata
+
+from edgewater.limits import DEVICE_ID_CHARACTERS_MAX
+from edgewater.protocol.names import describe_name_hazard
+from stream_jobs.mappings.definition.topic_patterns import to_device_name
+
+__all__ = ["DeviceNames", "advise_on_collision", "describe_twins"]
+
+NAMES_MAX = 131_072
+_STORED_CHARACTERS_MAX = 256
+_DIGEST_CHARACTERS = 20
+_DIGEST_ADVICE = "set device_digests = true, which renames the devices whose names are cut"
+
+
+class DeviceNames:
+    """The names that one mapping has seen. The caller reports and clears `collisions` and `twins`.
+
+    Attributes:
+        collisions: For a device, two different names that were both turned into it.
+        twins: For a device, the other device whose name differs only in its Unicode form.
+        hazard: The most recent result of `describe_name_hazard` that was not empty.
+    """
+
+    def __init__(self, *, uses_digests: bool = False) -> None:
+        """With `uses_digests`, a name that is too long ends with a digest instead of being cut."""
+        self._uses_digests = uses_digests
+        self.collisions: dict[str, tuple[str, str]] = {}
+        self.twins: dict[str, str] = {}
+        self.hazard = ""
+        self._source_names: dict[str, str] = {}
+        self._devices_by_composed_name: dict[str, str] = {}
+
+    def resolve(self, name: str, source_name: str) -> str:
+        """Return the device for `name`. `source_name` identifies the sender. Raise RejectError if `name` is empty."""
+        if self._source_names.get(name) == source_name:
+            return name  # It is a valid name, and its sender is known.
+        device = to_device_name(name)
+        if self._uses_digests and _is_cut(name, device):
+            device = f"{device[: -_DIGEST_CHARACTERS - 1]}-{_compute_digest(name)}"
+        source_name = _shorten(source_name)
+        previous_name = self._source_names.get(device)
+        if previous_name is None:
+            self._add_device(device, name, source_name)
+        elif previous_name != source_name:
+            self.collisions[device] = previous_name, source_name
+        return device
+
+    def _add_device(self, device: str, name: str, source_name: str) -> None:
+        if len(self._source_names) >= NAMES_MAX:
+            self._source_names.clear()
+            self._devices_by_composed_name.clear()
+        self._source_names[device] = source_name
+        if device == name:
+            return
+        if not _is_cut(name, device):
+            self.hazard = describe_name_hazard(name) or self.hazard
+        elif not self._uses_digests:
+            self.hazard = f"{describe_name_hazard(name)}; {_DIGEST_ADVICE}"
+        twin = self._devices_by_composed_name.setdefault(_shorten(unicodedata.normalize("NFC", name)), device)
+        if twin != device:
+            self.twins[device] = twin
+
+
+def _is_cut(name: str, device: str) -> bool:
+    is_punycode = device.startswith("xn--") and device != name
+    return len(device) == DEVICE_ID_CHARACTERS_MAX and (len(name) > len(device) or is_punycode)
+
+
+def _compute_digest(name: str) -> str:
+    return hashlib.sha256(name.encode("utf-8", "surrogatepass")).hexdigest()[:_DIGEST_CHARACTERS]
+
+
+def advise_on_collision(device: str) -> str:
+    """Say how to give two names that have both become `device` a device each."""
+    advice = "tell them apart with the mapping's `device`"
+    return f"{advice}, or {_DIGEST_ADVICE}" if len(device) == DEVICE_ID_CHARACTERS_MAX else advice
+
+
+def describe_twins(device: str, twin: str) -> str:
+    return f"the devices {twin} and {device} have the same name in two Unicode forms; make their senders use NFC"
+
+
+def _shorten(name: str) -> str:
+    """Bound the memory that a name takes, while keeping different names different."""
+    if len(name) <= _STORED_CHARACTERS_MAX:
+        return name
+    return f"{name[:80]}...{name[-80:]} ({_compute_digest(name)})"

@@ -1,0 +1,300 @@
+"""Built-in mappings for common systems: Zigbee2MQTT, Tasmota, Shelly, Victron, LoRaWAN servers, SenML and others.
+
+A mapping is a set of rules that turns third-party messages into rows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+
+from stream_jobs.mappings.vendors import lorawan, vendor_formats
+from stream_jobs.mappings.vendors.senml import unpack_senml
+from stream_jobs.mappings.vendors.vendor_records import RECORD_NAME
+
+from .rules import MappingRule, Unpack
+from .topic_patterns import NameTemplate
+
+__all__ = ["ESPHOME_COMPONENTS", "PRESETS", "Preset"]
+
+
+@dataclass(frozen=True, slots=True)
+class Preset:
+    """A built-in mapping. `rules(device)` builds its rules from the user's device template, or "" for the default."""
+
+    help: str
+    topic: str
+    device: str
+    rules: Callable[[str], tuple[MappingRule, ...]]
+    ignore_topics: tuple[str, ...] = ()
+    has_webhook: bool = False
+    """Whether the payload alone names the device, so that a request may have any path."""
+
+
+_SWITCH_VALUES = {"ON": 1.0, "OFF": 0.0}
+_AVAILABILITY_VALUES = {"online": 1.0, "offline": 0.0, "Online": 1.0, "Offline": 0.0}
+
+
+def _zigbee2mqtt_rules(device: str) -> tuple[MappingRule, ...]:
+    return (
+        # Version 2 sends {"state":"online"}, and earlier ones the bare word. `availability` is not part of the device
+        # name.
+        MappingRule(
+            topic="+/+/#/availability",
+            device=NameTemplate((device or "{1:}").replace(":}", ":-1}")),
+            values=_AVAILABILITY_VALUES,
+            names={"state": "availability"},
+        ),
+        MappingRule(
+            topic="#",
+            device=NameTemplate(device or "{1:}"),
+            time="last_seen",
+            ignore=("update", "update_available", "device", "elapsed"),
+            values={**_SWITCH_VALUES, "LOCK": 1.0, "UNLOCK": 0.0, "OPEN": 1.0, "CLOSE": 0.0},
+        ),
+    )
+
+
+_TASMOTA_SWITCH_TOPICS = (
+    "POWER",
+    *(f"POWER{number}" for number in range(1, 9)),
+    *(f"{what}_{limit}" for what in ("POWER", "VOLTAGE", "CURRENT") for limit in ("LOW", "HIGH")),
+)
+"""The last levels of the topics whose payload is ON or OFF."""
+
+
+def _tasmota_rules(device: str) -> tuple[MappingRule, ...]:
+    # The second-to-last level is the device, whatever groups precede it. Two groups may have devices of the same name.
+    name = NameTemplate(device or "{-2}")
+    identity = None if device else NameTemplate("{1:-1}")
+    return (
+        MappingRule(topic="+/+/#/LWT", device=name, identity=identity, values=_AVAILABILITY_VALUES),
+        *(
+            MappingRule(topic=f"+/+/#/{kind}", device=name, identity=identity, time="Time", ignore=("TempUnit",))
+            for kind in ("SENSOR", "STATE", "RESULT", *_TASMOTA_SWITCH_TOPICS)
+        ),
+    )
+
+
+def _number_rules(device: str) -> tuple[MappingRule, ...]:
+    name = NameTemplate(device or "{1}")
+    return (MappingRule(topic="#", device=name, values=_SWITCH_VALUES, selects_plain_values=True),)
+
+
+def _shelly_rules(device: str) -> tuple[MappingRule, ...]:
+    return (
+        MappingRule(topic="#/events/rpc", device=NameTemplate(device or "{:-2}"), items="params", time="ts"),
+        _rules_with_unpacker("#/status/+", vendor_formats.unpack_shelly_status)(device)[0],
+    )
+
+
+ESPHOME_COMPONENTS = (
+    "sensor",
+    "binary_sensor",
+    "text_sensor",
+    "switch",
+    "light",
+    "fan",
+    "cover",
+    "climate",
+    "number",
+    "select",
+    "lock",
+    "valve",
+    "button",
+    "event",
+)
+
+
+def _esphome_rules(device: str) -> tuple[MappingRule, ...]:
+    name = NameTemplate(device or "{-4}")
+    identity = None if device else NameTemplate("{:-3}")
+    return tuple(
+        MappingRule(
+            topic=f"+/#/{kind}/+/state",
+            device=name,
+            identity=identity,
+            reading=NameTemplate("{-2}"),
+            selects_plain_values=True,
+        )
+        for kind in ESPHOME_COMPONENTS
+    )
+
+
+def _rules_with_unpacker(
+    topic: str, unpack: Unpack, ignore: tuple[str, ...] = ()
+) -> Callable[[str], tuple[MappingRule, ...]]:
+    """Return a rule factory for a format that is parsed by the function `unpack`."""
+
+    def rules(device: str) -> tuple[MappingRule, ...]:
+        return (
+            MappingRule(
+                topic=topic,
+                device=NameTemplate(device or "{field:device}"),
+                reading=RECORD_NAME,
+                value="value",
+                time="time",
+                unpack=unpack,
+                ignore=ignore,
+            ),
+        )
+
+    return rules
+
+
+def _single_rule(
+    topic: str, device: str, *, identity: str = "", **rule_options: Any
+) -> Callable[[str], tuple[MappingRule, ...]]:
+    """Return a factory for one rule. `identity` distinguishes devices that get the same name from `device`."""
+
+    def rules(user_device: str) -> tuple[MappingRule, ...]:
+        identity_template = NameTemplate(identity) if identity and not user_device else None
+        return (
+            MappingRule(
+                topic=topic, device=NameTemplate(user_device or device), identity=identity_template, **rule_options
+            ),
+        )
+
+    return rules
+
+
+_DESCRIPTIVE_FIELDS = (
+    "id",
+    "name",
+    "mac",
+    "brand",
+    "model",
+    "model_id",
+    "mfr",
+    "type",
+    "unit",
+    "addr",
+    "res",
+    "servicedata",
+    "servicedatauuid",
+    "manufacturerdata",
+)
+
+PRESETS = {
+    "number": Preset(
+        "sensors/DEVICE/NAME with a plain number, true, false, ON or OFF", "sensors/+/+", "{1}", _number_rules
+    ),
+    "tasmota": Preset("tele/DEVICE/SENSOR, STATE and LWT of Tasmota", "tele/#", "{-2}", _tasmota_rules),
+    "zigbee2mqtt": Preset(
+        "zigbee2mqtt/FRIENDLY_NAME (with slashes too) and its availability",
+        "zigbee2mqtt/#",
+        "{1:}",
+        _zigbee2mqtt_rules,
+        ("+/bridge/#", "#/set", "#/set/+", "#/get", "#/get/+"),
+    ),
+    "shelly": Preset(
+        "DEVICE/events/rpc and DEVICE/status/... of Shelly Gen2 and later", "+/events/rpc", "{:-2}", _shelly_rules
+    ),
+    "shelly1": Preset(
+        "shellies/DEVICE/... of Shelly's first generation",
+        "shellies/#",
+        "{1}",
+        _single_rule("+/+/#", "{1}", reading=NameTemplate("{2:}"), selects_plain_values=True),
+        ("+/announce", "+/command", "+/+/info", "+/+/announce", "#/command"),
+    ),
+    "esphome": Preset("DEVICE/sensor/NAME/state of ESPHome", "+/+/+/state", "{-4}", _esphome_rules),
+    "victron": Preset(
+        "N/PORTAL/battery/0/Soc and others of Victron's Venus OS",
+        "N/#",
+        "{2:4}",
+        _single_rule("+/+/+/+/+/#", "{2:4}", identity="{1:4}", reading=NameTemplate("{4:}"), value="value"),
+    ),
+    "openmqttgateway": Preset(
+        "home/GATEWAY/BTtoMQTT/DEVICE and others of OpenMQTTGateway and Theengs Gateway",
+        "home/#",
+        "the last level",
+        _rules_with_unpacker("#", vendor_formats.unpack_openmqttgateway, _DESCRIPTIVE_FIELDS),
+    ),
+    "senml": Preset("SenML as JSON (RFC 8428)", "senml/#", "the base name", _rules_with_unpacker("#", unpack_senml)),
+    "sparkplug": Preset(
+        "spBv1.0/GROUP/DDATA/NODE/DEVICE with JSON, or with protobuf if format is sparkplug",
+        "spBv1.0/#",
+        "{-1}",
+        _single_rule(
+            "+/+/+/+/#",
+            "{-1}",
+            identity="{1}/{3:}",
+            items="metrics",
+            reading=NameTemplate("{field:name}"),
+            value="value",
+            time="timestamp",
+        ),
+    ),
+    "telegraf": Preset(
+        "Telegraf's metrics as JSON",
+        "telegraf/#",
+        "the tag host",
+        _rules_with_unpacker("#", vendor_formats.unpack_telegraf),
+    ),
+    "thingsboard": Preset(
+        "v1/devices/me/telemetry and v1/gateway/telemetry of ThingsBoard",
+        "v1/#",
+        "{2}, or the gateway's name",
+        _rules_with_unpacker("#", vendor_formats.unpack_thingsboard),
+    ),
+    "things-network": Preset(
+        "v3/APPLICATION/devices/DEVICE/up of The Things Stack, or its webhook",
+        "v3/#",
+        "{3}",
+        _rules_with_unpacker("+/+/devices/+/up", lorawan.unpack_things_network),
+        has_webhook=True,
+    ),
+    "chirpstack": Preset(
+        "application/ID/device/EUI/event/... of ChirpStack, or its webhook",
+        "application/#",
+        "{3}",
+        _rules_with_unpacker("+/+/device/+/event/+", lorawan.unpack_chirpstack),
+        has_webhook=True,
+    ),
+    "ruuvi": Preset(
+        "ruuvi/GATEWAY/TAG of Ruuvi Gateway",
+        "ruuvi/#",
+        "{2}",
+        _single_rule("+/+/+", "{2}", time="ts", ignore=("gw_mac", "gwts", "data", "coords", "aoa")),
+    ),
+    "homie": Preset(
+        "homie/DEVICE/NODE/PROPERTY by the Homie convention",
+        "homie/#",
+        "{1}",
+        _rules_with_unpacker("#", vendor_formats.unpack_homie),
+    ),
+    "neuron": Preset(
+        "tags of EMQX Neuron", "/neuron/#", "the node", _rules_with_unpacker("#", vendor_formats.unpack_neuron)
+    ),
+    "cloudevents": Preset(
+        "CloudEvents as JSON",
+        "cloudevents/#",
+        "the source",
+        _rules_with_unpacker("#", vendor_formats.unpack_cloudevents),
+    ),
+    "meshtastic": Preset(
+        "msh/REGION/2/json/... of Meshtastic",
+        "msh/#",
+        "the sender",
+        _rules_with_unpacker("#", vendor_formats.unpack_meshtastic, ("time",)),
+    ),
+    "rtl_433": Preset(
+        "rtl_433/HOST/events",
+        "rtl_433/#",
+        "model and id",
+        _rules_with_unpacker("+/+/events", vendor_formats.unpack_rtl_433, ("time", "model", "id", "mic", "mod")),
+    ),
+    "zwave": Preset(
+        "zwave/NODE/CLASS/endpoint_0/... of Z-Wave JS UI",
+        "zwave/#",
+        "the node",
+        _rules_with_unpacker("#", vendor_formats.unpack_zwave),
+    ),
+    "owntracks": Preset(
+        "owntracks/USER/DEVICE of OwnTracks",
+        "owntracks/+/+",
+        "{2}",
+        _single_rule("+/+/+", "{2}", identity="{1:}", time="tst", ignore=("_type", "t", "tid", "_id", "topic")),
+    ),
+}

@@ -1,0 +1,112 @@
+"""Sample messages from a broker or a recorded file, as input for `edgewater mapping learn`.
+
+Limits: up to MESSAGES_PER_TOPIC_MAX messages of up to TOPICS_MAX topics, and the first FILE_BYTES_MAX of a file.
+"""
+
+from __future__ import annotations
+
+import select
+import time
+from collections import Counter, deque
+from collections.abc import Callable
+from pathlib import Path
+
+from edgewater.errors import SettingsError, StopError
+from stream_jobs.mappings.decoding.payloads import PAYLOAD_BYTES_MAX
+from stream_jobs.mqtt_client.connection import MqttConnection
+
+from .inference import SampledMessage
+from .recorded_messages import parse_recording
+
+__all__ = ["MessageSample", "sample_broker", "sample_file"]
+
+MESSAGES_PER_TOPIC_MIN = 10
+MESSAGES_PER_TOPIC_MAX = 100
+TOPICS_MAX = 5000
+FILE_BYTES_MAX = 64 << 20
+_SPARE_MESSAGES = 5000
+_SPARE_BYTES = 4 << 20
+"""Once this much has arrived, a topic no longer grows beyond MESSAGES_PER_TOPIC_MIN."""
+_OWN_TOPIC_PREFIX = "edgewater/"
+_MESSAGES_PER_ITERATION = 1000
+
+
+class MessageSample:
+    """The newest messages of each topic, and counts of those that did not fit."""
+
+    def __init__(self) -> None:
+        self._topics: dict[str, deque[tuple[int, bytes]]] = {}
+        self._count = 0
+        self._bytes = 0
+        self.omissions: Counter[str] = Counter()
+        """Maps a reason to the number of messages that were not kept for it."""
+
+    def add(self, topic: str, payload: bytes) -> bool:
+        """Store the message or count it in `omissions`. Always return True."""
+        if topic.startswith(_OWN_TOPIC_PREFIX):
+            self.omissions["on Edgewater's own topics"] += 1
+            return True
+        if topic not in self._topics and len(self._topics) >= TOPICS_MAX:
+            self.omissions[f"on more than {TOPICS_MAX} topics"] += 1
+            return True
+        kept = self._topics.setdefault(topic, deque())
+        has_room = self._count < _SPARE_MESSAGES and self._bytes < _SPARE_BYTES
+        if topic.startswith("spBv1.0/"):
+            # Sparkplug's aliases are valid only while no message is missing, so keep the first ones.
+            if not has_room and kept:
+                self.omissions["after the first ones of a Sparkplug topic"] += 1
+                return True
+        elif len(kept) >= (MESSAGES_PER_TOPIC_MAX if has_room else MESSAGES_PER_TOPIC_MIN):
+            kept.popleft()
+            self.omissions["before the newest ones of their topic"] += 1
+        # One byte too many is enough for the message to be reported as too large.
+        kept.append((self._count, payload[: PAYLOAD_BYTES_MAX + 1]))
+        self._count += 1
+        self._bytes += len(payload)
+        return True
+
+    def list_messages(self) -> list[SampledMessage]:
+        """Return the messages in the order of their arrival."""
+        numbered = sorted((number, topic, payload) for topic, kept in self._topics.items() for number, payload in kept)
+        return [SampledMessage(topic, payload) for _, topic, payload in numbered]
+
+
+def sample_broker(url: str, topic: str, seconds: float, stopped: Callable[[], bool]) -> MessageSample:
+    """Return the messages, including retained ones, that arrive within `seconds` after subscribing.
+
+    Raise StopError if the subscription never succeeds.
+    """
+    sample = MessageSample()
+    connection = MqttConnection(url, "", [topic], sample.add)
+    deadline_s = time.monotonic() + seconds
+    try:
+        while not stopped() and (now_s := time.monotonic()) < deadline_s:
+            was_connected = connection.connected
+            connection.tick(now_s)
+            poll = select.poll()
+            connection.register(poll, reading=True)
+            wait_s = 0.0 if connection.unread else min(0.1, deadline_s - now_s)
+            connection.exchange(dict(poll.poll(wait_s * 1000)), _MESSAGES_PER_ITERATION, lambda: True)
+            if connection.connected and not was_connected and connection.connects == 1:
+                deadline_s = time.monotonic() + seconds
+        if not connection.connects:
+            raise StopError(f"MQTT broker {connection.name}: {connection.state}; check --mqtt, and that it runs")
+    finally:
+        connection.close()
+    return sample
+
+
+def sample_file(file: Path, *, is_hex: bool = False) -> MessageSample:
+    """Return the messages in a recording; see `recorded_messages.py`."""
+    try:
+        with file.open("rb") as opened:
+            data = opened.read(FILE_BYTES_MAX + 1)
+    except OSError as error:
+        raise SettingsError(f"{file} cannot be read: {error.strerror}") from None
+    sample = MessageSample()
+    if len(data) > FILE_BYTES_MAX:
+        data = data.rpartition(b"\n")[0]
+        sample.omissions[f"or more after the file's first {FILE_BYTES_MAX >> 20} MiB"] += 1
+    for message in parse_recording(data, str(file), is_hex=is_hex):
+        sample.add(*message)
+    return sample

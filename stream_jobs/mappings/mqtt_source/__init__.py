@@ -1,0 +1,1 @@
+"""Receive a mapping's messages from an MQTT broker, and acknowledge them once the log has their rows."""

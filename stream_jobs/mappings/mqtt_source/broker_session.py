@@ -1,0 +1,237 @@
+"""The MQTT session of one mapping at one broker: its connection, its subscription and its unacknowledged messages."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable, Collection
+
+from edgewater.protocol.mqtt_url import parse_mqtt_url
+from edgewater.system.crash_points import crash_point
+from stream_jobs.mappings.definition.topic_patterns import topic_matches
+from stream_jobs.mappings.message_handler import MappingMessageHandler
+from stream_jobs.mappings.settings import MappingSettings
+from stream_jobs.mappings.standby.roles import Role
+from stream_jobs.mqtt_client.connection import MqttConnection
+from stream_jobs.mqtt_client.persistent_session import PersistentConnection, SessionMessage
+from stream_jobs.service_alerts import DataLoss
+
+from .flush_schedule import FlushSchedule
+from .pubacks import PubackQueue
+from .stack_journal import JournalAccess, is_same_broker
+from .subscription_record import SubscriptionFile, SubscriptionRecord
+
+__all__ = ["BrokerSession"]
+
+
+class BrokerSession:
+    """`on_message` takes each message, and returns whether it wants more. `alert` raises a service alert."""
+
+    def __init__(
+        self,
+        handler: MappingMessageHandler,
+        url: str,
+        settings: MappingSettings,
+        on_message: Callable[[BrokerSession, SessionMessage], bool],
+        alert: Callable[[str], None],
+        others: Collection[BrokerSession] = (),
+    ) -> None:
+        """`others` are the sessions of the other mappings, whose client ids this one must not take."""
+        self.url = url
+        self.handler = handler
+        self.mapping = mapping = handler.mapping
+        self.counts = handler.counts
+        self.acknowledgements = PubackQueue()
+        self.flush_schedule = FlushSchedule(settings.flush_interval_s)
+        self.refused = False
+        self.role = Role.UNDECIDED
+        """Only the owner may connect, because the broker gives the session to whoever has connected last."""
+        self.probe: MqttConnection | None = None
+        """A second connection that tests the link, if the service has a partner."""
+        self._is_embedded = is_same_broker(url, settings.embedded_mqtt)
+        self.journal = JournalAccess.from_environment() if self._is_embedded else None
+        """Set if the broker keeps a journal for this mapping, and passes on each message's time of arrival."""
+        self.mqtt_version = settings.mqtt_version
+        if self._is_embedded:
+            self.mqtt_version = "5" if self.journal else "3.1.1"
+        self._settings = settings
+        self._alert = alert
+        self._on_message = on_message
+        self._earlier_handler: MappingMessageHandler | None = None
+        """The handler from before the last change of the topic, for the messages that were on their way."""
+        self._takes_messages = True
+        self._is_unsubscribing = False
+
+        broker = parse_mqtt_url(url).host_and_port
+        self._file = SubscriptionFile(settings.run_dir, mapping.consumer_name, broker, alert)
+        self._earlier_filters = self._file.record.filters
+        self.client_id: str = self._choose_client_id(
+            {other.client_id for other in others if other.connection.name == broker}
+        )
+        self.connection: PersistentConnection = self._make_connection()
+
+    def _make_connection(self) -> PersistentConnection:
+        mapping = self.mapping
+        connection = PersistentConnection(
+            self.url,
+            self.client_id,
+            [mapping.topic],
+            self._receive,
+            self._on_connect,
+            version=self.mqtt_version,
+            identity=self._settings.identity,
+            stale_filters=[name for name in self._earlier_filters if name != mapping.topic],
+            is_new_topic=self._is_new_topic,
+        )
+        self._sign_in(connection)
+        return connection
+
+    def _sign_in(self, connection: PersistentConnection) -> None:
+        if self.journal is not None:
+            connection.use_journal(self.mapping.name, self.journal.key)
+
+    def _choose_client_id(self, used_ids: set[str]) -> str:
+        if self._file.record.client_id:
+            return self._file.record.client_id
+        client_id = self.mapping.consumer_name
+        if client_id in used_ids | self._file.list_kept_client_ids():  # A renamed mapping has had this name.
+            return f"{client_id}-{secrets.token_hex(2)}"
+        return client_id
+
+    def set_role(self, role: Role) -> None:
+        """Disconnect if another service is the owner. While that is undecided, an open connection stays open."""
+        if role is self.role:
+            return
+        self.role = role
+        if role is Role.STANDBY or (role is Role.UNDECIDED and not self.connection.connected):
+            self.connection.close()
+        if role is Role.STANDBY:
+            self._forget_connection()
+
+    @property
+    def shared_record(self) -> SubscriptionRecord:
+        """The record with which a standby can continue the session, whatever it calls the mapping."""
+        record = self._file.record
+        return SubscriptionRecord(record.filters, record.was_resumed, self.client_id)
+
+    def follow_owner(self, record: SubscriptionRecord) -> None:
+        """Prepare a standby to continue the session that the owner's `shared_record` describes."""
+        if self.connection.connected:
+            self.connection.close()
+        if record != self.shared_record:
+            self.client_id = record.client_id
+            self._file.save(SubscriptionRecord(record.filters, record.was_resumed, self._kept_client_id))
+            self._forget_connection()
+
+    def _forget_connection(self) -> None:
+        """Start afresh at the next takeover, because the owner reuses the packet ids and may change the filters."""
+        connects = self.connection.connects
+        self.acknowledgements = PubackQueue()
+        self._earlier_filters = self._file.record.filters
+        self.connection = self._make_connection()
+        self.connection.connects = connects
+
+    @property
+    def state(self) -> str:
+        """The state of the connection. The probe notices a silent cut much sooner."""
+        return "unreachable" if self.connection.connected and not self.reaches_broker else self.connection.state
+
+    @property
+    def reaches_broker(self) -> bool:
+        # A probe that has never connected proves nothing, because the broker may refuse its client id.
+        return self.probe.connected if self.probe is not None and self.probe.connects else self.connection.connected
+
+    def _receive(self, message: SessionMessage) -> bool:
+        # A message that is not taken is not acknowledged either, so the broker keeps it for the next connection.
+        return self._on_message(self, message) if self._takes_messages else True
+
+    def get_handler(self, topic: str) -> MappingMessageHandler:
+        """Return the version of the mapping that has subscribed to this topic."""
+        earlier = self._earlier_handler
+        if earlier is None or topic_matches(self.mapping.topic, topic):
+            return self.handler
+        return earlier
+
+    def report_activity(self) -> None:
+        self.handler.report_activity()
+        if self._earlier_handler is not None:
+            self._earlier_handler.report_late_activity()
+
+    def set_handler(self, handler: MappingMessageHandler) -> None:
+        """Continue on the same connection with an edited or renamed mapping."""
+        self.report_activity()
+        earlier = self.handler
+        self.handler = handler
+        self.mapping = mapping = handler.mapping
+        if mapping.name != earlier.mapping.name:
+            self._file.rename(mapping.consumer_name, self._kept_client_id)
+            self._sign_in(self.connection)
+        if mapping.topic == earlier.mapping.topic:
+            return
+
+        self._earlier_handler = earlier
+        record = self._file.record
+        self._earlier_filters = record.filters
+        if record.filters:  # Otherwise the first connection records it.
+            filters = tuple(dict.fromkeys((mapping.topic, *record.filters)))
+            self._file.save(SubscriptionRecord(filters, record.was_resumed, self._kept_client_id))
+        self.connection.subscribe([mapping.topic])
+
+    def unsubscribe(self) -> None:
+        """Ask the broker for no further messages. Those that it has sent already are still taken."""
+        self._is_unsubscribing = True
+        self.connection.subscribe([])
+
+    def stop_taking_messages(self) -> None:
+        """Leave further messages with the broker, which the mapping may reach again under another URL."""
+        self._takes_messages = False
+
+    @property
+    def is_drained(self) -> bool:
+        """Return True if closing the connection now would lose no message, and make the broker repeat none."""
+        connection = self.connection
+        if not connection.connected:
+            return True
+        is_subscribed = self._is_unsubscribing and bool(connection.stale_filters)
+        return not (is_subscribed or len(self.acknowledgements) or connection.wants_write)
+
+    @property
+    def _kept_client_id(self) -> str:
+        return "" if self.client_id == self.mapping.consumer_name else self.client_id
+
+    def _is_new_topic(self, topic: str) -> bool:
+        """Return True if the mapping's filter is known not to have covered the topic before its last change."""
+        return bool(self._earlier_filters) and not any(topic_matches(name, topic) for name in self._earlier_filters)
+
+    def _on_connect(self, session_present: bool) -> None:
+        self.acknowledgements.on_connect(session_present)
+        self.handler.on_connect()
+
+        record = self._file.record
+        is_session_expected = record.was_resumed or (not self._is_embedded and bool(record.filters))
+        if is_session_expected and not session_present:
+            text = (
+                f"mapping {self.mapping.name}: the broker {self.connection.name} has lost the session of "
+                f"{self.client_id}, so what was published while it was disconnected is missing; enable "
+                "the broker's persistence, and check when its sessions expire"
+            )
+            self._alert(DataLoss(text, f"mapping {self.mapping.name}"))
+        self._save_filters(was_resumed=record.was_resumed or session_present)
+
+    def forget_removed_filters(self) -> None:
+        """Update the record once the broker has confirmed that the earlier filters are removed."""
+        record = self._file.record
+        if len(record.filters) > 1 and self.connection.connected:
+            self._save_filters(was_resumed=record.was_resumed)
+
+    def _save_filters(self, *, was_resumed: bool) -> None:
+        filters = tuple(dict.fromkeys((self.mapping.topic, *self.connection.stale_filters)))
+        self._file.save(SubscriptionRecord(filters, was_resumed, self._kept_client_id))
+
+    def acknowledge(self) -> None:
+        """Acknowledge the messages whose rows are durable, in order of arrival."""
+        if not self.connection.connected:
+            return
+        packet_ids = list(self.acknowledgements.take_ready())
+        if packet_ids:
+            self.connection.acknowledge(packet_ids)
+            crash_point("mapping.puback.after")

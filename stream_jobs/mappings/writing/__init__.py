@@ -1,0 +1,1 @@
+"""Collect decoded rows into numbered batches, and append them to the message log in order."""

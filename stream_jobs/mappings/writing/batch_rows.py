@@ -1,0 +1,140 @@
+"""Collect decoded items into the columns of one batch.
+
+Limits: `add()` and `add_uniform()` report when a batch is full. The item that fills it cannot exceed the wire
+format's limit, because an item has at most ITEM_BYTES_MAX.
+"""
+
+from __future__ import annotations
+
+import itertools
+from array import array
+from typing import Any
+
+from edgewater import limits
+from edgewater.protocol.columns import Column, build_column, dictionary_column, float_column, timestamp_column
+from edgewater.protocol.sibling_columns import OddCell
+from edgewater.protocol.streams import DEVICE, READINGS
+from edgewater.protocol.wire import encode_columns
+from stream_jobs.mappings.decoding.column_values import ROW_COLUMNS_MAX, name_sibling
+from stream_jobs.mappings.decoding.decoded_items import ITEM_BYTES_MAX, ITEM_READINGS_MAX, DecodedItem, UniformItems
+from stream_jobs.mappings.definition.rules import READINGS_TEXT, Mapping
+
+__all__ = ["BatchColumns"]
+
+_FULL_BYTES = 128 * 1024
+assert _FULL_BYTES + ITEM_BYTES_MAX + ITEM_READINGS_MAX * 8 + 64 * 1024 < limits.BATCH_BYTES_MAX
+
+
+class BatchColumns:
+    """The rows collected so far for one mapping and stream.
+
+    `stream` is the mapping's stream or `readings_text`. If `shared`, the rows come from several devices and the batch
+    has a device column.
+    """
+
+    def __init__(self, mapping: Mapping, stream: str, *, shared: bool = False) -> None:
+        self._mapping = mapping
+        self.stream = stream
+        self.shared = shared
+        self._devices: dict[str, int] = {}
+        self._device_codes: list[int] = []
+        self._device_bytes = 0
+        self._times = array("q")
+        self._names: dict[str, int] = {}
+        self._codes: list[int] = []
+        self._values = array("d")
+        self._texts: dict[str, int] = {}
+        self._text_codes: list[int] = []
+        self._rows: list[tuple[Any, ...]] = []
+        self._odd_cells: dict[tuple[int, str], dict[int, Any]] = {}
+        """The odd values by row number, for each index of a column and type of its sibling."""
+        self.bytes = 0
+
+    def __len__(self) -> int:
+        return len(self._times)
+
+    def add(self, item: DecodedItem, rows_max: int) -> bool:
+        """Add an item, and return True if the batch is now full."""
+        self.bytes += item.bytes
+        times = self._times
+        names = self._names
+        device_code = self._devices.get(item.device)
+        if device_code is None:
+            device_code = self._devices[item.device] = len(self._devices)
+            self._device_bytes += len(item.device) if self.shared else 0
+        if self.stream == READINGS:
+            for name, value in item.readings.items():
+                times.append(item.time_us)
+                self._device_codes.append(device_code)
+                self._codes.append(names.setdefault(name, len(names)))
+                self._values.append(value)
+        elif self.stream == READINGS_TEXT:
+            for name, text in item.texts.items():
+                times.append(item.time_us)
+                self._device_codes.append(device_code)
+                self._codes.append(names.setdefault(name, len(names)))
+                self._text_codes.append(self._texts.setdefault(text, len(self._texts)))
+        else:
+            times.append(item.time_us)
+            self._device_codes.append(device_code)
+            self._rows.append(self._set_odd_cells_aside(item.row) if OddCell in map(type, item.row) else item.row)
+            # The next row could add a sibling for every column.
+            if self._odd_cells and len(self._odd_cells) + 2 * len(item.row) > ROW_COLUMNS_MAX:
+                return True
+        return len(times) >= rows_max or self.bytes + self._device_bytes >= _FULL_BYTES
+
+    def _set_odd_cells_aside(self, row: tuple[Any, ...]) -> tuple[Any, ...]:
+        """Keep the odd cells of the next row for their sibling columns, and return it with nulls in their place."""
+        cells = list(row)
+        for index, cell in enumerate(row):
+            if isinstance(cell, OddCell):
+                self._odd_cells.setdefault((index, cell.type), {})[len(self._rows)] = cell.value
+                cells[index] = None
+        return tuple(cells)
+
+    def count_fitting(self, items: UniformItems, rows_max: int) -> int:
+        """Return a number of these items of which only the last one can fill the batch. It is at least 1."""
+        by_rows = (rows_max - len(self)) // len(items.readings)
+        by_bytes = (_FULL_BYTES - self.bytes - self._device_bytes) // (items.bytes + limits.DEVICE_ID_CHARACTERS_MAX)
+        return max(1, min(by_rows, by_bytes))
+
+    def add_uniform(self, items: UniformItems, part: slice, rows_max: int) -> bool:
+        """Add a part of the items that `count_fitting()` allows, and return True if the batch is now full."""
+        devices = items.devices[part]
+        width = len(items.readings)
+        self.bytes += len(devices) * items.bytes
+        try:
+            device_codes = [*map(self._devices.__getitem__, devices)]
+        except KeyError:
+            new_devices = [device for device in dict.fromkeys(devices) if device not in self._devices]
+            self._device_bytes += sum(map(len, new_devices)) if self.shared else 0
+            self._devices.update(zip(new_devices, itertools.count(len(self._devices))))
+            device_codes = [*map(self._devices.__getitem__, devices)]
+        self._device_codes += _interleave([device_codes] * width)
+        self._times.fromlist(_interleave([items.times_us[part]] * width))
+        self._codes += [self._names.setdefault(name, len(self._names)) for name in items.readings] * len(devices)
+        self._values.fromlist(_interleave([column[part] for column in items.readings.values()]))
+        return len(self) >= rows_max or self.bytes + self._device_bytes >= _FULL_BYTES
+
+    def encode_body(self) -> bytes:
+        columns: list[Column] = [timestamp_column("ts", self._times)]
+        if self.stream in (READINGS, READINGS_TEXT):
+            columns.append(dictionary_column("name", self._codes, tuple(self._names)))
+        if self.stream == READINGS:
+            columns.append(float_column("value", self._values))
+        elif self.stream == READINGS_TEXT:
+            columns.append(dictionary_column("value", self._text_codes, tuple(self._texts)))
+        else:
+            rules = self._mapping.rules[0].columns
+            for rule, values in zip(rules, zip(*self._rows, strict=True), strict=True):
+                columns.append(build_column(rule.name, rule.type, values))
+            for (index, sibling_type), odd_values in self._odd_cells.items():
+                cells = [odd_values.get(number) for number in range(len(self))]
+                columns.append(build_column(name_sibling(rules, index, sibling_type), sibling_type, cells))
+        if self.shared:
+            columns.append(dictionary_column(DEVICE, self._device_codes, tuple(self._devices)))
+        return encode_columns(columns)
+
+
+def _interleave(columns: list[list[Any]]) -> list[Any]:
+    return columns[0] if len(columns) == 1 else [*itertools.chain.from_iterable(zip(*columns, strict=True))]

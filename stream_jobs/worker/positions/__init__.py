@@ -1,0 +1,1 @@
+"""Decide where a partition, a moved shard or a restored step continues, from what the lake has recorded."""

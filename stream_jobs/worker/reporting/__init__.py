@@ -1,0 +1,1 @@
+"""The figures and warnings in a worker's status."""

@@ -1,0 +1,27 @@
+"""The data folder and the host name in a container. tests/e2e/containers tries real mounts."""
+
+import socket
+from pathlib import Path
+
+import pytest
+
+from edge_agent.settings import AgentSettings, resolve_device_name
+from edgewater.system.processes.container import CONTAINER_VARIABLE, get_stable_hostname, prepare_volume
+
+
+def test_replaced_container_keeps_the_first_device_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv(CONTAINER_VARIABLE, "1")
+    directory = tmp_path / "volume" / "spool"
+    for hostname in ("first", "second"):
+        monkeypatch.setattr(socket, "gethostname", lambda hostname=hostname: hostname)
+        prepare_volume(directory)
+        assert resolve_device_name(AgentSettings(dir=directory)) == "first"
+    assert resolve_device_name(AgentSettings(dir=directory, device="chosen")) == "chosen"
+    monkeypatch.delenv(CONTAINER_VARIABLE)
+    assert get_stable_hostname(directory) == "second"
+
+
+def test_nothing_is_created_outside_a_container(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv(CONTAINER_VARIABLE, raising=False)
+    prepare_volume(tmp_path / "spool")
+    assert list(tmp_path.iterdir()) == []

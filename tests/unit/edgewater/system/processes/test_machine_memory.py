@@ -1,0 +1,49 @@
+"""Tests of finding the memory limit, and of what services do with little memory."""
+
+import os
+
+import pytest
+
+from edgewater.limits import MIB
+from edgewater.system.processes import allocators
+from edgewater.system.processes.machine_memory import read_memory_bytes
+from stream_jobs.engine import sql_engine
+
+PHYSICAL = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+
+
+@pytest.mark.parametrize(
+    ("groups", "files", "expected"),
+    [
+        pytest.param(None, {}, PHYSICAL, id="no control groups"),
+        pytest.param("0::/a/b", {"a/b/memory.max": "max"}, PHYSICAL, id="no limit"),
+        pytest.param("0::/a/b", {"a/b/memory.max": 9000, "a/memory.max": 7000}, 7000, id="parent's limit"),
+        pytest.param("0::/a/b", {"a/b/memory.max": 7000, "a/c/memory.max": 5}, 7000, id="own limit"),
+        pytest.param("0::/", {"memory.max": 7000}, 7000, id="container"),
+        pytest.param("5:cpu:/x\n4:memory:/docker/1", {"memory/memory.limit_in_bytes": 7000}, 7000, id="version 1"),
+        pytest.param("4:memory:/a", {"memory/a/memory.limit_in_bytes": 2**63 - 4096}, PHYSICAL, id="version 1, none"),
+    ],
+)
+def test_memory_is_the_smallest_limit(tmp_path, groups, files, expected):
+    texts = {f"sys/fs/cgroup/{name}": value for name, value in files.items()}
+    for name, value in (texts | ({"proc/self/cgroup": groups} if groups else {})).items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(f"{value}\n")
+    assert read_memory_bytes(tmp_path) == expected
+
+
+@pytest.mark.parametrize(("memory_mib", "is_small"), [(925, True), (1850, False)])
+def test_only_a_small_machine_returns_memory_at_once(monkeypatch, memory_mib, is_small):
+    monkeypatch.setattr(allocators, "read_memory_bytes", lambda: memory_mib * MIB)
+    monkeypatch.delenv("MALLOC_TRIM_THRESHOLD_", raising=False)
+    monkeypatch.setenv("MALLOC_MMAP_THRESHOLD_", "1")
+    variables = allocators.get_allocator_variables()
+    assert ("MALLOC_TRIM_THRESHOLD_" in variables) is is_small
+    assert "MALLOC_MMAP_THRESHOLD_" not in variables, "the user's value wins"
+
+
+@pytest.mark.parametrize(("memory_mib", "threads"), [(500, 1), (925, 1), (1850, 2), (3800, None)])
+def test_refreshes_use_fewer_threads_with_little_memory(monkeypatch, memory_mib, threads):
+    monkeypatch.setattr(sql_engine, "read_memory_bytes", lambda: memory_mib * MIB)
+    monkeypatch.setattr(os, "cpu_count", lambda: 4)
+    assert sql_engine.build_refresh_limits().threads == threads

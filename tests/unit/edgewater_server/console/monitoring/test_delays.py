@@ -1,0 +1,38 @@
+"""A delay of a user's job does not affect the pages that show only readings."""
+
+from __future__ import annotations
+
+import os
+from typing import Any
+
+import pytest
+
+from edgewater_server.console.monitoring.delays import list_delays
+from edgewater_server.status.observation import StackObservation
+from edgewater_server.status.report import build_status_report
+from tests.support.data.statuses import parse_statuses
+
+EARLIER_PID = os.getpid() + 1
+FAILING = [{"step": "ratio", "batches": 0, "last_error": "ZeroDivisionError"}]
+
+
+@pytest.mark.parametrize(
+    ("name", "fields", "only_results"),
+    [
+        ("worker-energy", {"pid": EARLIER_PID}, True),
+        ("elsewhere", {"job": "energy", "failing": FAILING}, True),
+        ("worker", {"pid": EARLIER_PID}, False),
+        ("worker-2", {"job": "readings", "waiting_for": "the lake"}, False),
+    ],
+)
+def test_only_a_worker_of_the_default_job_delays_readings(
+    name: str, fields: dict[str, Any], only_results: bool
+) -> None:
+    running = {"at": 1000.0, "pid": os.getpid(), "ready": True, "kind": "worker"}
+    files = dict.fromkeys(("worker", "worker-energy"), running)
+    services = [{"name": service, "pid": os.getpid(), "restarts": 0} for service in files]
+    files |= {"up": running | {"kind": "up", "state": "running", "services": services}, name: running | fields}
+    observation = StackObservation("data", 1000.0, parse_statuses(files), dict.fromkeys(files, True), {}, {})
+
+    (delay,) = list_delays(build_status_report(observation, None), observation)
+    assert delay.get("only_results", False) == only_results
