@@ -50,13 +50,11 @@ class VisibleDevices:
 
 def list_stored_devices(snapshot: InternalSnapshot) -> set[str]:
     """Return the devices that have history."""
-    from edgewater.protocol.streams import READINGS, READINGS_TEXT
     from edgewater_server.alarms.value_sources import is_stream
-    from lake.tables.schema import STORED_HOURS
+    from edgewater_server.console.devices.stored_devices import list_devices_with_readings
 
-    devices: set[str] = set()
+    devices = list_devices_with_readings(snapshot)
     for table in snapshot.tables:
-        # The hours also have the devices whose readings have expired.
-        if table in (READINGS, READINGS_TEXT, STORED_HOURS) or is_stream(snapshot, table):
+        if is_stream(snapshot, table):
             devices.update(snapshot.distinct_values(table, "device"))
     return devices

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from datetime import UTC, datetime
+from itertools import product
 from typing import Any
 
+from edgewater.protocol.streams import READINGS
 from edgewater_server.alarms.table import ALARMS
 from edgewater_server.console.access.alarms import restrict_alarms
 from edgewater_server.console.devices.device_history import finite_or_none
 from edgewater_server.console.sql.query_api import MEMORY_BYTES
+from lake.derived.hours import HOURS_INPUTS, select_hours
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.caches.result_cache import query_if_changed
 from lake.query.engine import QueryLimits
@@ -22,6 +25,7 @@ from .urgency import Candidate, Urgency, compare_with_limits, measure_excess
 __all__ = ["LIMITS", "CurrentValues", "query_open_alarms"]
 
 LIMITS = QueryLimits(20.0, MEMORY_BYTES)
+_EXPIRED_ROW = LatestRow(value=None, ts=None, received_at=None, unset_clock=None, epoch=None, seq=None, row=None)
 
 _Reading = tuple[str, str]
 """A device and the name of one of its readings."""
@@ -56,6 +60,7 @@ class CurrentValues:
         self._fleet = fleet
         self._latest: dict[_Reading, LatestRow] = {}
         self._numbers: dict[_Reading, LatestRow] = {}
+        self._expired: set[_Reading] = set()
         self._open_alarms: dict[str, list[dict[str, Any]]] = {}
         self._earlier_alarms: set[_Reading] = set()
 
@@ -67,6 +72,21 @@ class CurrentValues:
         self._latest, self._numbers = read_latest_rows(self._snapshot, devices, names, LIMITS)
         for alarm in query_open_alarms(self._snapshot, self._fleet.visible):
             self._open_alarms.setdefault(alarm["device"], []).append(alarm)
+
+    def fetch_expired(self, devices: Collection[str], names: Collection[str], start_s: int) -> None:
+        """After `fetch()`, query which readings had numbers since `start_s` of which only aggregates are left."""
+        if start_s >= self._snapshot.progress.read_retention(READINGS).cutoff / 1e6:
+            return
+        missing = set(product(devices, names)) - self._numbers.keys()
+        if not missing:
+            return
+
+        sql = f"""SELECT DISTINCT device, name FROM ({select_hours(self._snapshot)})
+            WHERE device IN ? AND name IN ? AND hour > ? AND "count" > 0"""  # noqa: S608 - the view's own SQL
+        missing_devices = sorted({device for device, _ in missing})
+        parameters = [missing_devices, sorted(names), datetime.fromtimestamp(start_s - 3600, UTC)]
+        rows = self._snapshot.query_with([], sql, HOURS_INPUTS, LIMITS, parameters).dicts()
+        self._expired = missing.intersection((row["device"], row["name"]) for row in rows)
 
     def fetch_earlier_alarms(self, start_s: int, end_s: int) -> None:
         """Query which readings had an alarm in a time range."""
@@ -87,6 +107,14 @@ class CurrentValues:
             if (device, name) in self._latest and (device in named or not self._fleet.is_retired(device))
         ]
 
+    def list_totals(self, devices: Sequence[str], name: str, named: Collection[str], start_s: int) -> list[Candidate]:
+        """Return those of `list_values()`, and the meters that have stopped but still counted since `start_s`."""
+        counted = {device for device in devices if self._has_value_since((device, name), start_s)}
+        candidates = self.list_values(devices, name, {*named, *counted})
+
+        unlisted = self._expired - {(item.device, name) for item in candidates}
+        return candidates + [Candidate(device, name) for device in devices if (device, name) in unlisted]
+
     def list_lines(self, readings: Sequence[_Reading], start_s: int) -> list[Candidate]:
         """Return a candidate for each of `readings` that has had a number since `start_s`.
 
@@ -97,6 +125,8 @@ class CurrentValues:
             has_kind = self._fleet.get_kind(*reading) is not None
             row = self._latest.get(reading) if has_kind else self._numbers.get(reading)
             if row is None:
+                if reading in self._expired:
+                    candidates.append(Candidate(*reading))
                 continue
             is_expected = has_kind and not self._fleet.is_retired(reading[0])
             if (row.at_s or 0) < start_s and not is_expected:
@@ -124,7 +154,7 @@ class CurrentValues:
             urgency = Urgency.NONE
         return Candidate(device, name, urgency, excess)
 
-    def has_value_since(self, reading: _Reading, start_s: int) -> bool:
+    def _has_value_since(self, reading: _Reading, start_s: int) -> bool:
         return reading in self._latest and (self._latest[reading].at_s or 0) >= start_s
 
     def get_latest(self, reading: _Reading) -> dict[str, Any] | None:
@@ -143,7 +173,7 @@ class CurrentValues:
         `alarm` is its own open alarm, or else its device's, with `is_other` if that is about another reading.
         """
         device, name = candidate.device, candidate.name
-        row = self._latest[device, name]
+        row = self._latest.get((device, name), _EXPIRED_ROW)
         reading = self._fleet.describe_reading(device, name)
         description = {
             **reading,

@@ -11,14 +11,13 @@ from functools import cache
 from typing import Any
 
 from edgewater.errors import quote_value
-from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from edgewater_server.console.devices.device_history import parse_limit
+from edgewater_server.console.devices.stored_devices import list_devices_with_readings
 from lake.devices.expectation import is_retired
 from lake.devices.reading_settings import ReadingKind, get_reading_kind
 from lake.devices.registry import ALL_DEVICES, RegistryEntry, get_registry_version, make_metadata_lookup, read_registry
 from lake.devices.selector import Selector
 from lake.internal_snapshot import InternalSnapshot
-from lake.tables.schema import STORED_HOURS
 
 from .selection import Selection
 
@@ -140,7 +139,4 @@ class FleetReader:
         if version != get_registry_version(snapshot):
             registry = read_registry(snapshot)
             self._cached = get_registry_version(snapshot), registry
-        # The hours also have the devices whose readings have expired.
-        tables = [table for table in (READINGS, READINGS_TEXT, STORED_HOURS) if table in snapshot.tables]
-        seen = {device for table in tables for device in snapshot.distinct_values(table, "device")}
-        return Fleet(seen, registry, visible)
+        return Fleet(list_devices_with_readings(snapshot), registry, visible)

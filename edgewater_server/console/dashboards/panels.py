@@ -171,6 +171,8 @@ class _PanelReader:
         devices = {device for panel in panels for device in self._get_devices(panel)}
         names = {name for p in panels for name in (p.readings if isinstance(p, ChartPanel) else [p.reading])}
         self._current.fetch(devices, names)
+        if any(isinstance(panel, ChartPanel | TotalPanel) for panel in panels):
+            self._current.fetch_expired(devices, names, self._start)
         if any(isinstance(panel, ChartPanel) for panel in panels):
             self._current.fetch_earlier_alarms(self._start, self._end)
 
@@ -242,12 +244,10 @@ class _PanelReader:
         named = self._get_selector(panel).devices
         devices = self._get_devices(panel)
         if isinstance(panel, TotalPanel):
-            # A meter that has been retired since then has still counted in this range.
-            named |= {
-                device for device in devices if self._current.has_value_since((device, panel.reading), self._start)
-            }
+            candidates = self._current.list_totals(devices, panel.reading, named, self._start)
+        else:
+            candidates = self._current.list_values(devices, panel.reading, named)
 
-        candidates = self._current.list_values(devices, panel.reading, named)
         values = [self._current.describe(item) for item in choose_most_urgent(candidates, self._view.rows)]
         return {"values": values, **self._describe_cut(panel, candidates, self._view.rows)}
 

@@ -99,13 +99,14 @@ export function valueWithUnit(value, unit, limits = []) {
 
 /**
  * The age of a value, unless it is recent. It keeps counting when no updates arrive.
- * @param {{ at: number | null }} props
+ * A value that `holds` until it changes is no worse for being old.
+ * @param {{ at: number | null, holds?: boolean }} props
  */
-export function Age({ at }) {
+export function Age({ at, holds = false }) {
   const age = useNow() - (at ?? Infinity);
   if (age < RECENT_S) {
     return null;
   }
-  const isOld = age >= OLD_S;
+  const isOld = age >= OLD_S && !holds;
   return html`<span class="age ${isOld ? "warn" : "soft"}">${isOld && mark("warn")}${formatDuration(age)} old</span>`;
 }

@@ -183,6 +183,22 @@ def test_bars_outlive_the_raw_rows_and_are_unknown_once_the_minutes_have_expired
     assert list_bars(chart) == [(None, "unknown")] * 2 + [(24, "measured")] * 3
 
 
+def test_meter_whose_raw_rows_have_all_expired_keeps_its_total_and_bars(tmp_path) -> None:
+    def count(device, first_day, last_day):
+        times = range(first_day * DAY_S, last_day * DAY_S + 1, HOUR_S)
+        return make_rows(device, "energy", [(at_s, 500 + at_s / HOUR_S) for at_s in times])
+
+    # With so many devices, a chart must choose its lines.
+    others = [row for number in range(12) for row in make_rows(f"door-{number}", "open", [(5 * DAY_S, 1)])]
+    write(tmp_path, count("older", -3, -2), count("old", 0, 2), count("new", 2, 5), others)
+    expire(tmp_path, 5 * DAY_S, {"readings": DAY_S})
+
+    totals, chart, current = query(tmp_path, [TOTAL, BARS, TOTAL | {"kind": "value"}], 0, 5 * DAY_S)
+    assert {item["device"]: item["use"]["total"] for item in totals["values"]} == {"old": 48, "new": 72}
+    assert {item["device"]: item["total"] for item in chart["counters"]} == {"old": 48, "new": 72}
+    assert [item["device"] for item in current["values"]] == ["new"]
+
+
 def simulate_states(chance, states, length_s):
     """Return the messages of a machine that reports on change, and its true state in each second."""
     points = []

@@ -109,7 +109,11 @@ export function StatePanel({ result }) {
     return html`
       <li key=${item.device}>
         <p><span class="lamp ${isOff ? "off" : ""}" style=${own.get(state)} /><strong>${safeText(state)}</strong></p>
-        <p class="about">${deviceLink(item.device, item.label)}<${Age} at=${item.at} />${describeAlarm(item)}</p>
+        <p class="about">
+          ${deviceLink(item.device, item.label)}
+          <${Age} at=${item.at} holds=${Boolean(item.history)} />
+          ${describeAlarm(item)}
+        </p>
         ${timeline}
       </li>
     `;
